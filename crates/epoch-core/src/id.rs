@@ -137,11 +137,11 @@ fn hyphenated(text: &str) -> Option<Uuid> {
     Uuid::try_parse(text).ok().filter(|_| text.len() == 36)
 }
 
-/// Whether a UUID is one that nobody drew: all zeros, all ones, or another byte repeated up to the last.
-/// Programs that forget to make an id all send the same one of these.
+/// Whether a UUID is uninitialised: all zeros, all ones, or another byte repeated. Programs that forget
+/// to make an id all send the same one of these. A UUID made from a counter is no placeholder.
 #[must_use]
 pub fn is_placeholder(id: &Uuid) -> bool {
-    let [first, rest @ .., _last] = id.as_bytes();
+    let [first, rest @ ..] = id.as_bytes();
     rest.iter().all(|byte| byte == first)
 }
 
@@ -428,7 +428,6 @@ mod tests {
     fn an_open_id_that_nobody_drew_is_refused_and_an_old_session_may_have_one() {
         for placeholder in [
             "00000000-0000-0000-0000-000000000000",
-            "00000000-0000-0000-0000-000000000001",
             "11111111-1111-1111-1111-111111111111",
             "ffffffff-ffff-ffff-ffff-ffffffffffff",
         ] {
@@ -437,8 +436,8 @@ mod tests {
             let session: SessionId = format!("{placeholder}.17.3").parse().unwrap();
             assert_eq!(session.open_id.to_string(), placeholder);
         }
-        let drawn = "00000000-0000-4000-8000-000000000001";
-        assert_eq!(drawn.parse::<OpenId>().unwrap().to_string(), drawn);
+        let counted = "00000000-0000-0000-0000-000000000001";
+        assert_eq!(counted.parse::<OpenId>().unwrap().to_string(), counted);
     }
 
     #[test]

@@ -269,6 +269,7 @@ mod tests {
         let refused = intent_id("00000000-0000-0000-0000-000000000000").unwrap_err();
         assert!(refused.message.contains("placeholder"), "{refused:?}");
         intent_id("publish-7").unwrap();
+        intent_id("00000000-0000-0000-0000-000000000007").unwrap();
         intent_id("2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11").unwrap();
     }
 }

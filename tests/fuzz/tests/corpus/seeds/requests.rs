@@ -68,7 +68,7 @@ fn of_sessions() -> Vec<Seed> {
     let open = v1::OpenRequest {
         holder: "agent-a".to_owned(),
         ttl: seconds(60),
-        open_id: Some("6f9619ff-8b86-4011-b42d-00c04fc964ff".to_owned()),
+        open_id: Some(session().open_id.to_string()),
         stall_limit: seconds(3_600),
         holder_key: Some(holder().thumbprint().to_string()),
     };
