@@ -709,6 +709,18 @@ impl Cluster {
         Ok(&self.node(id)?.admin)
     }
 
+    /// The value of a node's counter or gauge that has one series.
+    ///
+    /// # Errors
+    /// The node does not answer, or has no such metric with a whole number.
+    pub async fn metric(&self, id: u64, name: &str) -> Result<u64> {
+        let metrics = self.admin(id)?.get("/metrics", &[]).await?.ok_text()?;
+        let series = format!("{name}{{");
+        let line = metrics.lines().find(|line| line.starts_with(&series));
+        let value = line.and_then(|line| line.rsplit(' ').next());
+        Ok(value.with_context(|| format!("no {name}"))?.parse()?)
+    }
+
     /// All client listeners as the command line takes them.
     #[must_use]
     pub fn endpoints(&self) -> String {

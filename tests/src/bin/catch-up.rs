@@ -53,7 +53,7 @@ async fn main() -> Result<()> {
             let first = scale::client(node)?.backup().await?.next().await?;
             let bytes = first.map_or(0, |first| first.total_bytes);
             println!("node {id}: a snapshot of {} MB", bytes / 1_000_000);
-            while purged(&cluster, id).await? <= has {
+            while cluster.metric(id, "epochd_purged_index").await? <= has {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         }
@@ -99,18 +99,6 @@ async fn main() -> Result<()> {
     let begun_often = count(&cluster, behind, "receiving a snapshot")?;
     println!("snapshots begun: {begun_often}");
     cluster.unharmed()
-}
-
-/// How far a node's log is purged.
-async fn purged(cluster: &Cluster, id: u64) -> Result<u64> {
-    let metrics = cluster.admin(id)?.get("/metrics", &[]).await?.ok_text()?;
-    let purged = metrics
-        .lines()
-        .find(|line| line.starts_with("epochd_purged_index{"));
-    let index = purged
-        .and_then(|line| line.rsplit(' ').next())
-        .unwrap_or("0");
-    Ok(index.parse()?)
 }
 
 fn count(cluster: &Cluster, id: u64, message: &str) -> Result<usize> {

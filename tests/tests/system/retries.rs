@@ -188,7 +188,7 @@ async fn ten_thousand_retries_without_a_quorum_are_at_most_one_epoch() -> Result
     let mut tail = Tail::of(&cluster, SCOPE).await?;
     let client = cluster.client(leader)?.clone();
     let session = client.open("worker", "1h").await?;
-    let before = grants_total(&cluster, leader).await?;
+    let before = cluster.metric(leader, "epochd_grants_total").await?;
     for follower in cluster.all_but(leader) {
         cluster.kill(follower)?;
     }
@@ -243,20 +243,11 @@ async fn ten_thousand_retries_without_a_quorum_are_at_most_one_epoch() -> Result
         "one request id has the epochs {epochs:?}"
     );
     let epoch = epochs.pop_first().context("no epoch")?;
-    let after = grants_total(&cluster, leader).await?;
+    let after = cluster.metric(leader, "epochd_grants_total").await?;
     ensure!(
         after == before + 1,
         "node {leader} has counted {before} grants, then {after}"
     );
     one_epoch_was_spent(&client, &mut tail, &session, epoch).await?;
     cluster.unharmed()
-}
-
-/// How many grants a node has applied since it started.
-async fn grants_total(cluster: &Cluster, id: u64) -> Result<u64> {
-    let metrics = cluster.admin(id)?.get("/metrics", &[]).await?.ok_text()?;
-    let mut lines = metrics.lines();
-    let line = lines.find(|line| line.starts_with("epochd_grants_total{"));
-    let value = line.and_then(|line| line.rsplit(' ').next());
-    Ok(value.context("no epochd_grants_total")?.parse()?)
 }

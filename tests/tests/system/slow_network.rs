@@ -128,12 +128,16 @@ async fn a_follower_that_makes_no_progress_is_named() -> Result<()> {
         })
         .await?;
     }
-    let metrics = cluster
-        .admin(leader)?
-        .get("/metrics", &[])
-        .await?
-        .ok_text()?;
-    ensure!(metrics.contains("epochd_followers_stalled{"), "{metrics}");
+    wait::until("the leader's metrics and log name it", async || {
+        let stalled = cluster.metric(leader, "epochd_followers_stalled").await?;
+        ensure!(stalled == 1, "{stalled} followers are stalled");
+        let is_logged = cluster.log(leader)?.iter().any(|line| {
+            line.message().contains("no progress") && line.number("follower") == Some(behind)
+        });
+        ensure!(is_logged, "the log does not name it");
+        Ok(())
+    })
+    .await?;
     proxies.pass(Pass::All);
     wait::until("it catches up", async || {
         ensure!(!state(leader).await?, "it is stalled");

@@ -124,16 +124,11 @@ async fn a_watch_of_what_is_forgotten_says_so_and_what_to_do() -> Result<()> {
     shell.acquire("s", &a).await?;
     for id in shell.cluster.ids() {
         let mut scopes = 0_u32;
-        let admin = shell.cluster.admin(id)?;
         wait::until("a node has made a snapshot", async || {
             scopes += 1;
             shell.acquire(&format!("{id}/{scopes}"), &a).await?;
-            let metrics = admin.get("/metrics", &[]).await?.ok_text()?;
-            let made = metrics
-                .lines()
-                .filter(|line| line.starts_with("epochd_snapshot_index"))
-                .any(|line| !line.ends_with(" 0"));
-            ensure!(made, "none is made");
+            let index = shell.cluster.metric(id, "epochd_snapshot_index").await?;
+            ensure!(index > 0, "none is made");
             Ok(())
         })
         .await?;
