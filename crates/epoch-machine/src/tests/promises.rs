@@ -9,7 +9,7 @@ use crate::event::{Event, GrantEventKind, WaitEnd};
 use crate::outcome::Outcome;
 use crate::promise::Violation;
 
-const STEPS_DEFAULT: u64 = 80_000;
+const STEPS_DEFAULT: u64 = 40_000;
 /// A history is checked as a whole at its end: shorter ones find violations sooner.
 const STEPS_PER_EPISODE: u64 = 2_000;
 

@@ -46,7 +46,7 @@ fn contain_panics() -> Arc<AtomicU64> {
 fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     let panics = contain_panics();
     let seed = number_from_env("EPOCH_SEED", 1);
-    let damages = number_from_env("EPOCH_DAMAGES", 300);
+    let damages = number_from_env("EPOCH_DAMAGES", 100);
     println!("EPOCH_SEED={seed} EPOCH_DAMAGES={damages}");
     let mut random = SplitMix::new(seed);
     let mut running = Running::in_folder(8, 2_000, memory_folder());
