@@ -12,6 +12,7 @@ use epoch_proto::v1::{AcquireRequest, OpenRequest, PutRecordRequest, ReleaseRequ
 use futures::{StreamExt as _, TryStreamExt as _};
 use hdrhistogram::Histogram;
 use rand::RngExt as _;
+use rand::distr::{Alphanumeric, SampleString as _};
 use tokio::task::JoinSet;
 
 use crate::{clock, seed};
@@ -89,6 +90,15 @@ pub fn name(prefix: &str, number: u64, bytes: usize) -> String {
     format!("{prefix}/{number:0width$}")
 }
 
+/// Another name of scope `number`, filled up to `bytes` at random: like names made of ids and hashes,
+/// it compresses badly.
+fn random_name(prefix: &str, number: u64, bytes: usize) -> String {
+    let mut name = format!("{prefix}/{number}/");
+    let missing = bytes.saturating_sub(name.len());
+    Alphanumeric.append_string(&mut rand::rng(), &mut name, missing);
+    name
+}
+
 /// Takes `scopes` names of `bytes` bytes in `sessions` sessions, `clients` at once, and leaves
 /// them held. Each gets a record of `record_bytes` random bytes, if that is not 0.
 ///
@@ -119,7 +129,7 @@ pub async fn hold(
                 }
                 let at = usize::try_from(number % sessions)?;
                 let session = ids.get(at).context("no session")?;
-                let scope = name(&prefix, number, bytes);
+                let scope = random_name(&prefix, number, bytes);
                 let epoch = acquire(&client, &scope, session, number / sessions + 1).await?;
                 if record_bytes > 0 {
                     let mut value = vec![0; record_bytes];

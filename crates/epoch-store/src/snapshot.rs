@@ -32,6 +32,7 @@
 //! sessions, scopes, spent request ids, waits, records and rare rows, each kind in the order of its
 //! keys. The head also has the state's hash. The frame ends with the last row, the file with the SHA-256.
 
+mod body;
 mod error;
 mod folder;
 pub(crate) mod header;

@@ -11,6 +11,9 @@ use crate::record::INTENTS_KEPT;
 use crate::rows::{Held, Origin, Place, Row, Spent, Standing, Waiting};
 use crate::state::{SPENT_IDS_KEPT, SessionState, State};
 
+/// Scopes are inserted in batches of this many, so that little is left to do after the last row.
+const BATCH_SCOPES: usize = 4_096;
+
 /// Rows that do not make a state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
@@ -60,6 +63,7 @@ pub enum LoadError {
 #[derive(Debug)]
 pub struct Loader {
     state: State,
+    /// The batch that is not in the state yet.
     scopes: Vec<(Arc<str>, Row)>,
     /// The origin of the grant before.
     last_origin: Arc<Origin>,
@@ -112,7 +116,8 @@ impl Loader {
     /// Adds a scope.
     ///
     /// # Errors
-    /// It is held by a session that was not added.
+    /// It is held by a session that was not added; or a scope or a current grant's request id is
+    /// there twice, which may also be found later.
     pub fn scope(&mut self, row: ScopeRow) -> Result<(), LoadError> {
         let name = row.scope.shared();
         let standing = match row.standing {
@@ -142,7 +147,28 @@ impl Loader {
             standing,
         };
         self.scopes.push((name, row));
+        if self.scopes.len() == BATCH_SCOPES {
+            self.insert_scopes()?;
+        }
         Ok(())
+    }
+
+    fn insert_scopes(&mut self) -> Result<(), LoadError> {
+        // Inserting in order leaves the map's leaves half full: even places first, then odd ones,
+        // takes a fifth less memory.
+        let scopes = std::mem::take(&mut self.scopes);
+        let even = scopes.iter().step_by(2);
+        let odd = scopes.iter().skip(1).step_by(2);
+        even.chain(odd)
+            .try_for_each(|(name, row)| self.add(name, row))
+    }
+
+    /// Whether a grant, a wait or a spent id in the state has this request id.
+    fn is_used(&self, session: SessionKey, request_id: RequestId) -> bool {
+        let id = (session, request_id);
+        self.state.rows.spent().contains_key(&id)
+            || self.state.waiting.contains_key(&id)
+            || self.state.bound_scope(session, request_id).is_some()
     }
 
     fn check_session(
@@ -190,12 +216,13 @@ impl Loader {
         if request_id.get() <= session.forgotten {
             return Err(LoadError::Forgotten(request_id));
         }
-        let scope = scope.shared();
-        let spent = Spent { scope, what };
-        let old = self.state.rows.put_spent((key, request_id), spent);
-        if old.is_some() {
+        if self.is_used(key, request_id) {
             return Err(LoadError::Duplicate(shown()));
         }
+        let scope = scope.shared();
+        self.state
+            .rows
+            .put_spent((key, request_id), Spent { scope, what });
         Ok(())
     }
 
@@ -236,8 +263,7 @@ impl Loader {
             wait,
             terms,
         };
-        let spent = self.state.rows.spent().contains_key(&(session, request_id));
-        if spent || !self.state.add_wait(place, waiting) {
+        if self.is_used(session, request_id) || !self.state.add_wait(place, waiting) {
             return Err(LoadError::Duplicate(what()));
         }
         Ok(())
@@ -283,14 +309,7 @@ impl Loader {
     /// that its session holds or may not acquire; there are too many rare rows of a kind, or
     /// permissions and nobody who may operate, or rows about signing keys that do not fit together.
     pub fn finish(mut self) -> Result<State, LoadError> {
-        // Inserting in order leaves the map's leaves half full: even places first, then odd ones,
-        // takes a fifth less memory.
-        let scopes = std::mem::take(&mut self.scopes);
-        let even = scopes.iter().step_by(2);
-        let odd = scopes.iter().skip(1).step_by(2);
-        for (name, row) in even.chain(odd) {
-            self.add(name, row)?;
-        }
+        self.insert_scopes()?;
         for ((session, request_id), place) in &self.state.waiting {
             let row = self.state.rows.scopes().get(&place.scope);
             let holder = row.and_then(Row::held).map(Held::session);
@@ -335,16 +354,12 @@ impl Loader {
             state.bind(held, name);
             return Ok(());
         };
-        let id = (held.session(), request_id);
-        let twice = state.rows.spent().contains_key(&id)
-            || state.waiting.contains_key(&id)
-            || state.bound_scope(id.0, id.1).is_some();
-        if twice {
+        if self.is_used(held.session(), request_id) {
             return Err(LoadError::Duplicate(format!(
                 "request id {request_id} of {name:?}"
             )));
         }
-        state.bind(held, name);
+        self.state.bind(held, name);
         Ok(())
     }
 }

@@ -191,6 +191,20 @@ fn rows_that_do_not_fit_together_are_refused() {
     ));
 }
 
+#[test]
+fn a_request_id_is_found_twice_however_many_scopes_lie_between() {
+    let mut loader = loader();
+    for id in 10..10_000 {
+        loader.scope(scope_row(&format!("{id:05}"), 1, id)).unwrap();
+    }
+    assert!(matches!(
+        spend(&mut loader, 1, 10),
+        Err(LoadError::Duplicate(_))
+    ));
+    loader.scope(scope_row("last", 1, 11)).unwrap();
+    assert!(matches!(loader.finish(), Err(LoadError::Duplicate(_))));
+}
+
 fn bundle(sequence: u64, signers: &[u8]) -> AdminRow {
     let terms = terms(&Machine::new().state, sequence, NOW_S);
     let bundle = Bundle::new(terms, old_keys(&[(1, 1)])).unwrap();

@@ -7,8 +7,6 @@ use epoch_machine::Format;
 use super::error::DamageKind;
 use super::{META_BYTES_MAX, SnapshotMeta};
 
-pub(super) const HASH_BYTES: u64 = 32;
-
 const SNAPSHOT_MAGIC: [u8; 8] = *b"EPOCHSNP";
 
 /// Magic, format and meta; `None` when the opaque part is too long.

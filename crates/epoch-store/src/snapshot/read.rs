@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use epoch_machine::{Format, State};
-use sha2::{Digest, Sha256};
 
+use super::body::Body;
 use super::error::{DamageKind, ReadSnapshotError};
-use super::header::{self, HASH_BYTES, read_array};
+use super::header::{self, read_array};
 use super::{SnapshotFile, SnapshotMeta, folder};
 use crate::codec::{RowsError, SnapshotHead, SnapshotRow, StateLoader, decode_head, decode_row};
-use crate::fs::{File, FileSystem, read_exact_at};
+use crate::fs::{File, FileSystem};
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// Largest row in bytes; a record with the longest value and all intents is the largest there is,
@@ -29,7 +29,7 @@ pub fn load(
     file: &SnapshotFile,
 ) -> Result<(State, SnapshotMeta), ReadSnapshotError> {
     named(&file.path, || {
-        let loaded = load_open(fs.open_to_read(&file.path)?)?;
+        let loaded = load_body(Body::of_file(fs.open_to_read(&file.path)?)?)?;
         check_name(&file.path, &loaded.1)?;
         Ok(loaded)
     })
@@ -43,7 +43,7 @@ pub fn load_backup(
     fs: &dyn FileSystem,
     path: &Path,
 ) -> Result<(State, SnapshotMeta), ReadSnapshotError> {
-    named(path, || load_open(fs.open_to_read(path)?))
+    named(path, || load_body(Body::of_file(fs.open_to_read(path)?)?))
 }
 
 /// Reads the whole file once, for its hash, without a state.
@@ -52,7 +52,7 @@ pub fn load_backup(
 /// Any byte is not as it was written.
 pub fn verify(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotMeta, ReadSnapshotError> {
     named(path, || {
-        let (mut body, _, meta) = begin(fs.open_to_read(path)?)?;
+        let (mut body, _, meta) = begin(Body::of_file(fs.open_to_read(path)?)?)?;
         check_name(path, &meta)?;
         io::copy(&mut body, &mut io::sink())?;
         body.finish()?;
@@ -79,8 +79,8 @@ fn check_name(path: &Path, meta: &SnapshotMeta) -> Result<(), DamageKind> {
     }
 }
 
-pub(super) fn load_open(file: Arc<dyn File>) -> Result<(State, SnapshotMeta), DamageKind> {
-    let mut rows = Rows::open(file)?;
+pub(super) fn load_body(body: Body) -> Result<(State, SnapshotMeta), DamageKind> {
+    let mut rows = Rows::new(body)?;
     let mut loader = StateLoader::new(&rows.head);
     while let Some(row) = rows.next()? {
         loader.add(row)?;
@@ -90,10 +90,9 @@ pub(super) fn load_open(file: Arc<dyn File>) -> Result<(State, SnapshotMeta), Da
     Ok((state, meta))
 }
 
-/// Opens a file, and reads what stands before the rows. One of a format that cannot be read is read
+/// Reads what stands before the rows. A snapshot of a format that cannot be read is read
 /// to its end: damage must not be taken for it.
-fn begin(file: Arc<dyn File>) -> Result<(Body, Format, SnapshotMeta), DamageKind> {
-    let mut body = Body::open(file)?;
+fn begin(mut body: Body) -> Result<(Body, Format, SnapshotMeta), DamageKind> {
     match header::read(&mut body) {
         Ok((format, meta)) => Ok((body, format, meta)),
         Err(unreadable @ DamageKind::Format(_)) => {
@@ -118,7 +117,11 @@ pub(crate) struct Rows {
 
 impl Rows {
     pub(crate) fn open(file: Arc<dyn File>) -> Result<Self, DamageKind> {
-        let (body, format, meta) = begin(file)?;
+        Self::new(Body::of_file(file)?)
+    }
+
+    fn new(body: Body) -> Result<Self, DamageKind> {
+        let (body, format, meta) = begin(body)?;
         let mut reader = zstd::Decoder::with_buffer(body)?.single_frame();
         reader.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
@@ -156,11 +159,7 @@ impl Rows {
         if !self.reader.fill_buf()?.is_empty() {
             return Err(DamageKind::Trailing);
         }
-        let mut body = self.reader.into_inner().finish();
-        if !body.fill_buf()?.is_empty() {
-            return Err(DamageKind::Trailing);
-        }
-        body.finish()?;
+        self.reader.into_inner().finish().finish()?;
         Ok(self.meta)
     }
 }
@@ -172,74 +171,4 @@ fn read_row(reader: &mut impl Read, row: &mut Vec<u8>) -> Result<(), DamageKind>
         Ok(_) | Err(_) => return Err(DamageKind::RowTooLarge(length)),
     }
     Ok(reader.read_exact(row)?)
-}
-
-/// The file without its hash: buffered, and hashed as it is read.
-struct Body {
-    file: Arc<dyn File>,
-    /// Bytes before the hash.
-    length: u64,
-    /// Where the buffer ends in the file.
-    offset: u64,
-    buffer: Vec<u8>,
-    /// How much of the buffer was handed out.
-    used: usize,
-    hasher: Sha256,
-}
-
-impl Body {
-    fn open(file: Arc<dyn File>) -> Result<Self, DamageKind> {
-        let length = file
-            .size()?
-            .checked_sub(HASH_BYTES)
-            .ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
-        Ok(Self {
-            file,
-            length,
-            offset: 0,
-            buffer: Vec::new(),
-            used: 0,
-            hasher: Sha256::new(),
-        })
-    }
-
-    /// Compares the hash; everything must have been handed out.
-    fn finish(self) -> Result<(), DamageKind> {
-        let mut expected = [0; 32];
-        read_exact_at(self.file.as_ref(), &mut expected, self.length)?;
-        if self.hasher.finalize()[..] == expected[..] {
-            Ok(())
-        } else {
-            Err(DamageKind::Hash)
-        }
-    }
-}
-
-impl BufRead for Body {
-    fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        if self.used == self.buffer.len() && self.offset < self.length {
-            let rest = usize::try_from(self.length - self.offset).unwrap_or(usize::MAX);
-            self.buffer.resize(rest.min(BUFFER_BYTES), 0);
-            self.used = 0;
-            if let Err(error) = read_exact_at(self.file.as_ref(), &mut self.buffer, self.offset) {
-                self.buffer.clear();
-                return Err(error);
-            }
-            self.hasher.update(&self.buffer);
-            self.offset += self.buffer.len() as u64;
-        }
-        Ok(self.buffer.get(self.used..).unwrap_or_default())
-    }
-
-    fn consume(&mut self, amount: usize) {
-        self.used = self.buffer.len().min(self.used + amount);
-    }
-}
-
-impl Read for Body {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let count = self.fill_buf()?.read(out)?;
-        self.consume(count);
-        Ok(count)
-    }
 }

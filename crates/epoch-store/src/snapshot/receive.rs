@@ -1,14 +1,23 @@
 //! Receiving a snapshot from a peer.
+//!
+//! A thread builds the state while the bytes arrive. That takes seconds for each million rows, and
+//! where the receiver is needed for a quorum, nothing is granted until it is done.
 
-use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
+use std::{io, panic};
 
+use bytes::Bytes;
 use epoch_machine::State;
 
-use super::error::WriteSnapshotError;
-use super::read::load_open;
+use super::body::Body;
+use super::error::{DamageKind, WriteSnapshotError};
+use super::read::load_body;
 use super::temp_file::TempFile;
 use super::{FILE_BYTES_MAX, SnapshotFile, SnapshotMeta, Snapshots};
+
+/// Chunks that wait for the loading thread: enough to keep it busy while the next one is on its way.
+const QUEUED_CHUNKS_MAX: usize = 4;
 
 /// A snapshot that is arriving: takes its bytes in order. Dropped before [`Incoming::finish`], it
 /// leaves nothing.
@@ -16,16 +25,30 @@ use super::{FILE_BYTES_MAX, SnapshotFile, SnapshotMeta, Snapshots};
 pub struct Incoming {
     temp: TempFile,
     snapshots: Snapshots,
+    /// Dropping it ends the loading thread.
+    chunks: mpsc::SyncSender<Bytes>,
+    loading: JoinHandle<Result<(State, SnapshotMeta), DamageKind>>,
 }
 
 impl Incoming {
     pub(super) fn begin(snapshots: Snapshots) -> Result<Self, WriteSnapshotError> {
         let fs = Arc::clone(snapshots.fs());
         let temp = TempFile::create(fs, snapshots.folder()).map_err(in_folder(&snapshots))?;
-        Ok(Self { temp, snapshots })
+        let (chunks, queued) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
+        let loading = thread::Builder::new()
+            .name("snapshot-load".to_owned())
+            .spawn(|| load_body(Body::new(queued.into_iter().map(Ok))))
+            .map_err(in_folder(&snapshots))?;
+        Ok(Self {
+            temp,
+            snapshots,
+            chunks,
+            loading,
+        })
     }
 
     /// Adds the bytes that come next; each MiB is synced, so that no long sync comes at the end.
+    /// Blocks while the loading thread is behind.
     ///
     /// # Errors
     /// More than [`FILE_BYTES_MAX`], or what the disk reports. It is of no use then.
@@ -34,6 +57,8 @@ impl Incoming {
         if length.is_none_or(|length| length > FILE_BYTES_MAX) {
             return Err(WriteSnapshotError::TooLarge);
         }
+        // The thread ends early at damage, which `finish` reports.
+        drop(self.chunks.send(Bytes::copy_from_slice(bytes)));
         self.temp
             .append(bytes)
             .map(drop)
@@ -51,8 +76,10 @@ impl Incoming {
         self,
         announced: impl FnOnce(&SnapshotMeta, &State) -> bool,
     ) -> Result<(SnapshotFile, State), WriteSnapshotError> {
-        let (state, meta) =
-            load_open(Arc::clone(self.temp.file())).map_err(WriteSnapshotError::Received)?;
+        drop(self.chunks);
+        let loaded = self.loading.join();
+        let loaded = loaded.unwrap_or_else(|cause| panic::resume_unwind(cause));
+        let (state, meta) = loaded.map_err(WriteSnapshotError::Received)?;
         if !announced(&meta, &state) {
             return Err(WriteSnapshotError::Another);
         }

@@ -24,16 +24,19 @@ pub struct Chunks {
 /// # Errors
 /// What the disk reports.
 pub fn chunks(fs: &dyn FileSystem, file: &SnapshotFile) -> io::Result<Chunks> {
-    let file = fs.open_to_read(&file.path)?;
-    let length = file.size()?;
-    Ok(Chunks {
-        file,
-        offset: 0,
-        length,
-    })
+    Chunks::of_file(fs.open_to_read(&file.path)?)
 }
 
 impl Chunks {
+    pub(super) fn of_file(file: Arc<dyn File>) -> io::Result<Self> {
+        let length = file.size()?;
+        Ok(Self {
+            file,
+            offset: 0,
+            length,
+        })
+    }
+
     /// All bytes, those already read included.
     #[must_use]
     pub fn total_bytes(&self) -> u64 {

@@ -47,10 +47,6 @@ impl TempFile {
         Err(io::ErrorKind::AlreadyExists.into())
     }
 
-    pub(super) fn file(&self) -> &Arc<dyn File> {
-        &self.file
-    }
-
     pub(super) fn length(&self) -> u64 {
         self.length
     }

@@ -157,8 +157,9 @@ fn a_snapshot_is_sent_and_received_whole() {
     let snapshots = open(to.path());
     let mut incoming = snapshots.receive().unwrap();
     for chunk in chunks {
-        // In other portions than it was read in.
-        for portion in chunk.unwrap().chunks(1_000) {
+        // In other portions than it was read in: shorter than its hash, and empty.
+        for portion in chunk.unwrap().chunks(13) {
+            incoming.append(&[]).unwrap();
             incoming.append(portion).unwrap();
         }
     }
@@ -195,6 +196,28 @@ fn a_receive_that_is_broken_off_or_wrong_leaves_nothing() {
     let error = another.finish(|found, _| *found == meta(12)).unwrap_err();
     assert!(matches!(error, WriteSnapshotError::Another), "{error:?}");
     assert!(names(to.path()).is_empty());
+}
+
+#[test]
+fn a_byte_that_was_changed_on_the_way_is_reported_at_the_end() {
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let file = write_to(from.path(), &random_state(6, 300), 11);
+    let whole = std::fs::read(&file.path).unwrap();
+    for at in [0, whole.len() / 2, whole.len() - 1] {
+        let mut changed = whole.clone();
+        changed[at] ^= 1;
+        let mut incoming = open(to.path()).receive().unwrap();
+        for portion in changed.chunks(100) {
+            incoming.append(portion).unwrap();
+        }
+        let error = incoming.finish(|_, _| true).unwrap_err();
+        assert!(
+            matches!(error, WriteSnapshotError::Received(_)),
+            "{at}: {error:?}"
+        );
+        assert!(names(to.path()).is_empty());
+    }
 }
 
 #[test]

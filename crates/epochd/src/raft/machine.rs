@@ -198,7 +198,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
             .map_err(|error| failed(subject(), ErrorVerb::Read, &error))?;
         let index = applied.last_log_id.map(|id| id.index);
         self.hashes.clear();
-        self.state.install(state, applied);
+        let replaced = self.state.install(state, applied);
+        // Dropping a large state takes a while: nobody has to wait for it.
+        tokio::task::spawn_blocking(move || drop(replaced));
         self.happenings.skip_to(index.unwrap_or(0));
         self.show(&self.state.write());
         tracing::info!(index, "snapshot installed");

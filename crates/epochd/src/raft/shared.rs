@@ -83,17 +83,14 @@ impl SharedState {
         self.read().replicated.applied.clone()
     }
 
-    /// Goes on from a snapshot.
-    pub(super) fn install(&self, mut state: State, applied: AppliedMeta) {
+    /// Goes on from a snapshot, and returns the state that was replaced.
+    pub(super) fn install(&self, mut state: State, applied: AppliedMeta) -> State {
         state.track_changes();
         let mut replicated = self.write();
         replicated.recorded_since = applied.last_log_id.map(|id| id.index);
         replicated.led = led(&applied);
         replicated.applied = applied;
-        let old = std::mem::replace(&mut replicated.state, state);
-        drop(replicated);
-        // Dropping a large state takes a while: nobody has to wait for it.
-        drop(old);
+        std::mem::replace(&mut replicated.state, state)
     }
 
     /// The state as of now, sharing everything with it, and what has changed since this was last

@@ -12,13 +12,14 @@ use epoch_core::NodeId;
 use epoch_proto::raft::{SnapshotChunk, SnapshotPart, SnapshotProgress, snapshot_part};
 use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
 use openraft::storage::Snapshot;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 
 use super::network::Line;
 use super::peer_link::{CallError, PeerLink, heartbeat};
 use super::peer_service::{PeerServer, ReceiveError, encode, raft_status, stored_or_stop};
 use super::snapshots::{Incoming, StoredSnapshot};
-use super::types::{ProcessId, SnapshotMeta, TypeConfig, Vote};
+use super::types::{LogId, ProcessId, SnapshotMeta, TypeConfig, Vote};
 use crate::clock;
 
 /// A transfer that is cut off is resumed for so long. After that the consensus library begins it
@@ -173,8 +174,8 @@ async fn blocking<T: Send + 'static>(
     done.map_err(|_ended| CallError::Cancelled)
 }
 
-/// The snapshot that this node is being sent: one at most. What there is of it stays until another
-/// one comes, so that it can be continued.
+/// The snapshot that this node is being sent: one at most. What there is of it stays, so that it can
+/// be continued, until another one comes or the node has caught up without it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arriving(Arc<tokio::sync::Mutex<Option<Partial>>>);
 
@@ -185,6 +186,7 @@ struct Partial {
     file_bytes: u64,
     received: u64,
     incoming: Incoming,
+    _discarding: AbortOnDropHandle<()>,
 }
 
 impl PeerServer {
@@ -216,6 +218,7 @@ impl PeerServer {
                 let (node, bytes) = (self.identity.me, chunk.file_bytes);
                 tracing::info!(node, from, bytes, "receiving a snapshot");
                 Partial {
+                    _discarding: self.discard_when_overtaken(meta.last_log_id),
                     from,
                     meta,
                     file_bytes: chunk.file_bytes,
@@ -242,6 +245,18 @@ impl PeerServer {
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         let response = installed.map_err(|error| raft_status(&error))?;
         self.progress(file_bytes, Some(&response))
+    }
+
+    /// Frees the file and the memory of a partial snapshot that ends at `last`, once this node has
+    /// applied as much: the next leader may send its log instead.
+    fn discard_when_overtaken(&self, last: Option<LogId>) -> AbortOnDropHandle<()> {
+        let (mut metrics, arriving) = (self.raft.metrics(), self.arriving.clone());
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            // An error means that the node shuts down.
+            drop(metrics.wait_for(|now| now.last_applied >= last).await);
+            let mut arriving = arriving.0.lock().await;
+            arriving.take_if(|partial| partial.meta.last_log_id == last);
+        }))
     }
 
     fn progress(
@@ -276,4 +291,55 @@ impl Partial {
 
 fn ended(error: tokio::task::JoinError) -> Status {
     Status::cancelled(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::{Entry, EntryPayload};
+
+    use super::super::test_node::TestNode;
+    use super::super::types::LeaderId;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_partial_snapshot_is_discarded_once_the_log_has_overtaken_it() {
+        let (leader, follower) = (TestNode::start(1).await, TestNode::start(2).await);
+        leader.ping(&follower).await;
+        leader.ping(&follower).await;
+        follower.quiet_second_over().await;
+        let address = follower.addresses.peer.clone();
+        let link = PeerLink::new(leader.consensus.peers.clone(), follower.id, address);
+        let vote = Vote::new_committed(2, leader.id);
+        let log_id = |index| LogId::new(LeaderId::new(2, leader.id), index);
+        let meta = SnapshotMeta {
+            last_log_id: Some(log_id(5)),
+            ..SnapshotMeta::default()
+        };
+        let body = postcard::to_stdvec(&(vote, &meta)).unwrap();
+        let chunk = SnapshotChunk {
+            envelope: Some(link.envelope(body.into())),
+            file_bytes: 100,
+            offset: 0,
+            data: Bytes::from_static(b"EPOCH"),
+        };
+        assert_eq!(link.send_chunk(chunk).await.unwrap().received, 5);
+        let arriving = &follower.consensus.arriving.0;
+        assert!(arriving.lock().await.is_some());
+
+        let mut append = heartbeat(vote, None);
+        append.leader_commit = meta.last_log_id;
+        append.entries.extend((0..=5).map(|index| Entry {
+            log_id: log_id(index),
+            payload: EntryPayload::Blank,
+        }));
+        let raft = &follower.consensus.raft;
+        assert!(raft.append_entries(append).await.unwrap().is_success());
+        let discarded = async {
+            while arriving.lock().await.is_some() {
+                tokio::task::yield_now().await;
+            }
+        };
+        let waited = tokio::time::timeout(Duration::from_secs(60), discarded).await;
+        waited.expect("it is still kept");
+    }
 }
