@@ -1,6 +1,7 @@
 //! One peer, as the consensus library and the heartbeats reach it: who may speak to whom, and which
 //! answers count.
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -70,12 +71,16 @@ pub(crate) fn last_log_id(request: &Append) -> Option<LogId> {
     last.or(request.prev_log_id)
 }
 
-/// Whether an append has another entry in the place of `applied`, which was agreed by a majority.
+/// Whether an append has another entry in the place of `applied`, which was agreed by a majority, or
+/// a later leader's entry before it.
 pub(crate) fn contradicts(request: &Append, applied: &LogId) -> bool {
     let named = request.entries.iter().map(|entry| entry.log_id);
     let mut named = request.prev_log_id.into_iter().chain(named);
-    let there = named.find(|id| id.index == applied.index);
-    there.is_some_and(|there| there != *applied)
+    named.any(|id| match id.index.cmp(&applied.index) {
+        Ordering::Less => id.leader_id > applied.leader_id,
+        Ordering::Equal => id != *applied,
+        Ordering::Greater => false,
+    })
 }
 
 /// An append without entries: a heartbeat, which also asks whether the peer's log has `last`.
@@ -486,10 +491,10 @@ mod tests {
             entries: vec![entry(1, 5), entry(3, 6)],
             leader_commit: None,
         };
-        for agreed in [id(2, 3), id(1, 4), id(1, 5), id(3, 6), id(2, 7)] {
+        for agreed in [id(2, 3), id(1, 4), id(1, 5), id(3, 6), id(3, 7)] {
             assert!(!contradicts(&request, &agreed), "{agreed}");
         }
-        for lost in [id(2, 4), id(2, 5), id(2, 6)] {
+        for lost in [id(2, 4), id(2, 5), id(2, 6), id(2, 7)] {
             assert!(contradicts(&request, &lost), "{lost}");
         }
     }
