@@ -33,12 +33,12 @@
 //! keys. The head also has the state's hash. The frame ends with the last row, the file with the SHA-256.
 
 mod body;
+mod chunks;
 mod error;
 mod folder;
 pub(crate) mod header;
 pub(crate) mod read;
 mod receive;
-mod send;
 mod snapshots;
 mod temp_file;
 #[cfg(test)]
@@ -49,11 +49,11 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
+pub use chunks::{CHUNK_BYTES, Chunks, chunks};
 pub use error::{DamageKind, FolderError, ReadSnapshotError, WriteSnapshotError};
 pub use folder::files;
 pub use read::{load, load_backup, verify};
 pub use receive::Incoming;
-pub use send::{CHUNK_BYTES, Chunks, chunks};
 pub use snapshots::{KEPT, Snapshots};
 pub use write::{Written, write};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
+use super::chunks::Chunks;
 use super::error::DamageKind;
-use super::send::Chunks;
 use crate::fs::File;
 
 const HASH_BYTES: usize = 32;
@@ -19,7 +19,7 @@ pub(super) struct Body {
     buffer: Vec<u8>,
     /// How much of the buffer was handed out.
     used: usize,
-    /// Has all that was taken out of the buffer.
+    /// Covers the bytes that were removed from the buffer.
     hasher: Sha256,
 }
 

@@ -90,8 +90,7 @@ pub(super) fn load_body(body: Body) -> Result<(State, SnapshotMeta), DamageKind>
     Ok((state, meta))
 }
 
-/// Reads what stands before the rows. A snapshot of a format that cannot be read is read
-/// to its end: damage must not be taken for it.
+/// Reads the header. An unknown format is reported only if the hash is right: otherwise it is damage.
 fn begin(mut body: Body) -> Result<(Body, Format, SnapshotMeta), DamageKind> {
     match header::read(&mut body) {
         Ok((format, meta)) => Ok((body, format, meta)),
@@ -159,7 +158,8 @@ impl Rows {
         if !self.reader.fill_buf()?.is_empty() {
             return Err(DamageKind::Trailing);
         }
-        self.reader.into_inner().finish().finish()?;
+        let body = self.reader.into_inner().finish();
+        body.finish()?;
         Ok(self.meta)
     }
 }

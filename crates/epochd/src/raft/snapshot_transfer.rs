@@ -174,8 +174,8 @@ async fn blocking<T: Send + 'static>(
     done.map_err(|_ended| CallError::Cancelled)
 }
 
-/// The snapshot that this node is being sent: one at most. What there is of it stays, so that it can
-/// be continued, until another one comes or the node has caught up without it.
+/// The snapshot that this node is being sent: one at most. A partial one is kept so that its
+/// transfer can resume. It is discarded when another one begins, or the node catches up by the log.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arriving(Arc<tokio::sync::Mutex<Option<Partial>>>);
 

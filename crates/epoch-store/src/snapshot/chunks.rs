@@ -1,4 +1,4 @@
-//! Reading a snapshot's bytes, to send them.
+//! A snapshot's file in chunks, to send it or to load it.
 
 use std::io;
 use std::sync::Arc;
