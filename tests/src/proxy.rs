@@ -128,6 +128,15 @@ impl Proxies {
         }
     }
 
+    /// From now on the proxy before one node lets this through.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn pass_to(&self, id: u64, pass: Pass) -> Result<()> {
+        self.proxy(id)?.pass.send_replace(pass);
+        Ok(())
+    }
+
     /// Closes all connections that there are. What they were held up with is lost.
     pub fn cut(&self) {
         for proxy in self.proxies.values() {

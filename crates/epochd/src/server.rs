@@ -11,6 +11,7 @@ use epoch_proto::raft::lease_service_server::LeaseServiceServer;
 use epoch_proto::raft::vouch_service_server::VouchServiceServer;
 use tokio::net::TcpListener;
 use tokio::signal::unix::Signal;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
@@ -24,6 +25,11 @@ use crate::seed::Seed;
 use crate::settings::{Settings, SettingsError};
 use crate::tls::{self, ClientTls, Terms};
 
+/// How long a stopping leader spends on handing over.
+const DRAIN_WITHIN: Duration = Duration::from_secs(4);
+/// How much of that it waits for its elected successor to serve.
+const SUCCESSOR_SERVES_WITHIN: Duration = Duration::from_secs(1);
+const DRAIN_POLL: Duration = Duration::from_millis(5);
 /// Calls under way on one connection at most. HTTP/2 holds back what is beyond without a word, so this is
 /// more than can last: all waits of a cluster and all watches of a node. Each of these has a limit of its
 /// own, and a refusal that names it.
@@ -129,13 +135,22 @@ impl Server {
     /// costs no election. Takes 4 s at most.
     pub async fn drain(&self) {
         let consensus = &self.node.consensus;
-        if consensus.leading().is_none() {
+        let Some(leadership) = consensus.leading() else {
+            return;
+        };
+        let ends = Instant::now() + DRAIN_WITHIN;
+        let successor = match consensus.successor(None).await {
+            Ok(node) => node,
+            Err(nobody) => return tracing::info!("the leadership is not handed on: {nobody}"),
+        };
+        // It logs its own failure, after which the node may stop too.
+        if consensus.hand_over(successor).await.is_err() {
             return;
         }
-        match consensus.successor(None).await {
-            // It says itself what came of it; either way the node may stop.
-            Ok(node) => drop(consensus.hand_over(node).await),
-            Err(nobody) => tracing::info!("the leadership is not handed on: {nobody}"),
+        // The successor asks a majority when sessions were last renewed, and may need this node for it.
+        let ends = ends.min(Instant::now() + SUCCESSOR_SERVES_WITHIN);
+        while !self.node.is_succeeded(leadership) && Instant::now() < ends {
+            tokio::time::sleep(DRAIN_POLL).await;
         }
     }
 

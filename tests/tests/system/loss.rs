@@ -242,3 +242,73 @@ async fn however_often_leaders_change_dead_holders_lose_their_scopes_in_time_and
     eprintln!("free before the bound by so many ms: {ahead_ms:?}");
     cluster.unharmed()
 }
+
+/// How long a session lives on, as the leader says: nothing once it has expired.
+async fn left(leader: &JsonClient, holder: &str) -> Result<Duration> {
+    let listed = leader
+        .get("/v1/sessions", &[("holder", holder)])
+        .await?
+        .ok()?;
+    match listed["sessions"].get(0) {
+        Some(session) => Ok(humantime::parse_duration(text(session, "left")?)?),
+        None => Ok(Duration::ZERO),
+    }
+}
+
+/// The leader ends while a restarted follower has heard nothing from it, as during a long replay of its log.
+async fn restart_renews_no_session(planned: bool) -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    let proxies = Proxies::install_between(&mut cluster).await?;
+    for id in cluster.ids() {
+        cluster.start_node(id)?;
+    }
+    cluster.all_ready().await?;
+    let leader = cluster.leader().await?;
+    let followers = cluster.all_but(leader);
+    let (restarted, informed) = (followers[0], followers[1]);
+    let client = cluster.client(leader)?.clone();
+    let live = client.open("live", "1h").await?;
+    client.open("dead", "16s").await?;
+    cluster.kill(restarted)?;
+    proxies.pass_to(restarted, Pass::Nothing)?;
+    wait::until("the dead holder's session is 10 s old", async || {
+        ensure!(left(&client, "dead").await? < Duration::from_secs(6));
+        Ok(())
+    })
+    .await?;
+
+    cluster.start_node(restarted)?;
+    let admin = cluster.admin(restarted)?;
+    wait::until("the node listens", async || admin.get("/readyz", &[]).await).await?;
+    for _ in 0..2 {
+        let path = format!("/v1/sessions/{live}/keepalive");
+        client.post(&path, &json!({})).await?.ok()?;
+    }
+    if planned {
+        cluster.terminate(leader).await?;
+        wait::until("the successor has lost its quorum", async || {
+            ensure!(cluster.metric(informed, "epochd_is_leader").await? == 0);
+            Ok(())
+        })
+        .await?;
+    } else {
+        cluster.kill(leader)?;
+    }
+    proxies.cut();
+    proxies.pass(Pass::All);
+
+    // One and a half TTLs less those 10 s. A session that counts as renewed at the restart has 17 s.
+    let left = left(cluster.client(cluster.leader().await?)?, "dead").await?;
+    ensure!(left < Duration::from_secs(15), "{left:?} left");
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_killed_while_a_follower_starts_renews_no_dead_session() -> Result<()> {
+    restart_renews_no_session(false).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_stopped_while_a_follower_starts_renews_no_dead_session() -> Result<()> {
+    restart_renews_no_session(true).await
+}

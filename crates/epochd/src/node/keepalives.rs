@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::Node;
 use super::checks::{Caller, CheckError, check};
 use super::lease_notes;
+use super::note_sequence::Sent;
 use super::renewals::{Renewed, SILENCE_MAX};
 
 /// Callers that wait at most.
@@ -55,6 +56,7 @@ pub(super) async fn run(
     mut queue: mpsc::Receiver<Asked>,
 ) {
     let mut asked = Vec::new();
+    let mut sent = Sent::default();
     loop {
         tokio::select! {
             biased;
@@ -70,7 +72,7 @@ pub(super) async fn run(
             renewed.append(&mut one.renewed);
             callers.push(one.caller);
         }
-        let result = confirm(&node, &serving, renewed, !callers.is_empty()).await;
+        let result = confirm(&node, &serving, &mut sent, renewed, !callers.is_empty()).await;
         for caller in callers {
             // A caller that has gone away needs no answer.
             let _ = caller.send(result);
@@ -82,11 +84,12 @@ pub(super) async fn run(
 async fn confirm(
     node: &Arc<Node>,
     serving: &watch::Receiver<Option<Leadership>>,
+    sent: &mut Sent,
     renewed: Renewed,
     is_asked: bool,
 ) -> Result<Leadership, CheckError> {
     let leadership = (*serving.borrow()).ok_or(CheckError::NotLeader)?;
-    let noting = lease_notes::note(node, leadership, renewed);
+    let noting = lease_notes::note(node, leadership, sent, renewed);
     let checking = async {
         match is_asked {
             true => check(&node.consensus, serving).await,

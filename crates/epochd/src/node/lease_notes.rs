@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::Node;
+use super::note_sequence::{Complete, Place, Sent};
 use super::renewals::{Noted, Recalled, Renewed, Source, last_renewed};
 use crate::clock;
 use crate::raft::{Line, PEER_MESSAGE_BYTES_MAX, View};
@@ -73,7 +74,11 @@ impl LeaseService for LeaseNotes {
             renewed.retain(|(session, _)| session.index > state.index() || state.has(*session));
         }
         let sent = Duration::from_millis(request.sent_ms);
-        let wants_whole = match renewals.note(source, request.whole, &renewed, (sent, now)) {
+        let place = Place {
+            number: request.number,
+            after_answer: request.after_answer,
+        };
+        let wants_whole = match renewals.note(source, place, request.whole, &renewed, (sent, now)) {
             Noted::Yes => false,
             Noted::WantsWhole => true,
             Noted::Superseded => return Err(superseded()),
@@ -100,18 +105,27 @@ impl LeaseService for LeaseNotes {
         let recalled = self.0.renewals().recall(self.0.id, leadership);
         let recalled = recalled.ok_or_else(superseded)?;
         let now = clock::boot();
+        let complete = recalled.complete;
         Ok(Response::new(RecallResponse {
             source: recalled.source.map(source_message),
             begun_ago_ms: ago_ms(recalled.begun, now),
             heard_ago_ms: ago_ms(recalled.heard, now),
             renewals: Some(ages(&recalled.renewed, now)),
+            // Rounded up: here earlier is safe.
+            complete_until_ago_ms: complete.map(|it| ago_ms(it.until, now) + 1),
+            complete_from_ago_ms: complete.and_then(|it| it.from).map(|at| ago_ms(at, now)),
         }))
     }
 }
 
 /// Has a majority note renewals of this node's leadership. Whether it has: a node of a version that
 /// notes nothing counts, since it cannot answer [`recall`] either.
-pub(super) async fn note(node: &Arc<Node>, leadership: Leadership, renewed: Renewed) -> bool {
+pub(super) async fn note(
+    node: &Arc<Node>,
+    leadership: Leadership,
+    sent: &mut Sent,
+    renewed: Renewed,
+) -> bool {
     // A leader whose process was stopped may have been replaced: it must not claim that it served until now.
     if !node.consensus.contact().may_speak(leadership) {
         return false;
@@ -125,6 +139,7 @@ pub(super) async fn note(node: &Arc<Node>, leadership: Leadership, renewed: Rene
         return false;
     }
     let renewed = Arc::new(renewed);
+    let place = sent.begin();
     // On tasks of their own: those that are late note it as well.
     let mut noting: FuturesUnordered<_> = others(node, &view)
         .map(|(peer, address)| {
@@ -133,12 +148,14 @@ pub(super) async fn note(node: &Arc<Node>, leadership: Leadership, renewed: Rene
                 peer,
                 address,
                 source,
+                place(peer),
                 Arc::clone(&renewed),
             );
             tokio::spawn(tokio::time::timeout(NOTE_WITHIN, telling))
         })
         .collect();
-    let mut noted = BTreeSet::from([node.id]);
+    let noted = &mut sent.noted_by;
+    noted.insert(node.id);
     while !view.voters.has_majority(|voter| noted.contains(&voter)) {
         match noting.next().await {
             Some(Ok(Ok(Ok(peer)))) => drop(noted.insert(peer)),
@@ -156,6 +173,7 @@ async fn tell(
     peer: NodeId,
     address: String,
     source: Source,
+    place: Place,
     renewed: Arc<Renewed>,
 ) -> Result<NodeId, Status> {
     let mut client = client(&node, peer, &address)?;
@@ -168,6 +186,8 @@ async fn tell(
             renewals: Some(ages(renewed, now)),
             delays: Vec::new(),
             sent_ms: clock::ms(now),
+            number: place.number,
+            after_answer: place.after_answer,
         }
     };
     match client.note(request(&renewed)).await {
@@ -246,14 +266,23 @@ async fn ask(
         envelope: Some(node.consensus.envelope(peer)),
         term,
     };
+    let asked = clock::boot();
     let answer = client(node, peer, &address)?.recall(request).await?;
     let answer = answer.into_inner();
     let now = clock::boot();
+    // Counted from the request, so that the time on the wire makes it earlier.
+    let until = answer
+        .complete_until_ago_ms
+        .and_then(|ago_ms| asked.checked_sub(Duration::from_millis(ago_ms)));
+    let from = answer
+        .complete_from_ago_ms
+        .map(|ago_ms| before(ago_ms, now));
     Ok(Recalled {
         node: peer,
         source: answer.source.map(|source| source_of(&source)),
         begun: before(answer.begun_ago_ms, now),
         heard: before(answer.heard_ago_ms, now),
+        complete: until.map(|until| Complete { from, until }),
         renewed: times(&answer.renewals.unwrap_or_default(), now),
     })
 }

@@ -11,6 +11,7 @@ mod lease_notes;
 #[cfg(test)]
 mod lease_runs;
 mod leases;
+mod note_sequence;
 mod pings;
 mod proposer;
 mod queues;
@@ -124,9 +125,10 @@ impl Node {
         tasks: &TaskTracker,
         stop: &CancellationToken,
     ) -> anyhow::Result<Arc<Self>> {
-        let begun = clock::boot();
         let folder = &settings.data_dir;
         let (seed, lock) = (Seed::read(folder)?, FolderLock::acquire(&RealFs, folder)?);
+        // With the lock held, the previous process is known to have ended.
+        let begun = clock::boot();
         let keys = Keys::open(folder, seed.node)?;
         let metrics = Metrics::new(seed.node);
         let watches = Watches::default();
@@ -231,6 +233,11 @@ impl Node {
 
     pub(crate) fn leases(&self) -> MutexGuard<'_, Leases> {
         self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a leader after `leadership` serves, and has sent this node the renewals of all sessions.
+    pub(crate) fn is_succeeded(&self, leadership: Leadership) -> bool {
+        self.renewals().leadership() > Some(leadership)
     }
 
     fn renewals(&self) -> MutexGuard<'_, Renewals> {

@@ -10,6 +10,8 @@ use std::time::Duration;
 use epoch_core::NodeId;
 use epoch_machine::{Event, Leadership, SessionKey};
 
+use super::note_sequence::{Complete, Place, Received};
+
 /// Sources say something at least this often.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 
@@ -46,6 +48,7 @@ pub(crate) struct Renewals {
     heard: Duration,
     /// When the latest message that was not delayed was sent, by the source's clock, and when it arrived.
     prompt: Option<(Duration, Duration)>,
+    received: Received,
     /// Never earlier than the truth.
     renewed: BTreeMap<SessionKey, Duration>,
 }
@@ -58,8 +61,14 @@ impl Renewals {
             begun,
             heard: begun,
             prompt: None,
+            received: Received::default(),
             renewed: BTreeMap::new(),
         }
+    }
+
+    /// The leadership whose renewals these are.
+    pub(crate) fn leadership(&self) -> Option<Leadership> {
+        self.source.map(|source| source.leadership)
     }
 
     /// This node begins to lead, and knows of all sessions when they were last renewed.
@@ -76,7 +85,7 @@ impl Renewals {
         renewed: &[(SessionKey, Duration)],
         now: Duration,
     ) -> bool {
-        let led = self.source.map(|known| known.leadership);
+        let led = self.leadership();
         if led != Some(source.leadership) || self.oldest != led {
             return false;
         }
@@ -92,6 +101,7 @@ impl Renewals {
     pub(crate) fn note(
         &mut self,
         source: Source,
+        place: Place,
         whole: bool,
         renewed: &[(SessionKey, Duration)],
         (sent, now): (Duration, Duration),
@@ -106,9 +116,11 @@ impl Renewals {
             self.oldest = Some(source.leadership);
             self.source = Some(source);
             self.prompt = None;
+            self.received = Received::default();
             self.renewed.clear();
         }
         self.hear(sent, now);
+        self.received.record(place, whole, now);
         self.merge(renewed);
         Noted::Yes
     }
@@ -164,11 +176,16 @@ impl Renewals {
             return None;
         }
         self.oldest = Some(leadership);
+        let complete = match self.leadership() {
+            Some(source) if source.node == node => Some(Complete::ALL),
+            _ => self.received.complete(),
+        };
         Some(Recalled {
             node,
             source: self.source,
             begun: self.begun,
             heard: self.heard,
+            complete,
             renewed: self.whole(),
         })
     }
@@ -184,6 +201,8 @@ pub(crate) struct Recalled {
     pub(crate) begun: Duration,
     /// When it last heard from the source.
     pub(crate) heard: Duration,
+    /// Which notes of the source it is sure to have.
+    pub(crate) complete: Option<Complete>,
     pub(crate) renewed: Renewed,
 }
 
@@ -218,10 +237,15 @@ pub(crate) fn last_renewed(
         asked.insert(node);
         known_from = Some(from);
     }
+    // What they noted before they restarted is not lost if another node has the notes of that time.
+    let known_from = informed()
+        .filter_map(|answer| answer.complete)
+        .filter(|complete| known_from < Some(complete.until))
+        .fold(known_from, |from, complete| from.min(complete.from));
     let leaderless = now.saturating_sub(heard).saturating_sub(SILENCE_MAX);
     let mut renewed = BTreeMap::new();
     for (session, at) in informed().flat_map(|answer| &answer.renewed) {
-        let at = known_from.map_or(*at, |from| from.max(*at)) + leaderless;
+        let at = now.min(known_from.map_or(*at, |from| from.max(*at)) + leaderless);
         let latest = renewed.entry(*session).or_insert(at);
         *latest = at.max(*latest);
     }
@@ -243,8 +267,12 @@ mod tests {
         offset: 0,
     };
     const FIRST: Source = Source {
-        leadership: Leadership { term: 3, node: 1 },
+        leadership: Leadership { term: 3, node: 3 },
         membership: 2,
+    };
+    const PLACE: Place = Place {
+        number: 1,
+        after_answer: false,
     };
 
     fn ms(ms: u64) -> Duration {
@@ -258,7 +286,7 @@ mod tests {
 
     fn told(told: u64) -> Renewals {
         let mut renewals = Renewals::new(ms(0));
-        let noted = renewals.note(FIRST, true, &[(SESSION, ms(told))], at(told));
+        let noted = renewals.note(FIRST, PLACE, true, &[(SESSION, ms(told))], at(told));
         assert_eq!(noted, Noted::Yes);
         renewals
     }
@@ -279,16 +307,19 @@ mod tests {
     fn a_node_that_does_not_know_all_wants_to_be_told_all() {
         let mut renewals = Renewals::new(ms(0));
         let one = [(SESSION, ms(10))];
-        assert_eq!(renewals.note(FIRST, false, &one, at(10)), Noted::WantsWhole);
+        assert_eq!(
+            renewals.note(FIRST, PLACE, false, &one, at(10)),
+            Noted::WantsWhole
+        );
         assert_eq!(renewals.whole(), []);
-        assert_eq!(renewals.note(FIRST, true, &one, at(10)), Noted::Yes);
-        assert_eq!(renewals.note(FIRST, false, &one, at(20)), Noted::Yes);
+        assert_eq!(renewals.note(FIRST, PLACE, true, &one, at(10)), Noted::Yes);
+        assert_eq!(renewals.note(FIRST, PLACE, false, &one, at(20)), Noted::Yes);
         let changed = Source {
             membership: 9,
             ..FIRST
         };
         assert_eq!(
-            renewals.note(changed, false, &one, at(30)),
+            renewals.note(changed, PLACE, false, &one, at(30)),
             Noted::WantsWhole
         );
     }
@@ -296,8 +327,8 @@ mod tests {
     #[test]
     fn notes_that_arrive_late_never_make_a_renewal_earlier() {
         let mut renewals = told(20);
-        renewals.note(FIRST, false, &[(SESSION, ms(10))], at(30));
-        renewals.note(FIRST, true, &[(SESSION, ms(15))], at(30));
+        renewals.note(FIRST, PLACE, false, &[(SESSION, ms(10))], at(30));
+        renewals.note(FIRST, PLACE, true, &[(SESSION, ms(15))], at(30));
         assert_eq!(renewals.whole(), [(SESSION, ms(20))]);
     }
 
@@ -305,7 +336,7 @@ mod tests {
     fn once_a_new_leader_has_asked_nothing_is_noted_for_an_older_one() {
         let mut renewals = told(20);
         assert!(renewals.recall(1, next(4)).is_some());
-        let noted = renewals.note(FIRST, false, &[(SESSION, ms(30))], at(30));
+        let noted = renewals.note(FIRST, PLACE, false, &[(SESSION, ms(30))], at(30));
         assert_eq!(noted, Noted::Superseded);
         assert!(renewals.recall(1, next(3)).is_none());
     }
@@ -325,10 +356,10 @@ mod tests {
         let mut renewals = Renewals::new(ms(0));
         for (sent, arrives) in [(1_000, 8_050), (1_500, 8_510), (2_000, 9_020)] {
             let renewed = [(SESSION, ms(8_000))];
-            renewals.note(FIRST, true, &renewed, (ms(sent), ms(arrives)));
+            renewals.note(FIRST, PLACE, true, &renewed, (ms(sent), ms(arrives)));
         }
         // This one arrived while the process was stopped for 6 s.
-        renewals.note(FIRST, false, &[], (ms(2_100), ms(15_000)));
+        renewals.note(FIRST, PLACE, false, &[], (ms(2_100), ms(15_000)));
         let recalled = from(2, &mut renewals);
         assert_eq!(recalled.heard, ms(9_120));
         let renewed = last_renewed(
@@ -345,7 +376,13 @@ mod tests {
         let mut renewals = told(0);
         for step in 1..=10_000 {
             // This node's clock gains 100 ppm: 10 s in all.
-            renewals.note(FIRST, false, &[], (ms(step * 10_000), ms(step * 10_001)));
+            renewals.note(
+                FIRST,
+                PLACE,
+                false,
+                &[],
+                (ms(step * 10_000), ms(step * 10_001)),
+            );
         }
         assert_eq!(from(2, &mut renewals).heard, ms(10_000 * 10_001 - 1));
     }
@@ -360,6 +397,43 @@ mod tests {
         answers.push(from(3, &mut told(1_000)));
         let renewed = last_renewed(&answers, of_three, FIRST, ms(1_400));
         assert_eq!(renewed[&SESSION], ms(1_000), "the others are a majority");
+    }
+
+    /// When the session counts as renewed, if the rest of the majority is a node that restarted at 1.3 s.
+    fn beside_a_restarted_node(informed: Recalled) -> Duration {
+        let restarted = from(2, &mut Renewals::new(ms(1_300)));
+        last_renewed(&[informed, restarted], of_three, FIRST, ms(1_600))[&SESSION]
+    }
+
+    #[test]
+    fn a_restart_renews_nothing_if_a_follower_has_every_note_from_before_it() {
+        for (notes, renewed) in [
+            ([(2, 1_200), (3, 1_400), (4, 1_500)], 1_000),
+            // Note 5 may have been sent before the restart.
+            ([(2, 1_100), (3, 1_200), (4, 1_500)], 1_300),
+            // Note 2 is missing.
+            ([(3, 1_200), (4, 1_400), (5, 1_500)], 1_200),
+            ([(3, 1_350), (4, 1_400), (5, 1_500)], 1_300),
+        ] {
+            let mut follower = told(1_000);
+            for (number, arrives) in notes {
+                let place = Place {
+                    number,
+                    after_answer: true,
+                };
+                follower.note(FIRST, place, false, &[], at(arrives));
+            }
+            let found = beside_a_restarted_node(from(1, &mut follower));
+            assert_eq!(found, ms(renewed), "{notes:?}");
+        }
+    }
+
+    #[test]
+    fn a_restart_renews_nothing_if_the_last_leader_answers() {
+        let mut leader = Renewals::new(ms(0));
+        leader.lead(FIRST, BTreeMap::from([(SESSION, ms(1_000))]));
+        assert!(leader.note_own(FIRST, &[], ms(1_200)));
+        assert_eq!(beside_a_restarted_node(from(3, &mut leader)), ms(1_000));
     }
 
     #[test]

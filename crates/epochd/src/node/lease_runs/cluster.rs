@@ -19,6 +19,7 @@ use super::history::DRIFT_PPM_MAX;
 use super::weather::Kind;
 use super::world::{Answer, Ask, Call, Served, World};
 use crate::node::leases::{Leases, RenewError, Renewal};
+use crate::node::note_sequence::{Complete, Sent};
 use crate::node::renewals::{Noted, Recalled, Renewals, Renewed, Source, last_renewed};
 
 /// As in the leader's clockwork.
@@ -37,6 +38,7 @@ const DAY_MS: u64 = 24 * 3_600 * 1_000;
 pub(super) struct Node {
     leases: Leases,
     renewals: Renewals,
+    sent: Sent,
     serving: Option<Leadership>,
     /// Whom it has followed last. Survives a restart.
     voted: Option<Leadership>,
@@ -52,6 +54,7 @@ impl Node {
         Self {
             leases: Leases::default(),
             renewals: Renewals::new(Duration::from_millis(booted_ms)),
+            sent: Sent::default(),
             serving: None,
             voted: None,
             paused_until_ms: 0,
@@ -331,6 +334,10 @@ impl World {
             {
                 answer.begun = by_mine(answer.begun);
                 answer.heard = by_mine(answer.heard);
+                answer.complete = answer.complete.map(|complete| Complete {
+                    from: complete.from.map(by_mine),
+                    until: by_mine(complete.until),
+                });
                 answer
                     .renewed
                     .iter_mut()
@@ -351,6 +358,7 @@ impl World {
             return 0;
         }
         let whole = self.nodes[leader].renewals.whole();
+        let place = self.nodes[leader].sent.begin();
         let mut noted = 1;
         for node in self.up().into_iter().filter(|node| *node != leader) {
             // More than a majority only now and then.
@@ -371,11 +379,18 @@ impl World {
                 continue;
             }
             *voted = Some(leadership);
-            let answer = match renewals.note(source, false, &by_theirs(renewed), (now, theirs)) {
-                Noted::WantsWhole => renewals.note(source, true, &by_theirs(&whole), (now, theirs)),
-                answer => answer,
-            };
-            noted += usize::from(answer == Noted::Yes);
+            let id = u64::try_from(node).unwrap();
+            let answer =
+                match renewals.note(source, place(id), false, &by_theirs(renewed), (now, theirs)) {
+                    Noted::WantsWhole => {
+                        renewals.note(source, place(id), true, &by_theirs(&whole), (now, theirs))
+                    }
+                    answer => answer,
+                };
+            if answer == Noted::Yes {
+                noted += 1;
+                self.nodes[leader].sent.noted_by.insert(id);
+            }
         }
         noted
     }
