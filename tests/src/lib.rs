@@ -24,6 +24,7 @@ pub mod node_log;
 pub mod pipe;
 pub mod ports;
 pub mod proxy;
+pub mod purge;
 pub mod raw_grpc;
 pub mod report;
 pub mod scale;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Parser;
 use epoch_tests::cluster::{Cluster, number};
+use epoch_tests::purge::purge_log;
 use epoch_tests::{clock, scale};
 
 #[derive(Debug, Parser)]
@@ -46,16 +47,10 @@ async fn main() -> Result<()> {
     let lengths = (64, arguments.record_bytes);
     scale::hold(&client, "held", (1_000, arguments.scopes), lengths, 256).await?;
     let applied = number(&cluster.client(leader)?.cluster().await?, "applied")?;
-    for id in [leader, other] {
-        if arguments.kill {
-            // For a backup a snapshot of all that there is is made, as it may be at any time.
-            let node = cluster.client(id)?.url().trim_start_matches("http://");
-            let first = scale::client(node)?.backup().await?.next().await?;
-            let bytes = first.map_or(0, |first| first.total_bytes);
+    if arguments.kill {
+        for id in [leader, other] {
+            let bytes = purge_log(&cluster, id).await?;
             println!("node {id}: a snapshot of {} MB", bytes / 1_000_000);
-            while cluster.metric(id, "epochd_purged_index").await? <= has {
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
         }
     }
     println!("node {behind} is at {has}, the others at {applied}");

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, number};
 use epoch_tests::proxy::{Pass, Proxies};
+use epoch_tests::purge::purge_log;
 use epoch_tests::{scale, wait};
 
 /// A connection carries so many bytes a second: less than a follower that waits for its leader, or a
@@ -12,17 +13,9 @@ const SLOWLY: Pass = Pass::Slowly(400_000);
 const SCOPES: u64 = 400;
 const RECORD_BYTES: usize = 4_096;
 
-/// Settings with which a log that holds the scopes is soon purged.
-const PURGED: [&str; 4] = [
-    "--snapshot-log-bytes",
-    "65536",
-    "--log-segment-bytes",
-    "65536",
-];
-
 /// A cluster of which one node was away while the scopes were taken, and that node.
-async fn one_behind(arguments: &[&str]) -> Result<(Cluster, Proxies, u64)> {
-    let mut cluster = Cluster::init_with(arguments)?;
+async fn one_behind() -> Result<(Cluster, Proxies, u64)> {
+    let mut cluster = Cluster::init()?;
     let proxies = Proxies::install_between(&mut cluster).await?;
     for id in cluster.ids() {
         cluster.start_node(id)?;
@@ -37,15 +30,9 @@ async fn one_behind(arguments: &[&str]) -> Result<(Cluster, Proxies, u64)> {
 
 /// The same; it needs a snapshot, whoever leads.
 async fn one_that_needs_a_snapshot() -> Result<(Cluster, Proxies, u64)> {
-    let (cluster, proxies, behind) = one_behind(&PURGED).await?;
+    let (cluster, proxies, behind) = one_behind().await?;
     for id in cluster.all_but(behind) {
-        wait::until("the log is purged", async || {
-            let log = cluster.log(id)?;
-            let is_purged = log.iter().any(|line| line.message() == "log purged");
-            ensure!(is_purged, "it is not");
-            Ok(())
-        })
-        .await?;
+        purge_log(&cluster, id).await?;
     }
     Ok((cluster, proxies, behind))
 }
@@ -95,7 +82,7 @@ async fn a_transfer_that_is_cut_off_continues() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_takes_in_entries_that_are_longer_on_their_way_than_a_heartbeat() -> Result<()> {
-    let (mut cluster, proxies, behind) = one_behind(&[]).await?;
+    let (mut cluster, proxies, behind) = one_behind().await?;
     let last = applied(&cluster, cluster.leader().await?).await?;
     proxies.pass(SLOWLY);
     cluster.start_node(behind)?;
@@ -110,7 +97,7 @@ async fn a_follower_takes_in_entries_that_are_longer_on_their_way_than_a_heartbe
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_makes_no_progress_is_named() -> Result<()> {
-    let (mut cluster, proxies, behind) = one_behind(&[]).await?;
+    let (mut cluster, proxies, behind) = one_behind().await?;
     let leader = cluster.leader().await?;
     // Heartbeats come through, entries do not within the time that the test has.
     proxies.pass(Pass::Slowly(40_000));
