@@ -41,3 +41,31 @@ pub fn stop_on_panic() {
         stop(&format!("a bug: {info}"));
     }));
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const IN_CHILD: &str = "EPOCHD_TEST_PANICS";
+
+    /// Release binaries have no symbols, so the message is all that a report can quote.
+    #[test]
+    fn a_crash_names_its_place_and_exits_with_70() {
+        if std::env::var_os(IN_CHILD).is_some() {
+            stop_on_panic();
+            panic!("planted");
+        }
+        let child = std::process::Command::new(std::env::current_exe().unwrap())
+            .args(["a_crash_names_its_place", "--nocapture"])
+            .env(IN_CHILD, "1")
+            .env("RUST_BACKTRACE", "0")
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&child.stderr);
+        assert!(
+            said.contains(&format!("panicked at {}:", file!())),
+            "{said}"
+        );
+        assert_eq!(child.status.code(), Some(EXIT_FATAL));
+    }
+}
