@@ -3,25 +3,9 @@
 use std::error::Error;
 use std::path::PathBuf;
 
-/// Fields that JSON writes as "10s".
-const DURATIONS: &[&str] = &[
-    "OpenRequest.ttl",
-    "OpenRequest.stall_limit",
-    "Session.ttl",
-    "Session.stall_limit",
-    "SessionState.ttl",
-    "SessionState.left",
-    "SessionState.stall_limit",
-    "SessionSummary.ttl",
-    "SessionSummary.left",
-    "SessionSummary.stall_limit",
-    "KeepAliveResponse.ttl",
-    "AcquireRequest.wait",
-    "AcquireRequest.lock_delay",
-    "AcquireManyRequest.lock_delay",
-    "KeysResponse.max_age",
-    "AddTokenRequest.ttl",
-];
+use prost_types::FieldDescriptorProto;
+use prost_types::field_descriptor_proto::{Label, Type};
+
 /// Fields that JSON leaves out where they are absent.
 const OPTIONALS: &[&str] = &[
     "OpenRequest.open_id",
@@ -96,11 +80,16 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".epochd.raft.v1")
         .btree_map(".epochd.v1")
         .type_attribute(".epochd.v1", json);
-    for duration in DURATIONS {
-        builder = builder.field_attribute(
-            format!("epochd.v1.{duration}"),
-            "#[serde(with = \"crate::duration\", skip_serializing_if = \"Option::is_none\")]",
-        );
+    let files = reflected.file.iter();
+    for file in files.filter(|file| file.package() == "epochd.v1") {
+        for message in &file.message_type {
+            for field in &message.field {
+                let path = format!(".epochd.v1.{}.{}", message.name(), field.name());
+                for attribute in serde_attributes(field) {
+                    builder = builder.field_attribute(&path, format!("#[serde({attribute})]"));
+                }
+            }
+        }
     }
     builder = builder
         .field_attribute(
@@ -124,6 +113,27 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     builder.compile_fds(descriptors)?;
     Ok(())
+}
+
+/// What lets a field be read from protobuf's own JSON, too: its camel-case name, a number as a string.
+fn serde_attributes(field: &FieldDescriptorProto) -> Vec<String> {
+    let mut attributes = Vec::new();
+    if field.json_name() != field.name() {
+        attributes.push(format!("alias = {:?}", field.json_name()));
+    }
+    if field.type_name() == ".google.protobuf.Duration" {
+        attributes.push(r#"with = "crate::duration""#.to_owned());
+        attributes.push(r#"skip_serializing_if = "Option::is_none""#.to_owned());
+    }
+    if matches!(field.r#type(), Type::Uint64 | Type::Uint32) && field.label() != Label::Repeated {
+        let reader = if field.proto3_optional() {
+            "optional"
+        } else {
+            "plain"
+        };
+        attributes.push(format!(r#"deserialize_with = "crate::number::{reader}""#));
+    }
+    attributes
 }
 
 fn prost_encode(set: &impl prost::Message) -> Vec<u8> {

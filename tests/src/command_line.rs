@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use tokio::process::Command;
 
@@ -24,6 +24,19 @@ pub struct Ran {
 }
 
 impl Ran {
+    /// Checks the exit code, and that stderr contains each of `parts`.
+    ///
+    /// # Errors
+    /// It is otherwise.
+    pub fn says(&self, code: i32, parts: &[&str]) -> Result<()> {
+        let has_all = parts.iter().all(|part| self.stderr.contains(part));
+        ensure!(
+            self.code == Some(code) && has_all,
+            "expected {code} and {parts:?}: {self:?}"
+        );
+        Ok(())
+    }
+
     /// stdout as JSON.
     ///
     /// # Errors
@@ -47,6 +60,16 @@ pub fn epochctl<S: AsRef<std::ffi::OsStr>>(
         .env_remove("EPOCHCTL_OUTPUT")
         .env("EPOCHCTL_ENDPOINTS", endpoints)
         .args(args);
+    Ok(command)
+}
+
+/// A command of `epochd`.
+///
+/// # Errors
+/// The binary is not there.
+pub fn epochd<S: AsRef<std::ffi::OsStr>>(args: impl IntoIterator<Item = S>) -> Result<Command> {
+    let mut command = Command::new(binary("epochd")?);
+    command.args(args);
     Ok(command)
 }
 

@@ -82,7 +82,7 @@ impl<Of> Acquire<Of> {
     /// For so long nobody else is granted the scope should this session expire while it holds it,
     /// for resources that cannot compare epochs. Up to 24 h.
     pub fn lock_delay(mut self, lock_delay: Duration) -> Self {
-        self.terms.lock_delay_ms = Some(ms(lock_delay)).filter(|ms| *ms > 0);
+        self.terms.lock_delay_ms = Some(duration::ceil_ms(lock_delay)).filter(|ms| *ms > 0);
         self
     }
 
@@ -139,7 +139,7 @@ impl Acquire {
     pub async fn send(self) -> Result<Grant, Error> {
         let session = &self.session;
         session.check()?;
-        let wait_ms = ms(self.wait);
+        let wait_ms = duration::ceil_ms(self.wait);
         let payload = Payload {
             scopes: vec![self.of.clone()],
             many: false,
@@ -201,9 +201,4 @@ impl Acquire<Vec<Scope>> {
             .map(|(scope, granted)| Grant::new(session.clone(), scope, terms, granted))
             .collect()
     }
-}
-
-/// Whole milliseconds, rounded up: a wait that was asked for is never none.
-fn ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

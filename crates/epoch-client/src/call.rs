@@ -1,5 +1,7 @@
 //! One call: attempts on one node after another, within one deadline.
 
+use std::collections::BTreeMap;
+use std::error::Error as _;
 use std::future::Future;
 use std::time::Duration;
 
@@ -8,6 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, Request, Response, Status};
 
 use crate::client::Client;
+use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::options::LONGEST;
 use crate::pool::Channel;
@@ -61,7 +64,8 @@ impl Client {
         let mut attempts = Attempts {
             effect,
             unknown: false,
-            last: None,
+            failures: BTreeMap::new(),
+            refusal: None,
         };
         loop {
             let node = self.pool().pick();
@@ -79,13 +83,24 @@ impl Client {
                 }
                 Ok(Err(status)) => {
                     let verdict = self.pool().judge(&node, &status);
-                    attempts.failed(verdict, status)?;
+                    attempts.failed(&node.endpoint, verdict, status)?;
                 }
                 Err(_elapsed) => {
                     self.pool().unanswered(&node);
                     let status = Status::deadline_exceeded("the node did not answer in time");
-                    attempts.failed(Verdict::Unknown, status)?;
+                    attempts.failed(&node.endpoint, Verdict::Unknown, status)?;
                 }
+            }
+            if attempts.reached_nobody(self) {
+                let unreachable = attempts.unreachable(self);
+                if attempts
+                    .failures
+                    .values()
+                    .all(|status| tls::is_other_protocol(status))
+                {
+                    return Err(unreachable);
+                }
+                self.report_unreachable(unreachable);
             }
             let pause = pauses.next().unwrap_or(Duration::ZERO);
             let next = Instant::now() + pause;
@@ -101,12 +116,15 @@ impl Client {
 struct Attempts {
     effect: Effect,
     unknown: bool,
-    last: Option<Status>,
+    /// The last failure at each endpoint where no node answered.
+    failures: BTreeMap<Endpoint, Status>,
+    /// The last answer of a node. It says more than the failures to reach the others.
+    refusal: Option<Status>,
 }
 
 impl Attempts {
     /// Counts a failed attempt; an error ends the call.
-    fn failed(&mut self, verdict: Verdict, status: Status) -> Result<(), Error> {
+    fn failed(&mut self, at: &Endpoint, verdict: Verdict, status: Status) -> Result<(), Error> {
         let unknown = matches!(verdict, Verdict::Unknown | Verdict::Failed);
         self.unknown |= unknown && self.effect != Effect::Read;
         let again = match verdict {
@@ -115,33 +133,86 @@ impl Attempts {
             // Not known to have failed, a second one could take effect beside the first.
             Verdict::Unknown => self.effect != Effect::Once,
         };
-        if again {
-            self.last = Some(status);
-            return Ok(());
+        if !again {
+            return Err(refused(&status).with_outcome_unknown(self.unknown));
         }
-        Err(refused(&status).with_outcome_unknown(self.unknown))
+        if epoch_proto::is_refusal(&status) {
+            self.refusal = Some(status);
+        } else {
+            self.failures.insert(at.clone(), status);
+        }
+        Ok(())
+    }
+
+    /// Whether every endpoint was tried, and no node has answered.
+    fn reached_nobody(&self, client: &Client) -> bool {
+        let tried = |endpoint: &Endpoint| self.failures.contains_key(endpoint);
+        self.refusal.is_none() && client.pool().endpoints().all(tried)
+    }
+
+    /// What happened at each endpoint.
+    fn unreachable(&self, client: &Client) -> Error {
+        let mut by_cause: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (endpoint, status) in &self.failures {
+            by_cause
+                .entry(cause(status))
+                .or_default()
+                .push(endpoint.authority());
+        }
+        let causes = by_cause
+            .iter()
+            .map(|(cause, at)| format!("{} ({cause})", at.join(", ")));
+        let message = format!(
+            "no epochd node answers at {}",
+            causes.collect::<Vec<_>>().join(", ")
+        );
+        // A node that refuses a certificate ends the connection, which may be all that is seen of it.
+        let shows_certificate = client
+            .options()
+            .tls
+            .as_ref()
+            .is_some_and(Tls::shows_certificate);
+        let mut of_tls = self
+            .failures
+            .values()
+            .filter_map(|status| tls::next_step(status));
+        let next_step = of_tls.next().unwrap_or(match shows_certificate {
+            true => {
+                "check that the nodes run at these addresses, and in their logs whether they refuse this \
+                 client's certificate"
+            }
+            false => "check that the nodes run, and that these are their client addresses",
+        });
+        Error::unavailable(None, message)
+            .with_outcome_unknown(self.unknown)
+            .with_next_step(Some(next_step))
     }
 
     fn given_up(self, client: &Client, within: Duration) -> Error {
-        let asked = client.pool().shown();
-        let (reason, last) = match &self.last {
-            Some(status) => (epoch_proto::reason_of(status), said(status)),
-            None => (None, "nothing was sent".to_owned()),
+        let Some(refusal) = &self.refusal else {
+            return self.unreachable(client);
         };
-        let message = format!("no node of {asked} served the call within {within:?}: {last}");
-        let next_step = self.last.as_ref().and_then(|status| tls::next_step(status));
-        // A node that refuses a certificate ends the connection, which may be all that is seen of it.
-        let tls = client.options().tls.as_ref();
-        let next_step = next_step.or_else(|| {
-            (reason.is_none() && tls.is_some_and(Tls::shows_certificate)).then_some(
-                "check that a majority of the nodes runs, and in their logs whether they refuse this \
-                 client's certificate",
-            )
-        });
-        Error::unavailable(reason, message)
-            .with_outcome_unknown(self.unknown)
-            .with_next_step(next_step)
+        let (asked, said) = (client.pool().shown(), said(refusal));
+        let reason = epoch_proto::reason_of(refusal);
+        // The node's advice to try again has been followed.
+        let advice = reason.map(|reason| format!("; {}", reason.next_step()));
+        let said = advice
+            .and_then(|advice| said.strip_suffix(&advice))
+            .unwrap_or(&said);
+        let message = format!("no node of {asked} served the call within {within:?}: {said}");
+        Error::unavailable(reason, message).with_outcome_unknown(self.unknown)
     }
+}
+
+/// The root cause of a transport failure: the layers above it only say "transport error".
+fn cause(status: &Status) -> String {
+    if tls::is_other_protocol(status) {
+        return "something else listens there".to_owned();
+    }
+    let causes = std::iter::successors(status.source(), |error| (*error).source());
+    causes
+        .last()
+        .map_or_else(|| said(status), ToString::to_string)
 }
 
 pub(crate) fn refused(status: &Status) -> Error {
@@ -164,7 +235,7 @@ pub(crate) fn said(status: &Status) -> String {
         "" => status.code().description().to_owned(),
         message => message.to_owned(),
     };
-    let mut source = std::error::Error::source(status);
+    let mut source = status.source();
     while let Some(error) = source {
         let cause = error.to_string();
         if !text.contains(&cause) {

@@ -16,6 +16,7 @@ use epoch_core::{Holder, OpenId, SessionId};
 use epoch_proto::v1;
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 
@@ -51,6 +52,8 @@ struct Inner {
     keeper: KeeperSlot,
     /// Of which a handle is left; none once the client is shut down.
     sessions: Mutex<Option<BTreeMap<SessionId, Arc<Shared>>>>,
+    /// Why a call has last reached no node.
+    unreachable: watch::Sender<Option<Error>>,
 }
 
 impl Client {
@@ -80,8 +83,31 @@ impl Client {
                 options,
                 keeper: KeeperSlot::default(),
                 sessions: Mutex::new(Some(BTreeMap::new())),
+                unreachable: watch::Sender::new(None),
             }),
         }
+    }
+
+    /// Resolves, with the cause, the next time a call has tried every endpoint and no node has answered.
+    /// The call itself goes on until its deadline, as the nodes may be restarting: use this to tell a
+    /// person why it takes so long.
+    pub fn unreachable(&self) -> impl Future<Output = Error> + Send + use<> {
+        let mut reports = self.inner.unreachable.subscribe();
+        async move {
+            let report = reports
+                .changed()
+                .await
+                .ok()
+                .and_then(|()| reports.borrow().clone());
+            match report {
+                Some(error) => error,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    pub(crate) fn report_unreachable(&self, error: Error) {
+        self.inner.unreachable.send_replace(Some(error));
     }
 
     pub(crate) fn keeper(&self) -> Keeper {
@@ -128,7 +154,7 @@ impl Client {
         &self.inner.options
     }
 
-    /// Opens a session that keeps itself alive. `ttl`: from 1 s to 24 h, in whole milliseconds. When
+    /// Opens a session that keeps itself alive. `ttl`: from 1 s to 24 h. When
     /// the future is dropped, or no answer comes in time, a session that was opened all the same is
     /// closed in the background.
     ///

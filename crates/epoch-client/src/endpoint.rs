@@ -82,6 +82,7 @@ impl FromStr for Endpoint {
     type Err = EndpointError;
 
     fn from_str(text: &str) -> Result<Self, EndpointError> {
+        let text = text.trim();
         let refused = || EndpointError {
             text: text.chars().take(ENDPOINT_BYTES_MAX).collect(),
         };
@@ -127,6 +128,7 @@ mod tests {
         for (text, shown) in [
             ("127.0.0.1:7600", "http://127.0.0.1:7600"),
             ("http://node-a:7600/", "http://node-a:7600"),
+            (" node-a:7600\n", "http://node-a:7600"),
             ("[::1]:7600", "http://[::1]:7600"),
             ("https://node-a:7600", "https://node-a:7600"),
         ] {

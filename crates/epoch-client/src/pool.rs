@@ -192,13 +192,14 @@ impl Pool {
         verdict
     }
 
-    /// The configured endpoints, for messages.
+    /// The configured endpoints.
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        self.configured.iter().map(|node| &node.endpoint)
+    }
+
+    /// The same, for messages.
     pub(crate) fn shown(&self) -> String {
-        let shown: Vec<_> = self
-            .configured
-            .iter()
-            .map(|node| node.endpoint.authority())
-            .collect();
+        let shown: Vec<_> = self.endpoints().map(Endpoint::authority).collect();
         shown.join(", ")
     }
 

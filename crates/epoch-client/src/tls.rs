@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
+use epoch_core::without_bom;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -42,7 +43,7 @@ impl Tls {
             None => config.with_no_client_auth(),
             Some((chain, key)) => {
                 let chain = certificates(chain, "the client's certificate")?;
-                let key = PrivateKeyDer::from_pem_slice(key).map_err(|_not_a_key| {
+                let key = PrivateKeyDer::from_pem_slice(without_bom(key)).map_err(|_not_a_key| {
                     Error::usage(
                         "the client's key is no unencrypted private key in PEM (BEGIN PRIVATE KEY)",
                     )
@@ -78,7 +79,7 @@ impl Tls {
 }
 
 fn certificates(pem: &[u8], whose: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
+    match CertificateDer::pem_slice_iter(without_bom(pem)).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) | Err(_) => Err(Error::usage(format!(
             "{whose} has no certificate in PEM (BEGIN CERTIFICATE), or a damaged one"
@@ -107,30 +108,39 @@ fn system_roots() -> RootCertStore {
     roots
 }
 
+type Cause = dyn std::error::Error + 'static;
+
 /// What to do about a failure, if TLS is why.
-pub(crate) fn next_step(failure: &(dyn std::error::Error + 'static)) -> Option<&'static str> {
-    let mut cause = Some(failure);
-    while let Some(error) = cause {
-        if let Some(error) = error.downcast_ref() {
-            return Some(next_step_after(error));
-        }
-        // HTTP/2's words for an alert of TLS, where it expected a frame.
-        if error.to_string().contains("frame with invalid size") {
-            return Some(
-                "check the address: what answers there does not speak plaintext HTTP/2. If it \
-                 serves TLS, write https://, or give its CA",
-            );
-        }
-        cause = below(error);
-    }
-    None
+pub(crate) fn next_step(failure: &Cause) -> Option<&'static str> {
+    causes(failure).find_map(|error| match error.downcast_ref() {
+        Some(error) => Some(next_step_after(error)),
+        None => is_not_http2(error).then_some(
+            "check the address: what answers there does not speak plaintext HTTP/2. If it is an epochd \
+             node that serves TLS, write https://, or give its CA",
+        ),
+    })
+}
+
+/// Whether the other end speaks another protocol, so that no request can have reached a node.
+pub(crate) fn is_other_protocol(failure: &Cause) -> bool {
+    causes(failure).any(|error| {
+        matches!(error.downcast_ref(), Some(rustls::Error::InvalidMessage(_)))
+            || is_not_http2(error)
+    })
+}
+
+/// HTTP/2's words for a TLS alert or an HTTP/1 response where it expected a frame.
+fn is_not_http2(error: &Cause) -> bool {
+    error.to_string().contains("frame with invalid size")
+}
+
+fn causes(failure: &Cause) -> impl Iterator<Item = &Cause> {
+    std::iter::successors(Some(failure), |error| below(*error))
 }
 
 /// What caused an error. An I/O error hides the one that it is made of, and names that one's source
 /// as its own.
-fn below<'a>(
-    error: &'a (dyn std::error::Error + 'static),
-) -> Option<&'a (dyn std::error::Error + 'static)> {
+fn below(error: &Cause) -> Option<&Cause> {
     match error.downcast_ref::<io::Error>() {
         Some(error) => error.get_ref().map(|inner| inner as _),
         None => error.source(),

@@ -81,7 +81,7 @@ fn read(path: &Path) -> Result<MetadataValue<Ascii>, TokenFileError> {
     match read {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(TokenError.into()),
         Err(error) => Err(error.into()),
-        Ok(_bytes) => Ok(header(text.trim())?),
+        Ok(_bytes) => Ok(header(epoch_core::trimmed(&text))?),
     }
 }
 

@@ -191,8 +191,8 @@ impl FromStr for OpenId {
         let refused = |form| IdError::malformed("open_id", text, form);
         match hyphenated(text) {
             Some(id) if is_placeholder(&id) => Err(refused(
-                "a random UUID: this one is a placeholder, which other programs send too; make a new one \
-                 for each session (uuidgen)",
+                "a random UUID: this one is a placeholder, which other programs send too; make your own \
+                 with uuidgen",
             )),
             Some(id) => Ok(Self(id)),
             None => Err(refused("a hyphenated UUID")),

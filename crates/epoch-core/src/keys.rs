@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 
 use crate::id::sha256;
 use crate::json;
+use crate::text::without_bom;
 
 /// Longest JWKS document, in bytes; a longer one is refused before it is parsed.
 pub const JWKS_BYTES_MAX: usize = 64 * 1024;
@@ -225,7 +226,8 @@ impl KeySet {
                 len: document.len(),
             });
         }
-        let map = json::object(document).map_err(|detail| KeySetError::Malformed { detail })?;
+        let map = json::object(without_bom(document))
+            .map_err(|detail| KeySetError::Malformed { detail })?;
         let list = map
             .get("keys")
             .and_then(Value::as_array)

@@ -45,6 +45,7 @@ mod root_key;
 mod sign;
 mod signed_bundle;
 mod statement;
+mod text;
 mod thumbprint;
 mod trust;
 mod trust_error;
@@ -103,6 +104,7 @@ pub use root_key::{FirstTerms, ROOT_KEY_BYTES_MAX, RootKey, RootKeyError, RootKe
 pub use sign::{SigningKey, SigningKeyError};
 pub use signed_bundle::SignedBundle;
 pub use statement::{MAX_FUTURE_S_MAX, Statement, StatementError, StatementKind};
+pub use text::{trimmed, without_bom};
 pub use thumbprint::{HOLDER_JWK_BYTES_MAX, HolderJwkError, Thumbprint};
 pub use trust::{StoredTrustError, TRUST_BYTES_MAX, Trust};
 pub use trust_error::TrustError;

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use crate::id::ClusterId;
 use crate::json;
 use crate::keys::VerifyingKey;
+use crate::text::trimmed;
 
 const START: &str = "epochd-root:";
 
@@ -40,6 +41,7 @@ impl fmt::Display for Pin {
 impl FromStr for Pin {
     type Err = PinError;
     fn from_str(text: &str) -> Result<Self, PinError> {
+        let text = trimmed(text);
         let parse = || {
             let (cluster, root) = text.strip_prefix(START)?.split_once(':')?;
             let pin = Self {
@@ -65,13 +67,18 @@ mod tests {
         let pin = testing::pin();
         let text = pin.to_string();
         assert!(text.starts_with("epochd-root:018f4d1c-0000-7000-8000-00000000000a:"));
-        assert_eq!(text.parse(), Ok(pin));
+        for read in [
+            text.clone(),
+            format!("{text}\n"),
+            format!("\u{feff}{text}\r\n"),
+        ] {
+            assert_eq!(read.parse(), Ok(pin.clone()));
+        }
         for bad in [
             String::new(),
             text.to_uppercase(),
             text.replace("018f", "018F"),
             format!("{text}="),
-            format!("{text}\n"),
             text.replace("epochd-root", "epochd"),
             text.replace(":018f", ":"),
             text.get(..text.len() - 1).unwrap().to_owned(),

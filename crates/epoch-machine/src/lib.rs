@@ -69,11 +69,12 @@ pub use record::{
 pub use restore::{NewLife, RestoreError};
 pub use rows::SpentUse;
 pub use state::{
-    AUDIT_KEPT, AuditPage, BUNDLES_MAX, CERTIFICATE_LIFE_S, Counts, GRANTS_MAX, HeldState,
-    KEYS_OF_NODE_MAX, KeyStanding, LIMITED_MAX, NodeKey, NodeNeeded, OFFERS_MAX, PERMISSIONS_MAX,
-    PERMISSIONS_OF_ONE_MAX, Page, PermissionPage, QUEUE_MAX, QueuedWait, RECORD_BYTES_MAX,
-    RETIRED_KEPT, Requested, SESSIONS_MAX, SPENT_IDS_KEPT, ScopeState, SessionItem, SessionPage,
-    SessionPlace, SessionState, State, TOKENS_MAX, TOKENS_OF_ONE_MAX, WAITS_MAX,
+    AHEAD_MS_MAX, AUDIT_KEPT, AuditPage, BUNDLES_MAX, CERTIFICATE_LIFE_S, Counts, GRANTS_MAX,
+    HeldState, KEYS_OF_NODE_MAX, KeyStanding, LIMITED_MAX, NodeKey, NodeNeeded, OFFERS_MAX,
+    PERMISSIONS_MAX, PERMISSIONS_OF_ONE_MAX, Page, PermissionPage, QUEUE_MAX, QueuedWait,
+    RECORD_BYTES_MAX, RETIRED_KEPT, Requested, SESSIONS_MAX, SPENT_IDS_KEPT, ScopeState,
+    SessionItem, SessionPage, SessionPlace, SessionState, State, TOKENS_MAX, TOKENS_OF_ONE_MAX,
+    WAITS_MAX,
 };
 pub use terms::{
     LockDelay, METADATA_BYTES_MAX, Metadata, MetadataError, Terms, WAIT_MS_MAX, Wait, WaitError,

@@ -269,7 +269,7 @@ pub enum Refusal {
         epoch: Epoch,
     },
     /// The request id asked for something else before.
-    #[error("the request id was used before, for another scope or on other terms")]
+    #[error("the request id was used before, with another scope, lock_delay or metadata")]
     RequestIdReused,
     /// The open id is of a live session with another holder, TTL, stall limit or holder key.
     #[error("the open_id is of a live session with another holder, ttl, stall_limit or holder key")]

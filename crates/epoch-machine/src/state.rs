@@ -27,7 +27,7 @@ pub use admin::{AuditPage, PermissionPage};
 pub use read::{HeldState, Page, QueuedWait, ScopeState, SessionItem, SessionPage, SessionPlace};
 pub use request::Requested;
 pub(crate) use trust::VERIFIES_S;
-pub use trust::{CERTIFICATE_LIFE_S, KeyStanding, NodeKey, NodeNeeded};
+pub use trust::{AHEAD_MS_MAX, CERTIFICATE_LIFE_S, KeyStanding, NodeKey, NodeNeeded};
 
 /// Stands for the bounds that this crate's own tests could not reach in reasonable time.
 const FEW: usize = 5_000;

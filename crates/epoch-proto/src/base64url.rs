@@ -1,7 +1,7 @@
-//! Bytes in JSON: base64url without padding.
+//! Bytes in JSON: written as base64url without padding, read in either alphabet, padded or not.
 
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{URL_SAFE, URL_SAFE_NO_PAD};
 use serde::{Deserialize, Deserializer, Serializer, de};
 
 /// Writes the text.
@@ -18,12 +18,19 @@ pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S:
 /// Reads the text.
 ///
 /// # Errors
-/// Anything else, padding included.
+/// It is not base64.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     let text = String::deserialize(deserializer)?;
-    URL_SAFE_NO_PAD
-        .decode(text)
-        .map_err(|error| de::Error::custom(format!("not base64url without padding: {error}")))
+    // `base64` on the command line breaks its lines.
+    let text: String = text.split_ascii_whitespace().collect();
+    let engine = if text.ends_with('=') {
+        URL_SAFE
+    } else {
+        URL_SAFE_NO_PAD
+    };
+    engine
+        .decode(text.replace('+', "-").replace('/', "_"))
+        .map_err(|error| de::Error::custom(format!("it is not base64 or base64url ({error})")))
 }
 
 /// The same for bytes that may be absent.
@@ -50,7 +57,7 @@ pub mod option {
     /// Reads the text.
     ///
     /// # Errors
-    /// Anything else, padding included.
+    /// It is not base64.
     pub fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<Vec<u8>>, D::Error> {
@@ -64,7 +71,7 @@ mod tests {
     use crate::v1::{PutRecordRequest, Record};
 
     #[test]
-    fn bytes_survive_and_padding_is_refused() {
+    fn bytes_survive_and_are_read_in_both_alphabets_padded_or_not() {
         let put = PutRecordRequest {
             value: vec![0xfb, 0xff, 0],
             ..PutRecordRequest::default()
@@ -75,7 +82,12 @@ mod tests {
             serde_json::from_value::<PutRecordRequest>(json).unwrap(),
             put
         );
-        for text in ["-_8A=", "+/8A", "-_8A5"] {
+        for text in ["-_8", "-_8=", "+/8", "+/8=", "+/\n8=\n"] {
+            let json = serde_json::json!({ "value": text });
+            let read: PutRecordRequest = serde_json::from_value(json).unwrap();
+            assert_eq!(read.value, [0xfb, 0xff], "{text}");
+        }
+        for text in ["-_8A=", "{}", "-_8A5"] {
             let json = serde_json::json!({ "value": text });
             assert!(
                 serde_json::from_value::<PutRecordRequest>(json).is_err(),

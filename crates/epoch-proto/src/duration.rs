@@ -6,19 +6,72 @@ use serde::{Deserialize, Deserializer, Serializer, de};
 /// Longest duration that is taken, in milliseconds: a year. Every field has a tighter bound.
 const DURATION_MS_MAX: u64 = 366 * 24 * 3_600 * 1_000;
 
-/// As a whole number of milliseconds; `None` when negative, not whole, or longer than a year.
+/// Why a text is not a duration.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ParseError {
+    /// `M` means minutes to some and months to others.
+    #[error("the unit M is ambiguous: write m for minutes, or d for days")]
+    AmbiguousUnit,
+    /// It is negative, or too long to count.
+    #[error("it is negative or too long")]
+    OutOfRange,
+    /// Anything else.
+    #[error("write a number and a unit (ms, s, m, h or d), as in 10s, 4.5s or 1m 30s")]
+    Malformed,
+}
+
+/// Reads a duration as people and programs write it: `10s`, `4.98s`, `1m 30s`, `2 Hours`, `1e-05s`.
+/// Every flag and every JSON field goes through here.
+///
+/// # Errors
+/// It is none, or its unit is `M`.
+pub fn parse(text: &str) -> Result<std::time::Duration, ParseError> {
+    let text: String = text.split_whitespace().collect();
+    let mut sum = std::time::Duration::ZERO;
+    if text == "0" {
+        return Ok(sum);
+    }
+    // `humantime` knows the units. Its parser refuses more than nine decimals, and panics on a sum
+    // of exactly 2^64 seconds.
+    let mut rest = text.as_str();
+    loop {
+        let starts_unit = |letter: char| letter.is_alphabetic() && !matches!(letter, 'e' | 'E');
+        let (number, after) = rest.split_at(rest.find(starts_unit).ok_or(ParseError::Malformed)?);
+        let unit_end = after.find(|letter: char| !letter.is_alphabetic());
+        let unit;
+        (unit, rest) = after.split_at(unit_end.unwrap_or(after.len()));
+        if unit == "M" {
+            return Err(ParseError::AmbiguousUnit);
+        }
+        let unit = humantime::parse_duration(&format!("1{}", unit.to_lowercase()));
+        let (Ok(number), Ok(unit)) = (number.parse::<f64>(), unit) else {
+            return Err(ParseError::Malformed);
+        };
+        let part = std::time::Duration::try_from_secs_f64(number * unit.as_secs_f64()).ok();
+        sum = part
+            .and_then(|part| sum.checked_add(part))
+            .ok_or(ParseError::OutOfRange)?;
+        if rest.is_empty() {
+            return Ok(sum);
+        }
+    }
+}
+
+/// In milliseconds, rounded up: a wait never becomes no wait, and a lease never gets shorter.
+#[must_use]
+pub fn ceil_ms(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
+/// In milliseconds, rounded up; `None` when negative or longer than a year.
 #[must_use]
 pub fn to_ms(duration: &Duration) -> Option<u64> {
     let seconds = u64::try_from(duration.seconds).ok()?;
     let nanos = u32::try_from(duration.nanos)
         .ok()
         .filter(|nanos| *nanos < 1_000_000_000)?;
-    if nanos % 1_000_000 != 0 {
-        return None;
-    }
-    let ms = seconds
-        .checked_mul(1_000)?
-        .checked_add(u64::from(nanos / 1_000_000))?;
+    let ms = ceil_ms(std::time::Duration::new(seconds, nanos));
     (ms <= DURATION_MS_MAX).then_some(ms)
 }
 
@@ -32,7 +85,8 @@ pub fn from_ms(ms: u64) -> Duration {
     }
 }
 
-/// Writes `"10s"`.
+/// Writes whole seconds as `"300s"`, which protobuf's JSON reads too, and others as `"4s 980ms"`: a
+/// reader of whole numbers with units would misread `"4.980s"`.
 ///
 /// # Errors
 /// The serializer's own.
@@ -42,6 +96,9 @@ pub fn serialize<S: Serializer>(
 ) -> Result<S::Ok, S::Error> {
     match duration {
         None => serializer.serialize_none(),
+        Some(Duration { seconds, nanos: 0 }) => {
+            serializer.collect_str(&format_args!("{}s", seconds.max(&0)))
+        }
         Some(duration) => {
             let seconds = u64::try_from(duration.seconds).unwrap_or(0);
             let nanos = u32::try_from(duration.nanos).unwrap_or(0).min(999_999_999);
@@ -51,7 +108,7 @@ pub fn serialize<S: Serializer>(
     }
 }
 
-/// Reads `"10s"`, `"1m 30s"`, `"500ms"`.
+/// Reads what [`parse`] does.
 ///
 /// # Errors
 /// Anything else.
@@ -61,11 +118,8 @@ pub fn deserialize<'de, D: Deserializer<'de>>(
     let Some(text) = Option::<String>::deserialize(deserializer)? else {
         return Ok(None);
     };
-    let parsed = humantime::parse_duration(&text).map_err(|error| {
-        de::Error::custom(format!(
-            "{text:?} is not a duration ({error}); write \"10s\""
-        ))
-    })?;
+    let parsed = parse(&text)
+        .map_err(|error| de::Error::custom(format!("{text:?} is not a duration: {error}")))?;
     Ok(Some(Duration {
         seconds: i64::try_from(parsed.as_secs()).map_err(de::Error::custom)?,
         nanos: i32::try_from(parsed.subsec_nanos()).map_err(de::Error::custom)?,
@@ -84,34 +138,64 @@ mod tests {
     }
 
     #[test]
-    fn negative_fractional_and_endless_durations_are_refused() {
-        assert_eq!(
-            to_ms(&Duration {
-                seconds: -1,
-                nanos: 0
-            }),
-            None
-        );
-        assert_eq!(
-            to_ms(&Duration {
-                seconds: 1,
-                nanos: -1
-            }),
-            None
-        );
-        assert_eq!(
-            to_ms(&Duration {
-                seconds: 1,
-                nanos: 1
-            }),
-            None
-        );
-        assert_eq!(
-            to_ms(&Duration {
-                seconds: i64::MAX,
-                nanos: 0
-            }),
-            None
-        );
+    fn parts_of_a_millisecond_are_rounded_up_and_what_is_out_of_range_is_refused() {
+        for (seconds, nanos, ms) in [
+            (1, 1, Some(1_001)),
+            (0, 400_000, Some(1)),
+            (-1, 0, None),
+            (1, -1, None),
+            (i64::MAX, 0, None),
+        ] {
+            assert_eq!(to_ms(&Duration { seconds, nanos }), ms);
+        }
+    }
+
+    #[test]
+    fn ordinary_spellings_are_read() {
+        for (text, micros) in [
+            ("0", 0),
+            ("10s", 10_000_000),
+            (" 10 Seconds\n", 10_000_000),
+            ("4.98s", 4_980_000),
+            ("4.983721971511841s", 4_983_721),
+            ("1e-05s", 10),
+            ("250µs", 250),
+            ("1m 30s", 90_000_000),
+            ("1h30m", 5_400_000_000),
+            ("1.1H", 3_960_000_000),
+            ("86400000ms", 86_400_000_000),
+            ("1month", 2_630_016_000_000),
+        ] {
+            assert_eq!(parse(text).unwrap().as_micros(), micros, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_duration_is_refused_with_its_cause() {
+        for (text, error) in [
+            ("5M", ParseError::AmbiguousUnit),
+            ("1h 30M", ParseError::AmbiguousUnit),
+            ("-1s", ParseError::OutOfRange),
+            ("1e400s", ParseError::OutOfRange),
+            ("18446744073709551615s 1000ms", ParseError::OutOfRange),
+            ("", ParseError::Malformed),
+            ("10", ParseError::Malformed),
+            ("1m30", ParseError::Malformed),
+            ("s", ParseError::Malformed),
+            ("infs", ParseError::Malformed),
+            ("1,5s", ParseError::Malformed),
+            ("10 parsecs", ParseError::Malformed),
+        ] {
+            assert_eq!(parse(text), Err(error), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_written_is_read_by_the_parser_of_the_first_release() {
+        for (ms, text) in [(0, "0s"), (300_000, "300s"), (4_980, "4s 980ms")] {
+            let written = serialize(&Some(from_ms(ms)), serde_json::value::Serializer);
+            assert_eq!(written.unwrap(), text);
+            assert_eq!(ceil_ms(humantime::parse_duration(text).unwrap()), ms);
+        }
     }
 }

@@ -80,8 +80,8 @@ pub fn http_status(reason: Reason) -> u16 {
         | Reason::PermissionLimit
         | Reason::WatchLimit
         | Reason::Overloaded
-        | Reason::RateLimited
-        | Reason::TooLarge => 429,
+        | Reason::RateLimited => 429,
+        Reason::TooLarge => 413,
         Reason::NoLeader | Reason::NoQuorum | Reason::ClockUntrusted | Reason::ClockPoisoned => 503,
         Reason::InvalidArgument => 400,
         Reason::Unimplemented => 501,

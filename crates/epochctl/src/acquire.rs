@@ -7,6 +7,7 @@ use epoch_core::{Epoch, Reason, RequestId, Scope, TextKind};
 use epoch_proto::v1;
 
 use crate::args::{Acquire, CancelWait};
+use crate::escape::shell_word;
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::files::read_text;
 use crate::output::{Output, or_dash, pairs};
@@ -150,7 +151,8 @@ fn interrupted(ended: Option<Result<(), Error>>, wait: &v1::CancelWaitRequest) -
              what it is granted may stay with the session until that ends"
         ),
         next_step: format!(
-            "cancel it with `epochctl cancel-wait '{scope}' --request-id {}`, or close the session",
+            "cancel it with `epochctl cancel-wait {} --request-id {}`, or close the session",
+            shell_word(scope),
             wait.request_id
         ),
     }

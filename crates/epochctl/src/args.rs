@@ -16,11 +16,13 @@ mod secret;
 mod session;
 mod verify;
 
+use std::ffi::OsStr;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, Options};
+use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, EndpointError, Options};
+use epoch_proto::duration;
 
 pub(crate) use backup::BackupCommand;
 pub(crate) use connection::Connection;
@@ -46,7 +48,7 @@ use crate::exit::Failure;
 
 /// The bounds of a session's TTL, and of its stall limit. Waits and lock delays have the upper one.
 const TTL_MIN: Duration = Duration::from_secs(1);
-const TTL_MAX: Duration = Duration::from_secs(24 * 3_600);
+pub(crate) const TTL_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// The command line of epochd: sessions, epochs and certificates.
 #[derive(Debug, Parser)]
@@ -58,11 +60,11 @@ pub(crate) struct Args {
         long,
         global = true,
         env = "EPOCHCTL_ENDPOINTS",
-        value_delimiter = ',',
+        value_parser = endpoints,
         value_name = "HOST:PORT,…",
         default_value = "127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602"
     )]
-    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) endpoints: Vec<Endpoints>,
 
     /// How results are printed: a table to read, or JSON with stable names.
     #[arg(
@@ -92,6 +94,11 @@ Exit codes: 0 ok, 1 error, 2 usage, 3 held or timed out, 4 superseded or expired
 failure of its own), 126 (cannot execute) and 127 (not found).";
 
 impl Args {
+    /// Reads the arguments and the environment of this process.
+    pub(crate) fn read() -> Result<Self, clap::Error> {
+        Self::from_arg_matches(&without_empty_variables(Self::command()).try_get_matches()?)
+    }
+
     /// How the nodes are called.
     pub(crate) fn options(&self) -> Result<Options, Failure> {
         Ok(Options {
@@ -159,7 +166,7 @@ pub(crate) enum Command {
     Permission(PermissionCommand),
     /// List what operators did, or what was denied, newest first (for operators).
     Audit(Audit),
-    /// Show the nodes, who leads, and how far this node has applied.
+    /// Show the nodes, the leader and the clocks, as one node sees them. Exits with 6 without a leader.
     Status,
     /// See who is in the cluster, and change it (for operators).
     #[command(subcommand)]
@@ -200,39 +207,53 @@ pub(crate) enum VersionCommand {
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {
-    let ttl = humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; write a duration as in 10s"))?;
-    if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
-        return Err("it is from 1s to 24h".to_owned());
+    let ttl = positive(text)?;
+    match (TTL_MIN..=TTL_MAX).contains(&ttl) {
+        true => Ok(ttl),
+        false => Err("it is from 1s to 24h".to_owned()),
     }
-    whole_ms(ttl)
 }
 
 /// A wait or a lock delay.
 fn up_to_a_day(text: &str) -> Result<Duration, String> {
     let duration = positive(text)?;
-    if duration > TTL_MAX {
-        return Err("it is at most 24h".to_owned());
-    }
-    whole_ms(duration)
-}
-
-/// The API takes whole milliseconds only.
-fn whole_ms(duration: Duration) -> Result<Duration, String> {
-    match duration.subsec_nanos() % 1_000_000 {
-        0 => Ok(duration),
-        _part => Err("it is in whole milliseconds".to_owned()),
+    match duration <= TTL_MAX {
+        true => Ok(duration),
+        false => Err("it is at most 24h".to_owned()),
     }
 }
 
 fn positive(text: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; write a duration as in 10s"))?;
-    if duration.is_zero() {
-        Err("it must be longer than nothing".to_owned())
-    } else {
-        Ok(duration)
+    match duration::parse(text).map_err(|error| error.to_string())? {
+        Duration::ZERO => Err("it must be more than zero".to_owned()),
+        duration => Ok(duration),
     }
+}
+
+/// One value of `--endpoints`: addresses with commas or spaces between them.
+#[derive(Debug, Clone)]
+pub(crate) struct Endpoints(pub(crate) Vec<Endpoint>);
+
+fn endpoints(text: &str) -> Result<Endpoints, EndpointError> {
+    let parts = text.split(',').flat_map(str::split_whitespace);
+    parts
+        .map(str::parse)
+        .collect::<Result<_, _>>()
+        .map(Endpoints)
+}
+
+/// An empty environment variable counts as unset: templates and unit files leave them so. An empty
+/// open id is still refused, as a worker would silently lose its identity.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let is_empty = |name: &OsStr| {
+        name != "EPOCHCTL_OPEN_ID" && std::env::var(name).is_ok_and(|value| value.trim().is_empty())
+    };
+    command
+        .mut_args(|arg| match arg.get_env().is_some_and(is_empty) {
+            true => arg.env(None),
+            false => arg,
+        })
+        .mut_subcommands(without_empty_variables)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Chains of trust bundles, as documents and as the cluster tells them.
 
 use epoch_client::Client;
-use epoch_core::{Pin, SignedBundle, StatementError, Trust};
+use epoch_core::{Pin, SignedBundle, StatementError, Trust, without_bom};
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
@@ -60,7 +60,7 @@ impl Chain {
             )));
         }
         let document: ChainDocument =
-            serde_json::from_slice(document).map_err(|error| malformed(&error))?;
+            serde_json::from_slice(without_bom(document)).map_err(|error| malformed(&error))?;
         let bundles = document.bundles.iter();
         let bundles: Result<Vec<_>, _> = bundles.map(|text| SignedBundle::parse(text)).collect();
         let bundles = bundles.map_err(|error| malformed(&error))?;

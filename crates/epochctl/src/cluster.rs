@@ -3,47 +3,89 @@
 use std::time::Duration;
 
 use epoch_client::Client;
+use epoch_core::Reason;
 use epoch_proto::v1;
 
 use crate::args::LeaderCommand;
 use crate::exit::Failure;
 use crate::output::{Output, or_dash, pairs, rows};
 
+/// Fails without a leader, after it has shown what the answering node sees.
 pub(crate) async fn status(client: &Client, output: Output) -> Result<(), Failure> {
-    let status = client.status().await?;
-    output.result(&status, || {
-        let head = [
-            ("cluster", status.cluster_id.clone()),
-            ("incarnation", status.incarnation.clone()),
-            ("term", status.term.to_string()),
-            ("leader", or_dash(status.leader.as_ref())),
-            ("answered by", status.node.to_string()),
-            ("applied", status.applied.to_string()),
-            ("ready", or_yes(status.not_ready.as_deref())),
-        ];
-        let clock = status.clock.iter().flat_map(clock);
-        let rollback = status
-            .rollback
-            .iter()
-            .map(|why| ("rolled back", why.clone()));
-        let head = pairs(head.into_iter().chain(clock).chain(rollback));
-        let row = |node: &v1::Node| {
-            let [client, peer, admin] = [&node.client, &node.peer, &node.admin].map(Clone::clone);
-            // What a node can read is known while it is heard.
-            let state = match (node.formats.is_some(), node.stalled) {
-                (false, _) => "unheard",
-                (true, true) => "stalled",
-                (true, false) => "up",
-            };
-            let [id, role, state] = [node.id.to_string(), node.role.clone(), state.to_owned()];
-            [id, role, state, client, peer, admin]
-        };
-        let nodes = rows(
-            ["NODE", "ROLE", "STATE", "CLIENT", "PEER", "ADMIN"],
-            status.nodes.iter().map(row),
-        );
-        format!("{head}\n\n{nodes}")
+    let status = tokio::select! {
+        biased;
+        unreachable = client.unreachable() => Err(unreachable),
+        status = client.status() => status,
+    }?;
+    output.result(&status, || shown(&status))?;
+    if status.leader.is_some() {
+        return Ok(());
+    }
+    let why = status.not_ready.as_deref().unwrap_or("no leader is known");
+    let down = status.nodes.iter().filter(|node| state(node) == "unheard");
+    let down: Vec<_> = down
+        .map(|node| format!("node {} ({})", node.id, node.peer))
+        .collect();
+    let is_lost = |node: &v1::Node| node.id == status.node && state(node) == "lost";
+    let next_step = if status.nodes.iter().any(is_lost) {
+        "ask another node with --endpoints, and replace this one".to_owned()
+    } else if down.is_empty() {
+        "an election takes about a second: try again".to_owned()
+    } else {
+        format!("start {}, or check the network", down.join(" and "))
+    };
+    let message = format!("node {} has no leader: {why}", status.node);
+    Err(Failure {
+        next_step,
+        ..Failure::refused(Reason::NoLeader, message)
     })
+}
+
+fn shown(status: &v1::StatusResponse) -> String {
+    let head = [
+        ("cluster", status.cluster_id.clone()),
+        ("incarnation", status.incarnation.clone()),
+        ("term", status.term.to_string()),
+        ("leader", or_dash(status.leader.as_ref())),
+        ("answered by", status.node.to_string()),
+        ("applied", status.applied.to_string()),
+        ("ready", or_yes(status.not_ready.as_deref())),
+    ];
+    let clock = status
+        .clock
+        .iter()
+        .flat_map(|its| clock(its, &status.nodes));
+    let rollback = status
+        .rollback
+        .iter()
+        .map(|why| ("rolled back", why.clone()));
+    let head = pairs(head.into_iter().chain(clock).chain(rollback));
+    let row = |node: &v1::Node| {
+        let id = node.id.to_string();
+        [
+            &*id,
+            &node.role,
+            state(node),
+            &node.client,
+            &node.peer,
+            &node.admin,
+        ]
+        .map(str::to_owned)
+    };
+    let nodes = rows(
+        ["NODE", "ROLE", "STATE", "CLIENT", "PEER", "ADMIN"],
+        status.nodes.iter().map(row),
+    );
+    format!("{head}\n\n{nodes}")
+}
+
+/// Nodes of the first release send no state. They name the formats of the peers that they hear.
+fn state(node: &v1::Node) -> &str {
+    match node.state.as_str() {
+        "" if node.formats.is_some() => "up",
+        "" => "unheard",
+        state => state,
+    }
 }
 
 fn or_yes(not_ready: Option<&str>) -> String {
@@ -98,23 +140,31 @@ pub(crate) async fn raise_version(client: &Client, output: Output) -> Result<(),
 }
 
 /// What an operator has to know of the clocks.
-fn clock(clock: &v1::Clock) -> [(&'static str, String); 3] {
+fn clock(clock: &v1::Clock, nodes: &[v1::Node]) -> [(&'static str, String); 3] {
     let ahead = clock.peers_ahead_ms.iter();
     let ahead: Vec<_> = ahead
         .map(|(node, ms)| format!("node {node} {ms:+} ms"))
         .collect();
-    let standing = match (clock.standing.as_str(), clock.knows_time) {
-        ("agrees", _) => "agrees with a majority of voters",
-        ("off", _) => "off from a majority of voters: this node does not lead; set it right",
-        (_, true) => {
-            "no majority of voters agrees: the time goes on as it was last known; set the clocks right"
+    let voters = nodes.iter().filter(|node| node.role != "learner");
+    let reachable = voters
+        .clone()
+        .filter(|node| !matches!(state(node), "unheard" | "lost"))
+        .count();
+    let voters = voters.count();
+    let too_few = reachable * 2 <= voters;
+    let standing = match clock.standing.as_str() {
+        "agrees" => "agrees with a majority of voters".to_owned(),
+        "off" => "off from a majority of voters: this node does not lead; set it right".to_owned(),
+        _ if too_few => {
+            format!("cannot be compared: only {reachable} of {voters} voters reachable")
         }
-        (_, false) => {
-            "no majority of voters agrees: as the leader this node gives no epoch; set the clocks right"
+        _ if clock.knows_time => "no majority of voters agrees: set the clocks right".to_owned(),
+        _ => {
+            "no majority of voters agrees, so no epoch is granted: set the clocks right".to_owned()
         }
     };
     let guard = if clock.guards {
-        "an epoch lost with rolled-back disks cannot come back".to_owned()
+        "active".to_owned()
     } else if clock.poisoned {
         format!(
             "the cluster's time is {} ahead: no epoch is given; wait, or see `epochctl statement make clock --help`",
@@ -125,12 +175,14 @@ fn clock(clock: &v1::Clock) -> [(&'static str, String); 3] {
             "inactive: the cluster's time is {} ahead of real time",
             ahead_text(clock.ahead_ms)
         )
+    } else if too_few {
+        "inactive until a majority is reachable".to_owned()
     } else {
         "inactive until the clocks agree".to_owned()
     };
     let ahead = (!ahead.is_empty()).then(|| ahead.join(", "));
     [
-        ("clock", standing.to_owned()),
+        ("clock", standing),
         ("others' clocks", or_dash(ahead.as_ref())),
         ("clock guard", guard),
     ]

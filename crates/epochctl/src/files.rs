@@ -35,7 +35,7 @@ pub(crate) fn read_text(given: &str, what: &str, bytes_max: usize) -> Result<Str
     };
     let not_text = |_| Failure::usage(format!("the {what} is not text"), "check it");
     let text = String::from_utf8(bytes).map_err(not_text)?;
-    Ok(text.trim().to_owned())
+    Ok(epoch_core::trimmed(&text).to_owned())
 }
 
 /// All of it, up to two bytes more than are taken: one for a line's end, and one so that what is

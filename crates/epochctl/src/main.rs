@@ -8,6 +8,7 @@ mod audit;
 mod backup;
 mod chain;
 mod cluster;
+mod escape;
 mod exit;
 mod files;
 mod grant;
@@ -31,9 +32,10 @@ mod watch;
 
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use clap::{CommandFactory as _, Parser as _};
-use epoch_client::{Client, Options};
+use clap::CommandFactory as _;
+use epoch_client::{Client, Error, Options};
 
 use crate::args::{Args, BackupCommand, Command, VersionCommand};
 use crate::exit::Failure;
@@ -50,7 +52,7 @@ fn run_to_the_end() -> ExitCode {
     let given: Vec<_> = std::env::args_os()
         .map(|arg| arg.to_string_lossy().into_owned())
         .collect();
-    let args = match Args::try_parse() {
+    let args = match Args::read() {
         Ok(args) => args,
         Err(error) => return args::refused(error, &given),
     };
@@ -93,7 +95,16 @@ async fn dispatch(args: Args, output: Output) -> Result<ExitCode, Failure> {
         command,
         ..
     } = args;
-    let client = || Client::connect(endpoints, options).map_err(Failure::from);
+    let endpoints = endpoints.into_iter().flat_map(|given| given.0);
+    let is_status = matches!(command, Command::Status);
+    let client = || {
+        let client = Client::connect(endpoints, options)?;
+        // `status` does not wait for nodes to come up.
+        if !is_status {
+            tokio::spawn(note_retries(client.unreachable(), deadline, output));
+        }
+        Ok(client)
+    };
     match command {
         Command::Session(command) => session::session(&client()?, output, command).await?,
         Command::Acquire(command) => acquire::acquire(&client()?, output, *command).await?,
@@ -136,4 +147,14 @@ async fn dispatch(args: Args, output: Output) -> Result<ExitCode, Failure> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says at once, and once only, why a command is about to take long.
+async fn note_retries(
+    unreachable: impl Future<Output = Error>,
+    deadline: Duration,
+    output: Output,
+) {
+    let (why, deadline) = (unreachable.await, humantime::format_duration(deadline));
+    output.note(&format!("{why}; trying again (--deadline is {deadline})"));
 }

@@ -9,6 +9,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use crate::args::{Addresses, MemberCommand};
+use crate::escape;
 use crate::exit::Failure;
 use crate::output::{Output, or_dash, pairs, rows};
 
@@ -84,9 +85,8 @@ async fn add(client: &Client, output: Output, addresses: Addresses) -> Result<No
         ])
     })?;
     output.note(
-        "make its folder, where the key of the peers' CA is: epochd join TOKEN --data-dir DIR \
-         --peer-ca-cert peer-ca.pem --peer-ca-key peer-ca-key.pem; then, on its host: epochd serve \
-         --data-dir DIR",
+        "next, on the machine with the peer CA's key: epochd join TOKEN --data-dir DIR --peer-ca-cert \
+         FILE --peer-ca-key FILE. Then copy DIR to the new host, and run there: epochd serve --data-dir DIR",
     );
     Ok(added.node)
 }
@@ -116,17 +116,22 @@ async fn replace(
     addresses: Addresses,
 ) -> Result<(), Failure> {
     let members = client.members().await?.members;
-    let is_there = |member: &v1::Member| {
+    let is_at = |member: &v1::Member| {
         let its = [&member.client, &member.peer, &member.admin];
-        its == [&addresses.client, &addresses.peer, &addresses.admin] && member.role != "learner"
+        its == [&addresses.client, &addresses.peer, &addresses.admin]
     };
-    let new = match members.iter().find(|member| is_there(member)) {
-        // It was interrupted after the last step but one.
-        Some(member) if member.id != old => member.id,
-        _ if members.iter().any(|member| member.id == old) => {
-            add(client, output, addresses).await?
-        }
-        _ => {
+    let has_old = members.iter().any(|member| member.id == old);
+    // A second call finds the node of the first. Once that runs or votes, its join token is of no more use.
+    let is_started = |member: &v1::Member| {
+        member.role != "learner" || has_old && !matches!(member.state.as_str(), "unheard" | "lost")
+    };
+    let started = members
+        .iter()
+        .find(|member| member.id != old && is_at(member) && is_started(member));
+    let new = match started {
+        Some(member) => member.id,
+        None if has_old => add(client, output, addresses).await?,
+        None => {
             let message = format!("there is no member {old}");
             return Err(Failure::usage(message, "see `epochctl member list`"));
         }
@@ -144,7 +149,7 @@ async fn replace(
         let its = answer.members.iter().find(|member| member.id == new);
         bar.set_length(answer.last);
         bar.set_position(its.and_then(|its| its.matched).unwrap_or(0));
-        bar.set_message(why.clone());
+        bar.set_message(escape::line(&why));
         // Off a terminal there is no bar.
         if bar.is_hidden() && said.as_ref() != Some(&why) {
             output.note(&why);

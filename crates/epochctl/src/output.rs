@@ -1,7 +1,7 @@
 //! Data on stdout, messages on stderr.
 
 use std::fmt::Display;
-use std::io::{ErrorKind, Write as _};
+use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use comfy_table::{Table, presets};
@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 
 use crate::args::Format;
 use crate::exit::Failure;
-use crate::messages;
+use crate::{escape, messages};
 
 /// Prints results and failures in the chosen format.
 #[derive(Debug, Clone, Copy)]
@@ -58,20 +58,27 @@ impl Output {
         table: impl FnOnce() -> String,
     ) -> Result<String, Failure> {
         let text = match self.format {
-            Format::Table => table(),
-            Format::Json => serde_json::to_string(message).map_err(|error| {
+            Format::Table => escape::lines(&table()),
+            Format::Json => escape::json(&serde_json::to_string(message).map_err(|error| {
                 Failure::local(
                     format!("the answer cannot be written as JSON: {error}"),
                     "report it",
                 )
-            })?,
+            })?),
         };
         Ok(format!("{text}\n"))
     }
 
-    /// Prints `message` as one line of JSON, or else bytes as they are.
+    /// Prints `message` as one line of JSON, or else bytes: escaped for a terminal, as they are for a
+    /// pipe or a file.
     pub(crate) fn raw(self, message: &impl Serialize, bytes: &[u8]) -> Result<(), Failure> {
         match self.format {
+            Format::Table if std::io::stdout().is_terminal() && !bytes.is_empty() => {
+                let text = String::from_utf8_lossy(bytes);
+                self.result(message, || {
+                    text.strip_suffix('\n').unwrap_or(&text).to_owned()
+                })
+            }
             Format::Table => print(bytes).map(drop),
             Format::Json => self.result(message, String::new),
         }
@@ -79,7 +86,7 @@ impl Output {
 
     /// Says something beside the result. Whether it is read is not waited for.
     pub(crate) fn note(self, text: &str) {
-        messages::say(format!("note: {text}"));
+        messages::say(format!("note: {}", escape::line(text)));
     }
 
     /// Prints a failure, and gives its exit code.
@@ -101,13 +108,15 @@ impl Output {
         } else {
             format!("{message}; {next_step}")
         };
-        match self.format {
-            Format::Table => format!("error: {text} [{reason}]"),
-            Format::Json => serde_json::to_string(&FailureJson {
-                reason,
-                message: &text,
-            })
-            .unwrap_or_else(|_unreachable| format!("error: {text} [{reason}]")),
+        let json = serde_json::to_string(&FailureJson {
+            reason,
+            message: &text,
+        });
+        match (self.format, json) {
+            (Format::Json, Ok(json)) => escape::json(&json),
+            (Format::Table, _) | (_, Err(_)) => {
+                format!("error: {} [{reason}]", escape::line(&text))
+            }
         }
     }
 }
@@ -131,7 +140,7 @@ fn unwritable(error: &impl Display) -> Failure {
 pub(crate) fn pairs<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let mut table = plain();
     for (name, value) in rows {
-        table.add_row([name.to_owned(), value]);
+        table.add_row([name.to_owned(), escape::line(&value)]);
     }
     text(&table)
 }
@@ -144,7 +153,7 @@ pub(crate) fn rows<const N: usize>(
     let mut table = plain();
     table.set_header(header);
     for row in rows {
-        table.add_row(row);
+        table.add_row(row.map(|cell| escape::line(&cell)));
     }
     text(&table)
 }

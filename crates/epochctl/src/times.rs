@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chrono::{DateTime, FixedOffset};
 use epoch_core::Epoch;
 
 /// Milliseconds since 1970, by this machine's clock.
@@ -20,9 +21,9 @@ pub(crate) fn granted_ms(epoch: Epoch) -> u64 {
     epoch.get() >> 10
 }
 
-/// What was typed, as the API takes it: at most a day, in whole milliseconds.
+/// What was typed, as the API takes it.
 pub(crate) fn of_api(given: Duration) -> prost_types::Duration {
-    epoch_proto::duration::from_ms(u64::try_from(given.as_millis()).unwrap_or(u64::MAX))
+    epoch_proto::duration::from_ms(epoch_proto::duration::ceil_ms(given))
 }
 
 /// A duration of the API for people.
@@ -30,6 +31,16 @@ pub(crate) fn duration(duration: Option<&prost_types::Duration>) -> String {
     let ms = duration.and_then(epoch_proto::duration::to_ms);
     let shown = |ms| humantime::format_duration(Duration::from_millis(ms)).to_string();
     ms.map_or_else(|| "-".to_owned(), shown)
+}
+
+/// Reads RFC 3339, also with a space for the `T`. A time without an offset is UTC.
+pub(crate) fn parse(text: &str) -> Result<SystemTime, String> {
+    let text = text.trim();
+    let time = text.parse::<DateTime<FixedOffset>>();
+    let time = time.or_else(|error| format!("{text}Z").parse().map_err(|_also| error));
+    time.map(SystemTime::from).map_err(|error| {
+        format!("{error}; write a time as in 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00")
+    })
 }
 
 /// A moment as RFC 3339.
@@ -65,6 +76,19 @@ mod tests {
             "2023-11-14T22:13:20.123Z (1m 1s ago)"
         );
         assert_eq!(moment(ms, ms - 2_000), "2023-11-14T22:13:20.123Z (in 2s)");
+    }
+
+    #[test]
+    fn a_time_is_read_with_its_offset() {
+        for text in [
+            "2023-11-14T22:13:20.5Z",
+            "2023-11-14 22:13:20.5",
+            "2023-11-14T23:13:20.5+01:00",
+            "2023-11-14 17:13:20.500-0500\n",
+        ] {
+            assert_eq!(parse(text).map(ms_of), Ok(1_700_000_000_500), "{text}");
+        }
+        assert!(parse("yesterday").unwrap_err().contains("write a time"));
     }
 
     #[test]

@@ -72,7 +72,15 @@ async fn pinned(
     deadline: Duration,
 ) -> Result<Verifier, Failure> {
     let chain = match &command.bundle {
-        None => Chain::fetch(&client()?, 0).await?,
+        None => Chain::fetch(&client()?, 0).await.map_err(|failure| Failure {
+            message: format!("cannot fetch the trust bundles: {}", failure.message),
+            next_step: format!(
+                "{}. To verify offline, save them beforehand with `epochctl key bundle > chain.json` and \
+                 add --bundle chain.json",
+                failure.next_step
+            ),
+            ..failure
+        })?,
         Some(given) if is_url(given) => {
             let document = fetch(given, "chain", CHAIN_BYTES_MAX, connection, deadline).await?;
             Chain::parse(&document)?

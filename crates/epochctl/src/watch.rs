@@ -5,6 +5,7 @@ use epoch_core::Reason;
 use epoch_proto::v1;
 
 use crate::args;
+use crate::escape::shell_word;
 use crate::exit::Failure;
 use crate::output::Output;
 use crate::signals::Signals;
@@ -19,11 +20,14 @@ pub(crate) async fn watch(
     let mut signals = Signals::ending()?;
     let (watched, list) = match (command.scope, command.prefix) {
         (Some(scope), _) => {
-            let list = format!("epochctl list -o json --prefix '{scope}'");
+            let list = format!(
+                "epochctl list -o json --prefix {}",
+                shell_word(scope.as_str())
+            );
             (Watched::Scope(scope), list)
         }
         (None, Some(prefix)) => {
-            let list = format!("epochctl list -o json --prefix '{prefix}'");
+            let list = format!("epochctl list -o json --prefix {}", shell_word(&prefix));
             (Watched::Prefix(prefix), list)
         }
         (None, None) => {

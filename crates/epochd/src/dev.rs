@@ -1,8 +1,9 @@
 //! `epochd dev`: three real nodes in one process, on loopback.
 
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use clap::Args;
 
 use crate::init::{InitOptions, Ports, on_one_host, write_seeds};
@@ -71,7 +72,14 @@ impl Dev {
                 tls: None,
                 allow_plaintext: false,
             };
-            servers.push(Server::start(&settings, None).await?);
+            match Server::start(&settings, None).await {
+                Ok(server) => servers.push(server),
+                Err(error) => {
+                    // Before a temporary folder is removed under them.
+                    futures::future::join_all(servers.into_iter().map(Server::stop)).await;
+                    return Err(error);
+                }
+            }
         }
         Ok(Self {
             servers,
@@ -97,17 +105,26 @@ impl Dev {
     }
 }
 
+fn check_free(address: &str, flag: &str) -> anyhow::Result<()> {
+    TcpListener::bind(address).map(drop).with_context(|| {
+        format!("cannot listen on {address}: stop what uses it (another epochd dev?), or give another {flag}")
+    })
+}
+
 fn node_folders(folder: &Path, ports: Ports) -> anyhow::Result<Vec<PathBuf>> {
     let folders: Vec<_> = (1..=NODES)
         .map(|id| folder.join(format!("node{id}")))
         .collect();
     if !folders.iter().all(|folder| Seed::exists(folder)) {
+        let nodes = on_one_host(HOST, NODES, ports)?;
+        // The seeds fix the ports for good, so a taken one must be found first.
+        for node in nodes.values() {
+            check_free(&node.client, "--client-port")?;
+            check_free(&node.peer, "--peer-port")?;
+            check_free(&node.admin, "--admin-port")?;
+        }
         // Some but not all: refused by name, since a new seed would be another cluster's.
-        return write_seeds(
-            folder,
-            &on_one_host(HOST, NODES, ports)?,
-            &InitOptions::default(),
-        );
+        return write_seeds(folder, &nodes, &InitOptions::default());
     }
     if let Some(first) = folders.first() {
         let made = Seed::read(first)?.addresses();

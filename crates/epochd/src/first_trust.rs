@@ -64,7 +64,7 @@ fn max_age(text: &str) -> Result<Duration, String> {
 }
 
 fn whole_seconds(text: &str, bounds: &RangeInclusive<u64>) -> Result<Duration, String> {
-    let parsed = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let parsed = epoch_proto::duration::parse(text).map_err(|error| error.to_string())?;
     if parsed.subsec_nanos() == 0 && bounds.contains(&parsed.as_secs()) {
         return Ok(parsed);
     }

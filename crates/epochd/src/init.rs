@@ -2,6 +2,7 @@
 //! certificate and its signing key; and the root key.
 
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -9,8 +10,9 @@ use clap::Args;
 use epoch_core::{ClusterId, Incarnation, NodeId, Pin, RootKey};
 use uuid::Uuid;
 
+use crate::addresses::{Addresses, check_wildcards};
 use crate::first_trust::{self, FirstTrust, OPERATOR_TOKEN_FILE, ROOT_KEY_FILE, TrustArgs};
-use crate::seed::{Addresses, Seed};
+use crate::seed::Seed;
 use crate::tls::{self, CA_KEY_FILE, DevCertificates, PeerCertificates};
 
 /// First voters at most.
@@ -50,7 +52,7 @@ pub struct InitArgs {
     /// Write the seed folders here, as node1, node2 and so on.
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
-    /// How many nodes, all on one host: 1 to 9. An even number stands no more failures than the
+    /// How many nodes, all on one host: 1 to 9. An even number tolerates no more failures than the
     /// odd one below it.
     #[arg(long, default_value_t = 3, conflicts_with = "node")]
     pub nodes: u16,
@@ -98,19 +100,17 @@ pub struct InitOptions {
 pub(crate) fn parse_node(text: &str) -> Result<(NodeId, Addresses), String> {
     let wrong = || format!("{text:?} is not of the form ID=CLIENT,PEER,ADMIN");
     let (id, addresses) = text.split_once('=').ok_or_else(wrong)?;
-    let id = id.parse().ok().filter(|id| *id > 0).ok_or_else(wrong)?;
+    let id = id
+        .trim()
+        .parse()
+        .ok()
+        .filter(|id| *id > 0)
+        .ok_or_else(wrong)?;
     let addresses: Vec<_> = addresses.split(',').collect();
     let [client, peer, admin] = addresses[..] else {
         return Err(wrong());
     };
-    let [client, peer, admin] = [client, peer, admin].map(str::to_owned);
-    let addresses = Addresses {
-        client,
-        peer,
-        admin,
-    };
-    addresses.check()?;
-    Ok((id, addresses))
+    Ok((id, Addresses::parse(client, peer, admin)?))
 }
 
 /// Addresses of `count` nodes on one host.
@@ -126,17 +126,22 @@ pub fn on_one_host(
         (1..=NODES_MAX).contains(&count),
         "{count} nodes; from 1 to {NODES_MAX} can be made"
     );
+    let host = match host.trim() {
+        bare if bare.parse::<Ipv6Addr>().is_ok() => format!("[{bare}]"),
+        host => host.to_owned(),
+    };
     let address = |first: u16, n: u16| {
         let port = first.checked_add(n).context("the ports go beyond 65535")?;
         anyhow::Ok(format!("{host}:{port}"))
     };
     (0..count)
         .map(|n| {
-            let addresses = Addresses {
-                client: address(ports.client_port.unwrap_or(7600), n)?,
-                peer: address(ports.peer_port.unwrap_or(7610), n)?,
-                admin: address(ports.admin_port.unwrap_or(7620), n)?,
-            };
+            let addresses = Addresses::parse(
+                &address(ports.client_port.unwrap_or(7600), n)?,
+                &address(ports.peer_port.unwrap_or(7610), n)?,
+                &address(ports.admin_port.unwrap_or(7620), n)?,
+            )
+            .map_err(anyhow::Error::msg)?;
             Ok((NodeId::from(n) + 1, addresses))
         })
         .collect()
@@ -261,10 +266,11 @@ impl<'a> Folders<'a> {
 /// The nodes given one by one, by their ids.
 ///
 /// # Errors
-/// Two have one id.
+/// Two have one id, or the others could not dial one.
 pub(crate) fn by_id(given: &[(NodeId, Addresses)]) -> anyhow::Result<BTreeMap<NodeId, Addresses>> {
     let nodes: BTreeMap<_, _> = given.iter().cloned().collect();
     ensure!(nodes.len() == given.len(), "two nodes have one id");
+    check_wildcards(nodes.values()).map_err(anyhow::Error::msg)?;
     Ok(nodes)
 }
 
@@ -321,8 +327,8 @@ impl Made {
     pub fn to_keep(&self) -> String {
         let mut lines = vec![
             format!(
-                "{} is the root key: move it offline, into a safe. Who has it can make any \
-                 certificate valid. No node needs it.",
+                "{} is the root key: keep it offline. No node needs it, and anyone who has it can \
+                 forge certificates.",
                 self.root_key.display()
             ),
             format!("Resources pin {}", self.pin),

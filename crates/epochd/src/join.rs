@@ -13,8 +13,9 @@ use clap::Args;
 use epoch_core::{ClusterId, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::addresses::Addresses;
 use crate::init::PeerCa;
-use crate::seed::{Addresses, Seed};
+use crate::seed::Seed;
 use crate::tls::{self, DevCertificates, PeerCertificates};
 
 const PREFIX: &str = "epochd-join-";

@@ -13,6 +13,7 @@
     reason = "the map above is for those who read the code"
 )]
 
+mod addresses;
 mod api;
 pub mod clock;
 mod connections;
@@ -22,6 +23,7 @@ mod first_trust;
 pub mod init;
 pub mod inspect;
 pub mod join;
+pub mod log;
 mod metrics;
 mod node;
 mod notices;
@@ -35,4 +37,4 @@ mod tls;
 mod token;
 mod watch;
 
-pub use seed::Addresses;
+pub use addresses::Addresses;

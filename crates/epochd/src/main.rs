@@ -1,12 +1,13 @@
 //! The server's command line.
 
-use std::io::{ErrorKind, IsTerminal as _, Write as _};
+use std::ffi::OsStr;
+use std::io::{ErrorKind, Write as _};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use epochd::dev::{Dev, DevArgs};
 use epochd::init::{self, InitArgs};
 use epochd::inspect::{self, InspectArgs};
@@ -17,7 +18,6 @@ use epochd::settings::{NodeArgs, SettingsError};
 use mimalloc::MiMalloc;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 /// glibc's allocator has an arena for each thread, and free memory stays scattered over them: under steady
 /// load a node grew by 14 MB a minute.
@@ -29,14 +29,9 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 #[derive(Debug, Parser)]
 #[command(name = "epochd", version)]
 struct Cli {
-    /// What to log, as a tracing filter. The consensus library reports every message that a peer
-    /// did not answer as an error; it is left out unless asked for (info,openraft=info).
-    #[arg(
-        long,
-        env = "EPOCHD_LOG",
-        global = true,
-        default_value = "info,openraft=off"
-    )]
+    /// What to log: error, warn, info, debug or trace, or a tracing filter such as info,epochd=debug.
+    /// The consensus library is left out unless the filter names it (info,openraft=info).
+    #[arg(long, env = "EPOCHD_LOG", global = true, default_value = "info")]
     log: String,
     /// For drills: add as many milliseconds to the wall clock as this file says, whenever it does.
     #[arg(
@@ -88,7 +83,8 @@ struct ServeArgs {
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let matches = without_empty_variables(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(cli) {
         Ok(code) => code,
         Err(error) => {
@@ -103,9 +99,20 @@ fn main() -> ExitCode {
     }
 }
 
+/// An empty environment variable counts as unset: templates and unit files leave them so.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let is_empty = |name: &OsStr| std::env::var(name).is_ok_and(|value| value.trim().is_empty());
+    command
+        .mut_args(|arg| match arg.get_env().is_some_and(is_empty) {
+            true => arg.env(None),
+            false => arg,
+        })
+        .mut_subcommands(without_empty_variables)
+}
+
 #[tokio::main]
 async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
-    start_log(&cli.log)?;
+    epochd::log::start(&cli.log)?;
     if cli.next_format {
         epoch_store::read_drill_format();
     }
@@ -122,8 +129,8 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Join(args) => {
             let node = join::run(&args)?;
             let next = format!(
-                "node {node} can be started (epochd serve). It has a vote once `epochctl member promote \
-                 {node}` has given it one, or the `epochctl member replace` that made its token."
+                "Start node {node} with `epochd serve`. Then `epochctl member promote {node}` or `epochctl \
+                 member replace` makes it a voter."
             );
             tell_made(&[args.data_dir], &next)
         }
@@ -205,23 +212,6 @@ fn say(line: &str) -> anyhow::Result<()> {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => written.context("the output cannot be written"),
     }
-}
-
-/// Plain text on a terminal, JSON lines elsewhere; always on standard error.
-fn start_log(filter: &str) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(filter)
-        .with_context(|| format!("--log {filter:?} is not a tracing filter"))?;
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        // A log that cannot be written must not end the node.
-        .log_internal_errors(false)
-        .with_writer(std::io::stderr);
-    if std::io::stderr().is_terminal() {
-        log.init();
-    } else {
-        log.json().flatten_event(true).init();
-    }
-    Ok(())
 }
 
 /// Listens for SIGTERM and SIGINT from now on.

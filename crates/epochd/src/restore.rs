@@ -8,22 +8,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use aws_lc_rs::rand;
 use clap::Args;
 use epoch_core::{
     Epoch, FirstTerms, Incarnation, NodeId, Pin, ROOT_KEY_BYTES_MAX, RootKey, SignedBundle,
 };
-use epoch_machine::{NewLife, State};
+use epoch_machine::{AHEAD_MS_MAX, NewLife, State};
 use epoch_store::{RealFs, read_bounded, snapshot};
 use uuid::Uuid;
 
+use crate::addresses::Addresses;
 use crate::clock;
 use crate::first_trust::{self, FirstTrust};
 use crate::init::{self, Folders, PeerCa};
 use crate::inspect::{self, InspectArgs};
 use crate::raft;
-use crate::seed::{Addresses, Seed};
+use crate::seed::Seed;
 use crate::tls::CA_KEY_FILE;
 
 /// The command line of `epochd restore`.
@@ -57,7 +58,8 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "INCARNATION")]
     pub after: Option<Incarnation>,
     /// Restore though this machine's clock is behind the backup's time: this is the highest epoch that
-    /// was ever given, as far as anybody knows.
+    /// was ever given, as far as anybody knows. Its time may be at most an hour ahead of the backup's and
+    /// of the clock.
     #[arg(long, value_name = "EPOCH")]
     pub min_epoch: Option<Epoch>,
 }
@@ -108,6 +110,8 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<Restored> {
     );
     let wall_ms = clock::wall_ms();
     let now_ms = now_ms(&state, wall_ms, args.min_epoch)?;
+    let known_ms = [wall_ms, state.now_ms(), incarnation_ms(root.incarnation())];
+    check_not_ahead(args, known_ms.into_iter().max().unwrap_or(wall_ms))?;
     let last = [
         Some(root.incarnation()),
         args.after,
@@ -155,6 +159,28 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<Restored> {
             .is_none()
             .then(|| args.out.join(CA_KEY_FILE)),
     })
+}
+
+/// Refuses flags that would set the cluster's time so far ahead that it grants nothing
+/// (`CLOCK_POISONED`). That time never goes back, and the root key would remember the incarnation.
+fn check_not_ahead(args: &RestoreArgs, known_ms: u64) -> anyhow::Result<()> {
+    let limit_ms = known_ms.saturating_add(AHEAD_MS_MAX);
+    let times = [
+        ("--min-epoch", args.min_epoch.map(|epoch| epoch.get() >> 10)),
+        ("--after", args.after.map(incarnation_ms)),
+    ];
+    for (flag, ms) in times {
+        if let Some(ms) = ms.filter(|ms| *ms >= limit_ms) {
+            let ahead = humantime::format_duration(Duration::from_secs((ms - known_ms) / 1_000));
+            bail!(
+                "nothing was restored: the time in {flag} is {ahead} ahead of this machine's clock and of the \
+                 backup, and a cluster grants nothing while its time is over an hour ahead. Check the value \
+                 and the clock. The highest epoch that can be given now is {}",
+                (limit_ms << 10).saturating_sub(1)
+            );
+        }
+    }
+    Ok(())
 }
 
 /// The least replicated time of the new life.

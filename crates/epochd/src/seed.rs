@@ -3,9 +3,8 @@
 //! Only a folder with a seed may start a node, so that a mistyped path is an error and not a new,
 //! empty member.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,6 +15,7 @@ use epoch_machine::{Command, Prefix, TokenHash, TokenLabel, Verb, Verbs};
 use epoch_store::{RealFs, read_bounded, write_durably};
 use serde::{Deserialize, Serialize};
 
+use crate::addresses::Addresses;
 use crate::first_trust::FirstTrust;
 use crate::join::JoinToken;
 
@@ -24,42 +24,6 @@ const SEED_BYTES_MAX: usize = 64 << 10;
 const FORMAT: u32 = 2;
 /// What the first operator's token is called.
 const FIRST_LABEL: &str = "init";
-
-/// Where a node can be reached, each `host:port`. The same addresses are listened on unless the
-/// settings say otherwise.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Addresses {
-    /// gRPC, JSON, JWKS and health for clients.
-    pub client: String,
-    /// For the other nodes.
-    pub peer: String,
-    /// Metrics.
-    pub admin: String,
-}
-
-impl Addresses {
-    /// Whether each can be one.
-    ///
-    /// # Errors
-    /// Which one cannot.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        for address in [&self.client, &self.peer, &self.admin] {
-            let port = address
-                .rsplit_once(':')
-                .filter(|(host, _)| !host.is_empty())
-                .and_then(|(_, port)| port.parse::<NonZeroU16>().ok());
-            if port.is_none() {
-                return Err(format!("{address:?} is not of the form host:port"));
-            }
-        }
-        let different = BTreeSet::from([&self.client, &self.peer, &self.admin]);
-        if different.len() < 3 {
-            return Err("the addresses for clients, peers and operators must differ".to_owned());
-        }
-        Ok(())
-    }
-}
 
 /// The contents of a seed file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -278,13 +242,15 @@ impl Seed {
             path: path.clone(),
             why,
         };
+        // Operators edit it to replace a lost one.
+        let bytes = epoch_core::without_bom(&bytes);
         let format: Format =
-            serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))?;
+            serde_json::from_slice(bytes).map_err(|error| malformed(error.to_string()))?;
         if format.format == 1 {
             return Err(SeedError::Before { path });
         }
         let seed: Self =
-            serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))?;
+            serde_json::from_slice(bytes).map_err(|error| malformed(error.to_string()))?;
         if seed.format != FORMAT {
             return Err(malformed(format!("format {} is not {FORMAT}", seed.format)));
         }
@@ -295,7 +261,7 @@ impl Seed {
             )));
         }
         for addresses in seed.nodes.values() {
-            addresses.check().map_err(malformed)?;
+            addresses.check_stored().map_err(malformed)?;
         }
         seed.check_bundle().map_err(malformed)?;
         Ok(seed)

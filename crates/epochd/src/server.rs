@@ -107,9 +107,21 @@ impl Server {
                 )
             })
         };
-        let client = listen(&settings.client_listen, &own.client).await?;
-        let peer = listen(&settings.peer_listen, &own.peer).await?;
-        let admin = listen(&settings.admin_listen, &own.admin).await?;
+        let listeners = async {
+            let client = listen(&settings.client_listen, &own.client).await?;
+            let peer = listen(&settings.peer_listen, &own.peer).await?;
+            let admin = listen(&settings.admin_listen, &own.admin).await?;
+            anyhow::Ok((client, peer, admin))
+        };
+        let (client, peer, admin) = match listeners.await {
+            Ok(listeners) => listeners,
+            Err(error) => {
+                // The caller may remove the folder next, and a running node would die of that.
+                stop.cancel();
+                node.consensus.stop().await;
+                return Err(error);
+            }
+        };
         let client_address = client.local_addr()?;
         let server = Self {
             node,
@@ -238,6 +250,7 @@ impl Server {
                 .http2_max_local_error_reset_streams(Some(limits.void_calls_max))
                 .http2_keepalive_interval(Some(Duration::from_secs(10)))
                 .http2_keepalive_timeout(Some(Duration::from_secs(10)))
+                .layer(tower::layer::layer_fn(api::Deadline))
                 .add_routes(routes)
                 .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
                 .await;

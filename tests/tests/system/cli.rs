@@ -16,7 +16,7 @@ async fn each_command_does_its_part() -> Result<()> {
     let a = shell.session("agent-a").await?;
     let kept = shell.json(&["session", "keepalive", &a]).await?;
     assert_eq!(kept["session_id"], a.as_str());
-    assert_eq!(kept["ttl"], "10m");
+    assert_eq!(kept["ttl"], "600s");
 
     let acquire = ["acquire", "cli/a", "--session", &a, "--request-id", "7"];
     let grant = shell.json(&acquire).await?;

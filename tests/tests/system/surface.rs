@@ -377,7 +377,7 @@ async fn any_node_answers_any_client() -> Result<()> {
         assert_eq!(nodes.len(), cluster.ids().len());
         for node in nodes {
             let expected = [
-                "id", "client", "peer", "admin", "role", "formats", "stalled",
+                "id", "client", "peer", "admin", "role", "formats", "stalled", "state",
             ]
             .into();
             assert_eq!(fields(node), expected);

@@ -25,7 +25,8 @@ impl Client {
         let attempt = |left: Duration| {
             let mut attempt = request.clone();
             if !wait.is_zero() {
-                attempt.wait = Some(duration::from_ms(whole_ms(left)));
+                // Never nothing: a retry without a wait would end the wait.
+                attempt.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
             }
             attempt
         };
@@ -156,10 +157,4 @@ impl Client {
         })
         .await
     }
-}
-
-/// What is left of a wait, as the whole milliseconds that the API takes. Never nothing: a retry
-/// that came without a wait would ask for something else.
-fn whole_ms(left: Duration) -> u64 {
-    u64::try_from(left.as_nanos().div_ceil(1_000_000)).map_or(u64::MAX, |ms| ms.max(1))
 }

@@ -18,7 +18,7 @@ pub const CERTIFICATE_LIFE_S: u64 = 12 * 3_600;
 pub(crate) const VERIFIES_S: u64 = CERTIFICATE_LIFE_S + 600;
 /// How far replicated time may be ahead of real time before no epoch is given any more, in
 /// milliseconds.
-const AHEAD_MS_MAX: u64 = 3_600_000;
+pub const AHEAD_MS_MAX: u64 = 3_600_000;
 
 /// How a signing key stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

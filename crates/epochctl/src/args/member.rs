@@ -50,7 +50,7 @@ impl FromStr for Addresses {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parts: Vec<_> = text.split(',').map(str::to_owned).collect();
+        let parts: Vec<_> = text.split(',').map(|part| part.trim().to_owned()).collect();
         match <[String; 3]>::try_from(parts) {
             Ok([client, peer, admin]) => Ok(Self {
                 client,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Subcommand, ValueEnum};
 use epoch_core::Principal;
 
-use super::{positive, whole_ms};
+use super::positive;
 
 /// The longest that a token may be good for by its own: what the API can say.
 const TOKEN_TTL_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
@@ -65,7 +65,7 @@ pub(crate) struct PermissionGrant {
     #[arg(
         long,
         required = true,
-        value_enum,
+        value_parser = verb,
         value_delimiter = ',',
         value_name = "VERB,…"
     )]
@@ -140,7 +140,7 @@ pub(crate) struct TokenAdd {
     /// The token's name, one for each of the principal's: up to 64 of A-Z, a-z, 0-9, `.`, `_`, `-`.
     #[arg(long, value_parser = label)]
     pub(crate) label: String,
-    /// For how long it is good: from 1s to 366 days. For ever when absent.
+    /// How long it is valid, from 1s to 366d. Without it, the token does not expire.
     #[arg(long, value_parser = token_ttl, value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
     /// A new file for the token, which only its user can read; `-` prints it.
@@ -171,6 +171,11 @@ pub(crate) struct Audit {
     pub(crate) page: Option<String>,
 }
 
+fn verb(text: &str) -> Result<Verb, &'static str> {
+    Verb::from_str(text.trim(), true)
+        .map_err(|_unknown| "the verbs are acquire, read, revoke and operate")
+}
+
 fn label(text: &str) -> Result<String, String> {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     if (1..=64).contains(&text.len()) && text.bytes().all(fits) {
@@ -185,5 +190,5 @@ fn token_ttl(text: &str) -> Result<Duration, String> {
     if !(Duration::from_secs(1)..=TOKEN_TTL_MAX).contains(&ttl) {
         return Err("it is from 1s to 366days".to_owned());
     }
-    whole_ms(ttl)
+    Ok(ttl)
 }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue};
 use epoch_core::SessionId;
 
+use crate::escape;
 use crate::exit::USAGE;
 
 /// Says what is wrong with the arguments `given`.
@@ -15,10 +16,11 @@ pub(crate) fn refused(mut error: clap::Error, given: &[String]) -> ExitCode {
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage.into()));
     }
     let secrets: Vec<_> = given.iter().flat_map(|arg| session_ids(arg)).collect();
-    if secrets.is_empty() || !error.use_stderr() {
+    let is_plain = !given.iter().any(|arg| arg.contains(escape::is_unsafe));
+    if secrets.is_empty() && is_plain || !error.use_stderr() {
         error.exit()
     }
-    let text = without(&error.render().to_string(), &secrets);
+    let text = escape::lines(&without(&error.render().to_string(), &secrets));
     // The exit code tells it too, should nobody be listening.
     drop(write!(std::io::stderr(), "{text}"));
     ExitCode::from(USAGE)

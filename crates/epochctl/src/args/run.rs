@@ -31,7 +31,7 @@ pub(crate) struct Run {
     pub(crate) ttl: Duration,
     /// How long the group may take to end once it is told to, before it is killed: 10s when absent.
     /// At most a quarter of the TTL when the lease is not renewed, and 1s once the scope is lost.
-    #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
+    #[arg(long, value_parser = epoch_proto::duration::parse, value_name = "DURATION")]
     pub(crate) grace: Option<Duration>,
     /// Let the scope go when the command has not touched EPOCH_PROGRESS_FILE for this long: from 1s
     /// to 24h. The lease then ends within its TTL.

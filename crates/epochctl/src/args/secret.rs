@@ -13,7 +13,7 @@ pub(crate) struct Untold(String);
 
 impl From<String> for Untold {
     fn from(text: String) -> Self {
-        Self(text)
+        Self(epoch_core::trimmed(&text).to_owned())
     }
 }
 

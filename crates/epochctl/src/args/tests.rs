@@ -31,6 +31,7 @@ fn every_command_reads() {
         "session open --holder h --ttl 1500ms --open-id 2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11",
         "session keepalive SESSION --every 3s",
         "session close SESSION",
+        "session open --holder h --ttl 1s1us",
         "session open --holder h --ttl 10s --stall-limit 1m",
         "session keepalive SESSION --progress 7",
         "session get SESSION",
@@ -118,7 +119,7 @@ fn bad_input_is_refused_before_anything_is_sent() {
     for line in [
         "session open --holder h --ttl 999ms",
         "session open --holder h --ttl 25h",
-        "session open --holder h --ttl 1s1us",
+        "session open --holder h --ttl 5M",
         "session open --holder h --ttl 10s --open-id x",
         "acquire a/b --session SESSION --request-id 0",
         "acquire a/b --session SESSION --request-id 9007199254740992",

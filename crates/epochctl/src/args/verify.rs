@@ -15,7 +15,8 @@ pub(crate) struct Verify {
     #[arg(long, value_name = "FILE|URL", group = "trusted")]
     pub(crate) jwks: Option<String>,
     /// The cluster, and its root key, as `key pin` prints them: the chain of trust bundles is
-    /// fetched from the endpoints, unless --bundle gives it.
+    /// fetched from the endpoints. To work offline, save it with `epochctl key bundle > chain.json` and
+    /// add --bundle chain.json.
     #[arg(long, group = "trusted", conflicts_with = "cluster")]
     pub(crate) pin: Option<Pin>,
     /// The chain of trust bundles, as `key bundle` printed it: a file, `-`, or a URL.
@@ -44,7 +45,7 @@ pub(crate) struct Verify {
     /// The scope it must be for. When absent, that is not checked.
     #[arg(long)]
     pub(crate) scope: Option<Scope>,
-    /// The time to check at, as in 2026-01-31T12:00:00Z; now when absent.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_rfc3339_weak)]
+    /// The time to check at, as in 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00; now when absent.
+    #[arg(long, value_name = "TIME", value_parser = crate::times::parse)]
     pub(crate) now: Option<SystemTime>,
 }

@@ -7,10 +7,11 @@ use aws_lc_rs::{digest, rand};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_client::{Client, Error};
-use epoch_proto::v1;
+use epoch_proto::{duration, v1};
 use serde_json::json;
 
 use crate::args::{TokenAdd, TokenCommand, TokenRemove};
+use crate::escape::shell_word;
 use crate::exit::Failure;
 use crate::files;
 use crate::output::Output;
@@ -85,14 +86,23 @@ async fn add(client: &Client, output: Output, command: TokenAdd) -> Result<(), F
         ));
     }
     let principal = of.principal.as_str();
+    // By this machine's clock. `permission list` shows the cluster's own figure.
+    let now_ms = times::now_ms();
+    let expires_ms = ttl.map(|ttl| now_ms.saturating_add(duration::ceil_ms(ttl)));
+    let expiry = expires_ms.map_or_else(
+        || "it does not expire".to_owned(),
+        |ms| format!("it expires at {}", times::moment(ms, now_ms)),
+    );
+    let mut json = json!({ "principal": principal, "label": label, "expires_ms": expires_ms });
     if printed {
-        let json = json!({ "principal": principal, "label": label, "token": secret.0 });
+        json["token"] = json!(secret.0);
+        output.note(&format!("the token is shown only this once; {expiry}"));
         return output.result(&json, || secret.0.clone());
     }
     let out = out.display().to_string();
-    let json = json!({ "principal": principal, "label": label, "file": out });
+    json["file"] = json!(out);
     output.result(&json, || {
-        format!("the token {label} of {principal} is in {out}")
+        format!("the token {label} of {principal} is in {out}; {expiry}")
     })
 }
 
@@ -107,7 +117,8 @@ fn not_added(
     if error.outcome_unknown() {
         output.note(&format!(
             "the token may be known all the same: try it, or forget it with \
-             `epochctl permission token remove '{principal}' {label}`"
+             `epochctl permission token remove {} {label}`",
+            shell_word(principal)
         ));
     } else if let Some(file) = file {
         removed(output, file);

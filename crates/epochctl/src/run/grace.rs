@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::args::TTL_MAX;
+
 /// The grace by default.
 const DEFAULT: Duration = Duration::from_secs(10);
 /// The part of a TTL that is set aside for the grace: with a quarter, a lease that was renewed in
@@ -43,13 +45,20 @@ impl Grace {
     pub(super) fn note(self) -> Option<String> {
         let (asked, fits) = (self.asked?, self.before_expiry());
         (asked > fits).then(|| {
+            let needed = asked.saturating_mul(PART_OF_TTL);
+            let advice = match needed <= TTL_MAX {
+                true => format!(
+                    "give a TTL of {} for all of the grace",
+                    humantime::format_duration(needed)
+                ),
+                false => "not even the longest TTL (24h) has room for it".to_owned(),
+            };
             format!(
                 "--grace {} is longer than a quarter of the TTL: when the lease is not renewed, \
                  the command has {} to end before others can hold the scope, and is killed then; \
-                 give a TTL of {} for all of the grace",
+                 {advice}",
                 humantime::format_duration(asked),
                 humantime::format_duration(fits),
-                humantime::format_duration(asked.saturating_mul(PART_OF_TTL)),
             )
         })
     }
@@ -91,5 +100,7 @@ mod tests {
             "{note}"
         );
         assert!(note.contains("a TTL of 20s"), "{note}");
+        let note = Grace::new(Some(TTL_MAX), TTL_MAX).note().unwrap();
+        assert!(!note.contains("give a TTL"), "{note}");
     }
 }

@@ -127,7 +127,7 @@ fn not_acquired(error: Error) -> Failure {
     let reason = error.reason();
     let next_step = match reason {
         // The session's end undoes whatever an unanswered call did: the caller has no ids to retry with.
-        _ if error.outcome_unknown() || reason == Some(Reason::SessionExpired) => {
+        Some(reason) if error.outcome_unknown() || reason == Reason::SessionExpired => {
             Some("check that a majority of the nodes runs, then run it again")
         }
         Some(Reason::WaitExpired) => Some("run it again, with a longer --wait"),

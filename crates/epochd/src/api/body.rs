@@ -1,11 +1,13 @@
-//! Reading the body of a JSON request, within bounds of size and time.
+//! The body of a JSON request: read within bounds of size and time, and parsed.
 
 use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
-use epoch_core::Reason;
+use axum::http::header;
+use epoch_core::{Reason, without_bom};
 use futures::StreamExt as _;
+use serde::de::DeserializeOwned;
 
 use super::Result;
 use super::failure::Failure;
@@ -20,7 +22,40 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The whole body, or why there is none.
 #[derive(Debug)]
-pub(super) struct Body(pub(super) Result<Bytes>);
+pub(super) struct Body(Result<Bytes>);
+
+impl Body {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.as_ref().is_ok_and(Bytes::is_empty)
+    }
+
+    pub(super) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
+        let body = without_bom(self.0.as_ref().map_err(Clone::clone)?);
+        match body.trim_ascii_start() {
+            [b'{', ..] => serde_json::from_slice(body).map_err(|error| blame::<T>(body, &error)),
+            [0x1f, 0x8b, ..] => Err(invalid("it is compressed with gzip: send it uncompressed")),
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(invalid("it is UTF-16: send UTF-8")),
+            // A list in the order of the fields would be read as one, whatever its author meant by it.
+            _ => Err(invalid("it is not a JSON object")),
+        }
+    }
+}
+
+/// Names the field at fault. That takes a second pass, which good requests do not pay for.
+fn blame<T: DeserializeOwned>(body: &[u8], error: &serde_json::Error) -> Failure {
+    let again =
+        serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(body));
+    match again {
+        Err(at) if error.is_data() && at.path().iter().len() > 0 => {
+            Failure::field(&at.path().to_string(), error)
+        }
+        Ok(_) | Err(_) => invalid(error),
+    }
+}
+
+fn invalid(why: impl std::fmt::Display) -> Failure {
+    Failure::new(Reason::InvalidArgument, format_args!("the body: {why}"))
+}
 
 impl<S: Sync> FromRequest<S> for Body {
     type Rejection = std::convert::Infallible;
@@ -38,6 +73,7 @@ impl<S: Sync> FromRequest<S> for Body {
 }
 
 async fn read(request: Request) -> Result<Bytes> {
+    let encoding = request.headers().get(header::CONTENT_ENCODING).cloned();
     let mut parts = request.into_body().into_data_stream();
     let mut body = Vec::new();
     let mut length = 0_usize;
@@ -56,5 +92,12 @@ async fn read(request: Request) -> Result<Bytes> {
         let message = format!("the body is over {BODY_BYTES_MAX} bytes");
         return Err(Failure::new(Reason::TooLarge, message));
     }
-    Ok(body.into())
+    // Some clients put a character set there, and send plain JSON.
+    let is_plain = body.is_empty() || without_bom(&body).trim_ascii_start().starts_with(b"{");
+    match encoding.filter(|_| !is_plain) {
+        Some(encoding) => Err(invalid(format_args!(
+            "Content-Encoding {encoding:?} is not supported: send uncompressed JSON"
+        ))),
+        None => Ok(body.into()),
+    }
 }

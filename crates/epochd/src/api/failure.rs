@@ -35,7 +35,9 @@ impl Failure {
 
     /// A field that is malformed or out of range.
     pub(crate) fn field(field: &str, message: impl std::fmt::Display) -> Self {
-        let details = vec![("field".to_owned(), field.to_owned())];
+        // The name of an unknown field is the caller's text.
+        let field = bounded(field);
+        let details = vec![("field".to_owned(), field.clone())];
         Self {
             reason: Reason::InvalidArgument,
             message: format!("{field}: {}", bounded(message)),

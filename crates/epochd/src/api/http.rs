@@ -4,14 +4,14 @@ use axum::Router;
 use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{FromRequestParts, Path, Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use epoch_core::Reason;
 use epoch_proto::v1;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::IgnoredAny;
 
 use super::access::{self, About};
 use super::body::Body;
@@ -146,19 +146,19 @@ async fn name_leader(State(api): State<Api>, request: Request, next: Next) -> Re
 }
 
 /// gRPC clients are answered in their own way.
-fn is_grpc(request: &Request) -> bool {
-    let content_type = request.headers().get(header::CONTENT_TYPE);
+pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE);
     content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 async fn no_such_path(request: Request) -> Response {
     let path = request.uri().path();
-    let failure = if is_grpc(&request) {
+    let failure = if is_grpc(request.headers()) {
         Failure::unimplemented(&format!("the method {path}"))
     } else {
         Failure::new(Reason::NotFound, format_args!("there is no {path}"))
     };
-    if is_grpc(&request) {
+    if is_grpc(request.headers()) {
         return tonic::Status::from(failure).into_http::<axum::body::Body>();
     }
     failure.into_response()
@@ -175,19 +175,6 @@ async fn no_such_method(request: Request) -> Response {
         details: Vec::new(),
     };
     failure.problem(StatusCode::METHOD_NOT_ALLOWED)
-}
-
-fn parse<T: DeserializeOwned>(body: Body) -> Result<T> {
-    let body = body.0?;
-    // A list in the order of the fields would be read as one, whatever its author meant by it.
-    if body.trim_ascii_start().first() != Some(&b'{') {
-        return Err(Failure::new(
-            Reason::InvalidArgument,
-            "the body: it is not a JSON object",
-        ));
-    }
-    serde_json::from_slice(&body)
-        .map_err(|error| Failure::new(Reason::InvalidArgument, format_args!("the body: {error}")))
 }
 
 /// The session id of a path.
@@ -235,7 +222,7 @@ impl Api {
 macro_rules! calls {
     ($($handler:ident => $call:ident;)*) => {
         $(async fn $handler(api: Api, body: Body) -> Response {
-            let result = match parse(body) {
+            let result = match body.parse() {
                 Ok(request) => api.$call(request).await,
                 Err(failure) => Err(failure),
             };
@@ -269,36 +256,18 @@ calls! {
     raise_format => raise_format;
 }
 
-/// The body of a keepalive, which may be empty: the session is in the path.
-#[derive(serde::Deserialize, Default)]
-#[serde(default, deny_unknown_fields)]
-struct KeepAliveBody {
-    grants: Option<String>,
-    progress: Option<u64>,
-    /// Over JSON there is one answer, and no notice after it.
-    notify: bool,
-}
-
+/// The session is in the path, and the body may be empty.
 async fn keep_alive(api: Api, path: IdPath, body: Body) -> Response {
-    let body = Body(body.0.map(|body| match body.is_empty() {
-        true => "{}".into(),
-        false => body,
-    }));
-    let result = match parse_id(path).and_then(|id| Ok((id, parse::<KeepAliveBody>(body)?))) {
-        Ok((session_id, body)) => {
-            let KeepAliveBody {
-                grants,
-                progress,
-                notify,
-            } = body;
-            let request = v1::KeepAliveRequest {
-                session_id,
-                grants,
-                progress,
-                notify,
-            };
-            api.keep_alive(request).await
-        }
+    let parsed = parse_id(path).and_then(|id| {
+        let mut request = match body.is_empty() {
+            true => v1::KeepAliveRequest::default(),
+            false => body.parse()?,
+        };
+        from_url("session_id", &mut request.session_id, id)?;
+        Ok(request)
+    });
+    let result = match parsed {
+        Ok(request) => api.keep_alive(request).await,
         Err(failure) => Err(failure),
     };
     api.json(result)
@@ -330,15 +299,25 @@ async fn session(api: Api, path: IdPath, uri: Uri, query: Query_<SessionQuery>) 
     api.json(result)
 }
 
+/// Protobuf cannot tell a missing value from an empty one. JSON can, and a forgotten value must not
+/// empty the record.
+#[derive(serde::Deserialize)]
+struct HasValue {
+    value: Option<IgnoredAny>,
+}
+
 /// A record's scope is in the query, as it is when it is read; what is written is in the body.
-async fn put_record(
-    api: Api,
-    uri: Uri,
-    query: Query_<v1::GetRecordRequest>,
-    body: Body,
-) -> Response {
-    let parsed = in_scope(&uri, query, body, |request: &mut v1::PutRecordRequest| {
-        &mut request.scope
+async fn put_record(api: Api, uri: Uri, query: ScopeQuery, body: Body) -> Response {
+    let parsed = scope_of(&uri, query).and_then(|scope| {
+        let mut request: v1::PutRecordRequest = body.parse()?;
+        from_url("scope", &mut request.scope, scope)?;
+        match body.parse::<HasValue>()?.value {
+            Some(_) => Ok(request),
+            None => Err(Failure::field(
+                "value",
+                r#"it is missing; give the value in base64, or "" for an empty one"#,
+            )),
+        }
     });
     let result = match parsed {
         Ok(request) => api.put_record(request).await,
@@ -347,18 +326,12 @@ async fn put_record(
     api.json(result)
 }
 
-async fn delete_record(
-    api: Api,
-    uri: Uri,
-    query: Query_<v1::GetRecordRequest>,
-    body: Body,
-) -> Response {
-    let parsed = in_scope(
-        &uri,
-        query,
-        body,
-        |request: &mut v1::DeleteRecordRequest| &mut request.scope,
-    );
+async fn delete_record(api: Api, uri: Uri, query: ScopeQuery, body: Body) -> Response {
+    let parsed = scope_of(&uri, query).and_then(|scope| {
+        let mut request: v1::DeleteRecordRequest = body.parse()?;
+        from_url("scope", &mut request.scope, scope)?;
+        Ok(request)
+    });
     let result = match parsed {
         Ok(request) => api.delete_record(request).await,
         Err(failure) => Err(failure),
@@ -366,25 +339,19 @@ async fn delete_record(
     api.json(result)
 }
 
-/// A body whose scope stands in the query.
-fn in_scope<T: DeserializeOwned>(
-    uri: &Uri,
-    query: Query_<v1::GetRecordRequest>,
-    body: Body,
-    scope_of: impl Fn(&mut T) -> &mut String,
-) -> Result<T> {
+fn scope_of(uri: &Uri, query: ScopeQuery) -> Result<String> {
     check_query(uri)?;
-    let v1::GetRecordRequest { scope } = parse_query(query)?;
-    let mut request: T = parse(body)?;
-    let given = scope_of(&mut request);
-    if !given.is_empty() && *given != scope {
-        return Err(Failure::field(
-            "scope",
-            "the body names another than the query: give it in the query",
-        ));
+    Ok(parse_query(query)?.scope)
+}
+
+/// Sets a field that the URL carries. The body may repeat it, but not contradict it.
+fn from_url(name: &str, field: &mut String, in_url: String) -> Result<()> {
+    if !field.is_empty() && *field != in_url {
+        let why = "the body and the URL differ: give it in the URL only";
+        return Err(Failure::field(name, why));
     }
-    *given = scope;
-    Ok(request)
+    *field = in_url;
+    Ok(())
 }
 
 async fn close(api: Api, path: IdPath) -> Response {
@@ -396,6 +363,7 @@ async fn close(api: Api, path: IdPath) -> Response {
 }
 
 type IdPath = std::result::Result<Path<String>, PathRejection>;
+type ScopeQuery = Query_<v1::GetRecordRequest>;
 type Query_<T> = std::result::Result<Query<T>, QueryRejection>;
 
 macro_rules! reads {

@@ -13,10 +13,10 @@ use epoch_proto::v1;
 use super::access::{self, About};
 use super::failure::Failure;
 use super::{Api, Result, Server, forward, unexpected};
+use crate::addresses::{Addresses, check_wildcards};
 use crate::clock;
 use crate::join::JoinToken;
 use crate::raft::{ChangeError, Member};
-use crate::seed::Addresses;
 
 /// Members at most: the nodes of a trust bundle.
 const MEMBERS_MAX: usize = epoch_core::BUNDLE_NODES_MAX;
@@ -34,7 +34,6 @@ impl Api {
         }
         self.admit(access::MEMBERS, About::Nothing)?;
         let consensus = &self.node.consensus;
-        let contact = consensus.contact();
         let progress = consensus.progress().ok_or_else(super::not_leading)?;
         let member = |(id, member): (NodeId, Member)| {
             let is_me = id == self.node.id;
@@ -43,11 +42,6 @@ impl Api {
                 (false, true) => "voter",
                 (false, false) => "learner",
             };
-            let state = match (is_me || contact.hears(id), contact.memory().is_lost(id)) {
-                (_, true) => "lost",
-                (true, false) => "up",
-                (false, false) => "unheard",
-            };
             let own = is_me.then_some(progress.last);
             v1::Member {
                 id,
@@ -55,7 +49,7 @@ impl Api {
                 peer: member.addresses.peer,
                 admin: member.addresses.admin,
                 role: role.to_owned(),
-                state: state.to_owned(),
+                state: consensus.state_of(id).to_owned(),
                 matched: own.or_else(|| progress.matched.get(&id).copied()),
             }
         };
@@ -74,13 +68,7 @@ impl Api {
         &self,
         request: v1::AddMemberRequest,
     ) -> Result<v1::AddMemberResponse> {
-        let addresses = Addresses {
-            client: request.client.clone(),
-            peer: request.peer.clone(),
-            admin: request.admin.clone(),
-        };
-        addresses
-            .check()
+        let addresses = Addresses::parse(&request.client, &request.peer, &request.admin)
             .map_err(|why| Failure::new(Reason::InvalidArgument, why))?;
         if let Server::Leader(leader) = self.server()? {
             return forward::add_member(leader, request).await;
@@ -138,6 +126,9 @@ impl Api {
         addresses: Addresses,
     ) -> Result<v1::AddMemberResponse> {
         let mut members = self.node.consensus.view_now().members;
+        let all = members.values().map(|member| &member.addresses);
+        check_wildcards(all.chain([&addresses]))
+            .map_err(|why| Failure::new(Reason::InvalidArgument, why))?;
         let node = match added_before(&members, &addresses)? {
             Some(node) if self.node.consensus.contact().memory().is_lost(node) => {
                 return Err(has_lost_log(node));
@@ -197,8 +188,8 @@ impl Api {
         }
         self.change_node(by.clone(), NodeChange::Admit(node))
             .await?;
+        self.has_key_in_bundle(node).await;
         if let Some(old) = replaces {
-            self.has_key_in_bundle(node).await;
             self.check_signers_without(old)?;
         }
         self.node.consensus.set_voters(voters).await?;
@@ -235,7 +226,7 @@ impl Api {
         })
     }
 
-    /// Waits until a new node's key is in the trust bundle, for which the one that is to go may be needed.
+    /// Waits until a new node's key is in the trust bundle, which the next removal counts on.
     /// Where that does not come about, the change goes on all the same: a majority in the log matters more.
     async fn has_key_in_bundle(&self, node: NodeId) {
         settled(|| has_key(&self.node.state.read(), node)).await;

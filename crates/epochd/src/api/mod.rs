@@ -5,6 +5,7 @@ mod backup;
 mod body;
 mod certify;
 mod credential;
+mod deadline;
 mod failure;
 mod format;
 mod forward;
@@ -27,6 +28,7 @@ mod watches;
 use std::sync::Arc;
 
 use axum::http::Extensions;
+pub(crate) use deadline::Deadline;
 use epoch_core::Reason;
 use epoch_machine::{Command, Outcome};
 use epoch_proto::v1;
@@ -126,7 +128,7 @@ impl Api {
         }
         let leader = self.node.consensus.leader();
         let Some((leader, addresses)) = leader.filter(|(leader, _)| *leader != self.node.id) else {
-            return Err(no_leader("no leader is known"));
+            return Err(self.node.why_no_leader().into());
         };
         let channel = self.node.consensus.channel(leader, &addresses.peer, line);
         let channel = channel.map_err(|_address| no_leader("the leader's address is not one"))?;

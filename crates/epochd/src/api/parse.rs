@@ -97,7 +97,7 @@ pub(super) fn token_life_ms(ttl: Option<&prost_types::Duration>) -> Result<Optio
     let Some(ttl) = ttl else { return Ok(None) };
     let ms = duration::to_ms(ttl).filter(|ms| (1_000..=TOKEN_LIFE_MS_MAX).contains(ms));
     ms.map(Some)
-        .ok_or_else(|| Failure::field("ttl", "it must be whole milliseconds, from 1 s to 366 days"))
+        .ok_or_else(|| Failure::field("ttl", "it must be from 1 s to 366 days"))
 }
 
 pub(super) fn kid(text: &str) -> Result<KeyId, Failure> {
@@ -119,8 +119,8 @@ pub(super) fn ttl(ttl: Option<&prost_types::Duration>) -> Result<Ttl, Failure> {
             "it is missing; give a duration from 1 s to 24 h",
         ));
     };
-    let ms = duration::to_ms(ttl)
-        .ok_or_else(|| Failure::field("ttl", "it must be whole milliseconds, from 1 s to 24 h"))?;
+    let ms =
+        duration::to_ms(ttl).ok_or_else(|| Failure::field("ttl", "it must be from 1 s to 24 h"))?;
     Ttl::from_ms(ms).map_err(|error| Failure::field("ttl", error))
 }
 
@@ -152,18 +152,17 @@ pub(super) fn audience(audience: &[String]) -> Result<(), Failure> {
 pub(super) fn stall_limit(limit: Option<&prost_types::Duration>) -> Result<Option<Ttl>, Failure> {
     let Some(limit) = limit else { return Ok(None) };
     let refused = |message: &dyn std::fmt::Display| Failure::field("stall_limit", message);
-    let ms = duration::to_ms(limit)
-        .ok_or_else(|| refused(&"it must be whole milliseconds, from 1 s to 24 h"))?;
+    let ms = duration::to_ms(limit).ok_or_else(|| refused(&"it must be from 1 s to 24 h"))?;
     match Ttl::from_ms(ms) {
         Ok(limit) => Ok(Some(limit)),
         Err(_range) => Err(refused(&format_args!("it is {ms} ms; from 1 s to 24 h"))),
     }
 }
 
-/// Whole milliseconds; 0 when absent.
+/// In milliseconds, rounded up; 0 when absent.
 fn ms(field: &str, duration: Option<&prost_types::Duration>) -> Result<u64, Failure> {
     duration.map_or(Ok(0), |duration| {
-        let refused = || Failure::field(field, "it must be whole milliseconds, at most 24 h");
+        let refused = || Failure::field(field, "it must be from 0 s to 24 h");
         duration::to_ms(duration).ok_or_else(refused)
     })
 }

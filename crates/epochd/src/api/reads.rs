@@ -63,6 +63,7 @@ impl Api {
             admin: member.addresses.admin.clone(),
             role: role(*id, member.voter).to_owned(),
             stalled: self.node.consensus.contact().is_stalled(*id),
+            state: self.node.consensus.state_of(*id).to_owned(),
             formats: self
                 .node
                 .consensus

@@ -189,8 +189,8 @@ mod tests {
     use tokio_util::task::TaskTracker;
 
     use super::*;
+    use crate::addresses::Addresses;
     use crate::init::{InitOptions, write_seeds};
-    use crate::seed::Addresses;
     use crate::settings::{Settings, Tuning};
 
     async fn start(data_dir: std::path::PathBuf, peers: TcpListener) -> Arc<Node> {

@@ -33,7 +33,6 @@ async fn ping_all(node: &Node) {
             }
         }
         let contact = node.consensus.contact();
-        contact.report_lost();
         let allowed = contact.may_campaign();
         if allowed != campaigning {
             campaigning = allowed;

@@ -26,6 +26,9 @@ pub(crate) enum Unready {
     /// Nobody leads, as far as it knows.
     #[error("no leader is known")]
     NoLeader,
+    /// Nobody can be elected.
+    #[error("no leader can be elected, because a majority of the voters is down or out of reach")]
+    NoMajority,
     /// It cannot pass calls on.
     #[error("the leader, node {0}, does not answer this node")]
     Unreachable(NodeId),
@@ -47,7 +50,7 @@ impl Unready {
     /// As which the acquire would be refused.
     pub(crate) fn reason(self) -> Reason {
         match self {
-            Self::Quiet | Self::Lost | Self::NoLeader => Reason::NoLeader,
+            Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority => Reason::NoLeader,
             Self::Unreachable(_) | Self::NobodySigns => Reason::NoQuorum,
             Self::TimeUnknown => Reason::ClockUntrusted,
             Self::TimeAhead => Reason::ClockPoisoned,
@@ -95,7 +98,21 @@ impl Node {
         let leader = self.consensus.leader().map(|(leader, _)| leader);
         leader
             .filter(|leader| *leader != self.id)
-            .ok_or(Unready::NoLeader)
+            .ok_or_else(|| self.why_no_leader())
+    }
+
+    /// Why this node knows no leader.
+    pub(crate) fn why_no_leader(&self) -> Unready {
+        let contact = self.consensus.contact();
+        if contact.quiet_left().is_some() {
+            Unready::Quiet
+        } else if contact.own_loss().is_some() {
+            Unready::Lost
+        } else if contact.hears_quorum() {
+            Unready::NoLeader
+        } else {
+            Unready::NoMajority
+        }
     }
 
     /// Whether this node, or one that it can reach, has a key that signs certificates now.

@@ -81,15 +81,15 @@ fn tell(node: &Node, before: &v1::Clock, clock: &v1::Clock) {
         );
     }
     if clock.guards && !before.guards {
-        tracing::info!(node, "the clocks guard epochs again");
+        tracing::info!(node, "the clock guard is active again");
     }
     if !clock.guards && before.guards {
         tracing::warn!(
             node,
             standing,
             ahead_ms,
-            "the clocks do not guard epochs: until they agree and the cluster's time is not ahead of \
-             real time, an epoch that is lost with rolled-back disks could be given again"
+            "the clock guard is inactive: a rollback of the disks could repeat an epoch now; \
+             `epochctl status` says why"
         );
     }
 }

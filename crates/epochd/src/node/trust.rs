@@ -73,10 +73,12 @@ async fn tend(node: &Arc<Node>) -> Result<(), String> {
             pass_time(node, leadership).await?;
         }
     }
+    // A new node's key waits for its promotion, not for the root key.
+    let is_voter = node.consensus.view_now().voters.contains(node.id);
     let state = node.state.read();
     let unendorsed = state
         .offered(node.id)
-        .filter(|_| state.has_lost_keys(node.id));
+        .filter(|_| is_voter && state.has_lost_keys(node.id));
     let is_nearly_full = state.bundles_after(0).count() > BUNDLES_MAX / 4 * 3;
     match unendorsed {
         None if is_nearly_full => Err(format!(

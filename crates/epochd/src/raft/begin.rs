@@ -12,7 +12,8 @@ use openraft::Membership;
 use super::owner::{OwnerCheck, OwnerError};
 use super::snapshots::{applied_of, meta_of};
 use super::types::{AppliedMeta, LeaderId, LogId, StoredMembership};
-use crate::seed::{Addresses, Seed};
+use crate::addresses::Addresses;
+use crate::seed::Seed;
 
 /// Why a folder does not begin with a state.
 #[derive(Debug, thiserror::Error)]

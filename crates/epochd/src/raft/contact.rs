@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_machine::{Leadership, Readable};
+use epoch_proto::raft::Disk;
 
 use super::clocks::{APART_MAX, Clocks, Standing, Time};
 use super::memory::Memory;
@@ -47,8 +48,6 @@ struct Inner {
     standing: Standing,
     voters: Voters,
     heard: BTreeMap<NodeId, Peer>,
-    /// Those that have refused this node's pings, once reported.
-    refusing: BTreeSet<NodeId>,
     leading: Option<Leading>,
     /// When a leader's message was last accepted.
     followed: Option<Duration>,
@@ -83,8 +82,7 @@ struct Peer {
     knows_time: bool,
     quiet: bool,
     signs: bool,
-    /// Whether its silence has been reported.
-    lost: bool,
+    disk: Disk,
 }
 
 /// What a peer says of itself.
@@ -100,6 +98,8 @@ pub(crate) struct Answer {
     pub(crate) quiet: bool,
     /// Whether it has a key that signs certificates now.
     pub(crate) signs: bool,
+    /// What is on its disk.
+    pub(crate) disk: Disk,
 }
 
 /// Why a peer cannot lead.
@@ -143,7 +143,6 @@ impl Contact {
             standing: Standing::Agrees,
             voters: Voters::default(),
             heard: BTreeMap::new(),
-            refusing: BTreeSet::new(),
             leading: None,
             followed: None,
             left_since: begun + QUIET,
@@ -335,27 +334,9 @@ impl Contact {
             knows_time: answer.knows_time,
             quiet: answer.quiet,
             signs: answer.signs,
-            lost: false,
+            disk: answer.disk,
         };
-        let mut inner = self.lock();
-        inner.refusing.remove(&peer);
-        let before = inner.heard.insert(peer, answered);
-        if before.is_none_or(|before| before.lost) {
-            tracing::info!(node = inner.me, peer, "peer heard");
-        }
-    }
-
-    /// A peer has refused a ping, or is refused: it is not of this cluster, or not who it should be.
-    pub(crate) fn refused(&self, peer: NodeId, why: &str) {
-        let mut inner = self.lock();
-        if inner.refusing.insert(peer) {
-            tracing::warn!(
-                node = inner.me,
-                peer,
-                why,
-                "this node and a peer do not accept each other: check the seeds and certificates of both"
-            );
-        }
+        self.lock().heard.insert(peer, answered);
     }
 
     /// Whether a peer has answered a ping lately, and has not lost what it had acknowledged.
@@ -369,21 +350,16 @@ impl Contact {
         heard.is_some_and(|peer| peer.at >= since) && !self.memory.is_lost(peer)
     }
 
-    /// Reports the peers that have not answered for a while, once each.
-    pub(crate) fn report_lost(&self) {
-        let now = clock::boot();
-        let mut inner = self.lock();
-        let me = inner.me;
-        for (peer, known) in &mut inner.heard {
-            if !known.lost && now.saturating_sub(known.at) > HEARD_FOR {
-                known.lost = true;
-                tracing::warn!(
-                    node = me,
-                    peer,
-                    "peer lost: it has not answered for {HEARD_FOR:?}"
-                );
-            }
-        }
+    /// What a peer last said of its own disk.
+    pub(crate) fn disk_of(&self, peer: NodeId) -> Option<Disk> {
+        self.lock().heard.get(&peer).map(|peer| peer.disk)
+    }
+
+    /// Whether a majority of the voters, this node included, has answered lately and can vote.
+    pub(crate) fn hears_quorum(&self) -> bool {
+        let me = self.memory.me();
+        self.voters()
+            .has_majority(|voter| voter == me || self.hears(voter))
     }
 
     /// A leader's message has been accepted.
@@ -680,8 +656,8 @@ impl Inner {
                 Standing::Disagrees => tracing::warn!(
                     node,
                     known,
-                    "no majority of voters whose clocks are within {APART_MAX:?} is known: the \
-                     time goes on as it was last known, if it was"
+                    "the clocks of a majority cannot be confirmed: too few voters are reachable, or their \
+                     clocks differ by more than {APART_MAX:?}"
                 ),
                 Standing::Off => tracing::error!(
                     node,

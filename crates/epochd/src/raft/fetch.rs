@@ -14,7 +14,7 @@ use super::network::{Line, PEER_MESSAGE_BYTES_MAX, connect};
 use super::peer_service::{ReceiveError, receive};
 use super::snapshots::{Snapshots, StoredSnapshot};
 use super::types::SnapshotMeta;
-use crate::seed::Addresses;
+use crate::addresses::Addresses;
 use crate::tls::PeerTls;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(250);

@@ -23,8 +23,8 @@ use super::contact::{Contact, Unfit};
 use super::network::{Line, Peers};
 use super::types::{self, LeaderId, LogId, Raft, Vote};
 use super::{Consensus, own_leadership};
+use crate::addresses::Addresses;
 use crate::clock;
-use crate::seed::Addresses;
 
 /// A successor has so long to take in most of the log, while writes go on.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);

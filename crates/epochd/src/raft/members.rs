@@ -4,11 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use epoch_core::NodeId;
-use openraft::ChangeMembers;
+use epoch_proto::raft::Disk;
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::{ChangeMembers, Raft};
 
+use super::contact::Contact;
+use super::types::TypeConfig;
 use super::{ANSWER_TIMEOUT, Consensus};
-use crate::seed::Addresses;
+use crate::addresses::Addresses;
 
 /// Why the members were not changed, as far as this node knows.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +36,38 @@ pub(crate) struct Progress {
 
 type Refused = RaftError<NodeId, ClientWriteError<NodeId, Addresses>>;
 
+/// What this node knows to be wrong with its own disk.
+pub(super) fn own_disk(raft: &Raft<TypeConfig>, contact: &Contact) -> Disk {
+    if contact.memory().is_own_loss() {
+        Disk::Lost
+    } else if raft.metrics().borrow().last_log_index.is_none() {
+        Disk::Empty
+    } else {
+        Disk::Unspecified
+    }
+}
+
 impl Consensus {
+    /// A node's state as `epochctl status` and `member list` show it.
+    pub(crate) fn state_of(&self, node: NodeId) -> &'static str {
+        let contact = &self.contact;
+        let (disk, is_heard) = match node == self.identity.me {
+            true => (Some(own_disk(&self.raft, contact)), true),
+            false => (contact.disk_of(node), contact.hears(node)),
+        };
+        if disk == Some(Disk::Lost) || contact.memory().is_lost(node) {
+            "lost"
+        } else if !is_heard {
+            "unheard"
+        } else if contact.is_stalled(node) {
+            "stalled"
+        } else if disk == Some(Disk::Empty) {
+            "empty"
+        } else {
+            "up"
+        }
+    }
+
     /// `None` where this node does not lead.
     pub(crate) fn progress(&self) -> Option<Progress> {
         let metrics = self.raft.metrics();

@@ -25,6 +25,7 @@ mod machine;
 mod members;
 mod memory;
 mod network;
+mod outages;
 mod owner;
 mod peer_link;
 mod peer_service;
@@ -84,8 +85,9 @@ use self::tending::Tending;
 use self::types::{Metrics as RaftMetrics, Position, ProcessId, Proposal, Raft};
 use self::upkeep::Upkeep;
 use self::voters::Voters;
+use crate::addresses::Addresses;
 use crate::metrics::Metrics;
-use crate::seed::{Addresses, Seed};
+use crate::seed::Seed;
 use crate::settings::{Storage, Timing};
 use crate::tls::{PeerName, PeerTls, TlsError};
 

@@ -1,11 +1,12 @@
 //! Connections to peers, and the pings over them.
 
 use std::collections::BTreeMap;
+use std::error::Error as _;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use epoch_core::NodeId;
+use epoch_core::{NodeId, error_chain};
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use epoch_proto::raft::{Introduction, PingRequest, PingResponse};
 use tonic::transport::{Channel, Endpoint};
@@ -14,6 +15,7 @@ use super::clocks::ROUND_TRIP_MAX;
 use super::contact::{Answer, Contact};
 use super::identity::Identity;
 use super::introduction::{Introductions, decode_position};
+use super::outages::{Outages, PingFailure};
 use super::snapshots::Snapshots;
 use super::types::ProcessId;
 use crate::clock;
@@ -87,6 +89,7 @@ pub(crate) struct Peers {
     snapshots: Snapshots,
     tls: PeerTls,
     channels: Arc<Mutex<Channels>>,
+    outages: Outages,
 }
 
 impl Peers {
@@ -104,6 +107,7 @@ impl Peers {
             snapshots,
             tls,
             channels: Arc::default(),
+            outages: Outages::new(identity.me),
         }
     }
 
@@ -142,9 +146,18 @@ impl Peers {
     }
 
     async fn exchange(&self, node: NodeId, address: &str, introduction: Option<Introduction>) {
-        let Ok(channel) = self.channel(node, address, Line::Peer) else {
-            return;
-        };
+        let result = self.call_ping(node, address, introduction).await;
+        self.outages.pinged(node, address, result);
+    }
+
+    async fn call_ping(
+        &self,
+        node: NodeId,
+        address: &str,
+        introduction: Option<Introduction>,
+    ) -> Result<(), PingFailure> {
+        let channel = self.channel(node, address, Line::Peer);
+        let channel = channel.map_err(|error| PingFailure::Unreachable(error_chain(&error)))?;
         let mut client = PeerServiceClient::new(channel);
         let request = PingRequest {
             envelope: Some(self.identity.envelope(node, Bytes::new())),
@@ -153,25 +166,22 @@ impl Peers {
         let asked = clock::boot();
         let answer = tokio::time::timeout(ROUND_TRIP_MAX, client.ping(request)).await;
         let told = clock::boot();
-        match answer {
-            Ok(Ok(answer)) => {
-                let answer = answer.into_inner();
-                if answer.node != node {
-                    return;
-                }
-                let wall = Duration::from_millis(answer.wall_ms);
-                self.contact.heard_clock(node, wall, asked, told);
-                self.hear(&answer);
-            }
-            Ok(Err(status)) => {
-                if status.code() == tonic::Code::PermissionDenied {
-                    self.contact.refused(node, status.message());
-                } else if let Some(why) = tls::refusal(&status) {
-                    self.contact.refused(node, &why);
-                }
-            }
-            Err(_elapsed) => {}
+        let late =
+            |_elapsed| PingFailure::Unreachable(format!("no answer within {ROUND_TRIP_MAX:?}"));
+        let answer = answer
+            .map_err(late)?
+            .map_err(|status| failure(&status))?
+            .into_inner();
+        if answer.node != node {
+            return Err(PingFailure::Refused(format!(
+                "it answers as node {}",
+                answer.node
+            )));
         }
+        let wall = Duration::from_millis(answer.wall_ms);
+        self.contact.heard_clock(node, wall, asked, told);
+        self.hear(&answer);
+        Ok(())
     }
 
     /// As whom this node speaks.
@@ -212,7 +222,20 @@ impl Peers {
             knows_time: answer.knows_time,
             quiet: answer.quiet,
             signs: !answer.cannot_sign,
+            disk: answer.disk(),
         };
         self.contact.heard(answer.node, heard);
     }
+}
+
+fn failure(status: &tonic::Status) -> PingFailure {
+    if status.code() == tonic::Code::PermissionDenied {
+        return PingFailure::Refused(status.message().to_owned());
+    }
+    if let Some(why) = tls::refusal(status) {
+        return PingFailure::Refused(why);
+    }
+    // The layers above the root cause only say "transport error".
+    let root = std::iter::successors(status.source(), |error| (*error).source()).last();
+    PingFailure::Unreachable(root.map_or_else(|| status.message().to_owned(), ToString::to_string))
 }

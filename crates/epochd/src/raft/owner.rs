@@ -153,8 +153,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
+    use crate::addresses::Addresses;
     use crate::first_trust::FirstTrust;
-    use crate::seed::Addresses;
 
     fn seed(node: NodeId, cluster: u128) -> Seed {
         let nodes = BTreeMap::from([(1, Addresses::default()), (2, Addresses::default())]);

@@ -28,8 +28,8 @@ use super::contact::{Contact, QUIET, SILENCE_AFTER};
 use super::memory::Refusal;
 use super::network::{Line, PEER_MESSAGE_BYTES_MAX, Peers};
 use super::types::{LogId, ProcessId, TypeConfig, Vote, leadership, without_own_leadership};
+use crate::addresses::Addresses;
 use crate::clock;
-use crate::seed::Addresses;
 
 /// Larger messages take the connection for bulk data, so that heartbeats never wait behind them.
 const QUICK_BYTES_MAX: usize = 64 << 10;

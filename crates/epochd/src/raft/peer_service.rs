@@ -22,6 +22,7 @@ use super::contact::Contact;
 use super::handover::{campaign, end_leadership};
 use super::identity::Identity;
 use super::introduction::{Introductions, encode_position};
+use super::members::own_disk;
 use super::memory::Refusal;
 use super::network::Peers;
 use super::peer_link::{contradicts, last_log_id};
@@ -342,6 +343,7 @@ impl PeerService for PeerServer {
             quiet: self.contact.quiet_left().is_some(),
             stalled: self.contact.stalled_here(),
             cannot_sign: !self.contact.signs(),
+            disk: own_disk(&self.raft, &self.contact).into(),
         }))
     }
 }

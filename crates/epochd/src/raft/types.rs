@@ -9,7 +9,7 @@ use epoch_machine::{ForeignLeadership, Leadership, Outcome};
 use serde::{Deserialize, Serialize};
 
 use super::snapshots::StoredSnapshot;
-use crate::seed::Addresses;
+use crate::addresses::Addresses;
 
 openraft::declare_raft_types!(
     /// One Raft group.

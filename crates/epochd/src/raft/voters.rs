@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use epoch_core::NodeId;
 use openraft::Membership;
 
-use crate::seed::Addresses;
+use crate::addresses::Addresses;
 
 /// The voters. While they are being changed there are two sets, those before and those to come, and
 /// a majority is one of each: so the consensus library elects and commits.

@@ -9,7 +9,7 @@ pub(crate) enum TlsError {
     /// The node's folder has no certificate for its peers.
     #[error(
         "{} is missing: nodes speak to each other over TLS only. Put the file back, or make the \
-         node a certificate with the cluster's peer CA (the README says how); a folder that \
+         node a certificate with the cluster's peer CA (docs/tls.md says how); a folder that \
          `epochd dev` of an earlier version made is best left for another --data-dir",
         .0.display()
     )]

@@ -14,10 +14,12 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// A file's contents.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    read_bounded(&RealFs, path, FILE_BYTES_MAX).map_err(|source| TlsError::Unreadable {
-        path: path.to_path_buf(),
-        source,
-    })
+    let bytes =
+        read_bounded(&RealFs, path, FILE_BYTES_MAX).map_err(|source| TlsError::Unreadable {
+            path: path.to_path_buf(),
+            source,
+        })?;
+    Ok(epoch_core::without_bom(&bytes).to_vec())
 }
 
 /// Writes a file that nobody else can read.

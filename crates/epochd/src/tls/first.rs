@@ -8,8 +8,8 @@ use epoch_core::{ClusterId, NodeId};
 use super::issue::{Authority, Issued};
 use super::name::PeerName;
 use super::{FOLDER, client, files, peer};
+use crate::addresses::Addresses;
 use crate::init::PeerCa;
-use crate::seed::Addresses;
 
 /// The key of a new peer CA, in the folder that holds the nodes' folders.
 pub(crate) const CA_KEY_FILE: &str = "peer-ca-key.pem";

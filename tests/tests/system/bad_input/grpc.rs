@@ -197,7 +197,6 @@ async fn grpc_sessions_out_of_range_are_refused() -> Result<()> {
         (0, 0),
         (0, 999_000_000),
         (-1, 0),
-        (1, 1),
         (1, -1),
         (1, i32::MAX),
         (86_400, 1_000_000),

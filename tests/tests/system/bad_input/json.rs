@@ -26,7 +26,6 @@ async fn json_bodies_that_are_not_what_they_should_be_are_refused() -> Result<()
             "1",
             "\"\"",
             "{}{}",
-            "\u{feff}{}",
             "{\"a\":NaN}",
             "{'a':1}",
         ] {
@@ -175,7 +174,8 @@ async fn json_sessions_out_of_range_are_refused() -> Result<()> {
         json!("10"),
         json!(10),
         json!(""),
-        json!("1s1us"),
+        json!("5M"),
+        json!("18446744073709551615s 1000ms"),
         json!("s"),
         json!("99999999999999999999s"),
         json!([]),

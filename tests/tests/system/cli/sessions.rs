@@ -19,7 +19,7 @@ async fn a_session_shows_what_it_holds_and_waits_for() -> Result<()> {
 
     let state = shell.json(&["session", "get", &a]).await?;
     assert_eq!(text(&state, "holder")?, "a");
-    assert_eq!(text(&state, "ttl")?, "10m");
+    assert_eq!(text(&state, "ttl")?, "600s");
     ensure!(state["left"].is_string(), "{state}");
     let grant = &state["grants"][0];
     assert_eq!(

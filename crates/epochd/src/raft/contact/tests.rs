@@ -35,6 +35,7 @@ fn a_leader_whose_clock_is_off_falls_silent_and_does_not_campaign() {
         initialized: true,
         quiet: false,
         signs: true,
+        disk: Disk::Unspecified,
         has_leader: false,
         knows_time: true,
     };
@@ -57,6 +58,7 @@ fn who_does_not_know_the_time_leaves_it_to_who_does_for_a_while() {
         initialized: true,
         quiet: false,
         signs: true,
+        disk: Disk::Unspecified,
         has_leader: false,
         knows_time,
     };
@@ -83,6 +85,7 @@ fn a_leader_that_does_not_know_the_time_makes_room_for_one_that_does() {
         initialized: true,
         quiet: false,
         signs: true,
+        disk: Disk::Unspecified,
         has_leader: false,
         knows_time,
     };
@@ -164,6 +167,7 @@ fn while_the_voters_are_changed_a_leader_needs_a_majority_of_both_sets() {
         initialized: true,
         quiet: false,
         signs: true,
+        disk: Disk::Unspecified,
         has_leader: false,
         knows_time: true,
     };
@@ -231,6 +235,7 @@ fn who_hears_nobody_without_a_leader_does_not_campaign() {
         initialized: true,
         quiet: false,
         signs: true,
+        disk: Disk::Unspecified,
         has_leader,
         knows_time: true,
     };
@@ -253,6 +258,7 @@ fn a_peer_could_lead_if_it_answers_knows_the_time_and_has_lost_nothing() {
         initialized: true,
         quiet: false,
         signs: true,
+        disk: Disk::Unspecified,
         has_leader: true,
         knows_time,
     };

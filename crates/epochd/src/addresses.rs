@@ -1,0 +1,163 @@
+//! Where a node can be reached.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::num::NonZeroU16;
+
+use serde::{Deserialize, Serialize};
+
+const IN_BRACKETS: &str = "put an IPv6 address in brackets, as in [::1]:7600";
+/// Longest host name, as in DNS.
+const HOST_BYTES_MAX: usize = 253;
+
+/// Where a node can be reached, each `host:port`. The same addresses are listened on unless the
+/// settings say otherwise.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Addresses {
+    /// gRPC, JSON, JWKS and health for clients.
+    pub client: String,
+    /// For the other nodes.
+    pub peer: String,
+    /// Metrics.
+    pub admin: String,
+}
+
+impl Addresses {
+    /// The addresses of a new node, as an operator typed them.
+    ///
+    /// # Errors
+    /// One cannot be dialled, or two are the same.
+    pub(crate) fn parse(client: &str, peer: &str, admin: &str) -> Result<Self, String> {
+        let addresses = Self {
+            client: dialable(client)?,
+            peer: dialable(peer)?,
+            admin: dialable(admin)?,
+        };
+        addresses.check_stored()?;
+        Ok(addresses)
+    }
+
+    /// Checks the addresses of a seed. It asks less than [`Self::parse`]: the first release stored
+    /// addresses that can only be listened on, and its folders must open.
+    ///
+    /// # Errors
+    /// One has no port, or two are the same.
+    pub(crate) fn check_stored(&self) -> Result<(), String> {
+        let all = [&self.client, &self.peer, &self.admin];
+        if let Some(address) = all.iter().find(|address| host_of(address).is_none()) {
+            return Err(format!("{address:?} is not of the form host:port"));
+        }
+        if BTreeSet::from(all).len() < all.len() {
+            return Err("the client, peer and admin addresses must differ".to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// Refuses a peer address such as `0.0.0.0:7610` in a cluster on several hosts: there, each node that
+/// dials it reaches itself.
+///
+/// # Errors
+/// There is one.
+pub(crate) fn check_wildcards<'a>(
+    nodes: impl Iterator<Item = &'a Addresses>,
+) -> Result<(), String> {
+    let ip = |peer: &str| peer.parse::<SocketAddr>().ok().map(|peer| peer.ip());
+    let is_wildcard = |peer: &str| ip(peer).is_some_and(|ip| ip.is_unspecified());
+    let is_here = |peer: &str| {
+        is_wildcard(peer)
+            || ip(peer).is_some_and(|ip| ip.is_loopback())
+            || host_of(peer) == Some("localhost")
+    };
+    let peers: Vec<_> = nodes.map(|node| node.peer.as_str()).collect();
+    match peers.iter().find(|peer| is_wildcard(peer)) {
+        Some(wildcard) if !peers.iter().all(|peer| is_here(peer)) => Err(format!(
+            "other hosts cannot dial {wildcard}: give the node's own name or address. To listen on every \
+             interface, start it with --peer-listen {wildcard}"
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn host_of(address: &str) -> Option<&str> {
+    let (host, port) = address.rsplit_once(':')?;
+    (!host.is_empty() && port.parse::<NonZeroU16>().is_ok()).then_some(host)
+}
+
+fn dialable(address: &str) -> Result<String, String> {
+    let address = address.trim();
+    let is_name = |host: &str| {
+        let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        let is_numeric = host
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'.');
+        host.len() <= HOST_BYTES_MAX
+            && host.bytes().all(fits)
+            && !is_numeric
+            && !host.contains("..")
+    };
+    let advice = match host_of(address) {
+        _ if address.contains("://") => "write host:port, without a scheme such as http://",
+        _ if address.parse::<Ipv6Addr>().is_ok() => IN_BRACKETS,
+        Some(host) if host.parse::<Ipv6Addr>().is_ok() => IN_BRACKETS,
+        Some(host)
+            if !address.contains('+')
+                && (is_name(host) || address.parse::<SocketAddr>().is_ok()) =>
+        {
+            return Ok(address.to_owned());
+        }
+        Some(_) | None => "write host:port, as in node-a:7600 or 10.0.0.1:7600",
+    };
+    Err(format!("{address:?} cannot be dialled: {advice}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_can_be_dialled_is_taken() {
+        for good in ["node-a:1", " db_1.example.org.:1 ", "10.0.0.1:1", "[::1]:1"] {
+            assert_eq!(dialable(good).unwrap(), good.trim());
+        }
+        for (bad, advice) in [
+            ("::1:7700", "brackets"),
+            ("::1:17700", "brackets"),
+            ("http://a:1", "without a scheme"),
+            ("a", "host:port"),
+            ("a:0", "host:port"),
+            ("a:+1", "host:port"),
+            ("a b:1", "host:port"),
+            ("u@a:1", "host:port"),
+            ("a:1/x", "host:port"),
+            ("10.0.0.256:1", "host:port"),
+            ("a\u{1b}:1", "host:port"),
+        ] {
+            let refused = dialable(bad).unwrap_err();
+            assert!(refused.contains(advice), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_wildcard_is_refused_only_where_a_peer_is_on_another_host() {
+        let check = |other: &str| {
+            let nodes =
+                ["0.0.0.0:2", other].map(|peer| Addresses::parse("a:1", peer, "a:3").unwrap());
+            check_wildcards(nodes.iter())
+        };
+        for here in ["0.0.0.0:5", "[::1]:5", "localhost:5"] {
+            assert_eq!(check(here), Ok(()));
+        }
+        assert!(check("node-b:2").unwrap_err().contains("--peer-listen"));
+    }
+
+    #[test]
+    fn what_the_first_release_stored_is_still_taken() {
+        let stored = Addresses {
+            admin: "::1:7620".to_owned(),
+            ..Addresses::parse("a:1", "a:2", "a:3").unwrap()
+        };
+        assert_eq!(stored.check_stored(), Ok(()));
+    }
+}

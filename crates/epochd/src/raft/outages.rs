@@ -1,0 +1,88 @@
+//! Names the peers that do not answer pings in the log, with address and cause.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use epoch_core::NodeId;
+
+use crate::clock;
+
+/// Shorter outages are not reported: nodes start one after another, and a busy one misses a ping.
+const REPORTED_AFTER: Duration = Duration::from_secs(1);
+/// An outage that lasts is reported again, so that the end of a log names it.
+const REPEATED_AFTER: Duration = Duration::from_secs(60);
+
+/// Why a ping failed.
+#[derive(Debug)]
+pub(super) enum PingFailure {
+    /// No connection, or no answer in time.
+    Unreachable(String),
+    /// One side refuses the other's certificate, cluster or node id.
+    Refused(String),
+}
+
+#[derive(Debug)]
+struct Outage {
+    since: Duration,
+    /// When it was last reported, and whether as a refusal.
+    reported: Option<(Duration, bool)>,
+}
+
+/// The peers whose last ping failed.
+#[derive(Debug, Clone)]
+pub(super) struct Outages {
+    me: NodeId,
+    of_peers: Arc<Mutex<BTreeMap<NodeId, Outage>>>,
+}
+
+impl Outages {
+    pub(super) fn new(me: NodeId) -> Self {
+        let of_peers = Arc::default();
+        Self { me, of_peers }
+    }
+
+    /// Takes in the result of one ping.
+    pub(super) fn pinged(&self, peer: NodeId, address: &str, result: Result<(), PingFailure>) {
+        let (node, now) = (self.me, clock::boot());
+        let mut outages = self.of_peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let Err(failure) = result else {
+            if outages
+                .remove(&peer)
+                .is_some_and(|ended| ended.reported.is_some())
+            {
+                tracing::info!(node, peer, address, "a peer answers again");
+            }
+            return;
+        };
+        let outage = outages.entry(peer).or_insert(Outage {
+            since: now,
+            reported: None,
+        });
+        let is_refusal = matches!(failure, PingFailure::Refused(_));
+        let is_due = match outage.reported {
+            None => is_refusal || now >= outage.since + REPORTED_AFTER,
+            Some((at, as_refusal)) => is_refusal && !as_refusal || now >= at + REPEATED_AFTER,
+        };
+        if !is_due {
+            return;
+        }
+        outage.reported = Some((now, is_refusal));
+        match failure {
+            PingFailure::Unreachable(why) => tracing::warn!(
+                node,
+                peer,
+                address,
+                why,
+                "a peer does not answer: check that it runs, and that this node can reach its address"
+            ),
+            PingFailure::Refused(why) => tracing::warn!(
+                node,
+                peer,
+                address,
+                why,
+                "this node and a peer do not accept each other: check the seeds and certificates of both"
+            ),
+        }
+    }
+}
