@@ -10,6 +10,7 @@ const [jwksUrl, issuer, token] = process.argv.slice(2);
 try {
   const { payload } = await jwtVerify(token, createRemoteJWKSet(new URL(jwksUrl)), {
     algorithms: ['EdDSA'],
+    clockTolerance: 30,
     issuer,
     requiredClaims: ['iat', 'exp', 'jti', 'fence'],
     typ: 'epoch+jwt',

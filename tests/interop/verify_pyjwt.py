@@ -20,6 +20,7 @@ def main() -> int:
             key,
             algorithms=["EdDSA"],
             issuer=issuer,
+            leeway=30,
             options={"require": ["iss", "iat", "exp", "jti", "fence"]},
         )
     except jwt.PyJWTError as error:

@@ -41,11 +41,26 @@ pub fn binary(name: &str) -> Result<PathBuf> {
     })
 }
 
+/// Something that `scripts/prerequisites` has installed, such as `venv/bin/python`.
+///
+/// # Errors
+/// It is not there.
+pub fn installed(path: impl AsRef<Path>) -> Result<PathBuf> {
+    let path = target_folder()?.join("interop").join(path);
+    if !path.exists() {
+        bail!(
+            "{} is not there: run scripts/prerequisites (it needs the network once)",
+            path.display()
+        );
+    }
+    Ok(path)
+}
+
 /// Cargo's target folder: where tests keep what they install.
 ///
 /// # Errors
 /// The running executable is in no folder named `target` and `CARGO_TARGET_DIR` is not set.
-pub fn target_folder() -> Result<PathBuf> {
+fn target_folder() -> Result<PathBuf> {
     if let Some(path) = env::var_os("CARGO_TARGET_DIR") {
         return Ok(PathBuf::from(path));
     }

@@ -11,6 +11,7 @@ use prost_types::{DescriptorProto, FileDescriptorSet};
 use serde_json::json;
 
 const DOCUMENT: &str = include_str!("../../../crates/epochd/docs/api.md");
+const ERRORS: &str = include_str!("../../../crates/epochd/docs/errors.md");
 /// Routes that no proto describes.
 const PLAIN: [&str; 3] = ["/.well-known/jwks.json", "/livez", "/readyz"];
 
@@ -131,7 +132,7 @@ fn every_call_of_the_proto_has_its_row_with_every_field() -> Result<()> {
 fn every_reason_is_in_the_document() {
     let unsaid = Reason::ALL
         .iter()
-        .filter(|reason| !DOCUMENT.contains(&format!("`{reason}`")));
+        .filter(|reason| !ERRORS.contains(&format!("`{reason}`")));
     assert_eq!(unsaid.collect::<Vec<_>>(), Vec::<&Reason>::new());
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_core::HolderKey;
-use epoch_tests::binaries::target_folder;
+use epoch_tests::binaries::installed;
 use epoch_tests::certificates::{self, Hostile, Issuer};
 use epoch_tests::cluster::{Cluster, number, text};
 use epoch_tests::command_line::{Ran, run, run_epochctl};
@@ -30,7 +30,14 @@ struct Setting {
 
 impl Setting {
     async fn new() -> Result<Self> {
-        let cluster = Cluster::start().await?;
+        let mut cluster = Cluster::init()?;
+        cluster.make_bendable()?;
+        for id in cluster.ids() {
+            // So every verifier's clock is behind the certificate's `iat`.
+            cluster.bend(id, 15_000)?;
+            cluster.start_node(id)?;
+        }
+        cluster.all_ready().await?;
         let client = cluster.client(cluster.leader().await?)?;
         let session = client.open("writer", "60s").await?;
         let grant = client.acquire("reports/interop", &session, 1).await?.ok()?;
@@ -60,19 +67,10 @@ struct Foreign {
 }
 
 impl Foreign {
-    fn pyjwt() -> Result<Self> {
-        let program = installed(Path::new("venv/bin/python"))?;
+    fn python(script: &str) -> Result<Self> {
         Ok(Self {
-            program,
-            script: Path::new(SCRIPTS).join("verify_pyjwt.py"),
-        })
-    }
-
-    fn jwcrypto() -> Result<Self> {
-        let program = installed(Path::new("venv/bin/python"))?;
-        Ok(Self {
-            program,
-            script: Path::new(SCRIPTS).join("verify_jwcrypto.py"),
+            program: installed("venv/bin/python")?,
+            script: Path::new(SCRIPTS).join(script),
         })
     }
 
@@ -151,16 +149,6 @@ impl Foreign {
     }
 }
 
-fn installed(path: &Path) -> Result<PathBuf> {
-    let path = target_folder()?.join("interop").join(path);
-    ensure!(
-        path.exists(),
-        "{} is not there: run scripts/prerequisites (it needs the network once)",
-        path.display()
-    );
-    Ok(path)
-}
-
 fn forged(setting: &Setting) -> Result<Vec<Hostile>> {
     certificates::forged(&setting.certificate, &setting.jwks)
 }
@@ -168,14 +156,39 @@ fn forged(setting: &Setting) -> Result<Vec<Hostile>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn pyjwt_verifies_a_certificate_from_the_jwks_url() -> Result<()> {
     let mut setting = Setting::new().await?;
-    Foreign::pyjwt()?.checks(&setting).await?;
+    Foreign::python("verify_pyjwt.py")?.checks(&setting).await?;
     setting.cluster.unharmed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jwcrypto_verifies_a_certificate_from_the_jwks_url() -> Result<()> {
     let mut setting = Setting::new().await?;
-    Foreign::jwcrypto()?.checks(&setting).await?;
+    Foreign::python("verify_jwcrypto.py")?
+        .checks(&setting)
+        .await?;
+    setting.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn joserfc_verifies_a_certificate_from_the_jwks_url() -> Result<()> {
+    let mut setting = Setting::new().await?;
+    Foreign::python("verify_joserfc.py")?
+        .checks(&setting)
+        .await?;
+    setting.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_manuals_python_worker_runs_on_a_clock_that_is_behind() -> Result<()> {
+    let mut setting = Setting::new().await?;
+    let mut worker = Command::new(installed("venv/bin/python")?);
+    worker
+        .args(["-B", &format!("{}/late_write.py", crate::manual::EXAMPLES)])
+        .env("EPOCHD_URL", setting.cluster.client(1)?.url())
+        .env("no_proxy", "127.0.0.1")
+        .current_dir(setting.cluster.path());
+    let ran = run(&mut worker).await?;
+    ensure!(ran.stdout.contains("refused: EPOCH_SUPERSEDED"), "{ran:?}");
     setting.cluster.unharmed()
 }
 

@@ -16,6 +16,7 @@ mod inspect;
 mod interop;
 mod layers;
 mod loss;
+mod manual;
 mod members;
 mod messages;
 mod operators;

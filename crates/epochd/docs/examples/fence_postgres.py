@@ -1,0 +1,31 @@
+"""Fenced writes on PostgreSQL, with psycopg 3. Create `fence.TABLE` first."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import psycopg
+from certificate import Claims
+from fence import compare, fence_of, require_holder
+
+INSERT = "INSERT INTO fence VALUES (%(scope)s, '', 0, '') ON CONFLICT DO NOTHING"
+SELECT = "SELECT incarnation, epoch, owner FROM fence WHERE scope = %(scope)s FOR UPDATE"
+UPDATE = """UPDATE fence SET incarnation = %(incarnation)s, epoch = %(epoch)s, owner = %(owner)s
+    WHERE scope = %(scope)s"""
+
+
+@contextmanager
+def fenced(db: psycopg.Connection, claims: Claims, barrier: bool = False) -> Iterator[None]:
+    """Runs the block in one transaction with the fence. For a barrier, leave the block empty.
+
+    Connect with autocommit=True. In a transaction that is already open this is only a savepoint,
+    and the fence stays locked until the caller commits.
+    """
+    if not barrier:
+        require_holder(claims)
+    new = fence_of(claims)
+    with db.transaction():
+        # FOR UPDATE locks nothing while the scope has no row.
+        db.execute(INSERT, new)
+        compare(new, *db.execute(SELECT, new).fetchall()[0])
+        db.execute(UPDATE, new)
+        yield

@@ -1,0 +1,160 @@
+//! The README and the docs: their commands run as printed, and their code is code that is tested.
+
+mod fencing;
+mod page;
+mod terminal;
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+
+use self::page::Page;
+use self::terminal::{Folder, follow};
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+pub(crate) const EXAMPLES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../crates/epochd/docs/examples"
+);
+
+macro_rules! pages {
+    ($($test:ident: $page:literal in $folder:ident;)*) => {
+        const FOLLOWED: &[&str] = &[$($page,)*];
+
+        $(#[tokio::test]
+        async fn $test() -> Result<()> {
+            follow(&Page::named($page)?, Folder::$folder).await
+        })*
+    };
+}
+
+pages! {
+    the_readme_runs_as_printed: "README.md" in Checkout;
+    the_http_page_runs_as_printed: "http.md" in Checkout;
+    the_run_page_runs_as_printed: "run.md" in Checkout;
+    the_patterns_run_as_printed: "patterns.md" in Checkout;
+    the_certificates_page_runs_as_printed: "certificates.md" in Checkout;
+    the_trust_page_runs_as_printed: "trust.md" in Checkout;
+    the_deployment_page_runs_as_printed: "deploy.md" in Empty;
+    the_tls_page_runs_as_printed: "tls.md" in Empty;
+    the_permissions_page_runs_as_printed: "permissions.md" in Empty;
+    the_runbook_runs_as_printed: "runbook.md" in Empty;
+}
+
+#[tokio::test]
+async fn a_command_that_fails_and_an_output_that_differs_are_caught() -> Result<()> {
+    let check = async |text: &str| follow(&Page::parse("planted.md", text), Folder::Empty).await;
+    check("```sh\necho a 1 b\n```\n```text\na … b\n```").await?;
+    for planted in [
+        "```sh\ncat missing | cat\necho\n```",
+        "```sh\necho a\n```\n```text\nb\n```",
+    ] {
+        ensure!(check(planted).await.is_err(), "{planted}");
+    }
+    Ok(())
+}
+
+#[test]
+fn only_builds_and_measurements_are_left_out() -> Result<()> {
+    for page in Page::all()? {
+        let has_commands = page.blocks("sh").next().is_some();
+        assert_eq!(
+            has_commands,
+            FOLLOWED.contains(&page.name.as_str()),
+            "{}",
+            page.name
+        );
+        for line in page.blocks("sh slow").flat_map(str::lines) {
+            let program = line.split(' ').next().unwrap_or_default();
+            let is_script =
+                program.starts_with("scripts/") && Path::new(ROOT).join(program).is_file();
+            let is_build = ["cargo", "install"].contains(&program);
+            ensure!(
+                is_script || is_build || program.starts_with("target/release/"),
+                "{}: {line}",
+                page.name
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
+    let mut sources = String::new();
+    for folder in [
+        EXAMPLES,
+        &format!("{ROOT}/tests/interop"),
+        &format!("{ROOT}/tests/src"),
+    ] {
+        for file in fs::read_dir(folder)? {
+            sources += &fs::read_to_string(file?.path()).unwrap_or_default();
+        }
+    }
+    let squeezed = |code: &str| code.split_whitespace().collect::<String>();
+    let sources = squeezed(&sources);
+    // The pages write `:scope` where psycopg wants `%(scope)s`, and the drivers begin and commit.
+    let sql = sources.replace("%(", ":").replace(")s", "") + "BEGINCOMMIT";
+    for page in Page::all()? {
+        for code in ["python", "js", "rust"]
+            .iter()
+            .flat_map(|kind| page.blocks(kind))
+        {
+            ensure!(sources.contains(&squeezed(code)), "{}: {code}", page.name);
+        }
+        let lines = page.blocks("sql").flat_map(str::lines);
+        let code: String = lines.filter_map(|line| line.split("--").next()).collect();
+        for statement in code.split(';') {
+            ensure!(
+                sql.contains(&squeezed(statement)),
+                "{}: {statement}",
+                page.name
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn the_readme_is_short_and_lists_every_page() -> Result<()> {
+    let readme = Page::named("README.md")?;
+    ensure!(readme.text.len() <= 8_000, "{} bytes", readme.text.len());
+    for page in Page::all()?.iter().filter(|page| page.name != readme.name) {
+        ensure!(
+            readme.text.contains(&format!("docs/{})", page.name)),
+            "{}",
+            page.name
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
+    for page in Page::all()? {
+        for link in page
+            .text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split(')').next())
+        {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = page::path(&page.name).with_file_name(if file.is_empty() {
+                &page.name
+            } else {
+                file
+            });
+            let broken = || format!("{}: {link}", page.name);
+            ensure!(target.exists(), broken());
+            if !anchor.is_empty() {
+                let text = fs::read_to_string(target)?.to_lowercase().replace(',', "");
+                let mut headings = text.lines().filter_map(|line| line.strip_prefix("## "));
+                headings
+                    .find(|heading| heading.replace(' ', "-") == anchor)
+                    .with_context(broken)?;
+            }
+        }
+    }
+    Ok(())
+}

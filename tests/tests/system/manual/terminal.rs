@@ -1,0 +1,127 @@
+//! Types a page's `sh` blocks into one shell, in order, and looks for its `text` blocks in the output.
+//!
+//! Only the ports are changed, so that a reader's own cluster on 7600 is left alone.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_tests::binaries::{binary, installed};
+use epoch_tests::ports::Ports;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::Command;
+
+use super::ROOT;
+use super::page::Page;
+
+/// Far more than the longest page takes: a loop that waits has hung by then.
+const BOUND: Duration = Duration::from_secs(240);
+
+/// The folder that a page tells its reader to work in.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Folder {
+    /// The root of a checkout, with `epochd dev` running there.
+    Checkout,
+    /// An empty one. The page starts its own nodes.
+    Empty,
+}
+
+const START_DEV: &str = "epochd dev 2>dev.log &
+for port in :7600 :7601 :7602; do until curl -fs 127.0.0.1$port/readyz; do sleep 0.1; done; done
+";
+
+pub(super) async fn follow(page: &Page, folder: Folder) -> Result<()> {
+    let ports = Ports::claim()?;
+    let outside = tempfile::tempdir()?;
+    let [work, output, script] = ["work", "output", "script"].map(|name| outside.path().join(name));
+    fs::create_dir(&work)?;
+    let mut commands = "set -euo pipefail\ntrap 'echo \"FAILED: $BASH_COMMAND\"' ERR\n".to_owned();
+    if matches!(folder, Folder::Checkout) {
+        std::os::unix::fs::symlink(Path::new(ROOT).join("crates"), work.join("crates"))?;
+        commands += START_DEV;
+    }
+    commands.extend(page.blocks("sh"));
+    fs::write(&script, on_ports(&commands, &ports))?;
+
+    let log = File::create(&output)?;
+    let mut shell = shell(&ports)?;
+    shell
+        .arg(script)
+        .current_dir(work)
+        .stdout(log.try_clone()?)
+        .stderr(log);
+    let mut shell = shell.spawn()?;
+    let group = Pid::from_raw(i32::try_from(shell.id().context("it has ended")?)?);
+    let ended = tokio::time::timeout(BOUND, shell.wait()).await;
+    // The nodes that the page has left running, if any.
+    let _none_left = kill_process_group(group.context("process id 0")?, Signal::KILL);
+
+    let output = fs::read_to_string(output)?;
+    let succeeded = matches!(ended, Ok(Ok(status)) if status.success());
+    ensure!(succeeded, "{} ended with {ended:?}:\n{output}", page.name);
+    let mut lines = output.lines();
+    for expected in page.blocks("text").flat_map(str::lines) {
+        let expected = on_ports(expected, &ports);
+        let is_found = expected.is_empty() || lines.any(|line| fits(line, &expected));
+        ensure!(
+            is_found,
+            "{} does not print {expected:?}:\n{output}",
+            page.name
+        );
+    }
+    Ok(())
+}
+
+fn shell(ports: &Ports) -> Result<Command> {
+    let mut path = Vec::new();
+    for program in ["epochd", "epochctl"] {
+        path.push(binary(program)?.parent().context("no folder")?.to_owned());
+    }
+    path.extend(std::env::split_paths(&std::env::var("PATH")?));
+    let mut shell = Command::new("bash");
+    shell
+        .env_clear()
+        .env("PATH", std::env::join_paths(path)?)
+        .envs(std::env::var("HOME").map(|home| ("HOME", home)))
+        .env("EPOCHD_CLIENT_PORT", ports.client().to_string())
+        .env("EPOCHD_PEER_PORT", ports.peer().to_string())
+        .env("EPOCHD_ADMIN_PORT", ports.admin().to_string())
+        .env("EPOCHD_URL", on_ports("http://127.0.0.1:7600", ports))
+        .env(
+            "EPOCHCTL_ENDPOINTS",
+            on_ports("127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602", ports),
+        )
+        .env("PIP_NO_INDEX", "1")
+        .env("PIP_FIND_LINKS", installed("wheels")?)
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .stdin(Stdio::null())
+        .process_group(0);
+    Ok(shell)
+}
+
+/// With the claimed ports in place of the default ones of five nodes.
+fn on_ports(text: &str, ports: &Ports) -> String {
+    let firsts = [
+        (7600, ports.client()),
+        (7610, ports.peer()),
+        (7620, ports.admin()),
+    ];
+    let all = firsts
+        .into_iter()
+        .flat_map(|(from, to)| (0..5).map(move |n| (from + n, to + n)));
+    all.fold(text.to_owned(), |text, (from, to)| {
+        text.replace(&format!(":{from}"), &format!(":{to}"))
+    })
+}
+
+/// Whether a line has the expected words in order. `…` stands for anything.
+fn fits(line: &str, expected: &str) -> bool {
+    let squeezed = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let line = squeezed(line);
+    let mut parts = expected.split('…').map(squeezed);
+    parts
+        .try_fold(line.as_str(), |rest, part| Some(rest.split_once(&part)?.1))
+        .is_some()
+}
