@@ -41,8 +41,8 @@ class Interrupted:
             self.other()
         return self.db.execute(*arguments)
 
-    def transaction(self):
-        return self.db.transaction()
+    def __getattr__(self, name):
+        return getattr(self.db, name)
 
     def __enter__(self):
         return self.db.__enter__()
@@ -99,7 +99,7 @@ def race(fenced, first, second, n, epochs, has_row):
 
 def lost_races(fenced, first, second):
     lost, raced = [], 0
-    for case in itertools.product(range(6), [(41, 42), (42, 41)], [False, True]):
+    for case in itertools.product(range(7), [(41, 42), (42, 41)], [False, True]):
         written = race(fenced, first, second, *case)
         if written is not None:
             raced += 1
@@ -129,11 +129,17 @@ def check_rule(db):
     assert refusal(db, claims("rule", 1, incarnation="c")) == "EPOCH_SUPERSEDED"
 
 
+def sqlite_dict_row(cursor, row):
+    return dict(sqlite3.Row(cursor, row))
+
+
 def main():
     first, second = connect(), connect()
     first.execute(TABLE)
     first.execute("CREATE TABLE written (number INTEGER, scope TEXT, epoch BIGINT)")
-    check_rule(first)
+    with_dicts = connect()
+    with_dicts.row_factory = psycopg.rows.dict_row if KIND == "postgres" else sqlite_dict_row
+    check_rule(with_dicts)
     assert lost_races(EXAMPLE.fenced, first, second) == []
     assert lost_races(planted, first, second), "the planted bug was not caught"
 

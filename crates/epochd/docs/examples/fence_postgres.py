@@ -6,6 +6,7 @@ from contextlib import contextmanager
 import psycopg
 from certificate import Claims
 from fence import compare, fence_of, require_holder
+from psycopg.rows import tuple_row
 
 INSERT = "INSERT INTO fence VALUES (%(scope)s, '', 0, '') ON CONFLICT DO NOTHING"
 SELECT = "SELECT incarnation, epoch, owner FROM fence WHERE scope = %(scope)s FOR UPDATE"
@@ -26,6 +27,8 @@ def fenced(db: psycopg.Connection, claims: Claims, barrier: bool = False) -> Ite
     with db.transaction():
         # FOR UPDATE locks nothing while the scope has no row.
         db.execute(INSERT, new)
-        compare(new, *db.execute(SELECT, new).fetchall()[0])
+        stored = db.execute(SELECT, new)
+        stored.row_factory = tuple_row  # whatever the connection's rows are
+        compare(new, *stored.fetchall()[0])
         db.execute(UPDATE, new)
         yield

@@ -21,8 +21,14 @@ def fenced(db: sqlite3.Connection, claims: Claims, barrier: bool = False) -> Ite
     new = fence_of(claims)
     # Left alone, Python would begin the transaction at the first write.
     db.execute("BEGIN IMMEDIATE")
-    with db:  # commits, or rolls back on an exception
+    try:
         db.execute(INSERT, new)
-        compare(new, *db.execute(SELECT, new).fetchone())
+        stored = db.execute(SELECT, new)
+        stored.row_factory = None  # a plain tuple, whatever the connection's rows are
+        compare(new, *stored.fetchone())
         db.execute(UPDATE, new)
         yield
+        db.execute("COMMIT")  # db.commit() does nothing on a connection with autocommit=True
+    finally:
+        if db.in_transaction:
+            db.execute("ROLLBACK")
