@@ -115,7 +115,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What lets a field be read from protobuf's own JSON, too: its camel-case name, a number as a string.
+/// What lets a field be read from protobuf's own JSON, too: its camel-case name, a quoted number, null.
 fn serde_attributes(field: &FieldDescriptorProto) -> Vec<String> {
     let mut attributes = Vec::new();
     if field.json_name() != field.name() {
@@ -125,14 +125,15 @@ fn serde_attributes(field: &FieldDescriptorProto) -> Vec<String> {
         attributes.push(r#"with = "crate::duration""#.to_owned());
         attributes.push(r#"skip_serializing_if = "Option::is_none""#.to_owned());
     }
-    if matches!(field.r#type(), Type::Uint64 | Type::Uint32) && field.label() != Label::Repeated {
-        let reader = if field.proto3_optional() {
-            "optional"
-        } else {
-            "plain"
-        };
-        attributes.push(format!(r#"deserialize_with = "crate::number::{reader}""#));
-    }
+    let reader = match (field.r#type(), field.proto3_optional()) {
+        _ if field.label() == Label::Repeated => Some("nullable"),
+        (Type::Uint64 | Type::Uint32, true) => Some("optional_number"),
+        (Type::Uint64 | Type::Uint32, false) => Some("number"),
+        (Type::String | Type::Bool, false) => Some("nullable"),
+        _ => None,
+    };
+    attributes
+        .extend(reader.map(|reader| format!(r#"deserialize_with = "crate::json::{reader}""#)));
     attributes
 }
 

@@ -11,7 +11,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::client::Client;
 use crate::endpoint::Endpoint;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::options::LONGEST;
 use crate::pool::Channel;
 use crate::retry::{Verdict, pauses, verdict};
@@ -134,7 +134,14 @@ impl Attempts {
             Verdict::Unknown => self.effect != Effect::Once,
         };
         if !again {
-            return Err(refused(&status).with_outcome_unknown(self.unknown));
+            let error = refused(&status);
+            let error = match error.kind() {
+                ErrorKind::Protocol(code) => {
+                    Error::protocol(code, format!("{}: {error}", at.authority()))
+                }
+                _ => error,
+            };
+            return Err(error.with_outcome_unknown(self.unknown));
         }
         if epoch_proto::is_refusal(&status) {
             self.refusal = Some(status);

@@ -33,7 +33,7 @@ impl fmt::Display for GrantLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Session(loss) => write!(f, "its session is lost: {loss}"),
-            Self::Superseded => f.write_str("the cluster has ended it"),
+            Self::Superseded => f.write_str("it was revoked, or followed by a higher epoch"),
             Self::Transferred => f.write_str("it was given to another session"),
             Self::Released => f.write_str("it was released"),
         }

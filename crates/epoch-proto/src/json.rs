@@ -1,4 +1,4 @@
-//! Whole numbers in JSON: `42`, or `"42"` as protobuf's JSON writes 64-bit numbers.
+//! What protobuf's JSON allows beyond serde's: a number in quotes, and `null` for a field's default.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -6,17 +6,30 @@ use std::marker::PhantomData;
 use serde::de::{Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 
-pub(crate) fn plain<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<T, D::Error> {
-    from.deserialize_any(NumberVisitor(PhantomData))
+pub(crate) fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    from: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
 }
 
-pub(crate) fn optional<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
+pub(crate) fn number<'de, D: Deserializer<'de>, T: TryFrom<u64> + Default>(
+    from: D,
+) -> Result<T, D::Error> {
+    optional_number(from).map(Option::unwrap_or_default)
+}
+
+pub(crate) fn optional_number<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
-    #[derive(Deserialize)]
-    struct Number<T: TryFrom<u64>>(#[serde(deserialize_with = "plain")] T);
-
     Ok(Option::deserialize(from)?.map(|Number(number)| number))
+}
+
+struct Number<T>(T);
+
+impl<'de, T: TryFrom<u64>> Deserialize<'de> for Number<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(NumberVisitor(PhantomData)).map(Self)
+    }
 }
 
 struct NumberVisitor<T>(PhantomData<T>);
@@ -52,7 +65,7 @@ impl<T: TryFrom<u64>> Visitor<'_> for NumberVisitor<T> {
 mod tests {
     use serde_json::{from_value, json};
 
-    use crate::v1::{GetRequest, RevokeRequest};
+    use crate::v1::{AcquireRequest, GetRequest, RevokeRequest};
 
     #[test]
     fn a_number_is_read_with_and_without_quotes_and_written_without() {
@@ -68,6 +81,16 @@ mod tests {
                 json!(epoch)
             );
         }
+    }
+
+    #[test]
+    fn null_is_the_default_of_a_field() {
+        let nulls =
+            json!({"metadata": null, "reissue": null, "audience": null, "signatures": null});
+        assert_eq!(
+            from_value::<AcquireRequest>(nulls).unwrap(),
+            AcquireRequest::default()
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 pub mod base64url;
 pub mod duration;
-mod number;
+mod json;
 mod status;
 
 pub use status::{ERROR_DOMAIN, grpc_code, http_status, is_refusal, reason_of, refusal};

@@ -59,7 +59,7 @@ async fn one(
             if command.request_id.is_none() {
                 // It is needed for `cancel-wait`.
                 output.note(&format!(
-                    "if it has to wait, that is under --request-id {id}"
+                    "to cancel or resume this wait, use --request-id {id}"
                 ));
             }
             waiting(client, request).await?

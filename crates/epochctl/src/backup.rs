@@ -116,7 +116,7 @@ impl BackupStatus {
                 ("backup", PathBuf::from(path).display().to_string()),
                 ("cluster", self.cluster_id.clone()),
                 ("incarnation", self.incarnation.clone()),
-                ("reaches to", times::rfc3339(self.time_ms)),
+                ("time", times::rfc3339(self.time_ms)),
                 ("log index", self.index.to_string()),
                 ("state hash", self.hash.clone()),
                 ("bytes", self.bytes.to_string()),

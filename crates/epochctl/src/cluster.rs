@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use epoch_client::Client;
+use epoch_client::{Client, Error};
 use epoch_core::Reason;
 use epoch_proto::v1;
 
@@ -10,13 +10,24 @@ use crate::args::LeaderCommand;
 use crate::exit::Failure;
 use crate::output::{Output, or_dash, pairs, rows};
 
-/// Fails without a leader, after it has shown what the answering node sees.
-pub(crate) async fn status(client: &Client, output: Output) -> Result<(), Failure> {
-    let status = tokio::select! {
-        biased;
-        unreachable = client.unreachable() => Err(unreachable),
-        status = client.status() => status,
-    }?;
+/// Shows the view of the first node that answers or, if that has no leader, of one that has. `each` has a
+/// client for each endpoint. Fails without a leader.
+pub(crate) async fn status(
+    client: &Client,
+    each: impl Iterator<Item = Client>,
+    output: Output,
+) -> Result<(), Failure> {
+    let mut status = ask_once(client).await?;
+    for other in each {
+        if status.leader.is_some() {
+            break;
+        }
+        if let Ok(view) = ask_once(&other).await
+            && view.leader.is_some()
+        {
+            status = view;
+        }
+    }
     output.result(&status, || shown(&status))?;
     if status.leader.is_some() {
         return Ok(());
@@ -32,13 +43,25 @@ pub(crate) async fn status(client: &Client, output: Output) -> Result<(), Failur
     } else if down.is_empty() {
         "an election takes about a second: try again".to_owned()
     } else {
-        format!("start {}, or check the network", down.join(" and "))
+        format!(
+            "if the cluster is just starting, try again; otherwise start {}, or check the network",
+            down.join(" and ")
+        )
     };
     let message = format!("node {} has no leader: {why}", status.node);
     Err(Failure {
         next_step,
         ..Failure::refused(Reason::NoLeader, message)
     })
+}
+
+/// Does not wait for nodes to come up.
+async fn ask_once(client: &Client) -> Result<v1::StatusResponse, Error> {
+    tokio::select! {
+        biased;
+        unreachable = client.unreachable() => Err(unreachable),
+        status = client.status() => status,
+    }
 }
 
 fn shown(status: &v1::StatusResponse) -> String {

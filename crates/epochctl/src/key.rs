@@ -103,6 +103,9 @@ async fn retire(client: &Client, output: Output, kid: KeyId) -> Result<(), Failu
     if answer.retired
         && let Ok(keys) = client.keys(v1::KeysRequest {}).await
         && let Some(node) = left_without_key(&keys.keys, &kid)
+        // A node that was removed needs none.
+        && let Ok(status) = client.status().await
+        && status.nodes.iter().any(|member| member.id == node)
     {
         output.note(&format!(
             "node {node} has no other key: until the root key signs its next one (`epochctl key \

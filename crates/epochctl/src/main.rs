@@ -35,7 +35,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::CommandFactory as _;
-use epoch_client::{Client, Error, Options};
+use epoch_client::{Client, Endpoint, Error, Options};
 
 use crate::args::{Args, BackupCommand, Command, VersionCommand};
 use crate::exit::Failure;
@@ -95,14 +95,11 @@ async fn dispatch(args: Args, output: Output) -> Result<ExitCode, Failure> {
         command,
         ..
     } = args;
-    let endpoints = endpoints.into_iter().flat_map(|given| given.0);
-    let is_status = matches!(command, Command::Status);
+    let endpoints: Vec<_> = endpoints.into_iter().flat_map(|given| given.0).collect();
+    let connect = |endpoints: &[Endpoint]| Client::connect(endpoints.to_vec(), options.clone());
     let client = || {
-        let client = Client::connect(endpoints, options)?;
-        // `status` does not wait for nodes to come up.
-        if !is_status {
-            tokio::spawn(note_retries(client.unreachable(), deadline, output));
-        }
+        let client = connect(&endpoints)?;
+        tokio::spawn(note_retries(client.unreachable(), deadline, output));
         Ok(client)
     };
     match command {
@@ -121,7 +118,10 @@ async fn dispatch(args: Args, output: Output) -> Result<ExitCode, Failure> {
             permission::permission(&client()?, output, command).await?;
         }
         Command::Audit(command) => audit::audit(&client()?, output, command).await?,
-        Command::Status => cluster::status(&client()?, output).await?,
+        Command::Status => {
+            let each = endpoints.chunks(1).filter_map(|one| connect(one).ok());
+            cluster::status(&connect(&endpoints)?, each, output).await?;
+        }
         Command::Member(command) => member::member(&client()?, output, command).await?,
         Command::Backup(command) => backup::backup(client, output, command).await?,
         Command::Leader(command) => cluster::leader(&client()?, output, &command).await?,

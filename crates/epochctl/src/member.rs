@@ -85,7 +85,7 @@ async fn add(client: &Client, output: Output, addresses: Addresses) -> Result<No
         ])
     })?;
     output.note(
-        "next, on the machine with the peer CA's key: epochd join TOKEN --data-dir DIR --peer-ca-cert \
+        "unless its folder is already made, run where the peer CA's key is: epochd join TOKEN --data-dir DIR --peer-ca-cert \
          FILE --peer-ca-key FILE. Then copy DIR to the new host, and run there: epochd serve --data-dir DIR",
     );
     Ok(added.node)

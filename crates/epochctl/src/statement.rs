@@ -43,7 +43,7 @@ pub(crate) async fn statement(
             let statement = read(&statement)?;
             let request = v1::PutStatementRequest { statement };
             let answer = client()?.put_statement(request).await?;
-            output.result(&answer, || "taken in".to_owned())
+            output.result(&answer, || "accepted".to_owned())
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Where a node can be reached.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;
 
 use serde::{Deserialize, Serialize};
@@ -96,14 +96,17 @@ fn dialable(address: &str) -> Result<String, String> {
             && host.bytes().all(fits)
             && !is_numeric
             && !host.contains("..")
+            && !host.starts_with(['-', '.'])
     };
+    let is_one_host =
+        |socket: SocketAddr| !socket.ip().is_multicast() && socket.ip() != Ipv4Addr::BROADCAST;
     let advice = match host_of(address) {
         _ if address.contains("://") => "write host:port, without a scheme such as http://",
         _ if address.parse::<Ipv6Addr>().is_ok() => IN_BRACKETS,
         Some(host) if host.parse::<Ipv6Addr>().is_ok() => IN_BRACKETS,
         Some(host)
             if !address.contains('+')
-                && (is_name(host) || address.parse::<SocketAddr>().is_ok()) =>
+                && (is_name(host) || address.parse().is_ok_and(is_one_host)) =>
         {
             return Ok(address.to_owned());
         }
@@ -132,6 +135,9 @@ mod tests {
             ("u@a:1", "host:port"),
             ("a:1/x", "host:port"),
             ("10.0.0.256:1", "host:port"),
+            ("224.0.0.1:1", "host:port"),
+            ("255.255.255.255:1", "host:port"),
+            ("-:1", "host:port"),
             ("a\u{1b}:1", "host:port"),
         ] {
             let refused = dialable(bad).unwrap_err();

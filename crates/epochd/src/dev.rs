@@ -2,6 +2,7 @@
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
@@ -13,6 +14,7 @@ use crate::settings::{Settings, Tuning};
 
 const NODES: u16 = 3;
 const HOST: &str = "127.0.0.1";
+const READY_POLL: Duration = Duration::from_millis(50);
 
 /// The command line of `epochd dev`.
 #[derive(Debug, Clone, Args)]
@@ -95,6 +97,13 @@ impl Dev {
             .iter()
             .map(|server| server.client_address().to_string());
         addresses.collect::<Vec<_>>().join(",")
+    }
+
+    /// Resolves once every node would grant.
+    pub async fn ready(&self) {
+        while !self.servers.iter().all(Server::is_ready) {
+            tokio::time::sleep(READY_POLL).await;
+        }
     }
 
     /// Ends all nodes.

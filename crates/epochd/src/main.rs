@@ -141,7 +141,10 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Backup(args) => {
             let reaches = std::time::UNIX_EPOCH + restore::backup(&args)?;
             let reaches = humantime::format_rfc3339_millis(reaches);
-            say(&format!("{} reaches to {reaches}", args.file.display()))?;
+            say(&format!(
+                "{} has the state as of {reaches}",
+                args.file.display()
+            ))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Inspect(args) => {
@@ -168,7 +171,13 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
                 () = &mut stopping => return Ok(ExitCode::SUCCESS),
             };
             tracing::info!(endpoints = dev.endpoints(), "three nodes are up");
-            stopping.await;
+            tokio::select! {
+                () = dev.ready() => {
+                    tracing::info!(endpoints = dev.endpoints(), "the cluster is ready");
+                    stopping.await;
+                }
+                () = &mut stopping => {}
+            }
             dev.stop().await;
             Ok(ExitCode::SUCCESS)
         }

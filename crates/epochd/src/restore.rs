@@ -33,8 +33,8 @@ pub struct RestoreArgs {
     /// The backup.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// The cluster's root key. The file is replaced by one that remembers this life: keep that one,
-    /// and do away with older copies.
+    /// The cluster's root key. The file is rewritten to record the new incarnation: keep it, and delete
+    /// older copies.
     #[arg(long, value_name = "FILE")]
     pub root_key: PathBuf,
     /// Write the nodes' folders here, as node1, node2 and so on.
@@ -221,18 +221,19 @@ impl Restored {
     #[must_use]
     pub fn to_know(&self, root_key: &Path) -> String {
         format!(
-            "incarnation {}, from a backup that reaches to {}. What was granted after that is void, as are \
-             all sessions.\n\
-             {} was replaced, and remembers this life: put it away again, and do away with older copies.\n\
-             Resources pin {}, as before.{}",
+            "Restored the state as of {1} as incarnation {0}. All earlier sessions and grants are void.\n\
+             {2} now records this incarnation. Unless this is a test, store it offline and delete older copies.\n\
+             Resources keep their pin: {3}{4}",
             self.incarnation,
             humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + self.reaches),
             root_key.display(),
             self.pin,
-            self.peer_ca_key.as_ref().map_or_else(String::new, |key| format!(
-                "\nThe nodes know each other by a new CA: keep {} in the place of the old one's.",
-                key.display()
-            ))
+            self.peer_ca_key
+                .as_ref()
+                .map_or_else(String::new, |key| format!(
+                    "\nThese nodes have a new peer CA. Its key is {}: keep it offline.",
+                    key.display()
+                ))
         )
     }
 }

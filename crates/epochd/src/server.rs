@@ -143,6 +143,12 @@ impl Server {
         self.client_address
     }
 
+    /// Whether an acquire through this node would succeed now, as `/readyz` says.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.node.readiness().is_ok()
+    }
+
     /// Hands the leadership on, if this node leads and another can take it over: so a planned stop
     /// costs no election. Takes 4 s at most.
     pub async fn drain(&self) {

@@ -156,7 +156,7 @@ async fn bad_input_is_refused_with_the_usage_code() -> Result<()> {
         usage(&shell, &["session", "open", "--holder", "h", &ttl]).await?;
     }
     usage(&shell, &["session", "open", "--holder", "", "--ttl", "10s"]).await?;
-    for wait in ["0s", "25h", "1us", "x", ""] {
+    for wait in ["0s", "25h", "5M", "x", ""] {
         let wait = format!("--wait={wait}");
         usage(&shell, &["acquire", "s", "--session", session, &wait]).await?;
     }

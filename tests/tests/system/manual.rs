@@ -55,6 +55,30 @@ async fn a_command_that_fails_and_an_output_that_differs_are_caught() -> Result<
     Ok(())
 }
 
+#[tokio::test]
+async fn cron_once_keeps_its_scope_over_a_signal_and_refuses_what_is_no_time() -> Result<()> {
+    const PAGE: &str = r#"```sh
+once=crates/epochd/docs/examples/cron-once
+$once a 100 || echo "no command: $?"
+$once a 1798228920000 true || echo "milliseconds: $?"
+$once a 100 sh -c 'kill $PPID; epochctl get a'
+$once a 100 false
+export EPOCHCTL_SESSION=$(epochctl session open --holder h --ttl 1m -o json | jq -r .session_id)
+epochctl record put a 'BASH_VERSINFO[$(touch ran)0]' --epoch $(epochctl acquire a -o json | jq .epoch)
+epochctl session close
+$once a 200 true || echo "other text: $?"
+test ! -e ran
+```
+```text
+no command: 2
+milliseconds: 2
+holder …
+a has already run for 100
+other text: 2
+```"#;
+    follow(&Page::parse("cron-once", PAGE), Folder::Checkout).await
+}
+
 #[test]
 fn only_builds_and_measurements_are_left_out() -> Result<()> {
     for page in Page::all()? {

@@ -71,6 +71,24 @@ async fn the_default_log_names_a_peer_that_has_never_answered() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_state_does_not_blame_the_token_and_an_admin_port_is_named() -> Result<()>
+{
+    let mut cluster = Cluster::init_as(&["--operator", "ops"])?;
+    cluster.start_node(1)?;
+    status_with(&cluster, 1, "1 voter empty").await?;
+    let token = cluster.path().join("operator.token").display().to_string();
+    let status = ["status", "--token-file", &token, "--deadline", "2s"];
+    run_epochctl(&cluster.endpoints(), &status)
+        .await?
+        .says(6, &["NO_LEADER"])?;
+    let admin = cluster.admin(1)?.url().trim_start_matches("http://");
+    run_epochctl(admin, &["get", "a"])
+        .await?
+        .says(1, &[admin, "not a client listener"])?;
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_voter_without_data_is_not_up() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let fresh = cluster.path().join("fresh");
@@ -91,6 +109,10 @@ async fn a_voter_without_data_is_not_up() -> Result<()> {
     status_with(&cluster, 1, "1 voter lost")
         .await?
         .says(6, &["ask another node"])?;
+    cluster.leader().await?;
+    let of_all = run_epochctl(&cluster.endpoints(), &["status", "-o", "json"]).await?;
+    of_all.says(0, &[])?;
+    assert_eq!(of_all.json()?["nodes"][0]["state"], "lost");
     cluster.unharmed()
 }
 

@@ -26,9 +26,8 @@ pub(crate) enum MemberCommand {
         /// Its number.
         node: NodeId,
     },
-    /// Put a new node in the place of another one: adds it, prints its join token, waits until it runs and
-    /// has caught up, and gives it the other one's vote, all in one. Interrupted, it goes on when it is
-    /// called again alike.
+    /// Replace a node: add the new one, print its join token, wait until it has caught up, and give it the
+    /// old one's vote. If it is interrupted, run it again: it continues.
     Replace {
         /// The number of the one that goes.
         node: NodeId,

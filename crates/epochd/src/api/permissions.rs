@@ -214,6 +214,11 @@ impl Api {
     ) -> Result<Option<Principal>> {
         const TRIES: u32 = 6;
         const BETWEEN: std::time::Duration = std::time::Duration::from_millis(50);
+        let has_state = self.node.state.read().bundle().is_some();
+        if !has_state && matches!(self.credential, Credential::Token(_)) {
+            // It knows no token yet, so it cannot call this one wrong.
+            return Err(self.node.why_no_leader().into());
+        }
         for _ in 1..TRIES {
             match self.admit(call, about) {
                 Err(failure)

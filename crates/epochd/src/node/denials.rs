@@ -66,7 +66,8 @@ impl Denials {
         target.truncate(target.floor_char_boundary(TARGET_BYTES_MAX));
         if self.logged.check().is_ok() {
             let principal = principal.map(Principal::as_str);
-            tracing::warn!(audit = true, principal, call, target, %reason, "denied");
+            // Every log line has a `target` already: its module.
+            tracing::warn!(audit = true, principal, call, about = target, %reason, "denied");
         }
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         let again = kept.denials.back().is_some_and(|last| {

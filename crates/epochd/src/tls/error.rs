@@ -60,7 +60,7 @@ pub(crate) enum TlsError {
     },
     /// A peer's certificate that the other nodes would refuse.
     #[error(
-        "the other nodes would refuse {}: {why}, by the CA in {}. Put the right files back, or make the node another certificate",
+        "the other nodes would refuse {}: {why}, by the CA in {}. If it is about time, check this machine's clock. Otherwise put the right files back, or make the node another certificate",
         .path.display(), .ca.display()
     )]
     Refused {

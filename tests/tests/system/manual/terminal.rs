@@ -29,7 +29,7 @@ pub(super) enum Folder {
 }
 
 const START_DEV: &str = "epochd dev 2>dev.log &
-for port in :7600 :7601 :7602; do until curl -fs 127.0.0.1$port/readyz; do sleep 0.1; done; done
+until grep -qs 'the cluster is ready' dev.log; do sleep 0.1; done
 ";
 
 pub(super) async fn follow(page: &Page, folder: Folder) -> Result<()> {
