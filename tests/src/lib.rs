@@ -23,6 +23,7 @@ pub mod load;
 pub mod node_log;
 pub mod pipe;
 pub mod ports;
+pub mod postgres;
 pub mod proxy;
 pub mod purge;
 pub mod raw_grpc;

@@ -4,5 +4,7 @@
 //! write and records the intent as one step of the resource, so that nothing can come in between.
 //! One feature each; `sqlite` is on by default.
 
+#[cfg(feature = "postgres")]
+pub mod postgres;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;

@@ -1,0 +1,158 @@
+//! The guard's SQL, as numbered steps, and the schema that it is installed in.
+
+use std::fmt;
+use std::str::FromStr;
+
+/// The schema's name in the SQL files. The word stands for nothing else there.
+const DEFAULT_SCHEMA: &str = "epoch_guard";
+/// PostgreSQL cuts longer names.
+const NAME_BYTES_MAX: usize = 63;
+
+/// The last step. Clients pass it to the SQL function `require_version`.
+pub const VERSION: i32 = 6;
+
+macro_rules! steps {
+    ($($version:literal $name:literal,)*) => {
+        &[$(Step {
+            version: $version,
+            name: $name,
+            file: include_str!(concat!("../../sql/postgres/", $name)),
+        },)*]
+    };
+}
+
+/// Every step, in order. A released step never changes: a change is a new step.
+pub const STEPS: &[Step] = steps![
+    1 "001_tables.sql",
+    2 "002_ed25519.sql",
+    3 "003_trust.sql",
+    4 "004_admit.sql",
+    5 "005_protect.sql",
+    6 "006_operate.sql",
+];
+
+/// One migration file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Step {
+    /// Its number, from 1.
+    pub version: i32,
+    /// The file's name.
+    pub name: &'static str,
+    file: &'static str,
+}
+
+impl Step {
+    /// The step as one transaction, from `BEGIN` to `COMMIT`.
+    #[must_use]
+    pub fn sql(&self, schema: &Schema) -> String {
+        schema.apply(self.file)
+    }
+
+    /// The same without `BEGIN` and `COMMIT`, for a caller that has begun a transaction.
+    #[must_use]
+    pub fn statements(&self, schema: &Schema) -> String {
+        let sql = self.sql(schema);
+        sql.replacen("\nBEGIN;\n", "\n", 1)
+            .replacen("\nCOMMIT;\n", "\n", 1)
+    }
+}
+
+/// The name of the guard's schema: lower-case letters, digits and `_`. Displayed as SQL needs it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Schema(String);
+
+/// Text that cannot name the guard's schema.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0:?} cannot name the guard's schema; use 1 to {NAME_BYTES_MAX} letters, digits and _, \
+     and do not begin with a digit or pg_"
+)]
+pub struct SchemaError(String);
+
+impl Schema {
+    /// The name, without quotes.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Rewrites `sql`, which names the schema `epoch_guard`, for this schema.
+    #[must_use]
+    pub fn apply(&self, sql: &str) -> String {
+        sql.replace(DEFAULT_SCHEMA, &self.to_string())
+    }
+}
+
+impl Default for Schema {
+    fn default() -> Self {
+        Self(DEFAULT_SCHEMA.to_owned())
+    }
+}
+
+impl FromStr for Schema {
+    type Err = SchemaError;
+
+    /// Folds the name to lower case, as PostgreSQL does.
+    fn from_str(text: &str) -> Result<Self, SchemaError> {
+        let name = epoch_core::trimmed(text).to_ascii_lowercase();
+        let valid = name.len() <= NAME_BYTES_MAX
+            && name.starts_with(|first: char| !first.is_ascii_digit())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+            && !name.starts_with("pg_");
+        match valid {
+            true => Ok(Self(name)),
+            false => Err(SchemaError(text.chars().take(64).collect())),
+        }
+    }
+}
+
+impl fmt::Display for Schema {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.as_str() {
+            DEFAULT_SCHEMA => f.write_str(DEFAULT_SCHEMA),
+            // It may be a keyword.
+            name => write!(f, "\"{name}\""),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_file_is_a_step_and_one_transaction_that_records_its_version() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/sql/postgres");
+        assert_eq!(std::fs::read_dir(folder).unwrap().count(), STEPS.len());
+        assert_eq!(STEPS.last().unwrap().version, VERSION);
+        for (version, step) in (1..).zip(STEPS) {
+            assert_eq!(step.version, version);
+            let statements = step.statements(&Schema::default());
+            let removed = step.file.len() - statements.len();
+            assert_eq!(removed, "BEGIN;\nCOMMIT;\n".len(), "{}", step.name);
+            assert!(statements.contains(&format!("migration VALUES ({version}, ")));
+            assert!(statements.ends_with("CALL epoch_guard.set_privileges();\n"));
+        }
+    }
+
+    #[test]
+    fn a_schema_name_cannot_carry_sql() {
+        assert_eq!(
+            " User\r\n".parse::<Schema>().unwrap().to_string(),
+            "\"user\""
+        );
+        for name in [
+            "",
+            "a b",
+            "a\"",
+            "a'",
+            "a$$",
+            "1a",
+            "pg_a",
+            "é",
+            &"a".repeat(64),
+        ] {
+            assert!(name.parse::<Schema>().is_err(), "{name}");
+        }
+    }
+}
