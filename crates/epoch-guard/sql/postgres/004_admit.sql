@@ -450,10 +450,11 @@ BEGIN
         FOR UPDATE SKIP LOCKED);
 END $$;
 
--- OFFSET makes a view read-only, whatever is granted on it.
+-- The second FROM item makes a view read-only, whatever is granted on it.
 CREATE VIEW epoch_guard.fences AS
-    SELECT scope, incarnation, epoch, holder, revision, raised_at FROM epoch_guard.fence OFFSET 0;
-CREATE VIEW epoch_guard.refusals AS SELECT * FROM epoch_guard.refusal OFFSET 0;
+    SELECT scope, incarnation, epoch, holder, revision, raised_at
+    FROM epoch_guard.fence, (SELECT) read_only;
+CREATE VIEW epoch_guard.refusals AS SELECT * FROM epoch_guard.refusal, (SELECT) read_only;
 
 CALL epoch_guard.set_privileges();
 COMMIT;
