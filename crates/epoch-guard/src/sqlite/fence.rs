@@ -6,6 +6,7 @@ use epoch_core::{Epoch, Fence, Grant, Holder, Position, Scope};
 use rusqlite::{Connection, OptionalExtension as _, Row, named_params};
 
 use super::error::GuardError;
+use crate::sqlite_format as sql;
 
 /// A scope's row.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,9 +20,7 @@ pub(super) struct FenceRow {
 
 pub(super) fn read(connection: &Connection, scope: &Scope) -> Result<Option<FenceRow>, GuardError> {
     let step = || GuardError::at("read the fence");
-    let sql = "SELECT incarnation, epoch, log_group, log_term, log_leader, log_index, log_offset,
-            holder, grant_hash, revision, intents FROM main.epoch_fence WHERE scope = ?1";
-    let mut statement = connection.prepare_cached(sql).map_err(step())?;
+    let mut statement = connection.prepare_cached(sql::READ_FENCE).map_err(step())?;
     let raw = statement
         .query_row([scope.as_str()], RawRow::read)
         .optional()
@@ -97,13 +96,6 @@ pub(super) fn raise(
     now_ms: u64,
 ) -> Result<(), GuardError> {
     let step = || GuardError::at("raise the fence");
-    let sql = "INSERT INTO main.epoch_fence (scope, incarnation, epoch, log_group, log_term,
-            log_leader, log_index, log_offset, holder, grant_hash, raised_at_ms)
-        VALUES (:scope, :incarnation, :epoch, :group, :term, :leader, :index, :offset, :holder,
-            :grant, :now)
-        ON CONFLICT (scope) DO UPDATE SET incarnation = :incarnation, epoch = :epoch,
-            log_group = :group, log_term = :term, log_leader = :leader, log_index = :index,
-            log_offset = :offset, holder = :holder, grant_hash = :grant, raised_at_ms = :now";
     let Position {
         group,
         term,
@@ -111,7 +103,9 @@ pub(super) fn raise(
         index,
         offset,
     } = fence.position;
-    let mut statement = connection.prepare_cached(sql).map_err(step())?;
+    let mut statement = connection
+        .prepare_cached(sql::RAISE_FENCE)
+        .map_err(step())?;
     statement
         .execute(named_params! {
             ":scope": scope.as_str(),
@@ -138,10 +132,13 @@ pub(super) fn note_write(
     intents: u64,
 ) -> Result<(), GuardError> {
     let step = || GuardError::at("raise the revision");
-    let sql = "UPDATE main.epoch_fence SET revision = ?2, intents = ?3 WHERE scope = ?1";
-    let mut statement = connection.prepare_cached(sql).map_err(step())?;
+    let mut statement = connection.prepare_cached(sql::NOTE_WRITE).map_err(step())?;
     statement
-        .execute((scope.as_str(), revision, intents))
+        .execute(named_params! {
+            ":scope": scope.as_str(),
+            ":revision": revision,
+            ":intents": intents,
+        })
         .map_err(step())?;
     Ok(())
 }

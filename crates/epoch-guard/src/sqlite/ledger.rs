@@ -1,14 +1,12 @@
 //! The intent ledger: what took effect, so that a retry is answered without a second effect.
 
 use epoch_core::{Epoch, Intent, IntentId, IntentRecord, PayloadDigest, Scope};
-use rusqlite::{Connection, OptionalExtension as _};
+use rusqlite::{Connection, OptionalExtension as _, named_params};
 
 use super::error::GuardError;
 use super::fence::stored_ms;
 use super::settings::SqliteSettings;
-
-/// Most rows one write forgets: it adds one at most, so the ledger shrinks while no write is slow.
-const PRUNED_PER_WRITE_MAX: u64 = 64;
+use crate::sqlite_format::{self as sql, PRUNED_PER_WRITE_MAX};
 
 pub(super) fn read(
     connection: &Connection,
@@ -16,9 +14,9 @@ pub(super) fn read(
     id: &IntentId,
 ) -> Result<Option<IntentRecord>, GuardError> {
     let step = || GuardError::at("read the intent");
-    let sql =
-        "SELECT payload, outcome, revision FROM main.epoch_intent WHERE scope = ?1 AND intent = ?2";
-    let mut statement = connection.prepare_cached(sql).map_err(step())?;
+    let mut statement = connection
+        .prepare_cached(sql::READ_INTENT)
+        .map_err(step())?;
     let record = statement
         .query_row((scope.as_str(), id.as_str()), |row| {
             Ok(IntentRecord {
@@ -41,20 +39,19 @@ pub(super) fn record(
     now_ms: u64,
 ) -> Result<(), GuardError> {
     let step = || GuardError::at("record the intent");
-    let sql = "INSERT INTO main.epoch_intent
-        (scope, intent, payload, outcome, revision, epoch, recorded_at_ms)
-        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)";
-    let mut statement = connection.prepare_cached(sql).map_err(step())?;
+    let mut statement = connection
+        .prepare_cached(sql::RECORD_INTENT)
+        .map_err(step())?;
     statement
-        .execute((
-            scope.as_str(),
-            intent.id.as_str(),
-            intent.payload.0,
-            outcome,
-            revision,
-            epoch.get(),
-            stored_ms(now_ms),
-        ))
+        .execute(named_params! {
+            ":scope": scope.as_str(),
+            ":intent": intent.id.as_str(),
+            ":payload": intent.payload.0,
+            ":outcome": outcome,
+            ":revision": revision,
+            ":epoch": epoch.get(),
+            ":now": stored_ms(now_ms),
+        })
         .map_err(step())?;
     Ok(())
 }
@@ -73,24 +70,16 @@ pub(super) fn prune(
         .saturating_sub(settings.intents_per_scope_max)
         .min(PRUNED_PER_WRITE_MAX);
     let cutoff_ms = now_ms.saturating_sub(settings.intent_age_ms_max);
-    let sql = "WITH oldest AS (
-            SELECT rowid AS place, recorded_at_ms, row_number() OVER (ORDER BY revision) AS rank
-            FROM (
-                SELECT rowid, revision, recorded_at_ms FROM main.epoch_intent
-                WHERE scope = ?1 ORDER BY revision LIMIT ?2
-            )
-        )
-        DELETE FROM main.epoch_intent WHERE rowid IN (
-            SELECT place FROM oldest WHERE rank <= ?3 OR recorded_at_ms < ?4
-        )";
-    let mut statement = connection.prepare_cached(sql).map_err(step())?;
+    let mut statement = connection
+        .prepare_cached(sql::PRUNE_INTENTS)
+        .map_err(step())?;
     let forgotten = statement
-        .execute((
-            scope.as_str(),
-            PRUNED_PER_WRITE_MAX,
-            excess,
-            stored_ms(cutoff_ms),
-        ))
+        .execute(named_params! {
+            ":scope": scope.as_str(),
+            ":limit": PRUNED_PER_WRITE_MAX,
+            ":excess": excess,
+            ":cutoff": stored_ms(cutoff_ms),
+        })
         .map_err(step())?;
     Ok(intents.saturating_sub(u64::try_from(forgotten).unwrap_or(u64::MAX)))
 }

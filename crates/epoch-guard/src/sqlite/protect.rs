@@ -4,34 +4,32 @@ use rusqlite::{Connection, OptionalExtension as _};
 
 use super::error::GuardError;
 use super::schema;
+use crate::sqlite_format as sql;
 
 /// Adds triggers to `table` that look for the admission row, which only an admitted write has.
 pub(super) fn protect(connection: &Connection, table: &str) -> Result<(), GuardError> {
     let step = || GuardError::at("protect the table");
     let transaction = schema::begin(connection)?;
     schema::check(&transaction)?;
-    // The name as it was created: the caller's may differ in case.
-    let sql = "SELECT name FROM main.sqlite_schema WHERE type = 'table' AND lower(name) = lower(?1)
-        AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name NOT LIKE 'epoch\\_%' ESCAPE '\\'
-        AND sql NOT LIKE 'CREATE VIRTUAL%'";
     let name: Option<String> = transaction
-        .query_row(sql, [table], |row| row.get(0))
+        .query_row(sql::FIND_TABLE, [table], |row| row.get(0))
         .optional()
         .map_err(step())?;
     let name = name.ok_or_else(|| GuardError::NotATable {
         table: table.to_owned(),
     })?;
+    let table = quoted(&name);
     for change in ["INSERT", "UPDATE", "DELETE"] {
         let trigger = quoted(&format!("epoch_protect_{}_{name}", change.to_lowercase()));
-        let sql = format!(
-            "CREATE TRIGGER IF NOT EXISTS main.{trigger} BEFORE {change} ON {table}
-            WHEN NOT EXISTS (SELECT 1 FROM epoch_admission)
-            BEGIN
-                SELECT RAISE(ABORT, 'epoch guard: this table changes only in a guarded write');
-            END",
-            table = quoted(&name),
-        );
-        transaction.execute_batch(&sql).map_err(step())?;
+        // Piece by piece, since the names may contain braces themselves.
+        let pieces = sql::PROTECT.split(['{', '}']).map(|piece| match piece {
+            "trigger" => &trigger,
+            "change" => change,
+            "table" => &table,
+            text => text,
+        });
+        let create: String = pieces.collect();
+        transaction.execute_batch(&create).map_err(step())?;
     }
     schema::commit(transaction)
 }
@@ -43,10 +41,9 @@ fn quoted(name: &str) -> String {
 
 /// Opens protected tables to the rest of this transaction.
 pub(super) fn open(connection: &Connection, scope: &str) -> Result<(), GuardError> {
-    let sql = "INSERT INTO main.epoch_admission (only, scope) VALUES (1, ?1)";
     let step = || GuardError::at("open the protected tables");
     connection
-        .prepare_cached(sql)
+        .prepare_cached(sql::OPEN_TABLES)
         .map_err(step())?
         .execute([scope])
         .map_err(step())?;
@@ -56,9 +53,8 @@ pub(super) fn open(connection: &Connection, scope: &str) -> Result<(), GuardErro
 /// Closes them again, before the commit.
 pub(super) fn close(connection: &Connection) -> Result<(), GuardError> {
     let step = || GuardError::at("close the protected tables");
-    let sql = "DELETE FROM main.epoch_admission";
     connection
-        .prepare_cached(sql)
+        .prepare_cached(sql::CLOSE_TABLES)
         .map_err(step())?
         .execute([])
         .map_err(step())?;

@@ -6,6 +6,7 @@ use rusqlite::{Connection, Row, named_params};
 use super::error::GuardError;
 use super::fence::stored_ms;
 use super::schema;
+use crate::sqlite_format as sql;
 
 /// One refusal. Holder, incarnation and epoch are known only of certificates that verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,12 +51,9 @@ pub(super) fn record(
     let step = || GuardError::at("record the refusal");
     let transaction = schema::begin(connection)?;
     schema::check(&transaction)?;
-    let sql = "INSERT INTO main.epoch_refusal
-        (at_ms, operation, scope, reason, message, holder, incarnation, epoch, intent)
-        VALUES (:at, :operation, :scope, :reason, :message, :holder, :incarnation, :epoch, :intent)";
     let certificate = refused.certificate;
     transaction
-        .prepare_cached(sql)
+        .prepare_cached(sql::RECORD_REFUSAL)
         .map_err(step())?
         .execute(named_params! {
             ":at": stored_ms(refused.now_ms),
@@ -69,11 +67,8 @@ pub(super) fn record(
             ":intent": refused.intent.map(IntentId::as_str),
         })
         .map_err(step())?;
-    // Numbers have no gaps, so the bound needs no count.
-    let sql = "DELETE FROM main.epoch_refusal
-        WHERE number <= (SELECT max(number) FROM main.epoch_refusal) - ?1";
     transaction
-        .prepare_cached(sql)
+        .prepare_cached(sql::PRUNE_REFUSALS)
         .map_err(step())?
         .execute([kept_max])
         .map_err(step())?;

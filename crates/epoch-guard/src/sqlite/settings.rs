@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
-/// How long intents are kept by default: 7 days, in milliseconds.
-pub const INTENT_AGE_MS_MAX: u64 = 7 * 24 * 3_600_000;
-/// How many intents are kept per scope by default.
-pub const INTENTS_PER_SCOPE_MAX: u64 = 10_000;
-/// Longest stored outcome by default, in bytes.
-pub const OUTCOME_BYTES_MAX: usize = 64 * 1024;
-/// How many refusals are kept by default.
-pub const REFUSALS_MAX: u64 = 10_000;
+pub use crate::sqlite_format::{
+    INTENT_AGE_MS_MAX, INTENTS_PER_SCOPE_MAX, OUTCOME_BYTES_MAX, REFUSALS_MAX,
+};
+
 /// How long a busy database is waited for by default, in milliseconds.
 pub const BUSY_TIMEOUT_MS: u32 = 5_000;
 
