@@ -1,1 +1,75 @@
-//! The native part of the Python package `epochd`.
+//! The native part of the Python package `epochd`; `python/epochd/_native.pyi` gives its types.
+//!
+//! Architecture invariant: no Rust thread takes the interpreter lock, and no call from Python
+//! blocks. So keepalives go on whatever Python does, and nothing here can run into an interpreter
+//! that is shutting down. Results reach Python through [`runtime::Runtime`].
+
+// A test binary has no interpreter to link with: the tests are in Python.
+#![cfg(not(test))]
+
+mod certificate;
+mod client;
+mod failure;
+mod lease;
+mod per_process;
+mod runtime;
+
+use std::collections::BTreeMap;
+
+use epoch_core::{IntentId, Scope};
+use epoch_guard::{postgres, sqlite_format};
+use pyo3::prelude::*;
+
+use crate::failure::Failure;
+
+/// The seconds of a duration such as `1m 30s`.
+#[pyfunction]
+fn parse_duration(name: &str, text: &str) -> Result<f64, Failure> {
+    let duration = epoch_proto::duration::parse(epoch_core::trimmed(text));
+    duration
+        .map(|duration| duration.as_secs_f64())
+        .map_err(|error| Failure::usage(format!("{name}={text:?} is not a duration: {error}")))
+}
+
+#[pyfunction]
+fn check_scope(text: &str) -> Result<(), Failure> {
+    Scope::parse(text).map(drop).map_err(Failure::usage)
+}
+
+#[pyfunction]
+fn check_intent(text: &str) -> Result<(), Failure> {
+    IntentId::parse(text).map(drop).map_err(Failure::usage)
+}
+
+/// The name of the PostgreSQL guard's schema, as SQL needs it.
+#[pyfunction]
+fn quoted_schema(name: &str) -> Result<String, Failure> {
+    let schema: postgres::Schema = name.parse().map_err(Failure::usage)?;
+    Ok(schema.to_string())
+}
+
+#[pymodule]
+fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<certificate::Certificate>()?;
+    module.add_class::<client::Client>()?;
+    module.add_class::<lease::Lease>()?;
+    module.add_class::<runtime::Runtime>()?;
+    module.add_function(wrap_pyfunction!(parse_duration, module)?)?;
+    module.add_function(wrap_pyfunction!(check_scope, module)?)?;
+    module.add_function(wrap_pyfunction!(check_intent, module)?)?;
+    module.add_function(wrap_pyfunction!(quoted_schema, module)?)?;
+    module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
+    module.add("POSTGRES_VERSION", postgres::VERSION)?;
+
+    let statements: BTreeMap<_, _> = sqlite_format::STATEMENTS.iter().copied().collect();
+    module.add("SQLITE_STATEMENTS", statements)?;
+    module.add("SQLITE_VERSION", sqlite_format::VERSION)?;
+    module.add("INTENT_AGE_MS_MAX", sqlite_format::INTENT_AGE_MS_MAX)?;
+    module.add(
+        "INTENTS_PER_SCOPE_MAX",
+        sqlite_format::INTENTS_PER_SCOPE_MAX,
+    )?;
+    module.add("OUTCOME_BYTES_MAX", sqlite_format::OUTCOME_BYTES_MAX)?;
+    module.add("PRUNED_PER_WRITE_MAX", sqlite_format::PRUNED_PER_WRITE_MAX)?;
+    module.add("REFUSALS_MAX", sqlite_format::REFUSALS_MAX)
+}

@@ -1,0 +1,58 @@
+"""Hold a scope of an epochd cluster, and have the database refuse a late write.
+
+with epochd.connect() as client, client.grant("reports/x", wait=30) as g:
+    with g.transaction(connection):
+        connection.execute("UPDATE report SET body = 'final' WHERE id = 'x'")
+"""
+
+from . import _native, sqlite
+from ._client import Client, connect
+from ._errors import (
+    CertificateInvalid,
+    Denied,
+    EpochForked,
+    Error,
+    GrantLost,
+    IncarnationVoid,
+    IntentReused,
+    NotReady,
+    Refused,
+    RevisionMismatch,
+    ScopeHeld,
+    Superseded,
+    Unavailable,
+    UsageError,
+)
+from ._fenced import fenced
+from ._grant import Grant
+from ._hold import Hold, current_grant
+from ._lease import Lost
+from ._write import Admission
+
+__version__ = _native.VERSION
+
+__all__ = [
+    "Admission",
+    "CertificateInvalid",
+    "Client",
+    "Denied",
+    "EpochForked",
+    "Error",
+    "Grant",
+    "GrantLost",
+    "Hold",
+    "IncarnationVoid",
+    "IntentReused",
+    "Lost",
+    "NotReady",
+    "Refused",
+    "RevisionMismatch",
+    "ScopeHeld",
+    "Superseded",
+    "Unavailable",
+    "UsageError",
+    "connect",
+    "current_grant",
+    "fenced",
+    "sqlite",
+]

@@ -1,0 +1,154 @@
+"""Connecting to a cluster, and asking it for scopes."""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from collections.abc import Iterable
+from contextvars import ContextVar
+
+from . import _native, _settings
+from ._cluster import Cluster
+from ._errors import UsageError
+from ._hold import Hold
+from ._lease import Lease, give_back, give_back_async, leases_of
+from ._settings import Duration, Path, Settings, Terms, seconds, text
+
+#: A cluster has no more voters than this.
+_SIGNATURES_MAX = 9
+
+#: The clients whose `with` block the caller is in, the innermost last.
+_entered: ContextVar[tuple[Client, ...]] = ContextVar("epochd.clients", default=())
+_connected: weakref.WeakSet[Client] = weakref.WeakSet()
+
+
+def connect(
+    endpoints: str | Iterable[str] | None = None,
+    *,
+    holder: str | None = None,
+    ttl: Duration = 10,
+    deadline: Duration = 10,
+    token: str | None = None,
+    token_file: Path | None = None,
+    ca: Path | None = None,
+    cert: Path | None = None,
+    key: Path | None = None,
+    pin: str | None = None,
+    guard_schema: str = "epoch_guard",
+) -> Client:
+    """Makes a client. It opens connections when it first needs them, and never blocks here.
+
+    `endpoints`, `token_file`, `ca`, `cert` and `key` default to epochctl's variables
+    (`EPOCHCTL_ENDPOINTS` and so on). `holder` names this worker to others; it defaults to
+    `host:pid`. `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each
+    call to the cluster, retries included. With a `pin`, SQLite writes and bundle imports accept
+    only that cluster's keys. `guard_schema` is where the PostgreSQL guard is installed.
+    """
+    if token is not None and token_file is not None:
+        raise UsageError("give token= or token_file=, not both")
+    if holder == "":
+        raise UsageError("holder is empty; give a name, or leave it out for host:pid")
+    settings = Settings(
+        endpoints=_settings.endpoints(endpoints),
+        holder="" if holder is None else text("holder", holder),
+        deadline=seconds("deadline", deadline, least=0.001),
+        token=None if token is None else text("token", token),
+        token_file=_settings.path("token_file", token_file),
+        ca=_settings.content("ca", ca),
+        identity=_settings.identity(cert, key),
+        pin=None if pin is None else text("pin", pin),
+    )
+    schema = _native.quoted_schema(text("guard_schema", guard_schema))
+    client = Client(Cluster(settings, schema), seconds("ttl", ttl, least=1))
+    _connected.add(client)
+    return client
+
+
+class Client:
+    """A client of one cluster, for any number of threads and event loops. See `connect`."""
+
+    def __init__(self, cluster: Cluster, ttl: float) -> None:
+        self._cluster: Cluster | None = cluster
+        self._ttl = ttl
+
+    def grant(
+        self,
+        scope: str,
+        *,
+        wait: Duration = 0,
+        ttl: Duration | None = None,
+        stall_limit: Duration | None = None,
+        lock_delay: Duration = 0,
+        metadata: str = "",
+        audience: str | Iterable[str] = (),
+        signatures: int = 1,
+    ) -> Hold:
+        """Holds `scope` for a `with` or `async with` block, which gets the `Grant`.
+
+        If another block holds the scope, in any process, this one queues for at most `wait` and
+        then raises `ScopeHeld`. With a `stall_limit`, the grant is kept only while
+        `Grant.progress` is called at least that often. `lock_delay` keeps the scope from everyone
+        for so long after this worker has died. `metadata` is shown with the grant. `audience` and
+        `signatures` are for guards that demand them of a certificate.
+        """
+        terms = Terms(
+            scope=_settings.scope(scope),
+            ttl=self._ttl if ttl is None else seconds("ttl", ttl, least=1),
+            wait=seconds("wait", wait),
+            stall_limit=None if stall_limit is None else seconds("stall_limit", stall_limit, 1),
+            lock_delay=seconds("lock_delay", lock_delay),
+            metadata=text("metadata", metadata),
+            audience=_settings.texts("audience", audience),
+            signatures=_settings.whole("signatures", signatures, 1, _SIGNATURES_MAX),
+        )
+        return Hold(lambda: Lease(self._open_cluster(), terms))
+
+    def close(self) -> None:
+        """Gives back every scope of this client. Blocks that still run have lost their grant."""
+        give_back(self._close())
+
+    async def aclose(self) -> None:
+        """As `close`, without blocking the event loop."""
+        await give_back_async(self._close())
+
+    def __enter__(self) -> Client:
+        self._open_cluster()
+        _entered.set((*_entered.get(), self))
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Client:
+        return self.__enter__()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    def _open_cluster(self) -> Cluster:
+        if self._cluster is None:
+            raise UsageError("the client is closed; call epochd.connect() again")
+        return self._cluster
+
+    def _close(self) -> list[Lease]:
+        cluster, self._cluster = self._cluster, None
+        _connected.discard(self)
+        _entered.set(tuple(client for client in _entered.get() if client is not self))
+        return [] if cluster is None else leases_of(cluster)
+
+
+@functools.cache
+def _default_client() -> Client:
+    client = connect()
+    _connected.discard(client)
+    return client
+
+
+def ambient_client() -> Client:
+    """The client of the enclosing `with connect()`, else the only one, else one by the defaults."""
+    if _entered.get():
+        return _entered.get()[-1]
+    clients = list(_connected)
+    if len(clients) > 1:
+        raise UsageError(f"{len(clients)} clients are open; say which one with @fenced(client=...)")
+    return clients[0] if clients else _default_client()

@@ -1,0 +1,126 @@
+"""What a guard needs of a driver.
+
+The guards are written once, as coroutines. With a blocking driver they never suspend, so they run
+to their end in the caller's thread without an event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Coroutine, Mapping
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any, Generic, TypeVar
+
+from .._calls import awaitable
+
+T = TypeVar("T")
+Row = tuple[Any, ...]
+Values = Mapping[str, Any]
+
+#: How the guards' statements name a value.
+PLACEHOLDER = re.compile(r":([a-z]+)")
+
+
+class Driver(ABC):
+    """One connection of the caller's."""
+
+    is_async = False
+    is_sqlite = False
+
+    @abstractmethod
+    async def row(self, sql: str, values: Values | None = None) -> Row | None:
+        """The first row of a query."""
+
+    @abstractmethod
+    async def run(self, sql: str, values: Values | None = None) -> int:
+        """Runs a statement. On SQLite it returns how many rows were changed."""
+
+    @abstractmethod
+    async def in_transaction(self) -> bool:
+        """Whether the caller has begun a transaction."""
+
+    @abstractmethod
+    async def autocommits(self) -> bool:
+        """Whether the next statement would be a transaction of its own."""
+
+    @abstractmethod
+    def transaction(self) -> AbstractAsyncContextManager[object]:
+        """Begins a transaction, and commits it or rolls it back."""
+
+    async def can_begin(self) -> bool:
+        """Whether `transaction` would be the outermost one."""
+        return not await self.in_transaction()
+
+    async def savepoints(self) -> list[str]:
+        """The savepoints of the driver's nested blocks, the outermost first."""
+        return []
+
+    async def flush(self) -> None:
+        """Sends the changes that an ORM has held back."""
+        return
+
+    async def sqlite_is_in_transaction(self) -> bool:
+        """What SQLite itself says, which a driver that begins lazily may not."""
+        raise NotImplementedError
+
+    def call(self, steps: Coroutine[Any, Any, T]) -> T | Coroutine[Any, Any, T]:
+        """What the caller gets: the result, or the coroutine to await."""
+        return steps if self.is_async else _run(steps)
+
+    def block(self, manager: AbstractAsyncContextManager[T]) -> object:
+        """What the caller gets: a manager for `with`, or for `async with`."""
+        return manager if self.is_async else _Blocking(manager)
+
+    async def result(self, future: Future[str]) -> str:
+        if self.is_async:
+            await awaitable(future)
+        return future.result()
+
+    async def shielded(self, steps: Coroutine[Any, Any, None]) -> None:
+        """Lets a clean-up finish before a cancellation goes on: the connection is in use by it."""
+        if not self.is_async:
+            return await steps
+        task = asyncio.ensure_future(steps)
+        try:
+            await asyncio.shield(task)
+        except asyncio.CancelledError:
+            await task
+            raise
+
+    async def _done(self, result: Any) -> Any:
+        """The result of a method that is a coroutine in the driver's async flavour only."""
+        return await result if self.is_async else result
+
+    @asynccontextmanager
+    async def _entered(self, manager: Any) -> AsyncIterator[Any]:
+        if self.is_async:
+            async with manager as entered:
+                yield entered
+        else:
+            with manager as entered:
+                yield entered
+
+
+def _run(steps: Coroutine[Any, Any, T]) -> T:
+    try:
+        steps.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    raise AssertionError("a blocking driver has suspended")
+
+
+class _Blocking(Generic[T]):
+    """An async context manager that never suspends, for `with`."""
+
+    def __init__(self, manager: AbstractAsyncContextManager[T]) -> None:
+        self._manager = manager
+
+    def __enter__(self) -> T:
+        return _run(self._manager.__aenter__())
+
+    def __exit__(self, *error: Any) -> bool | None:
+        return _run(self._manager.__aexit__(*error))

@@ -1,0 +1,66 @@
+"""The standard library's sqlite3."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from typing import Any
+
+from .base import Driver, Row, Values
+
+
+class Sqlite3(Driver):
+    is_sqlite = True
+
+    def __init__(self, connection: Any) -> None:
+        self._connection: sqlite3.Connection = connection
+        # From Python 3.12: True, False, or -1 where `isolation_level` decides.
+        self._autocommit = getattr(connection, "autocommit", -1)
+
+    async def row(self, sql: str, values: Values | None = None) -> Row | None:
+        with closing(self._connection.cursor()) as cursor:
+            cursor.row_factory = None
+            row: Row | None = cursor.execute(sql, values or {}).fetchone()
+            return row
+
+    async def run(self, sql: str, values: Values | None = None) -> int:
+        with closing(self._connection.cursor()) as cursor:
+            return cursor.execute(sql, values or {}).rowcount
+
+    async def in_transaction(self) -> bool:
+        return self._connection.in_transaction
+
+    async def sqlite_is_in_transaction(self) -> bool:
+        return self._connection.in_transaction
+
+    async def can_begin(self) -> bool:
+        # With autocommit=False a transaction is always open, and the block takes it over.
+        return self._autocommit is False or not self._connection.in_transaction
+
+    async def autocommits(self) -> bool:
+        return sqlite_autocommits(self._connection)
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        if not self._connection.in_transaction:
+            await self.run("BEGIN")
+        try:
+            yield
+            await self._end("COMMIT")
+        except BaseException:
+            await self._end("ROLLBACK")
+            raise
+
+    async def _end(self, statement: str) -> None:
+        # Not commit() and rollback(), which do nothing with autocommit=True.
+        if self._connection.in_transaction:
+            await self.run(statement)
+        if self._autocommit is False:
+            await self.run("BEGIN")
+
+
+def sqlite_autocommits(connection: Any) -> bool:
+    """Whether a write would be committed at once. Otherwise sqlite3 begins a transaction for it."""
+    begins = getattr(connection, "autocommit", -1) == -1 and connection.isolation_level is not None
+    return not begins and not connection.in_transaction

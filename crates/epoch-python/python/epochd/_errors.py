@@ -1,0 +1,122 @@
+"""The package's exceptions, and the one mapping from reasons to them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+
+class Error(Exception):
+    """Anything that epochd reports. Its text says what happened and what to do next."""
+
+    #: Whether the same call can succeed later.
+    retryable = False
+
+    def __init__(self, message: str, detail: Mapping[str, Any] | None = None) -> None:
+        super().__init__(message)
+        #: What the cluster or the guard said, such as `scope`, `epoch` and `fence_epoch`.
+        self.detail: dict[str, Any] = dict(detail or {})
+        #: The stable name of the cause, such as `EPOCH_SUPERSEDED`, if there is one.
+        self.reason: str | None = self.detail.get("reason")
+
+
+class UsageError(Error, ValueError):
+    """An argument, or the state of a connection, does not fit the call."""
+
+
+class Unavailable(Error):
+    """The cluster did not answer within the deadline."""
+
+    retryable = True
+
+
+class ScopeHeld(Error):
+    """Another holder had the scope for the whole wait."""
+
+    retryable = True
+
+
+class Denied(Error):
+    """The cluster does not know this client, or does not allow it the scope."""
+
+
+class NotReady(Error):
+    """The database's guard is not installed, not pinned, of another version, or needs a reseed."""
+
+
+class GrantLost(Error, RuntimeError):
+    """Another worker may hold the scope now. Stop, and write nothing more under this grant."""
+
+
+class Refused(Error):
+    """The guard refused. The whole transaction was rolled back."""
+
+    #: Whether the refusal is in the guard's table of refusals.
+    recorded = False
+    #: The intent id and the payload of the refused write.
+    intent: str | None = None
+    payload: bytes | str | None = None
+
+
+class Superseded(Refused, GrantLost):
+    """The database has seen a later holder. Save the unwritten work elsewhere; do not retry."""
+
+    @property
+    def intent_recorded(self) -> bool:
+        """Whether this very write took effect earlier, so that it needs no saving."""
+        return bool(self.detail.get("intent_recorded"))
+
+
+class IncarnationVoid(Refused, GrantLost):
+    """The cluster was restored from a backup after it gave this grant."""
+
+
+class EpochForked(Refused, GrantLost):
+    """Two grants carry one epoch: disks were rolled back. Call an operator."""
+
+
+class CertificateInvalid(Refused):
+    """The certificate does not verify, or is for another scope."""
+
+
+class IntentReused(Refused):
+    """The intent id was used before with another payload."""
+
+
+class RevisionMismatch(Refused):
+    """The scope is not at the expected revision. Read again and redo the change."""
+
+
+_BY_KIND: dict[str | None, type[Error]] = {"lost": GrantLost, "unavailable": Unavailable}
+_BY_REASON: dict[str | None, type[Error]] = {
+    "CERTIFICATE_INVALID": CertificateInvalid,
+    "EPOCH_FORKED": EpochForked,
+    "EPOCH_SUPERSEDED": Superseded,
+    "INCARNATION_VOID": IncarnationVoid,
+    "INTENT_REUSED": IntentReused,
+    "INVALID_ARGUMENT": UsageError,
+    "LOCK_DELAYED": ScopeHeld,
+    "NOT_READY": NotReady,
+    "PERMISSION_DENIED": Denied,
+    "REVISION_MISMATCH": RevisionMismatch,
+    "SCOPE_HELD": ScopeHeld,
+    "TOO_LARGE": UsageError,
+    "UNAUTHENTICATED": Denied,
+    "WAIT_EXPIRED": ScopeHeld,
+}
+
+
+def from_json(text: str) -> Error:
+    """The exception for an error detail of the native module or of the PostgreSQL guard."""
+    detail = json.loads(text)
+    kind = _BY_KIND.get(detail.pop("kind", None)) or _BY_REASON.get(detail.get("reason"), Error)
+    parts = [detail["message"], detail.get("next_step")]
+    if kind is GrantLost:
+        parts.append("stop, and save unwritten work outside the scope")
+    elif kind is Superseded and detail.get("intent_recorded"):
+        parts.append("this write is already stored: save only what came after it")
+    elif kind is Superseded:
+        parts.append("nothing of this transaction is stored: save its content outside the scope")
+    message = "; ".join(part for part in parts if part)
+    return kind(f"{detail['reason']}: {message}" if issubclass(kind, Refused) else message, detail)

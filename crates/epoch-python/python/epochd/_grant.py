@@ -1,0 +1,169 @@
+"""One scope that is held, and the writes made under it."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from typing import Any, overload
+
+from ._drivers import AsyncConnection, Connection, driver_for
+from ._guard import Guard
+from ._guard_postgres import PostgresGuard
+from ._guard_sqlite import SqliteGuard
+from ._lease import Lease, Lost
+from ._write import Admission, Write, as_bytes, intent_id
+
+
+class Grant:
+    """A scope that this worker holds, as `with client.grant(...)` gives it.
+
+    The methods that take a connection accept psycopg 3, SQLAlchemy, asyncpg and sqlite3. With an
+    async connection, await them.
+    """
+
+    def __init__(self, lease: Lease) -> None:
+        self._lease = lease
+        incarnation, epoch = lease.native.rank()
+        #: The name of what is held.
+        self.scope: str = lease.terms.scope
+        #: The fencing token: higher than that of every earlier grant of the scope.
+        self.epoch: int = epoch
+        #: The cluster's life that gave the epoch. It changes when a backup is restored.
+        self.incarnation: str = incarnation
+        #: This worker's name.
+        self.holder: str = lease.cluster.holder
+        #: True once the grant is lost or released.
+        self.lost: Lost = Lost(lease)
+
+    @property
+    def certificate(self) -> str:
+        """The signed proof of this grant. It is renewed in the background: read it for each use."""
+        return self._lease.native.certificate()
+
+    def check(self) -> None:
+        """Raises `GrantLost` if the grant is lost. It makes no call to the cluster."""
+        loss = self._lease.loss()
+        if loss is not None:
+            raise loss
+
+    def progress(self) -> None:
+        """Says that the work is moving. A grant with a `stall_limit` is kept only by this."""
+        self._lease.native.progress()
+
+    @overload
+    def admit(
+        self,
+        connection: Connection,
+        *,
+        intent: str | None = None,
+        payload: bytes | str | None = None,
+        expected_revision: int | None = None,
+        scope: str | None = None,
+    ) -> Admission: ...
+
+    @overload
+    def admit(
+        self,
+        connection: AsyncConnection,
+        *,
+        intent: str | None = None,
+        payload: bytes | str | None = None,
+        expected_revision: int | None = None,
+        scope: str | None = None,
+    ) -> Coroutine[Any, Any, Admission]: ...
+
+    def admit(
+        self,
+        connection: object,
+        *,
+        intent: str | None = None,
+        payload: bytes | str | None = None,
+        expected_revision: int | None = None,
+        scope: str | None = None,
+    ) -> Any:
+        """Has the guard admit a write in the caller's transaction. Call it before the write.
+
+        `intent` names the action, so that a retry is a replay and no second effect. `payload` is
+        what the action writes; only its hash is sent. `expected_revision` is the revision that the
+        change is based on. `scope` is the resource's own, if the caller derives it from the data.
+
+        A refusal raises a subclass of `Refused`, and a lost grant `GrantLost`. The whole
+        transaction is then undone, savepoints included, and the caller must roll it back.
+        """
+        write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
+        guard = self._guard(connection)
+        return guard.driver.call(guard.admit(write))
+
+    @overload
+    def transaction(
+        self,
+        connection: Connection,
+        *,
+        intent: str | None = None,
+        payload: bytes | str | None = None,
+        expected_revision: int | None = None,
+        scope: str | None = None,
+    ) -> AbstractContextManager[Admission, None]: ...
+
+    @overload
+    def transaction(
+        self,
+        connection: AsyncConnection,
+        *,
+        intent: str | None = None,
+        payload: bytes | str | None = None,
+        expected_revision: int | None = None,
+        scope: str | None = None,
+    ) -> AbstractAsyncContextManager[Admission, None]: ...
+
+    def transaction(
+        self,
+        connection: object,
+        *,
+        intent: str | None = None,
+        payload: bytes | str | None = None,
+        expected_revision: int | None = None,
+        scope: str | None = None,
+    ) -> Any:
+        """A block that begins a transaction, calls `admit`, and commits or rolls back at its end.
+
+        It is the only way to change a protected table in SQLite.
+        """
+        write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
+        guard = self._guard(connection)
+        return guard.driver.block(guard.transaction(write))
+
+    @overload
+    def finish(self, connection: Connection, intent: str, outcome: bytes | str) -> None: ...
+
+    @overload
+    def finish(
+        self, connection: AsyncConnection, intent: str, outcome: bytes | str
+    ) -> Coroutine[Any, Any, None]: ...
+
+    def finish(self, connection: object, intent: str, outcome: bytes | str) -> Any:
+        """Stores what a replay of `intent` returns. Call it in the transaction that admitted it."""
+        guard = self._guard(connection)
+        return guard.driver.call(guard.finish(intent_id(intent), as_bytes("outcome", outcome)))
+
+    @overload
+    def advance(self, connection: Connection) -> bool: ...
+
+    @overload
+    def advance(self, connection: AsyncConnection) -> Coroutine[Any, Any, bool]: ...
+
+    def advance(self, connection: object) -> Any:
+        """The barrier: raises the fence without a write, so that no earlier holder writes again.
+
+        If a transaction is open, it takes effect with that commit. Otherwise it commits by itself.
+        Returns whether the fence rose.
+        """
+        guard = self._guard(connection)
+        return guard.driver.call(guard.advance())
+
+    def __repr__(self) -> str:
+        return f"<epochd.Grant of {self.scope!r} at epoch {self.epoch}>"
+
+    def _guard(self, connection: object) -> Guard:
+        driver = driver_for(connection)
+        return (SqliteGuard if driver.is_sqlite else PostgresGuard)(driver, self._lease)

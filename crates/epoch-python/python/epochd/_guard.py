@@ -1,0 +1,122 @@
+"""What guarded writes do on every database."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from ._drivers import Driver
+from ._errors import Error, GrantLost, Refused, UsageError
+from ._lease import Lease, log
+from ._write import Admission, Write
+
+
+class Guard(ABC):
+    """One grant's calls on one connection."""
+
+    def __init__(self, driver: Driver, lease: Lease) -> None:
+        self.driver = driver
+        self.lease = lease
+        self.certificate = lease.native.certificate()
+
+    async def admit(self, write: Write) -> Admission:
+        await self._require_transaction()
+        async with self._all_or_nothing(write):
+            return await self._admit(write)
+
+    @asynccontextmanager
+    async def transaction(self, write: Write) -> AsyncIterator[Admission]:
+        if not await self.driver.can_begin():
+            raise UsageError(
+                "the connection is in a transaction already; commit or roll it back first, or "
+                "call admit() in it"
+            )
+        async with self.driver.transaction():
+            yield await self.admit(write)
+
+    async def finish(self, intent: str, outcome: bytes) -> None:
+        await self._require_transaction()
+        try:
+            await self._finish(intent, outcome)
+        except Error as error:
+            await self.driver.shielded(self._abort(error))
+            raise
+
+    async def advance(self) -> bool:
+        if await self.driver.in_transaction():
+            async with self._all_or_nothing(None):
+                return await self._advance()
+        async with self.driver.transaction(), self._all_or_nothing(None):
+            return await self._advance()
+
+    async def _require_transaction(self) -> None:
+        if await self.driver.autocommits():
+            raise UsageError(
+                "the connection is in autocommit mode, so the check and the write would be two "
+                "transactions; begin one first, or use `with grant.transaction(connection):`"
+            )
+
+    @asynccontextmanager
+    async def _all_or_nothing(self, write: Write | None) -> AsyncIterator[None]:
+        """Undoes the transaction unless the guard agrees and the grant is still held.
+
+        The database is asked even if the grant is known to be lost: only its refusal says whether
+        the intent took effect, and leaves a record of the late write.
+        """
+        try:
+            yield
+            loss = self.lease.loss()
+            if loss is not None:
+                raise loss
+        except Error as error:
+            if isinstance(error, Refused) and write is not None:
+                error.intent, error.payload = write.intent, write.payload
+            if isinstance(error, GrantLost):
+                self.lease.lose(error)
+            await self.driver.shielded(self._abort(error))
+            loss = self.lease.loss()
+            if loss is not None and not isinstance(error, GrantLost):
+                raise loss from error
+            raise
+
+    async def _abort(self, error: Error) -> None:
+        """Rolls the whole transaction back, and records a refusal in a transaction of its own.
+
+        The driver's blocks still expect their transaction and savepoints, so it gets empty ones to
+        roll back. No failure here may hide `error`.
+        """
+        try:
+            savepoints = await self.driver.savepoints()
+            await self._roll_back()
+            if isinstance(error, Refused) and not error.recorded:
+                try:
+                    await self._record(error)
+                    error.recorded = True
+                except Exception as failure:
+                    log.warning("the refusal was not recorded: %s", failure)
+                    await self._roll_back()
+            await self._stand_in(savepoints)
+        except Exception as failure:
+            log.warning("the connection failed during the rollback: %s", failure)
+
+    @abstractmethod
+    async def _admit(self, write: Write) -> Admission: ...
+
+    @abstractmethod
+    async def _finish(self, intent: str, outcome: bytes) -> None: ...
+
+    @abstractmethod
+    async def _advance(self) -> bool: ...
+
+    @abstractmethod
+    async def _roll_back(self) -> None:
+        """Rolls back, and begins the next transaction."""
+
+    @abstractmethod
+    async def _record(self, refusal: Refused) -> None:
+        """Records the refusal, commits, and begins the next transaction."""
+
+    @abstractmethod
+    async def _stand_in(self, savepoints: list[str]) -> None:
+        """Makes the empty transaction look to the driver like the one that was rolled back."""

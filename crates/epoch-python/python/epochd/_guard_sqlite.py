@@ -1,0 +1,234 @@
+"""The Rust SQLite guard's tables, statements and decisions, on the caller's own connection."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+from . import _native
+from ._drivers import Driver, Row
+from ._errors import CertificateInvalid, NotReady, Refused, UsageError, from_json
+from ._guard import Guard
+from ._write import Admission, Write
+
+SQL = _native.SQLITE_STATEMENTS
+
+# A write that changes nothing takes the write lock, also in a transaction that began without it.
+_LOCK = "UPDATE main.epoch_meta SET version = version WHERE 0"
+_IS_OPEN = "SELECT 1 FROM main.epoch_admission"
+_HAS_PROTECTED_TABLE = r"""SELECT 1 FROM main.sqlite_schema
+    WHERE type = 'trigger' AND name LIKE 'epoch\_protect\_%' ESCAPE '\'"""
+_FINISH = """UPDATE main.epoch_intent SET outcome = :outcome
+    WHERE scope = :scope AND intent = :intent AND epoch = :epoch AND length(outcome) = 0"""
+_FENCE_COLUMNS = [
+    "incarnation",
+    "epoch",
+    "group",
+    "term",
+    "leader",
+    "index",
+    "offset",
+    "holder",
+    "grant",
+]
+
+
+async def lock(driver: Driver) -> None:
+    """Takes the write lock before anything is read, so that what is read cannot change."""
+    try:
+        await driver.run(_LOCK)
+    except Exception as error:
+        if "no such table" not in str(error):
+            raise
+        raise NotReady(
+            "the database has no guard tables; call epochd.sqlite.install(connection) once",
+            {"reason": "NOT_READY"},
+        ) from error
+    found = await driver.row(SQL["READ_VERSION"])
+    if found != (_native.SQLITE_VERSION,):
+        raise NotReady(
+            f"the guard tables are of version {found and found[0]}, and this package knows "
+            f"{_native.SQLITE_VERSION}; use a newer one",
+            {"reason": "NOT_READY"},
+        )
+
+
+class SqliteGuard(Guard):
+    #: The certificate, once it is verified.
+    _verified: _native.Certificate | None = None
+    #: The scope and the operation that a refusal is recorded under.
+    _attempt = ("", "")
+    #: Whether this call owns the transaction, and so can close protected tables before its commit.
+    _owns_transaction = False
+
+    @asynccontextmanager
+    async def transaction(self, write: Write) -> AsyncIterator[Admission]:
+        """Protected tables are open while there is an admission row, which no commit may keep."""
+        self._owns_transaction = True
+        was_opened = False
+        try:
+            async with super().transaction(write) as admission:
+                await self.driver.run(SQL["CLOSE_TABLES"])
+                if not admission.replayed:
+                    await self.driver.run(SQL["OPEN_TABLES"], {"scope": write.scope})
+                    was_opened = True
+                await self.driver.run("SAVEPOINT epochd_admitted")
+                yield admission
+                await self._release_admitted()
+                await self.driver.run(SQL["CLOSE_TABLES"])
+        except BaseException:
+            if was_opened:
+                await self.driver.shielded(self._close_if_committed())
+            raise
+
+    async def _release_admitted(self) -> None:
+        try:
+            await self.driver.flush()
+            await self.driver.run("RELEASE epochd_admitted")
+        except Exception as error:
+            if "no such savepoint" not in str(error):
+                raise
+            raise UsageError(
+                "the block committed or rolled back the guard's transaction; leave that to "
+                "transaction(), and check what the block wrote"
+            ) from error
+
+    async def _close_if_committed(self) -> None:
+        async with self.driver.transaction():
+            is_open = await self.driver.row(_IS_OPEN)
+        if is_open:
+            async with self.driver.transaction():
+                await self.driver.run(SQL["CLOSE_TABLES"])
+
+    async def _admit(self, write: Write) -> Admission:
+        self._attempt = (write.scope, "write")
+        certificate = await self._verify()
+        await lock(self.driver)
+        if not self._owns_transaction:
+            await self._require_writable_tables()
+        keys = {"scope": write.scope, "intent": write.intent}
+        row = await self.driver.row(SQL["READ_FENCE"], keys)
+        revision, intents = (0, 0) if row is None else row[9:]
+        recorded = None if write.intent is None else await self.driver.row(SQL["READ_INTENT"], keys)
+        is_replay, raises, refusal = certificate.decide(
+            write.scope,
+            _fence(row),
+            None if write.intent is None else (write.intent, write.digest),
+            None if recorded is None else recorded[0],
+            write.expected_revision,
+            revision,
+        )
+        if refusal is not None:
+            raise from_json(refusal)
+        if raises:
+            await self._raise_fence(certificate)
+        if is_replay and recorded is not None:
+            return Admission(True, recorded[2], recorded[1] or None)
+        await self._note(write, revision + 1, intents)
+        return Admission(False, revision + 1)
+
+    async def _require_writable_tables(self) -> None:
+        if await self.driver.row(_HAS_PROTECTED_TABLE) and not await self.driver.row(_IS_OPEN):
+            raise UsageError(
+                "this SQLite database has protected tables, which admit() could not close again "
+                "before your commit; use `with grant.transaction(connection):`"
+            )
+
+    async def _note(self, write: Write, revision: int, intents: int) -> None:
+        """Records the intent and the revision, and forgets intents that are too old or too many."""
+        values = {"scope": write.scope, "revision": revision, "now": _now_ms()}
+        if write.intent is not None:
+            intent = {"intent": write.intent, "payload": write.digest, "outcome": b""}
+            epoch = self.lease.native.rank()[1]
+            await self.driver.run(SQL["RECORD_INTENT"], {**values, **intent, "epoch": epoch})
+            intents += 1
+        bounds = {
+            "limit": _native.PRUNED_PER_WRITE_MAX,
+            "excess": max(intents - _native.INTENTS_PER_SCOPE_MAX, 0),
+            "cutoff": _now_ms() - _native.INTENT_AGE_MS_MAX,
+        }
+        intents -= await self.driver.run(SQL["PRUNE_INTENTS"], {**values, **bounds})
+        await self.driver.run(SQL["NOTE_WRITE"], {**values, "intents": max(intents, 0)})
+
+    async def _finish(self, intent: str, outcome: bytes) -> None:
+        if len(outcome) > _native.OUTCOME_BYTES_MAX:
+            raise UsageError(
+                f"the outcome has {len(outcome)} bytes, and at most {_native.OUTCOME_BYTES_MAX} "
+                "are stored; store less",
+                {"reason": "TOO_LARGE"},
+            )
+        scope, epoch = self.lease.terms.scope, self.lease.native.rank()[1]
+        values = {"scope": scope, "intent": intent, "epoch": epoch, "outcome": outcome}
+        is_open = await self.driver.sqlite_is_in_transaction()
+        if not is_open or not await self.driver.run(_FINISH, values):
+            raise UsageError(
+                f"the intent {intent!r} was not admitted in this transaction, or has its outcome; "
+                "call finish() once, between admit() and the commit",
+                {"reason": "INVALID_ARGUMENT"},
+            )
+
+    async def _advance(self) -> bool:
+        self._attempt = (self.lease.terms.scope, "barrier")
+        certificate = await self._verify()
+        await lock(self.driver)
+        raises, refusal = await self._decide_advance(certificate)
+        if refusal is not None:
+            raise from_json(refusal)
+        if raises:
+            await self._raise_fence(certificate)
+        return raises
+
+    async def _decide_advance(self, certificate: _native.Certificate) -> tuple[bool, str | None]:
+        scope = self._attempt[0]
+        row = await self.driver.row(SQL["READ_FENCE"], {"scope": scope})
+        return certificate.decide_advance(scope, _fence(row))
+
+    async def _raise_fence(self, certificate: _native.Certificate) -> None:
+        fence = dict(zip(_FENCE_COLUMNS, certificate.fence()))
+        values = {**fence, "scope": self._attempt[0], "now": _now_ms()}
+        await self.driver.run(SQL["RAISE_FENCE"], values)
+
+    async def _verify(self) -> _native.Certificate:
+        cluster = self.lease.cluster
+        try:
+            self._verified = cluster.native.verify(self.certificate, _now_ms())
+        except CertificateInvalid as error:
+            if not error.detail["needs_bundles"]:
+                raise
+        if self._verified is None:
+            await self.driver.result(cluster.fetch_chain())
+            self._verified = cluster.native.verify(self.certificate, _now_ms())
+        return self._verified
+
+    async def _roll_back(self) -> None:
+        if await self.driver.sqlite_is_in_transaction():
+            await self.driver.run("ROLLBACK")
+        await self.driver.run("BEGIN")
+
+    async def _record(self, refusal: Refused) -> None:
+        await lock(self.driver)
+        # The rollback gave the lock away, so the fence is compared again.
+        if self._verified is not None and (await self._decide_advance(self._verified))[0]:
+            await self._raise_fence(self._verified)
+        known = ("reason", "message", "holder", "incarnation", "epoch")
+        values = {name: refusal.detail.get(name) for name in known}
+        scope, operation = self._attempt
+        values.update(at=_now_ms(), operation=operation, scope=scope, intent=refusal.intent)
+        await self.driver.run(SQL["RECORD_REFUSAL"], values)
+        await self.driver.run(SQL["PRUNE_REFUSALS"], {"kept": _native.REFUSALS_MAX})
+        await self.driver.run("COMMIT")
+        await self.driver.run("BEGIN")
+
+    async def _stand_in(self, savepoints: list[str]) -> None:
+        for name in savepoints:
+            await self.driver.run(f"SAVEPOINT {name}")
+
+
+def _fence(row: Row | None) -> Any:
+    return None if row is None else row[:9]
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

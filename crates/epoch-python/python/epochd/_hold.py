@@ -1,0 +1,151 @@
+"""The block in which a scope is held."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextvars import ContextVar
+from types import TracebackType
+from typing import Any, Callable
+
+from ._calls import awaitable, when_done
+from ._errors import UsageError
+from ._grant import Grant
+from ._lease import GIVE_BACK_SECONDS, Lease, give_back, give_back_async
+
+_current: ContextVar[Grant | None] = ContextVar("epochd.current_grant", default=None)
+
+
+def current_grant() -> Grant:
+    """The grant of the innermost `grant()` block or `@fenced` function.
+
+    Tasks and `asyncio.to_thread` inherit it. A plain thread does not.
+    """
+    grant = _current.get()
+    if grant is None:
+        raise UsageError(
+            "no grant is held here; call this inside `with client.grant(...)` or a @fenced "
+            "function, and start threads with contextvars.copy_context().run"
+        )
+    return grant
+
+
+class Hold:
+    """What `Client.grant` returns. `with` or `async with` takes the scope and gives it back."""
+
+    def __init__(self, new_lease: Callable[[], Lease]) -> None:
+        self._new_lease = new_lease
+        self._lease: Lease | None = None
+        self._outer: Grant | None = None
+
+    def __enter__(self) -> Grant:
+        lease = self._begin()
+        try:
+            lease.start()
+            lease.granted.result()
+            return self._enter(lease)
+        except BaseException:
+            give_back([lease], GIVE_BACK_SECONDS)
+            raise
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        lease = self._leave()
+        if lease.is_inherited:
+            return
+        loss = lease.loss()
+        give_back([lease], _patience(error))
+        if loss is not None and error is None:
+            raise loss
+
+    async def __aenter__(self) -> Grant:
+        lease = self._begin()
+        try:
+            lease.start()
+            await awaitable(lease.granted)
+            lease.granted.result()
+            self._canceller = _Canceller(lease)
+            return self._enter(lease)
+        except GeneratorExit:
+            lease.end()
+            raise
+        except BaseException:
+            await give_back_async([lease], GIVE_BACK_SECONDS)
+            raise
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        lease = self._leave()
+        if lease.is_inherited:
+            return
+        was_cancelled_by_loss = self._canceller.stop(error)
+        loss = lease.loss()
+        if isinstance(error, GeneratorExit):
+            # A coroutine that is being closed must not suspend.
+            lease.end()
+            return
+        await give_back_async([lease], _patience(error))
+        if loss is not None and (error is None or was_cancelled_by_loss):
+            raise loss
+
+    def _begin(self) -> Lease:
+        if self._lease is not None:
+            raise UsageError("this grant() was entered before; call client.grant() for each block")
+        self._lease = self._new_lease()
+        return self._lease
+
+    def _enter(self, lease: Lease) -> Grant:
+        grant = Grant(lease)
+        # Not ContextVar.reset, which fails where a framework leaves the block in another task.
+        self._outer = _current.get()
+        _current.set(grant)
+        return grant
+
+    def _leave(self) -> Lease:
+        assert self._lease is not None
+        _current.set(self._outer)
+        return self._lease
+
+
+def _patience(error: BaseException | None) -> float | None:
+    """Ctrl-C and cancellation do not wait long for a cluster that is away."""
+    return None if error is None or isinstance(error, Exception) else GIVE_BACK_SECONDS
+
+
+class _Canceller:
+    """Cancels the current task when a lease is lost, and tells that from other cancellations."""
+
+    def __init__(self, lease: Lease) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._task: asyncio.Task[Any] | None = task
+        self._has_cancelled = False
+        self._message = f"the grant of {lease.terms.scope!r} is lost"
+        if sys.version_info >= (3, 11):
+            self._earlier = task.cancelling()
+        when_done(lease.lost, self._cancel)
+
+    def _cancel(self) -> None:
+        if self._task is not None:
+            self._has_cancelled = self._task.cancel(self._message)
+
+    def stop(self, error: BaseException | None) -> bool:
+        """Returns whether `error` is this cancellation and nobody else's."""
+        task, self._task = self._task, None
+        if task is None or not self._has_cancelled:
+            return False
+        if sys.version_info >= (3, 11):
+            return task.uncancel() <= self._earlier and isinstance(error, asyncio.CancelledError)
+        # Older tasks do not count cancellations. The first one of the chain tells whose it was.
+        first = None
+        while isinstance(error, asyncio.CancelledError):
+            first, error = error, error.__context__
+        return first is not None and first.args == (self._message,)

@@ -1,0 +1,135 @@
+"""The life of one grant: asked for, held, lost or given back."""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import concurrent.futures
+import logging
+import os
+import threading
+from collections.abc import Iterable
+from concurrent.futures import Future
+
+from . import _native
+from ._calls import awaitable, calls
+from ._cluster import Cluster
+from ._errors import GrantLost
+from ._settings import Duration, Terms, seconds
+
+#: How long an interrupt or the interpreter's exit waits for scopes to be given back, in seconds.
+#: A scope that is not given back by then is freed when its TTL ends.
+GIVE_BACK_SECONDS = 3.0
+
+log = logging.getLogger("epochd")
+
+#: The leases of this process whose session may still be open.
+_open: set[Lease] = set()
+
+
+class Lease:
+    """A native lease with the futures of its three events."""
+
+    def __init__(self, cluster: Cluster, terms: Terms) -> None:
+        self.cluster = cluster
+        self.terms = terms
+        self.native = _native.Lease()
+        self.is_over = threading.Event()
+        self._process_id = os.getpid()
+        self._cause: GrantLost | None = None
+        self._is_ended = False
+        granted, self.granted = calls().expect()
+        lost, self.lost = calls().expect()
+        closed, self.closed = calls().expect()
+        self._tickets = (granted, lost, closed)
+
+    def start(self) -> None:
+        self.lost.add_done_callback(lambda _: self.is_over.set())
+        self.closed.add_done_callback(self._forget)
+        _open.add(self)
+        self.cluster.native.hold(self.native, self.terms, self._tickets)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child's copy, which must leave the parent's grant alone."""
+        return self._process_id != os.getpid()
+
+    def loss(self) -> GrantLost | None:
+        """Why the grant is lost. A guard's refusal counts most, since it says what to save."""
+        try:
+            self.native.check()
+        except GrantLost as lost:
+            if not self._is_ended:
+                return self._cause or lost
+        if self._cause is None and self._is_ended:
+            return GrantLost(
+                f"the grant of {self.terms.scope!r} was released when its block ended or its "
+                "client was closed; take a new grant"
+            )
+        return self._cause
+
+    def lose(self, cause: GrantLost) -> None:
+        self._cause = self._cause or cause
+        self.is_over.set()
+
+    def end(self) -> None:
+        self._is_ended = True
+        self.native.end()
+
+    def _forget(self, closed: Future[str]) -> None:
+        _open.discard(self)
+        if closed.exception() is not None:
+            log.warning(
+                "%r was not given back, and is freed when its TTL ends: %s",
+                self.terms.scope,
+                closed.exception(),
+            )
+
+
+class Lost:
+    """Whether a grant is lost or released. Test it as a bool, or use it as a threading.Event."""
+
+    def __init__(self, lease: Lease) -> None:
+        self._lease = lease
+
+    def is_set(self) -> bool:
+        return self._lease.loss() is not None
+
+    def wait(self, timeout: Duration | None = None) -> bool:
+        """Blocks until the grant is lost, at most for `timeout`. Returns whether it is."""
+        limit = None if timeout is None else seconds("timeout", timeout)
+        return self.is_set() or self._lease.is_over.wait(limit) or self.is_set()
+
+    def __bool__(self) -> bool:
+        return self.is_set()
+
+    def __repr__(self) -> str:
+        return f"<epochd.Lost {self.is_set()}>"
+
+
+def leases_of(cluster: Cluster) -> list[Lease]:
+    return [lease for lease in _open.copy() if lease.cluster is cluster]
+
+
+def give_back(leases: Iterable[Lease], timeout: float | None = None) -> None:
+    """Ends the leases and waits until the cluster has freed their scopes."""
+    closes = []
+    for lease in leases:
+        lease.end()
+        closes.append(lease.closed)
+    if closes and calls().can_wait():
+        concurrent.futures.wait(closes, timeout)
+
+
+async def give_back_async(leases: Iterable[Lease], timeout: float | None = None) -> None:
+    """As `give_back`. If it is cancelled, the scopes are still freed in the background."""
+    closes = []
+    for lease in leases:
+        lease.end()
+        closes.append(awaitable(lease.closed))
+    if closes:
+        await asyncio.wait(closes, timeout=timeout)
+
+
+atexit.register(lambda: give_back(_open.copy(), GIVE_BACK_SECONDS))
+os.register_at_fork(after_in_child=_open.clear)

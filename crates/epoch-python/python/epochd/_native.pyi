@@ -1,0 +1,59 @@
+"""The native module: see the crate's `src`. Tickets are answered through `Runtime.collect`."""
+
+from typing import final
+
+from typing_extensions import TypeAlias
+
+from ._settings import Settings, Terms
+
+_Fence: TypeAlias = tuple[str, int, int, int, int, int, int, str | None, str | None]
+
+VERSION: str
+POSTGRES_VERSION: int
+SQLITE_VERSION: int
+SQLITE_STATEMENTS: dict[str, str]
+INTENT_AGE_MS_MAX: int
+INTENTS_PER_SCOPE_MAX: int
+OUTCOME_BYTES_MAX: int
+PRUNED_PER_WRITE_MAX: int
+REFUSALS_MAX: int
+
+def parse_duration(name: str, text: str) -> float: ...
+def check_scope(text: str) -> None: ...
+def check_intent(text: str) -> None: ...
+def quoted_schema(name: str) -> str: ...
+
+@final
+class Runtime:
+    @property
+    def bell(self) -> int: ...
+    def collect(self) -> list[tuple[int, bool, str]]: ...
+
+@final
+class Client:
+    def __new__(cls, runtime: Runtime, settings: Settings) -> Client: ...
+    def hold(self, lease: Lease, terms: Terms, tickets: tuple[int, int, int]) -> None: ...
+    def fetch_chain(self, ticket: int) -> None: ...
+    def verify(self, token: str, now_ms: int) -> Certificate: ...
+
+@final
+class Lease:
+    def end(self) -> None: ...
+    def check(self) -> None: ...
+    def progress(self) -> None: ...
+    def certificate(self) -> str: ...
+    def rank(self) -> tuple[str, int]: ...
+
+@final
+class Certificate:
+    def fence(self) -> _Fence: ...
+    def decide(
+        self,
+        scope: str,
+        fence: _Fence | None,
+        intent: tuple[str, bytes] | None,
+        recorded: bytes | None,
+        expected_revision: int | None,
+        revision: int,
+    ) -> tuple[bool, bool, str | None]: ...
+    def decide_advance(self, scope: str, fence: _Fence | None) -> tuple[bool, str | None]: ...

@@ -1,0 +1,143 @@
+"""Arguments and environment variables, checked and put into the form the native module reads."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Union
+
+from . import _native
+from ._errors import UsageError
+
+#: Seconds, a timedelta, or text such as "30s".
+Duration = Union[float, timedelta, str]
+Path = Union[str, "os.PathLike[str]"]
+
+ENDPOINTS_DEFAULT = "127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602"
+#: The cluster's bound for TTLs, waits, stall limits and lock delays.
+_SECONDS_MAX = 24 * 3600
+#: More than any chain of certificates or set of CAs has.
+_FILE_BYTES_MAX = 1 << 20
+
+
+@dataclass(frozen=True)
+class Settings:
+    """How a client connects."""
+
+    endpoints: list[str]
+    holder: str
+    deadline: float
+    token: str | None = field(repr=False)
+    token_file: str | None
+    ca: bytes | None
+    identity: tuple[bytes, bytes] | None = field(repr=False)
+    pin: str | None
+
+
+@dataclass(frozen=True)
+class Terms:
+    """What a grant is asked for with. Durations are seconds."""
+
+    scope: str
+    ttl: float
+    wait: float
+    stall_limit: float | None
+    lock_delay: float
+    metadata: str
+    audience: list[str]
+    signatures: int
+
+
+def seconds(name: str, value: Duration, least: float = 0) -> float:
+    """The seconds of a duration. A number without a unit is seconds, in text too."""
+    if isinstance(value, timedelta):
+        result = value.total_seconds()
+    elif isinstance(value, str):
+        try:
+            result = float(value.lstrip("\ufeff"))
+        except ValueError:
+            result = _native.parse_duration(name, value)
+    elif isinstance(value, (int, float)) and not isinstance(value, bool):
+        result = value
+    else:
+        raise UsageError(f'{name}={value!r} is not a duration; give seconds, a timedelta or "30s"')
+    if not least <= result <= _SECONDS_MAX:
+        raise UsageError(f"{name}={value!r} is out of range; give from {least:g} s to 24 h")
+    return float(result)
+
+
+def text(name: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise UsageError(f"{name} must be a str, not {type(value).__name__}")
+    try:
+        value.encode()
+    except UnicodeEncodeError as error:
+        raise UsageError(f"{name}={value!r} is not valid Unicode: {error.reason}") from None
+    return value
+
+
+def texts(name: str, value: str | Iterable[str]) -> list[str]:
+    """One text or several, as a list."""
+    values = value if isinstance(value, Iterable) and not isinstance(value, str) else [value]
+    return [text(name, item) for item in values]
+
+
+def whole(name: str, value: object, least: int, most: int) -> int:
+    if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= most:
+        raise UsageError(f"{name}={value!r} must be a whole number from {least} to {most}")
+    return value
+
+
+def scope(value: object) -> str:
+    checked = text("scope", value)
+    _native.check_scope(checked)
+    return checked
+
+
+def endpoints(given: str | Iterable[str] | None) -> list[str]:
+    if given is None:
+        given = _variable("ENDPOINTS") or ENDPOINTS_DEFAULT
+    joined = " ".join(texts("endpoints", given))
+    return joined.replace("\ufeff", "").replace(",", " ").split()
+
+
+def path(name: str, given: Path | None) -> str | None:
+    """The file that an argument names, or else epochctl's variable of that name."""
+    found = _variable(name.upper()) if given is None else os.fspath(given)
+    # Absolute, since a token file is read again for each call, also after a chdir.
+    return None if found is None else os.path.abspath(os.path.expanduser(found))
+
+
+def content(name: str, given: Path | None) -> bytes | None:
+    found = path(name, given)
+    if found is None:
+        return None
+    try:
+        with open(found, "rb") as file:
+            return file.read(_FILE_BYTES_MAX)
+    except OSError as error:
+        # The value may be a key that was given in place of its file's name.
+        shown = "that text" if "-----BEGIN" in found else repr(found)
+        raise UsageError(
+            f"cannot read {shown}: {error.strerror}; "
+            f"give the path of a PEM file as {name}= or in EPOCHCTL_{name.upper()}"
+        ) from None
+
+
+def identity(cert: Path | None, key: Path | None) -> tuple[bytes, bytes] | None:
+    chain, secret = content("cert", cert), content("key", key)
+    if chain is not None and secret is not None:
+        return chain, secret
+    if chain is not None or secret is not None:
+        raise UsageError(
+            "a certificate is used with its key; "
+            "give both cert= and key= (EPOCHCTL_CERT and EPOCHCTL_KEY)"
+        )
+    return None
+
+
+def _variable(name: str) -> str | None:
+    """An empty variable counts as unset, as it does for epochctl."""
+    return os.environ.get(f"EPOCHCTL_{name}", "").strip() or None

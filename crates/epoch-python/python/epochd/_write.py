@@ -1,0 +1,62 @@
+"""One guarded write as the caller states it, and its answer."""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+
+from . import _native, _settings
+from ._errors import UsageError
+
+
+@dataclass(frozen=True)
+class Admission:
+    """The guard's answer to a write that it did not refuse."""
+
+    #: True if this intent took effect before. Skip the write then, and commit.
+    replayed: bool
+    #: How many writes the scope has admitted, this one included.
+    revision: int
+    #: On a replay, what `Grant.finish` stored the first time.
+    outcome: bytes | None = None
+
+
+@dataclass(frozen=True)
+class Write:
+    scope: str
+    intent: str | None
+    payload: bytes | str | None
+    expected_revision: int | None
+
+    def __post_init__(self) -> None:
+        _settings.scope(self.scope)
+        if self.intent is not None:
+            intent_id(self.intent)
+        if self.payload is not None:
+            if self.intent is None:
+                raise UsageError("a payload tells retries of one intent apart; give intent= too")
+            as_bytes("payload", self.payload)
+        if self.expected_revision is not None:
+            _settings.whole("expected_revision", self.expected_revision, 0, 2**63 - 1)
+
+    @property
+    def digest(self) -> bytes:
+        return hashlib.sha256(as_bytes("payload", self.payload or b"")).digest()
+
+
+def intent_id(value: object) -> str:
+    checked = _settings.text("intent", value)
+    _native.check_intent(checked)
+    return checked
+
+
+def as_bytes(name: str, value: object) -> bytes:
+    """Bytes as they are, and text as UTF-8."""
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return bytes(value)
+    if isinstance(value, str):
+        return _settings.text(name, value).encode()
+    raise UsageError(
+        f"{name} must be bytes or str, not {type(value).__name__}; serialise it the same way "
+        "each time, such as with json.dumps(value, sort_keys=True)"
+    )

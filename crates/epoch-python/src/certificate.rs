@@ -1,0 +1,176 @@
+//! The fencing decision, for the guard whose SQL runs in Python.
+
+use std::error::Error;
+
+use epoch_core::{
+    Advance, Attempt, Epoch, Fence, Grant, Intent, IntentRecord, PayloadDigest, Position, Reason,
+    Refusal, Scope, Verdict, decide, decide_advance,
+};
+use pyo3::prelude::*;
+
+use crate::failure::Failure;
+
+/// A fence as its columns: incarnation, epoch, the five parts of its position, holder, grant hash.
+#[derive(Debug, FromPyObject, IntoPyObject)]
+struct FenceRow(
+    String,
+    u64,
+    u32,
+    u64,
+    u64,
+    u64,
+    u32,
+    Option<String>,
+    Option<String>,
+);
+
+impl FenceRow {
+    fn parse(self) -> Result<Fence, Failure> {
+        let Self(incarnation, epoch, group, term, leader, index, offset, holder, hash) = self;
+        let parse = || -> Result<Fence, Box<dyn Error>> {
+            let grant = match holder.zip(hash) {
+                Some((holder, hash)) => Some(Grant {
+                    holder: holder.parse()?,
+                    hash: hash.parse()?,
+                }),
+                None => None,
+            };
+            Ok(Fence {
+                incarnation: incarnation.parse()?,
+                epoch: Epoch::new(epoch)?,
+                position: Position {
+                    group,
+                    term,
+                    leader,
+                    index,
+                    offset,
+                },
+                grant,
+            })
+        };
+        parse().map_err(|error| {
+            let message = format!("the table epoch_fence holds a row that is not valid ({error})");
+            Failure::refused(Reason::NotReady, message)
+                .with("next_step", "restore the database and reseed its fences")
+        })
+    }
+}
+
+/// What a write is answered: whether it is a replay, whether the fence rises, and the refusal as JSON.
+type Decided = (bool, bool, Option<String>);
+
+/// A certificate that has been verified.
+#[pyclass(frozen, module = "epochd._native")]
+#[derive(Debug)]
+pub(crate) struct Certificate(pub(crate) epoch_core::Certificate);
+
+#[pymethods]
+impl Certificate {
+    /// What a fence becomes when this certificate raises it.
+    fn fence(&self) -> FenceRow {
+        let fence = self.0.fence();
+        let Position {
+            group,
+            term,
+            leader,
+            index,
+            offset,
+        } = fence.position;
+        let grant = fence.grant.as_ref();
+        FenceRow(
+            fence.incarnation.to_string(),
+            fence.epoch.get(),
+            group,
+            term,
+            leader,
+            index,
+            offset,
+            grant.map(|grant| grant.holder.to_string()),
+            grant.map(|grant| grant.hash.to_string()),
+        )
+    }
+
+    /// Judges a write. `recorded` is the payload digest that is stored under the intent's id.
+    fn decide(
+        &self,
+        scope: &str,
+        fence: Option<FenceRow>,
+        intent: Option<(String, [u8; 32])>,
+        recorded: Option<[u8; 32]>,
+        expected_revision: Option<u64>,
+        revision: u64,
+    ) -> Result<Decided, Failure> {
+        let intent = match intent {
+            Some((id, payload)) => Some(Intent {
+                id: id.parse().map_err(Failure::usage)?,
+                payload: PayloadDigest(payload),
+            }),
+            None => None,
+        };
+        // The decision looks at the payload only; Python keeps the rest of the record.
+        let recorded = recorded.map(|payload| IntentRecord {
+            payload: PayloadDigest(payload),
+            outcome: Vec::new(),
+            revision: 0,
+        });
+        let scope = Scope::parse(scope).map_err(Failure::usage)?;
+        let fence = fence.map(FenceRow::parse).transpose()?;
+        let decision = decide(&Attempt {
+            scope: &scope,
+            fence: fence.as_ref(),
+            certificate: &self.0,
+            intent: intent.as_ref(),
+            recorded: recorded.as_ref(),
+            expected_revision,
+            revision,
+        });
+        let raises = decision.raise.is_some();
+        Ok(match decision.verdict {
+            Verdict::Admit => (false, raises, None),
+            Verdict::Replay(_) => (true, raises, None),
+            Verdict::Refuse(refusal) => (false, raises, Some(self.detail(&refusal, raises))),
+        })
+    }
+
+    /// Judges a barrier: whether the fence rises, and the refusal as JSON.
+    fn decide_advance(
+        &self,
+        scope: &str,
+        fence: Option<FenceRow>,
+    ) -> Result<(bool, Option<String>), Failure> {
+        let scope = Scope::parse(scope).map_err(Failure::usage)?;
+        let fence = fence.map(FenceRow::parse).transpose()?;
+        Ok(match decide_advance(&scope, fence.as_ref(), &self.0) {
+            Advance::Raise(_) => (true, None),
+            Advance::Unchanged => (false, None),
+            Advance::Refuse(refusal) => (false, Some(self.detail(&refusal, false))),
+        })
+    }
+}
+
+impl Certificate {
+    /// A refusal with the fields that the PostgreSQL guard gives it.
+    fn detail(&self, refusal: &Refusal, raises_fence: bool) -> String {
+        let failure = Failure::refused(refusal.reason(), refusal)
+            // The refusal's own words end with the next step.
+            .with("next_step", "")
+            .with("holder", self.0.grant().map(|grant| grant.holder.as_str()))
+            .with("incarnation", self.0.incarnation().to_string())
+            .with("epoch", self.0.epoch().get())
+            .with("raises_fence", raises_fence);
+        let failure = match *refusal {
+            Refusal::Superseded {
+                fence,
+                intent_recorded,
+                ..
+            } => failure
+                .with("fence_epoch", fence.get())
+                .with("intent_recorded", intent_recorded),
+            Refusal::RevisionDiffers { expected, actual } => failure
+                .with("expected_revision", expected)
+                .with("revision", actual),
+            _ => failure,
+        };
+        failure.to_json()
+    }
+}

@@ -1,0 +1,195 @@
+//! The connection to a cluster, and the keys that its certificates are verified with.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, OpenOptions, Options, Tls, Token};
+use epoch_core::{
+    Holder, KeySet, Pin, Reason, SignedBundle, Trust, Verifier, error_chain, trimmed,
+};
+use pyo3::prelude::*;
+use serde_json::json;
+use tokio::runtime::Handle;
+
+use crate::certificate::Certificate;
+use crate::failure::Failure;
+use crate::lease::{Lease, Request, Tickets};
+use crate::per_process::PerProcess;
+use crate::runtime::{Mailbox, Runtime, Ticket};
+
+/// The attributes of `epochd._settings.Settings` that are needed here.
+#[derive(FromPyObject)]
+struct Settings {
+    endpoints: Vec<String>,
+    holder: String,
+    deadline: f64,
+    token: Option<String>,
+    token_file: Option<PathBuf>,
+    ca: Option<Vec<u8>>,
+    identity: Option<(Vec<u8>, Vec<u8>)>,
+    pin: Option<String>,
+}
+
+impl Settings {
+    fn options(&self) -> Result<Options, Failure> {
+        let deadline = duration(self.deadline)?;
+        let identity = self.identity.as_ref();
+        let identity = identity.map(|(cert, key)| (cert.as_slice(), key.as_slice()));
+        let tls = (self.ca.is_some() || identity.is_some())
+            .then(|| Tls::new(self.ca.as_deref(), identity))
+            .transpose()
+            .map_err(|error| Failure::usage(format!("{error}; check ca, cert and key")))?;
+        let token = match (&self.token, &self.token_file) {
+            (Some(text), _) => Some(trimmed(text).parse().map_err(Failure::usage)?),
+            (None, Some(path)) => Some(Token::from_file(path).map_err(|error| {
+                Failure::usage(format!("token_file {path:?}: {}", error_chain(&error)))
+            })?),
+            (None, None) => None,
+        };
+        Ok(Options {
+            deadline,
+            attempt_timeout: ATTEMPT_TIMEOUT_DEFAULT.min(deadline),
+            tls,
+            token,
+            ..Options::default()
+        })
+    }
+}
+
+fn duration(seconds: f64) -> Result<Duration, Failure> {
+    Duration::try_from_secs_f64(seconds).map_err(Failure::usage)
+}
+
+#[pyclass(frozen, module = "epochd._native")]
+#[derive(Debug)]
+pub(crate) struct Client(PerProcess<Arc<Inner>>);
+
+#[derive(Debug)]
+pub(crate) struct Inner {
+    pub(crate) client: epoch_client::Client,
+    pub(crate) holder: Holder,
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) runtime: Handle,
+    pin: Option<Pin>,
+    /// With the keys of the last chain that was fetched.
+    verifier: Mutex<Option<Verifier>>,
+}
+
+#[pymethods]
+impl Client {
+    #[new]
+    fn new(runtime: &Runtime, settings: Settings) -> Result<Self, Failure> {
+        let endpoints = settings.endpoints.iter().map(|text| text.parse());
+        let endpoints: Result<Vec<Endpoint>, _> = endpoints.collect();
+        let endpoints = endpoints.map_err(Failure::usage)?;
+        let pin = settings.pin.as_deref().map(str::parse).transpose();
+        let _in_runtime = runtime.handle.enter();
+        Ok(Self(PerProcess::new(Arc::new(Inner {
+            client: epoch_client::Client::connect(endpoints, settings.options()?)?,
+            holder: Holder::parse(&settings.holder).map_err(Failure::usage)?,
+            mailbox: Arc::clone(&runtime.mailbox),
+            runtime: runtime.handle.clone(),
+            pin: pin.map_err(Failure::usage)?,
+            verifier: Mutex::new(None),
+        }))))
+    }
+
+    /// Starts to take a scope for `lease`, and answers each of the tickets exactly once.
+    fn hold(&self, lease: &Lease, terms: Terms, tickets: Tickets) -> Result<(), Failure> {
+        let mut open = OpenOptions::new(duration(terms.ttl)?);
+        open.stall_limit = terms.stall_limit.map(duration).transpose()?;
+        let request = Request {
+            scope: terms.scope.parse().map_err(Failure::usage)?,
+            open,
+            wait: duration(terms.wait)?,
+            lock_delay: duration(terms.lock_delay)?,
+            metadata: terms.metadata,
+            audience: terms.audience,
+            signatures: terms.signatures,
+        };
+        lease.start(Arc::clone(self.0.get()?), request, tickets)
+    }
+
+    /// Answers with the chain of trust bundles, as `epochctl key bundle` prints it.
+    fn fetch_chain(&self, ticket: Ticket) -> Result<(), Failure> {
+        let inner = Arc::clone(self.0.get()?);
+        self.0.get()?.runtime.spawn(async move {
+            inner.mailbox.post(ticket, inner.fetch_chain().await);
+        });
+        Ok(())
+    }
+
+    /// Verifies a certificate. The failure says `needs_bundles` if a fresh chain may help.
+    fn verify(&self, token: &str, now_ms: u64) -> Result<Certificate, Failure> {
+        let verifier = self.0.get()?.verifier.lock();
+        let verifier = verifier.unwrap_or_else(PoisonError::into_inner);
+        let (message, needs_bundles, reason) = match verifier.as_ref() {
+            None => (
+                "no key is known".to_owned(),
+                true,
+                Reason::CertificateInvalid,
+            ),
+            Some(verifier) => match verifier.verify(token, now_ms) {
+                Ok(certificate) => return Ok(Certificate(certificate)),
+                Err(error) => (
+                    error.to_string(),
+                    error.is_for_want_of_keys(),
+                    error.reason(),
+                ),
+            },
+        };
+        let message = format!("the certificate does not verify: {message}");
+        Err(Failure::refused(reason, message).with("needs_bundles", needs_bundles))
+    }
+}
+
+/// The attributes of `epochd._settings.Terms`; durations in seconds.
+#[derive(FromPyObject)]
+struct Terms {
+    scope: String,
+    ttl: f64,
+    wait: f64,
+    stall_limit: Option<f64>,
+    lock_delay: f64,
+    metadata: String,
+    audience: Vec<String>,
+    signatures: u32,
+}
+
+impl Inner {
+    async fn fetch_chain(&self) -> Result<String, Failure> {
+        let (bundles, statements) = self.client.bundles(0).await?;
+        let verifier = self.verifier_of(&bundles).map_err(|error| {
+            let message = format!("the cluster's trust bundles are refused: {error}");
+            Failure::refused(Reason::CertificateInvalid, message).with(
+                "next_step",
+                "check that the endpoints and the pin name one cluster",
+            )
+        })?;
+        *self.verifier.lock().unwrap_or_else(PoisonError::into_inner) = Some(verifier);
+        let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
+        Ok(json!({"bundles": bundles, "statements": statements}).to_string())
+    }
+
+    /// Without a pin, the cluster that gave the certificate is trusted for its keys as well. A
+    /// SQLite file has no name that an audience could be compared with.
+    fn verifier_of(&self, chain: &[SignedBundle]) -> Result<Verifier, Box<dyn std::error::Error>> {
+        let verifier = match &self.pin {
+            Some(pin) => {
+                let mut trust = Trust::new(pin.clone());
+                trust.adopt(chain)?;
+                Verifier::pinned(trust)
+            }
+            None => {
+                let bundle = chain.last().ok_or("there are none")?.bundle();
+                let mut keys = KeySet::default();
+                for key in bundle.keys() {
+                    keys.insert(key.key.clone());
+                }
+                Verifier::new(bundle.terms().cluster, keys)
+            }
+        };
+        Ok(verifier.with_any_audience())
+    }
+}

@@ -1,0 +1,90 @@
+//! Errors on their way to Python, in the JSON form of the PostgreSQL guard's error detail.
+
+use std::fmt::Display;
+
+use epoch_client::{Error, ErrorKind, GrantLoss};
+use epoch_core::Reason;
+use pyo3::prelude::*;
+use serde_json::{Value, json};
+
+/// What `epochd._errors.from_json` makes an exception of.
+#[derive(Debug)]
+pub(crate) struct Failure(Value);
+
+impl Failure {
+    /// `kind` names the exception's class where the reason alone does not.
+    fn new(kind: Option<&str>, reason: Option<Reason>, message: &str, next_step: &str) -> Self {
+        let reason = reason.map(Reason::as_str);
+        Self(json!({"kind": kind, "reason": reason, "message": message, "next_step": next_step}))
+    }
+
+    /// An argument cannot be used. The message says what to give instead.
+    pub(crate) fn usage(message: impl Display) -> Self {
+        Self::new(
+            None,
+            Some(Reason::InvalidArgument),
+            &message.to_string(),
+            "",
+        )
+    }
+
+    pub(crate) fn refused(reason: Reason, message: impl Display) -> Self {
+        Self::new(None, Some(reason), &message.to_string(), reason.next_step())
+    }
+
+    pub(crate) fn lost(grant: &epoch_client::Grant, loss: GrantLoss) -> Self {
+        let reason = match loss {
+            GrantLoss::Session(_) | GrantLoss::Released => Reason::SessionExpired,
+            GrantLoss::Superseded | GrantLoss::Transferred => Reason::EpochSuperseded,
+        };
+        let (scope, epoch) = (grant.scope().as_str(), grant.epoch().get());
+        let message = format!("the grant of {scope:?} at epoch {epoch} is lost: {loss}");
+        Self::new(Some("lost"), Some(reason), &message, "")
+            .with("scope", scope)
+            .with("epoch", epoch)
+    }
+
+    pub(crate) fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
+        self.0[field] = value.into();
+        self
+    }
+
+    pub(crate) fn to_json(&self) -> String {
+        self.0.to_string()
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let (kind, reason) = match error.kind() {
+            ErrorKind::Usage => (None, Some(Reason::InvalidArgument)),
+            // A session that ends before its grant was handed out has lost nothing: try again.
+            ErrorKind::Unavailable(_) | ErrorKind::SessionLost(_) => {
+                (Some("unavailable"), error.reason())
+            }
+            ErrorKind::Refused(_) | ErrorKind::Protocol(_) => (None, error.reason()),
+        };
+        // The client's own advice is about request ids, which Python callers never see.
+        let next_step = match reason {
+            Some(Reason::ScopeHeld | Reason::WaitExpired) => "try again later, or give more `wait`",
+            None | Some(Reason::NoLeader | Reason::NoQuorum | Reason::SessionExpired)
+                if kind.is_some() =>
+            {
+                "check the endpoints and that a majority of the nodes runs, then try again"
+            }
+            _ => error.next_step(),
+        };
+        Self::new(kind, reason, &error.to_string(), next_step)
+    }
+}
+
+impl From<Failure> for PyErr {
+    fn from(failure: Failure) -> Self {
+        Python::attach(|py| {
+            let errors = py.import("epochd._errors");
+            let made =
+                errors.and_then(|errors| errors.call_method1("from_json", (failure.to_json(),)));
+            made.map_or_else(|error| error, Self::from_value)
+        })
+    }
+}

@@ -1,0 +1,73 @@
+"""Fixtures over the servers that `tests/tests/system/python.rs` starts: `scripts/test python`."""
+
+from __future__ import annotations
+
+import os
+import uuid
+from collections.abc import Iterator
+from typing import Any
+
+import psycopg
+import pytest
+from support import Workers
+
+import epochd
+
+
+def _given(name: str) -> str:
+    if name not in os.environ:
+        pytest.exit(f"{name} is not set; run these tests with `scripts/test python`")
+    return os.environ[name]
+
+
+@pytest.fixture
+def client() -> Iterator[epochd.Client]:
+    _given("EPOCHCTL_ENDPOINTS")
+    with epochd.connect(holder="tester") as connected:
+        yield connected
+
+
+@pytest.fixture
+def report_id() -> str:
+    """A row of the table `report` that no other test uses."""
+    return uuid.uuid4().hex
+
+
+@pytest.fixture
+def scope(report_id: str) -> str:
+    return f"reports/{report_id}"
+
+
+@pytest.fixture(scope="session")
+def admin() -> Iterator[psycopg.Connection[Any]]:
+    """The superuser's connection, in autocommit mode."""
+    with psycopg.connect(_given("EPOCHD_TEST_ADMIN_URL"), autocommit=True) as connection:
+        yield connection
+
+
+@pytest.fixture(scope="session")
+def database_url(admin: psycopg.Connection[Any]) -> str:
+    """The role `app` in a guarded database. The table `report` is protected; `note` is not."""
+    with admin.transaction():
+        admin.execute("""
+            SET LOCAL ROLE guard_owner;
+            CREATE TABLE report (id text PRIMARY KEY, body text);
+            CREATE TABLE note (id text, body text);
+            GRANT SELECT, INSERT, UPDATE, DELETE ON report, note TO app;
+            SELECT epoch_guard.protect('report', 'reports/{id}')
+        """)
+    return _given("DATABASE_URL")
+
+
+@pytest.fixture(scope="session")
+def pooler_url(database_url: str) -> str:
+    """The same through PgBouncer in transaction mode."""
+    return _given("EPOCHD_TEST_POOLER_URL")
+
+
+@pytest.fixture
+def workers() -> Iterator[Workers]:
+    """Starts programs of `tests/programs`, and kills those that outlive the test."""
+    started = Workers()
+    yield started
+    started.kill()

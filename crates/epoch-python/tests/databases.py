@@ -1,0 +1,136 @@
+"""Each driver's own way to begin, nest and query, so that one test can run on all of them."""
+
+from __future__ import annotations
+
+import inspect
+import sqlite3
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from dataclasses import dataclass
+from typing import Any, Callable
+
+import asyncpg
+import psycopg
+import sqlalchemy
+from psycopg.rows import dict_row
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+POSTGRES = [
+    "psycopg",
+    "psycopg-autocommit",
+    "psycopg-pipeline",
+    "psycopg-async",
+    "asyncpg",
+    "asyncpg-pool",
+    "sqlalchemy-psycopg-connection",
+    "sqlalchemy-psycopg-session",
+    "sqlalchemy-asyncpg-connection",
+    "sqlalchemy-asyncpg-session",
+]
+POOLED = ["psycopg", "psycopg-async", "asyncpg", "sqlalchemy-psycopg-session"]
+SQLITE = [
+    "sqlite3",
+    "sqlalchemy-pysqlite-connection",
+    "sqlalchemy-pysqlite-session",
+    "sqlalchemy-aiosqlite-session",
+]
+
+
+async def done(result: Any) -> Any:
+    return await result if inspect.isawaitable(result) else result
+
+
+@asynccontextmanager
+async def entered(manager: Any) -> AsyncIterator[Any]:
+    async with AsyncExitStack() as stack:
+        if hasattr(manager, "__aenter__"):
+            yield await stack.enter_async_context(manager)
+        else:
+            yield stack.enter_context(manager)
+
+
+@dataclass
+class Connected:
+    connection: Any
+    begin: Callable[[], Any]
+    nest: Callable[[], Any]
+    execute: Callable[[str], Any]
+
+
+@dataclass
+class Database:
+    driver: str
+    #: A URL, or the path of a SQLite file.
+    place: str
+    #: Reads what is committed, on another connection.
+    query: Callable[[str], list[Any]]
+
+    @property
+    def is_sqlite(self) -> bool:
+        return self.driver in SQLITE
+
+    def bodies(self, table: str, report_id: str) -> list[str]:
+        return [row[0] for row in self.query(f"SELECT body FROM {table} WHERE id = '{report_id}'")]
+
+    def refusals(self, scope: str) -> list[tuple[str, str, int, str | None]]:
+        table = "epoch_refusal" if self.is_sqlite else "epoch_guard.refusals"
+        columns = "operation, reason, epoch, intent"
+        return self.query(f"SELECT {columns} FROM {table} WHERE scope = '{scope}' ORDER BY number")
+
+    def fence(self, scope: str) -> list[tuple[int, int]]:
+        table = "epoch_fence" if self.is_sqlite else "epoch_guard.fences"
+        return self.query(f"SELECT epoch, revision FROM {table} WHERE scope = '{scope}'")
+
+    @asynccontextmanager
+    async def connect(self) -> AsyncIterator[Connected]:
+        family = self.driver.split("-")[0]
+        async with AsyncExitStack() as stack:
+            yield await getattr(self, f"_{family}")(stack)
+
+    async def _psycopg(self, stack: AsyncExitStack) -> Connected:
+        kind: Any = psycopg.AsyncConnection if "async" in self.driver else psycopg.Connection
+        options = {"autocommit": "autocommit" in self.driver, "prepare_threshold": None}
+        opened = await done(kind.connect(self.place, row_factory=dict_row, **options))
+        connection = await stack.enter_async_context(entered(opened))
+        if "pipeline" in self.driver:
+            stack.enter_context(connection.pipeline())
+        begin = connection.transaction
+        return Connected(connection, begin, begin, connection.execute)
+
+    async def _asyncpg(self, stack: AsyncExitStack) -> Connected:
+        connection: Any
+        if "pool" in self.driver:
+            pool = asyncpg.create_pool(self.place, min_size=1, max_size=1)
+            pool = await stack.enter_async_context(pool)
+            connection = await stack.enter_async_context(pool.acquire())
+        else:
+            # As asyncpg demands behind PgBouncer.
+            connection = await asyncpg.connect(self.place, statement_cache_size=0)
+            stack.push_async_callback(connection.close)
+        begin = connection.transaction
+        return Connected(connection, begin, begin, connection.execute)
+
+    async def _sqlalchemy(self, stack: AsyncExitStack) -> Connected:
+        _, dbapi, kind = self.driver.split("-")
+        url = self.place.replace("postgresql:", f"postgresql+{dbapi}:")
+        url = f"sqlite+{dbapi}:///{self.place}" if self.is_sqlite else url
+        is_async = dbapi in ("asyncpg", "aiosqlite")
+        create: Any = create_async_engine if is_async else sqlalchemy.create_engine
+        engine = create(url, connect_args={"prepare_threshold": None} if dbapi == "psycopg" else {})
+        stack.push_async_callback(lambda: done(engine.dispose()))
+        session: Any = AsyncSession if is_async else Session
+        opened = session(engine) if kind == "session" else engine.connect()
+        connection = await stack.enter_async_context(entered(opened))
+        return Connected(
+            connection,
+            connection.begin,
+            connection.begin_nested,
+            lambda sql: connection.execute(sqlalchemy.text(sql)),
+        )
+
+    async def _sqlite3(self, stack: AsyncExitStack) -> Connected:
+        connection = stack.enter_context(closing(sqlite3.connect(self.place)))
+        connection.row_factory = lambda _, row: {"row": row}
+        # sqlite3 has no nested blocks: an inner one ends the whole transaction.
+        return Connected(connection, lambda: connection, lambda: connection, connection.execute)

@@ -1,0 +1,104 @@
+"""What the tests share: the command line, waiting, and worker processes."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Coroutine
+from pathlib import Path
+from typing import Any, Callable
+
+import epochd
+
+#: Far more than any step takes, in seconds: what has not happened by then has hung.
+PATIENCE = 60
+IS_LONG = os.environ.get("EPOCHD_LONG") == "1"
+TESTS = Path(__file__).parent
+EXAMPLES = TESTS.parents[1] / "epochd/docs/examples"
+
+
+def in_event_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Lets pytest run a coroutine function."""
+
+    @functools.wraps(test)
+    def run(*args: Any, **kwargs: Any) -> None:
+        asyncio.run(asyncio.wait_for(test(*args, **kwargs), PATIENCE))
+
+    return run
+
+
+def epochctl(*arguments: str) -> Any:
+    command = [os.environ["EPOCHCTL_BIN"], "-o", "json", *arguments]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert ran.returncode == 0, ran.stderr
+    return json.loads(ran.stdout)
+
+
+def holder_of(scope: str) -> str | None:
+    holder: str | None = epochctl("get", scope).get("holder")
+    return holder
+
+
+def waiting_for(scope: str) -> int:
+    return int(epochctl("get", scope).get("waiting", 0))
+
+
+def revoke(grant: epochd.Grant) -> None:
+    epochctl("revoke", grant.scope, "--epoch", str(grant.epoch))
+
+
+def until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + PATIENCE
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(0.01)
+
+
+def former_grant(client: epochd.Client, scope: str) -> epochd.Grant:
+    """A grant that has ended, and whose certificate is still valid."""
+    with client.grant(scope) as grant:
+        return grant
+
+
+class Worker:
+    """A Python process that is steered by lines."""
+
+    def __init__(self, program: str, *arguments: str) -> None:
+        command = [sys.executable, "-u", str(TESTS / "programs" / program), *arguments]
+        pipe = subprocess.PIPE
+        self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+
+    def says(self) -> str:
+        assert self.process.stdout is not None
+        line: str = self.process.stdout.readline()
+        assert line, f"it has ended: {self.process.communicate(timeout=PATIENCE)[1]}"
+        return line.rstrip("\n")
+
+    def go_on(self) -> None:
+        assert self.process.stdin is not None
+        self.process.stdin.write("\n")
+        self.process.stdin.flush()
+
+    def ends(self) -> tuple[int, str]:
+        """Its exit code and its stderr."""
+        errors = self.process.communicate(timeout=PATIENCE)[1]
+        return self.process.returncode, errors
+
+
+class Workers:
+    def __init__(self) -> None:
+        self._started: list[Worker] = []
+
+    def start(self, program: str, *arguments: str) -> Worker:
+        self._started.append(Worker(program, *arguments))
+        return self._started[-1]
+
+    def kill(self) -> None:
+        for worker in self._started:
+            with worker.process:
+                worker.process.kill()

@@ -1,0 +1,51 @@
+"""A cluster that serves TLS and demands a client certificate or a token."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from support import epochctl
+
+import epochd
+
+pytestmark = pytest.mark.tls
+
+
+def take(client: epochd.Client, scope: str) -> None:
+    with client, client.grant(scope):
+        pass
+
+
+def test_files_and_tokens_come_from_arguments_or_from_epochctls_variables(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    folder = Path(os.environ["EPOCHD_TEST_CLUSTER"])
+    ca, cert, key = (folder / f"{name}.pem" for name in ("client-ca", "operator", "operator-key"))
+    with pytest.raises(epochd.Unavailable, match="certificate"):
+        take(epochd.connect(deadline=1), "a")
+    take(epochd.connect(ca=ca), "a")
+
+    operator = "epochd-user:operator"
+    monkeypatch.setenv("EPOCHCTL_CA", str(ca))
+    with monkeypatch.context() as as_operator:
+        as_operator.setenv("EPOCHCTL_CERT", str(cert))
+        as_operator.setenv("EPOCHCTL_KEY", str(key))
+        epochctl("permission", "grant", operator, "--all", "--verbs", "operate,acquire")
+        epochctl("permission", "grant", "team", "--prefix", "team/", "--verbs", "acquire")
+        token_file = tmp_path / "token"
+        epochctl("permission", "token", "add", "team", "--label", "a", "--out", str(token_file))
+        take(epochd.connect(holder=operator), "a")
+    take(epochd.connect(holder=operator, cert=cert, key=key), "a")
+
+    with pytest.raises(epochd.Denied, match="token"):
+        take(epochd.connect(), "team/a")
+    take(epochd.connect(holder="team/1", token=f"\ufeff{token_file.read_text()}\r\n"), "team/a")
+    take(epochd.connect(holder="team/1", token_file=token_file), "team/a")
+    monkeypatch.setenv("EPOCHCTL_TOKEN_FILE", str(token_file))
+    take(epochd.connect(holder="team/1"), "team/a")
+    with pytest.raises(epochd.Denied):
+        take(epochd.connect(holder="team/1"), "other/a")
+    with pytest.raises(epochd.Denied, match="holder"):
+        take(epochd.connect(), "team/a")

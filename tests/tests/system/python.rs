@@ -1,0 +1,171 @@
+//! The Python package against a real cluster, PostgreSQL and PgBouncer: runs its pytest suite.
+//!
+//! The package is laid out from the sources and the workspace's own build of the native module. With
+//! `EPOCHD_PYTHON` set, that interpreter runs the suite with the wheel that it has installed.
+
+use std::env;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_client::{TrustFollower, TrustSettings};
+use epoch_core::{Intent, PayloadDigest, Reason};
+use epoch_guard::sqlite::{SqliteGuard, SqliteSettings, Write, WriteError};
+use epoch_tests::binaries::{binary, installed};
+use epoch_tests::cluster::Cluster;
+use epoch_tests::command_line::run_epochctl;
+use epoch_tests::postgres::Postgres;
+use rusqlite::Connection;
+use tempfile::TempDir;
+use tokio::process::Command;
+
+const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epoch-python");
+
+/// An interpreter that can import `epochd`, and that finds a cluster as `epochctl` does.
+struct Python {
+    command: Command,
+    /// What `PYTHONPATH` names.
+    _folder: TempDir,
+}
+
+impl Python {
+    fn of(cluster: &Cluster) -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let mut command = match env::var_os("EPOCHD_PYTHON") {
+            Some(python) => Command::new(python),
+            None => {
+                lay_out(&folder.path().join("epochd"))?;
+                Command::new(installed("venv/bin/python")?)
+            }
+        };
+        for (name, _) in env::vars().filter(|(name, _)| name.starts_with("EPOCHCTL_")) {
+            command.env_remove(name);
+        }
+        command
+            .env("PYTHONPATH", folder.path())
+            .env("PYTHONPYCACHEPREFIX", installed("")?.join("pycache"))
+            .env("EPOCHCTL_BIN", binary("epochctl")?)
+            .env("EPOCHCTL_ENDPOINTS", cluster.endpoints())
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        Ok(Self {
+            command,
+            _folder: folder,
+        })
+    }
+
+    /// Its output goes to this test's own.
+    async fn run(mut self, arguments: &[&str]) -> Result<()> {
+        let status = self.command.current_dir(PACKAGE).args(arguments).status();
+        let status = status.await.context("starting Python")?;
+        ensure!(status.success(), "python {arguments:?} ended with {status}");
+        Ok(())
+    }
+}
+
+fn lay_out(package: &Path) -> Result<()> {
+    fs::create_dir(package)?;
+    for entry in fs::read_dir(format!("{PACKAGE}/python/epochd"))? {
+        let entry = entry?;
+        // `maturin develop` leaves a native module among the sources.
+        if entry.path().extension().is_none_or(|end| end != "so") {
+            symlink(entry.path(), package.join(entry.file_name()))?;
+        }
+    }
+    let native = binary("libepoch_python.so")?;
+    Ok(symlink(native, package.join("_native.abi3.so"))?)
+}
+
+/// `PYTEST_ADDOPTS="-k story -s"` selects tests and shows what they print.
+#[tokio::test]
+async fn the_package_passes_its_suite() -> Result<()> {
+    let (mut cluster, postgres) = tokio::try_join!(Cluster::start(), Postgres::start())?;
+    let chain = run_epochctl(&cluster.endpoints(), &["key", "bundle"]).await?;
+    let pin = cluster.pin()?.to_string();
+    let guarded = postgres.guarded_database("python", &pin, &chain.stdout);
+    guarded.await?;
+    let pooler = postgres.pgbouncer().await?;
+    let mut python = Python::of(&cluster)?;
+    python
+        .command
+        .env("EPOCHD_TEST_PIN", pin)
+        .env("EPOCHD_TEST_ADMIN_URL", postgres.url("test", "python"))
+        .env("EPOCHD_TEST_POOLER_URL", pooler.url("app", "python"))
+        .env("DATABASE_URL", postgres.url("app", "python"));
+    python.run(&["-m", "pytest", "-q", "-m", "not tls"]).await?;
+    cluster.unharmed()
+}
+
+#[tokio::test]
+async fn the_package_connects_with_tls_files_and_tokens() -> Result<()> {
+    let mut cluster = Cluster::init_with_certificates()?;
+    for id in cluster.ids() {
+        cluster.start_node(id)?;
+    }
+    cluster.all_ready().await?;
+    let mut python = Python::of(&cluster)?;
+    python.command.env("EPOCHD_TEST_CLUSTER", cluster.path());
+    python
+        .run(&["-m", "pytest", "-q", "tests/test_tls.py"])
+        .await?;
+    cluster.unharmed()
+}
+
+/// Python installs the tables and writes; Rust replays that write; Python replays Rust's.
+#[tokio::test]
+async fn rust_and_python_share_one_sqlite_file() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("shared.db").display().to_string();
+    let client = cluster.library_client()?;
+    let trust = TrustFollower::start(client.clone(), cluster.pin()?, TrustSettings::default());
+    let guard = SqliteGuard::new(
+        Arc::clone(trust.await?.verifier()),
+        SqliteSettings::default(),
+    );
+    let (scope, holder) = ("reports/shared".parse()?, "rust".parse()?);
+    let session = client
+        .open_session(&holder, Duration::from_secs(60))
+        .await?;
+    let write = |certificate: &str, intent: &str| -> Result<_> {
+        let intent = Intent {
+            id: intent.parse()?,
+            payload: PayloadDigest::of(b"text"),
+        };
+        let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
+        let write = Write {
+            scope: &scope,
+            certificate: certificate.into(),
+            intent: Some(&intent),
+            expected_revision: None,
+            now_ms: now.as_millis().try_into()?,
+        };
+        Ok(
+            guard.write(&mut Connection::open(&file)?, &write, |transaction| {
+                let inserted = transaction.execute("INSERT INTO report VALUES ('rust')", []);
+                inserted.map(|_| b"by rust".to_vec())
+            }),
+        )
+    };
+    let script = "tests/programs/share_sqlite.py";
+
+    Python::of(&cluster)?.run(&[script, &file, "first"]).await?;
+    let grant = session.acquire(&scope).await?;
+    let replay = write(&grant.certificate(), "python")??;
+    ensure!(
+        replay.replayed && replay.outcome == b"by python",
+        "{replay:?}"
+    );
+    ensure!(write(&grant.certificate(), "rust")??.revision == 2);
+    grant.release().await?;
+
+    Python::of(&cluster)?.run(&[script, &file, "again"]).await?;
+    let late = write(&grant.certificate(), "late")?;
+    let reason = Reason::EpochSuperseded;
+    ensure!(matches!(&late, Err(WriteError::Guard(error)) if error.reason() == reason));
+    cluster.unharmed()
+}
