@@ -1,5 +1,27 @@
-//! The guard for PostgreSQL. It is plain SQL, which the database runs itself.
+//! The guard for PostgreSQL. It is plain SQL ([`STEPS`]), which the database runs itself.
+//!
+//! [`PostgresGuard`] calls that SQL. With the feature `tokio-postgres` it takes a
+//! `tokio_postgres::Client`, and with `sqlx` a `sqlx::PgConnection` (from a pool:
+//! `&mut *pool.acquire().await?`). Each call runs in a transaction and names no prepared statement,
+//! so it also works through PgBouncer in transaction mode.
 
+mod call;
+mod driver;
+mod error;
+mod guard;
+mod operate;
+mod refusal;
+mod request;
 mod schema;
+#[cfg(feature = "sqlx")]
+mod with_sqlx;
+#[cfg(feature = "tokio-postgres")]
+mod with_tokio_postgres;
 
+pub use driver::{Connection, Isolation, Transaction};
+pub use error::{GuardError, WriteError};
+pub use guard::PostgresGuard;
+pub use operate::{FenceRecord, RefusalRecord};
+pub use refusal::SqlRefusal;
+pub use request::{Admitted, Write};
 pub use schema::{STEPS, Schema, SchemaError, Step, VERSION};

@@ -1,0 +1,121 @@
+//! One statement of the guard. Text goes in and JSON comes out, so that drivers need no types.
+
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
+
+use super::driver::{Connection, Isolation, Transaction};
+use super::error::GuardError;
+use super::schema::{Schema, VERSION};
+
+#[derive(Debug)]
+pub(super) struct Call {
+    schema: Schema,
+    step: &'static str,
+    sql: String,
+    parameters: Vec<Option<String>>,
+}
+
+impl Call {
+    /// `select` names the schema `epoch_guard`. It runs only if the schema's version suits us.
+    pub(super) fn new(schema: &Schema, step: &'static str, select: &str) -> Self {
+        let sql = format!(
+            "SELECT to_json(answer)::text FROM ({select}) answer
+            WHERE epoch_guard.require_version({VERSION})"
+        );
+        Self {
+            schema: schema.clone(),
+            step,
+            sql: schema.apply(&sql),
+            parameters: Vec::new(),
+        }
+    }
+
+    pub(super) fn text<'a>(mut self, text: impl Into<Option<&'a str>>) -> Self {
+        // PostgreSQL's text cannot hold NUL. This way the guard refuses a certificate that has one,
+        // instead of the statement failing.
+        let text = text.into().map(|text| text.replace('\0', "\u{fffd}"));
+        self.parameters.push(text);
+        self
+    }
+
+    /// For `$n::bigint`. No count or revision reaches the bound.
+    pub(super) fn number(self, number: Option<u64>) -> Self {
+        let number = number.map(|number| i64::try_from(number).unwrap_or(i64::MAX).to_string());
+        self.text(number.as_deref())
+    }
+
+    /// For `decode($n, 'hex')`.
+    pub(super) fn bytes(self, bytes: Option<&[u8]>) -> Self {
+        let hex = bytes.map(|bytes| {
+            let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+            let digits = nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16));
+            digits.collect::<String>()
+        });
+        self.text(hex.as_deref())
+    }
+
+    pub(super) async fn rows<R: DeserializeOwned>(
+        &self,
+        transaction: &mut impl Transaction,
+    ) -> Result<Vec<R>, GuardError> {
+        let parameters: Vec<_> = self.parameters.iter().map(Option::as_deref).collect();
+        let rows = transaction.texts(&self.sql, &parameters).await;
+        let rows = rows.map_err(|error| GuardError::in_schema(&self.schema, self.step, error))?;
+        let rows = rows.iter().map(|row| serde_json::from_str(row));
+        rows.collect::<Result<_, _>>()
+            .map_err(|error| GuardError::at(self.step, error))
+    }
+
+    /// Runs it in a transaction of its own. That is `READ COMMITTED` whatever the database's
+    /// default, so a wait for a fence does not end in a conflict.
+    pub(super) async fn alone<R: DeserializeOwned>(
+        &self,
+        connection: &mut impl Connection,
+    ) -> Result<Vec<R>, GuardError> {
+        let mut transaction = begin(connection, Isolation::ReadCommitted).await?;
+        let rows = self.rows(&mut transaction).await;
+        end(transaction, rows).await
+    }
+
+    /// The row of a function that always returns one.
+    pub(super) fn only<R>(&self, rows: Vec<R>) -> Result<R, GuardError> {
+        rows.into_iter().next().ok_or_else(|| GuardError::Postgres {
+            step: self.step,
+            source: "the statement returned no row".into(),
+        })
+    }
+}
+
+pub(super) async fn begin<C: Connection>(
+    connection: &mut C,
+    isolation: Isolation,
+) -> Result<C::Transaction<'_>, GuardError> {
+    let transaction = connection.begin(isolation).await;
+    transaction.map_err(|error| GuardError::at("begin a transaction", error))
+}
+
+/// Commits after a success, and rolls back after an error.
+pub(super) async fn end<T, E: From<GuardError>>(
+    transaction: impl Transaction,
+    result: Result<T, E>,
+) -> Result<T, E> {
+    if result.is_ok() {
+        let committed = transaction.commit().await;
+        committed.map_err(|error| GuardError::at("commit", error))?;
+    } else {
+        // A rollback fails when the connection is gone, which rolls back too. The first error
+        // says more.
+        drop(transaction.rollback().await);
+    }
+    result
+}
+
+/// Reads `encode(column, 'hex')`.
+pub(super) fn hex<'de, D: Deserializer<'de>>(column: D) -> Result<Option<Vec<u8>>, D::Error> {
+    let Some(text) = Option::<String>::deserialize(column)? else {
+        return Ok(None);
+    };
+    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
+    bytes.map(Some).ok_or_else(|| D::Error::custom("not hex"))
+}

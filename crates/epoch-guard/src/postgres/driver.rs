@@ -1,0 +1,77 @@
+//! What the guard needs from a driver.
+
+use std::error::Error;
+
+/// The isolation level of a guarded write. The fence holds at each of them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Isolation {
+    /// A write waits for another in the same scope, and then goes on.
+    #[default]
+    ReadCommitted,
+    /// A write that has waited fails with [`GuardError::Conflict`](super::GuardError::Conflict).
+    RepeatableRead,
+    /// The same, and the commit can fail that way too.
+    Serializable,
+}
+
+/// A connection that is in no transaction. Implement it to wrap a driver's, for tracing or a pool.
+pub trait Connection: Send + 'static {
+    /// The driver's error. It, or one of its sources, must be an error of `tokio-postgres` or
+    /// `sqlx`: that is where the guard reads the SQLSTATE.
+    type Error: Error + Send + Sync + 'static;
+    /// The driver's own transaction.
+    type Transaction<'c>: Transaction<Error = Self::Error>;
+
+    /// Begins a transaction. If the future is dropped, none may stay open.
+    fn begin(
+        &mut self,
+        isolation: Isolation,
+    ) -> impl Future<Output = Result<Self::Transaction<'_>, Self::Error>> + Send;
+}
+
+/// An open transaction, which rolls back when it is dropped.
+pub trait Transaction: Send {
+    /// As [`Connection::Error`].
+    type Error: Error + Send + Sync + 'static;
+
+    /// Runs an unnamed statement whose parameters are `text`, and returns its one `text` column.
+    fn texts(
+        &mut self,
+        sql: &str,
+        parameters: &[Option<&str>],
+    ) -> impl Future<Output = Result<Vec<String>, Self::Error>> + Send;
+
+    /// Commits.
+    fn commit(self) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// Rolls back.
+    fn rollback(self) -> impl Future<Output = Result<(), Self::Error>> + Send;
+}
+
+/// The fields of an error that the server sent.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ServerError<'a> {
+    pub(super) code: &'a str,
+    pub(super) message: &'a str,
+    pub(super) detail: Option<&'a str>,
+}
+
+impl<'a> ServerError<'a> {
+    /// Looks through `error` and its sources.
+    pub(super) fn find(error: &'a (dyn Error + 'static)) -> Option<Self> {
+        #[cfg(feature = "sqlx")]
+        if let Some(found) = super::with_sqlx::server_error(error) {
+            return Some(found);
+        }
+        #[cfg(feature = "tokio-postgres")]
+        if let Some(found) = super::with_tokio_postgres::server_error(error) {
+            return Some(found);
+        }
+        Self::find(error.source()?)
+    }
+
+    /// Whether it is a serialization failure or a deadlock.
+    pub(super) fn is_conflict(self) -> bool {
+        matches!(self.code, "40001" | "40P01")
+    }
+}

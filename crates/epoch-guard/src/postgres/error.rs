@@ -1,0 +1,155 @@
+//! What can go wrong in a guarded database.
+
+use std::error::Error;
+
+use epoch_core::Reason;
+
+use super::driver::ServerError;
+use super::refusal::SqlRefusal;
+use super::schema::Schema;
+
+/// Why a guard did not do what it was asked.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum GuardError {
+    /// Refused. The content is unchanged.
+    #[error("{refusal}")]
+    Refused {
+        /// Why.
+        refusal: Box<SqlRefusal>,
+        /// Whether it was written to the table of refusals. If not, the fence was not raised
+        /// either, whatever [`SqlRefusal::raises_fence`] says.
+        recorded: bool,
+    },
+    /// A serialization failure or a deadlock. Nothing was changed, and a retry can succeed.
+    #[error(
+        "PostgreSQL ended the transaction ({message}); nothing was changed; try again with the same intent id"
+    )]
+    Conflict {
+        /// What PostgreSQL says.
+        message: String,
+    },
+    /// The guard's schema is missing or incomplete.
+    #[error(
+        "this database has no guard in the schema {schema}; run `epochctl guard install`, or check the database and the schema's name"
+    )]
+    NotInstalled {
+        /// Where the guard was looked for.
+        schema: Schema,
+    },
+    /// The connection's role may not use the guard.
+    #[error(
+        "this role may not use the guard ({message}); have the guard's owner run SELECT {schema}.allow('ROLE')"
+    )]
+    NotAllowed {
+        /// The guard's schema.
+        schema: Schema,
+        /// What PostgreSQL says.
+        message: String,
+    },
+    /// The business write ended the guard's transaction. It may have taken effect, and no outcome
+    /// is stored.
+    #[error(
+        "the business write ended the guard's transaction; leave BEGIN, COMMIT and ROLLBACK to the guard, and check what it wrote"
+    )]
+    TransactionEnded,
+    /// A statement failed earlier in the transaction, and its error was not returned. Nothing was
+    /// changed.
+    #[error(
+        "an earlier statement failed and aborted the transaction; nothing was changed; return that statement's error, or put it in a savepoint"
+    )]
+    TransactionAborted,
+    /// The driver or the server failed. If the step is `commit`, the outcome is unknown.
+    #[error("PostgreSQL could not {step}; correct the cause and try again with the same intent id")]
+    Postgres {
+        /// What was tried.
+        step: &'static str,
+        /// The driver's error, or why an answer could not be read.
+        source: Box<dyn Error + Send + Sync>,
+    },
+}
+
+impl GuardError {
+    /// The refusal or the conflict among the causes of `error`.
+    pub(super) fn find(error: &(dyn Error + 'static)) -> Option<Self> {
+        if let Some(refusal) = SqlRefusal::find(error) {
+            return Some(Self::Refused {
+                refusal: Box::new(refusal),
+                recorded: false,
+            });
+        }
+        let conflict = ServerError::find(error).filter(|error| error.is_conflict())?;
+        Some(Self::Conflict {
+            message: conflict.message.to_owned(),
+        })
+    }
+
+    /// Converts the error of any step.
+    pub(super) fn at(step: &'static str, error: impl Error + Send + Sync + 'static) -> Self {
+        Self::find(&error).unwrap_or_else(|| Self::Postgres {
+            step,
+            source: Box::new(error),
+        })
+    }
+
+    /// Converts the error of a statement that names nothing but the guard's own objects.
+    pub(super) fn in_schema(
+        schema: &Schema,
+        step: &'static str,
+        error: impl Error + Send + Sync + 'static,
+    ) -> Self {
+        let schema = schema.clone();
+        match ServerError::find(&error).map(|error| (error.code, error.message)) {
+            // No such schema, function or table.
+            Some(("3F000" | "42883" | "42P01", _)) => Self::NotInstalled { schema },
+            Some(("42501", message)) => Self::NotAllowed {
+                schema,
+                message: message.to_owned(),
+            },
+            Some(("25P02", _)) => Self::TransactionAborted,
+            _ => Self::at(step, error),
+        }
+    }
+
+    /// The public reason.
+    #[must_use]
+    pub fn reason(&self) -> Reason {
+        match self {
+            Self::Refused { refusal, .. } => refusal.reason,
+            Self::Conflict { .. } => Reason::Overloaded,
+            Self::NotInstalled { .. } => Reason::NotReady,
+            Self::NotAllowed { .. } => Reason::PermissionDenied,
+            Self::TransactionEnded | Self::TransactionAborted | Self::Postgres { .. } => {
+                Reason::Internal
+            }
+        }
+    }
+
+    /// The refusal, if that is what it is.
+    #[must_use]
+    pub fn refusal(&self) -> Option<&SqlRefusal> {
+        match self {
+            Self::Refused { refusal, .. } => Some(refusal),
+            _ => None,
+        }
+    }
+
+    /// Whether nothing was changed, and the same call can succeed at once.
+    #[must_use]
+    pub fn retryable(&self) -> bool {
+        matches!(self, Self::Conflict { .. })
+    }
+}
+
+/// Why a guarded write did not take place.
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError<E: Error + 'static> {
+    /// The guard's error. A refusal by a protected table and a conflict inside the business write
+    /// come here too.
+    #[error(transparent)]
+    Guard(#[from] GuardError),
+    /// The business write failed. Everything was rolled back, the fence included. To keep older
+    /// holders out anyway, call [`PostgresGuard::advance`](super::PostgresGuard::advance).
+    #[error("the business write failed; everything was rolled back, the fence included")]
+    Business(#[source] E),
+}

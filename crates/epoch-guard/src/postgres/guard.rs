@@ -1,0 +1,199 @@
+//! Guarded writes: in a transaction of the guard's, or in the caller's own.
+
+use std::error::Error;
+
+use epoch_core::{IntentId, Scope};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::call::{self, Call};
+use super::driver::{Connection, Isolation, Transaction};
+use super::error::{GuardError, WriteError};
+use super::refusal::SqlRefusal;
+use super::request::{Admitted, Write};
+use super::schema::Schema;
+
+/// The guard in one schema. It holds no connection and no state.
+#[derive(Debug, Clone, Default)]
+pub struct PostgresGuard {
+    pub(super) schema: Schema,
+    isolation: Isolation,
+}
+
+#[derive(Deserialize)]
+struct Admission {
+    replayed: bool,
+    revision: u64,
+    #[serde(deserialize_with = "call::hex")]
+    outcome: Option<Vec<u8>>,
+    transaction: String,
+}
+
+impl PostgresGuard {
+    /// The guard that is installed in `schema`. The default is `epoch_guard`.
+    #[must_use]
+    pub fn new(schema: Schema) -> Self {
+        Self {
+            schema,
+            isolation: Isolation::default(),
+        }
+    }
+
+    /// Sets the isolation level of [`write`](Self::write). The default is `READ COMMITTED`.
+    #[must_use]
+    pub fn with_isolation(mut self, isolation: Isolation) -> Self {
+        self.isolation = isolation;
+        self
+    }
+
+    /// Runs `business` if the certificate, the intent and the expected revision allow it. Fence,
+    /// intent, revision and the business write commit together or not at all.
+    ///
+    /// `business` gets the driver's transaction, which it must not end. It returns the outcome,
+    /// which a retry of the same intent gets instead of a second effect.
+    ///
+    /// If this future is dropped, the transaction rolls back, unless its commit was sent already.
+    /// `sqlx` sends that rollback when the connection returns to its pool or is next used; until
+    /// then, the fence stays locked.
+    ///
+    /// # Errors
+    /// A refusal, also one by a protected table in `business`: it is recorded after the rollback.
+    /// A [retryable](GuardError::retryable) conflict, the business write's own error, or a failure
+    /// of PostgreSQL.
+    pub async fn write<C: Connection, E: Error + 'static>(
+        &self,
+        connection: &mut C,
+        write: &Write<'_>,
+        business: impl AsyncFnOnce(&mut C::Transaction<'_>) -> Result<Vec<u8>, E>,
+    ) -> Result<Admitted, WriteError<E>> {
+        let mut transaction = call::begin(connection, self.isolation).await?;
+        let result = self.attempt(&mut transaction, write, business).await;
+        match call::end(transaction, result).await {
+            Err(WriteError::Guard(error)) => {
+                Err(self.kept(connection, error, write.certificate).await.into())
+            }
+            result => result,
+        }
+    }
+
+    async fn attempt<T: Transaction, E: Error + 'static>(
+        &self,
+        transaction: &mut T,
+        write: &Write<'_>,
+        business: impl AsyncFnOnce(&mut T) -> Result<Vec<u8>, E>,
+    ) -> Result<Admitted, WriteError<E>> {
+        let (mut admitted, id) = self.admission(transaction, write).await?;
+        if admitted.replayed {
+            return Ok(admitted);
+        }
+        let outcome = business(transaction).await.map_err(|error| {
+            GuardError::find(&error).map_or(WriteError::Business(error), WriteError::Guard)
+        })?;
+        // This runs without an intent too. COMMIT reports no error if the transaction was aborted
+        // or has ended, so it cannot tell whether the write took effect.
+        let select = "SELECT CASE WHEN $2 IS NOT NULL
+                THEN epoch_guard.finish($1, $2, decode($3, 'hex'))::text END
+            WHERE pg_current_xact_id_if_assigned()::text = $4";
+        let call = Call::new(&self.schema, "store the outcome", select)
+            .text(write.scope.as_str())
+            .text(write.intent.map(|intent| intent.id.as_str()))
+            .bytes(write.intent.map(|_| outcome.as_slice()))
+            .text(id.as_str());
+        if call.rows::<IgnoredAny>(transaction).await?.is_empty() {
+            return Err(GuardError::TransactionEnded.into());
+        }
+        admitted.outcome = Some(outcome);
+        Ok(admitted)
+    }
+
+    /// Admits a write in the caller's transaction, and locks the fence until that ends. If the
+    /// answer is a replay, skip the write and commit.
+    ///
+    /// # Errors
+    /// As [`write`](Self::write), but a refusal is not recorded: roll back, then pass it to
+    /// [`record_refusal`](Self::record_refusal).
+    pub async fn admit(
+        &self,
+        transaction: &mut impl Transaction,
+        write: &Write<'_>,
+    ) -> Result<Admitted, GuardError> {
+        Ok(self.admission(transaction, write).await?.0)
+    }
+
+    /// Also returns the transaction's id.
+    async fn admission(
+        &self,
+        transaction: &mut impl Transaction,
+        write: &Write<'_>,
+    ) -> Result<(Admitted, String), GuardError> {
+        let select = "SELECT replayed, revision, encode(outcome, 'hex') AS outcome,
+                pg_current_xact_id()::text AS transaction
+            FROM epoch_guard.admit($1, $2, $3, NULL, $4::bigint, decode($5, 'hex'))";
+        let call = Call::new(&self.schema, "admit the write", select)
+            .text(write.certificate)
+            .text(write.scope.as_str())
+            .text(write.intent.map(|intent| intent.id.as_str()))
+            .number(write.expected_revision)
+            .bytes(write.intent.map(|intent| intent.payload.0.as_slice()));
+        let row: Admission = call.only(call.rows(transaction).await?)?;
+        let admitted = Admitted {
+            outcome: row.outcome,
+            revision: row.revision,
+            replayed: row.replayed,
+        };
+        Ok((admitted, row.transaction))
+    }
+
+    /// Stores what a replay of the intent returns. Call it in the transaction that admitted it.
+    ///
+    /// # Errors
+    /// This transaction has not admitted the intent, the outcome is too large, or PostgreSQL fails.
+    pub async fn finish(
+        &self,
+        transaction: &mut impl Transaction,
+        scope: &Scope,
+        intent: &IntentId,
+        outcome: &[u8],
+    ) -> Result<(), GuardError> {
+        let select = "SELECT FROM epoch_guard.finish($1, $2, decode($3, 'hex'))";
+        let call = Call::new(&self.schema, "store the outcome", select)
+            .text(scope.as_str())
+            .text(intent.as_str())
+            .bytes(Some(outcome));
+        call.rows::<IgnoredAny>(transaction).await.map(drop)
+    }
+
+    /// Keeps a refusal of [`admit`](Self::admit), in a transaction of its own. Pass the same
+    /// certificate: if it is above the fence, this raises the fence, which the rollback undid.
+    ///
+    /// # Errors
+    /// The connection is still in its transaction, or PostgreSQL fails.
+    pub async fn record_refusal(
+        &self,
+        connection: &mut impl Connection,
+        refusal: &SqlRefusal,
+        certificate: Option<&str>,
+    ) -> Result<(), GuardError> {
+        let select = "SELECT FROM epoch_guard.record_refusal($1::jsonb, $2)";
+        let call = Call::new(&self.schema, "record the refusal", select)
+            .text(refusal.detail.as_str())
+            .text(certificate);
+        call.alone::<IgnoredAny>(connection).await.map(drop)
+    }
+
+    /// Records the error if it is a refusal. A failure to do so must not hide the refusal.
+    pub(super) async fn kept(
+        &self,
+        connection: &mut impl Connection,
+        mut error: GuardError,
+        certificate: Option<&str>,
+    ) -> GuardError {
+        if let GuardError::Refused { refusal, recorded } = &mut error
+            && refusal.is_kept()
+        {
+            let result = self.record_refusal(connection, refusal, certificate).await;
+            *recorded = result.is_ok();
+        }
+        error
+    }
+}

@@ -1,0 +1,172 @@
+//! The guard's calls besides writes: barriers, bundles, and reading fences and refusals.
+
+use epoch_core::{Epoch, Incarnation, Receipt, Scope, SignedBundle};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::call::Call;
+use super::driver::Connection;
+use super::error::GuardError;
+use super::guard::PostgresGuard;
+
+/// A scope's fence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FenceRecord {
+    /// The highest incarnation seen.
+    pub incarnation: Incarnation,
+    /// The highest epoch seen in it.
+    pub epoch: Epoch,
+    /// Its holder. `None` after a holderless barrier.
+    pub holder: Option<String>,
+    /// How many writes were admitted in the scope.
+    pub revision: u64,
+    /// When the fence was last raised, in milliseconds since 1970.
+    pub raised_at_ms: u64,
+}
+
+/// One refusal, as a writer reported it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RefusalRecord {
+    /// Rises with each refusal.
+    pub number: u64,
+    /// When, in milliseconds since 1970, by the database's clock.
+    pub at_ms: u64,
+    /// `write` or `barrier`.
+    pub operation: String,
+    /// The resource's scope, if the refusal had one.
+    pub scope: Option<String>,
+    /// The public reason's name.
+    pub reason: String,
+    /// In words.
+    pub message: String,
+    /// The certificate's holder, if it verified.
+    pub holder: Option<String>,
+    /// The certificate's incarnation, if it verified.
+    pub incarnation: Option<String>,
+    /// The certificate's epoch, if it verified.
+    pub epoch: Option<u64>,
+    /// The intent id of a write.
+    pub intent: Option<String>,
+    /// The database role that reported it.
+    pub reported_by: String,
+}
+
+#[derive(Deserialize)]
+struct Advanced {
+    raised: bool,
+    incarnation: Incarnation,
+    epoch: Epoch,
+    database: String,
+}
+
+#[derive(Deserialize)]
+struct Flag {
+    flag: bool,
+}
+
+async fn one<R: DeserializeOwned>(
+    call: Call,
+    connection: &mut impl Connection,
+) -> Result<R, GuardError> {
+    call.only(call.alone(connection).await?)
+}
+
+impl PostgresGuard {
+    /// The barrier: raises the scope's fence to the certificate without a write. It waits for a
+    /// write in progress, and takes a holderless certificate too. The receipt's resource is the
+    /// database's name.
+    ///
+    /// # Errors
+    /// A refusal, which is recorded, or a failure of PostgreSQL.
+    pub async fn advance(
+        &self,
+        connection: &mut impl Connection,
+        scope: &Scope,
+        certificate: &str,
+    ) -> Result<Receipt, GuardError> {
+        let select = "SELECT *, current_database() AS database FROM epoch_guard.advance($1, $2)";
+        let call = Call::new(&self.schema, "raise the fence", select)
+            .text(certificate)
+            .text(scope.as_str());
+        match one::<Advanced>(call, connection).await {
+            Ok(advanced) => Ok(Receipt {
+                resource: advanced.database,
+                scope: scope.clone(),
+                incarnation: advanced.incarnation,
+                epoch: advanced.epoch,
+                raised: advanced.raised,
+            }),
+            Err(error) => Err(self.kept(connection, error, Some(certificate)).await),
+        }
+    }
+
+    /// Whether the guard lacks the certificate's key or a current bundle. If so, fetch the
+    /// cluster's chain and [import](Self::import_bundles) it before the write.
+    ///
+    /// # Errors
+    /// The guard is not installed, or PostgreSQL fails.
+    pub async fn needs_bundles(
+        &self,
+        connection: &mut impl Connection,
+        certificate: &str,
+    ) -> Result<bool, GuardError> {
+        let select = "SELECT epoch_guard.needs_bundles($1) AS flag";
+        let call = Call::new(&self.schema, "look up the key", select).text(certificate);
+        Ok(one::<Flag>(call, connection).await?.flag)
+    }
+
+    /// Imports a chain of bundles, the oldest first, and the operator's statements. The database
+    /// verifies them back to its pin. Returns whether anything was new.
+    ///
+    /// # Errors
+    /// The chain does not verify or is older than the guard's, or PostgreSQL fails.
+    pub async fn import_bundles(
+        &self,
+        connection: &mut impl Connection,
+        bundles: &[SignedBundle],
+        statements: &[String],
+    ) -> Result<bool, GuardError> {
+        let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
+        let chain = serde_json::json!({ "bundles": bundles, "statements": statements }).to_string();
+        let select = "SELECT epoch_guard.import_bundles($1::jsonb) AS flag";
+        let call = Call::new(&self.schema, "import the bundles", select).text(chain.as_str());
+        Ok(one::<Flag>(call, connection).await?.flag)
+    }
+
+    /// The scope's fence and revision; `None` before its first certificate. To base a change on a
+    /// revision, read it before the content.
+    ///
+    /// # Errors
+    /// The guard is not installed, or PostgreSQL fails.
+    pub async fn fence(
+        &self,
+        connection: &mut impl Connection,
+        scope: &Scope,
+    ) -> Result<Option<FenceRecord>, GuardError> {
+        let select = "SELECT *, (extract(epoch FROM raised_at) * 1000)::bigint AS raised_at_ms
+            FROM epoch_guard.fences WHERE scope = $1";
+        let call = Call::new(&self.schema, "read the fence", select).text(scope.as_str());
+        Ok(call.alone(connection).await?.pop())
+    }
+
+    /// The latest refusals of one scope or of all, the newest first, at most `limit`.
+    ///
+    /// # Errors
+    /// The guard is not installed, or PostgreSQL fails.
+    pub async fn refusals(
+        &self,
+        connection: &mut impl Connection,
+        scope: Option<&Scope>,
+        limit: u64,
+    ) -> Result<Vec<RefusalRecord>, GuardError> {
+        let select = "SELECT *, (extract(epoch FROM at) * 1000)::bigint AS at_ms
+            FROM epoch_guard.refusals WHERE $1 IS NULL OR scope = $1
+            ORDER BY number DESC LIMIT $2::bigint";
+        let call = Call::new(&self.schema, "read the refusals", select)
+            .text(scope.map(Scope::as_str))
+            .number(Some(limit));
+        call.alone(connection).await
+    }
+}

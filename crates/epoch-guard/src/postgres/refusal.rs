@@ -1,0 +1,84 @@
+//! The guard's SQL errors, typed.
+
+use std::error::Error;
+
+use epoch_core::{Epoch, Incarnation, Reason};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+
+use super::driver::ServerError;
+
+/// An error of the SQLSTATE class `ZE`: the guard, or a protected table, refused.
+///
+/// Holder, incarnation and epoch are known only of certificates that verified.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, thiserror::Error)]
+#[error("refused ({reason}): {message}; {next_step}")]
+#[non_exhaustive]
+pub struct SqlRefusal {
+    /// Why.
+    #[serde(deserialize_with = "reason")]
+    pub reason: Reason,
+    /// Which check failed, such as `unknown_key`.
+    pub check: String,
+    /// What is wrong, in words.
+    pub message: String,
+    /// What the caller should do.
+    pub next_step: String,
+    /// `write` or `barrier`.
+    pub operation: Option<String>,
+    /// The resource's scope.
+    pub scope: Option<String>,
+    /// The intent id.
+    pub intent: Option<String>,
+    /// The certificate's holder.
+    pub holder: Option<String>,
+    /// The certificate's incarnation.
+    pub incarnation: Option<Incarnation>,
+    /// The certificate's epoch.
+    pub epoch: Option<Epoch>,
+    /// The epoch that superseded it.
+    pub fence_epoch: Option<Epoch>,
+    /// Whether a superseded write had taken effect before.
+    #[serde(default)]
+    pub intent_recorded: bool,
+    /// The revision that the caller expected.
+    pub expected_revision: Option<u64>,
+    /// The revision that the scope has.
+    pub revision: Option<u64>,
+    /// Whether the certificate is above the fence. Recording the refusal raises the fence.
+    #[serde(default)]
+    pub raises_fence: bool,
+    /// Whether importing the cluster's newest bundles may help.
+    #[serde(default)]
+    pub needs_bundles: bool,
+    /// The error's `DETAIL` as it came: one JSON object.
+    #[serde(skip)]
+    pub detail: String,
+}
+
+fn reason<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Reason, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    Reason::parse(&name).ok_or_else(|| D::Error::custom("an unknown reason"))
+}
+
+impl SqlRefusal {
+    /// The refusal in a `sqlx::Error`, a `tokio_postgres::Error`, or an error that one of them
+    /// caused. `None` for every other error.
+    #[must_use]
+    pub fn find(error: &(dyn Error + 'static)) -> Option<Self> {
+        let error = ServerError::find(error).filter(|error| error.code.starts_with("ZE"))?;
+        let detail = error.detail?;
+        Some(Self {
+            detail: detail.to_owned(),
+            ..serde_json::from_str(detail).ok()?
+        })
+    }
+
+    /// Whether it belongs in the table of refusals. A wrong call or setup does not.
+    pub(super) fn is_kept(&self) -> bool {
+        !matches!(
+            self.reason,
+            Reason::NotReady | Reason::InvalidArgument | Reason::TooLarge
+        )
+    }
+}

@@ -1,0 +1,28 @@
+//! One guarded write, as the caller states it, and its answer.
+
+use epoch_core::{Intent, Scope};
+
+/// One guarded write. The database verifies the certificate, by its own clock.
+#[derive(Debug, Clone, Copy)]
+pub struct Write<'a> {
+    /// The resource's scope: from the resource's own mapping, never from the certificate.
+    pub scope: &'a Scope,
+    /// The certificate's token. A write without one is refused, and recorded.
+    pub certificate: Option<&'a str>,
+    /// The caller's action. Without one, a retry is a second effect.
+    pub intent: Option<&'a Intent>,
+    /// The revision the change is based on; none skips that check.
+    pub expected_revision: Option<u64>,
+}
+
+/// A write that is admitted now, or that took effect before.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Admitted {
+    /// What the business write returned. `None` from `admit` for a new write, and in the replay of
+    /// an intent whose transaction did not call `finish`.
+    pub outcome: Option<Vec<u8>>,
+    /// The scope's revision after it: the number of writes admitted in the scope.
+    pub revision: u64,
+    /// True when it took effect before: nothing is to be written this time.
+    pub replayed: bool,
+}
