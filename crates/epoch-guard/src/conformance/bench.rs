@@ -1,0 +1,219 @@
+//! What the cases share: new scopes, requests, and comparisons.
+
+use std::any::Any;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use epoch_core::{Epoch, Reason, Scope, error_chain};
+
+use super::issuer::Issuer;
+use super::resource::{Answer, Change, Failure, Request, Resource, State, Write};
+
+/// The longest wait for anything. Reaching it means that something hangs.
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+/// How often a condition of the resource is looked at.
+pub(super) const POLL: Duration = Duration::from_millis(1);
+
+pub(super) struct Bench<'a> {
+    pub(super) resource: &'a dyn Resource,
+    pub(super) issuer: Issuer,
+    pub(super) interleavings: u64,
+    scopes: u64,
+}
+
+/// A scope and a certificate, from which requests are made.
+#[derive(Debug, Clone)]
+pub(super) struct Writer {
+    pub(super) scope: Scope,
+    pub(super) certificate: Option<String>,
+}
+
+impl<'a> Bench<'a> {
+    pub(super) fn new(resource: &'a dyn Resource, issuer: Issuer, interleavings: u64) -> Self {
+        Self {
+            resource,
+            issuer,
+            interleavings,
+            scopes: 0,
+        }
+    }
+
+    /// A scope that nothing has used.
+    pub(super) fn scope(&mut self) -> Result<Scope, Failure> {
+        self.scopes += 1;
+        Ok(Scope::parse(&format!("conformance/{}", self.scopes))?)
+    }
+
+    /// The holder `worker-<epoch>`.
+    pub(super) fn writer(&self, scope: &Scope, epoch: u64) -> Result<Writer, Failure> {
+        let fence = self.issuer.fence(epoch, Some(&format!("worker-{epoch}")))?;
+        Ok(Writer::new(scope, self.issuer.certificate(scope, fence)?))
+    }
+
+    /// The holders of the epochs 41 and 42 of a new scope.
+    pub(super) fn old_and_new(&mut self) -> Result<(Scope, Writer, Writer), Failure> {
+        let scope = self.scope()?;
+        let (old, new) = (self.writer(&scope, 41)?, self.writer(&scope, 42)?);
+        Ok((scope, old, new))
+    }
+
+    /// Begins the next incarnation, and tells the resource.
+    pub(super) fn restore(&mut self) -> Result<(), Failure> {
+        self.issuer.restore()?;
+        self.resource.adopt(self.issuer.bundle())
+    }
+
+    /// Sends a request without pauses, and again after each conflict.
+    pub(super) fn send(&self, request: &Request) -> Result<Answer, Failure> {
+        let start = now();
+        while start.elapsed() < PATIENCE {
+            match self.resource.send(request, Arc::new(|| ()))? {
+                Answer::Conflict => thread::sleep(POLL),
+                answer => return Ok(answer),
+            }
+        }
+        Err(format!("a request met only conflicts for {PATIENCE:?}").into())
+    }
+
+    pub(super) fn expect(
+        &self,
+        what: &str,
+        request: &Request,
+        expected: &Answer,
+    ) -> Result<(), Failure> {
+        same(what, &self.send(request).map_err(within(what))?, expected)
+    }
+
+    /// Appends an entry, which must be admitted as this revision.
+    pub(super) fn append(&self, by: &Writer, entry: &str, revision: u64) -> Result<(), Failure> {
+        let what = format!("the write of {entry:?}");
+        self.expect(&what, &by.append(entry), &admitted(entry, revision))
+    }
+
+    /// A state whose fence is in the current incarnation.
+    pub(super) fn state(
+        &self,
+        epoch: u64,
+        revision: u64,
+        entries: &[&str],
+    ) -> Result<State, Failure> {
+        Ok(State {
+            fence: Some((self.issuer.incarnation(), Epoch::new(epoch)?)),
+            revision,
+            entries: entries.iter().map(|&entry| entry.to_owned()).collect(),
+        })
+    }
+
+    /// Checks the fence and the entries of a scope that has only been appended to.
+    pub(super) fn holds(&self, scope: &Scope, epoch: u64, entries: &[&str]) -> Result<(), Failure> {
+        let expected = self.state(epoch, u64::try_from(entries.len())?, entries)?;
+        same("the state", &self.resource.read(scope)?, &expected)
+    }
+}
+
+impl Writer {
+    pub(super) fn new(scope: &Scope, certificate: String) -> Self {
+        Self {
+            scope: scope.clone(),
+            certificate: Some(certificate),
+        }
+    }
+
+    pub(super) fn barrier(&self) -> Request {
+        Request {
+            scope: self.scope.clone(),
+            certificate: self.certificate.clone(),
+            write: None,
+        }
+    }
+
+    /// Appends `entry`, which is also the intent id.
+    pub(super) fn append(&self, entry: &str) -> Request {
+        self.write(entry, |_| ())
+    }
+
+    /// The same with some fields changed.
+    pub(super) fn write(&self, entry: &str, adjust: impl FnOnce(&mut Write)) -> Request {
+        let mut write = Write {
+            intent_id: Some(entry.to_owned()),
+            payload: entry.to_owned(),
+            expected_revision: None,
+            change: Change::Append,
+            outcome: outcome(entry),
+        };
+        adjust(&mut write);
+        Request {
+            write: Some(write),
+            ..self.barrier()
+        }
+    }
+
+    /// Sends `entry` again with another outcome, which a replay must not return.
+    pub(super) fn retry(&self, entry: &str) -> Request {
+        self.write(entry, |write| write.outcome = b"second effect".to_vec())
+    }
+}
+
+/// Not UTF-8, and with a NUL: outcomes are bytes.
+fn outcome(entry: &str) -> Vec<u8> {
+    [b"\0\xff", entry.as_bytes()].concat()
+}
+
+pub(super) fn admitted(entry: &str, revision: u64) -> Answer {
+    Answer::Admitted {
+        revision,
+        outcome: outcome(entry),
+        replayed: false,
+    }
+}
+
+pub(super) fn replayed(entry: &str, revision: u64) -> Answer {
+    Answer::Admitted {
+        revision,
+        outcome: outcome(entry),
+        replayed: true,
+    }
+}
+
+pub(super) fn refused(reason: Reason) -> Answer {
+    Answer::Refused {
+        reason,
+        intent_recorded: false,
+    }
+}
+
+pub(super) fn superseded(intent_recorded: bool) -> Answer {
+    Answer::Refused {
+        reason: Reason::EpochSuperseded,
+        intent_recorded,
+    }
+}
+
+pub(super) fn same<T: PartialEq + Debug>(
+    what: &str,
+    found: &T,
+    expected: &T,
+) -> Result<(), Failure> {
+    if found == expected {
+        return Ok(());
+    }
+    Err(format!("{what}: expected {expected:?}, found {found:?}").into())
+}
+
+/// Says where a failure happened.
+pub(super) fn within(place: impl std::fmt::Display) -> impl FnOnce(Failure) -> Failure {
+    move |failure| format!("{place}: {}", error_chain(&*failure)).into()
+}
+
+pub(super) fn panicked(panic: &(dyn Any + Send)) -> Failure {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+    format!("panicked: {}", text.unwrap_or("no message")).into()
+}
+
+#[expect(clippy::disallowed_methods, reason = "times a test, not a lease")]
+pub(super) fn now() -> Instant {
+    Instant::now()
+}

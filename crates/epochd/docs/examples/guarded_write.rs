@@ -1,0 +1,37 @@
+//! A guarded write to the protected table `note (scope, entry)`, with sqlx.
+
+use epoch_core::{Intent, PayloadDigest, Scope};
+use epoch_guard::postgres::{Admitted, PostgresGuard, Write};
+
+pub(crate) async fn add_note(
+    pool: &sqlx::PgPool,
+    notebook: &str,
+    certificate: &str,
+    intent_id: &str,
+    text: &str,
+) -> anyhow::Result<Admitted> {
+    let scope = Scope::parse(&format!("notes/{notebook}"))?;
+    let intent = Intent {
+        id: intent_id.parse()?,
+        payload: PayloadDigest::of(text.as_bytes()),
+    };
+    let write = Write {
+        scope: &scope,
+        certificate: Some(certificate),
+        intent: Some(&intent),
+        expected_revision: None,
+    };
+    let mut connection = pool.acquire().await?;
+    let admitted = PostgresGuard::default()
+        .write(&mut *connection, &write, async |transaction| {
+            sqlx::query("INSERT INTO note (scope, entry) VALUES ($1, $2)")
+                .bind(scope.as_str())
+                .bind(text)
+                .persistent(false) // for PgBouncer
+                .execute(&mut **transaction)
+                .await?;
+            Ok::<_, sqlx::Error>(b"added".to_vec()) // what a retry of this intent gets
+        })
+        .await?;
+    Ok(admitted)
+}

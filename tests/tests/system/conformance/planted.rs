@@ -1,0 +1,165 @@
+//! Six bugs that a guard can have. Each is planted in the real PostgreSQL guard, and fails a case.
+
+use anyhow::{Result, ensure};
+use epoch_guard::conformance::{self, Answer, Failure, Suite};
+use epoch_guard::postgres::{Connection, Isolation, PostgresGuard, Transaction as _, Write};
+use tokio_postgres::Client;
+
+use super::any;
+use super::postgres::{Notes, admitted, business, refused};
+use super::server::{Route, Server};
+
+/// A bug in how the guard's functions are called.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Bug {
+    /// Commits the admission, and writes in the next transaction.
+    CompareOutside,
+    /// Keeps its own table of intents, and fills it after the commit.
+    IntentAfterCommit,
+    /// Records a refusal before the rollback.
+    RefusalRolledBack,
+}
+
+impl Bug {
+    pub(super) async fn write(
+        self,
+        guard: &PostgresGuard,
+        connection: &mut impl Connection,
+        write: &Write<'_>,
+        change: &conformance::Write,
+    ) -> Result<Answer, Failure> {
+        let mut write = *write;
+        let key = [Some(write.scope.as_str()), change.intent_id.as_deref()];
+        let mut transaction = connection.begin(Isolation::ReadCommitted).await?;
+        if self == Self::IntentAfterCommit {
+            let sql = "SELECT revision FROM late_intent WHERE (scope, intent) = ($1, $2)";
+            if let Some(revision) = transaction.texts(sql, &key).await?.pop() {
+                transaction.rollback().await?;
+                return Ok(Answer::Admitted {
+                    revision: revision.parse()?,
+                    outcome: change.outcome.clone(),
+                    replayed: true,
+                });
+            }
+            write.intent = None;
+        }
+        transaction.texts("SAVEPOINT before", &[]).await?;
+        let mut done = match guard.admit(&mut transaction, &write).await {
+            Ok(done) => done,
+            Err(error) => {
+                if let (Self::RefusalRolledBack, Some(refusal)) = (self, error.refusal()) {
+                    transaction.texts("ROLLBACK TO before", &[]).await?;
+                    let sql = "SELECT epoch_guard.record_refusal($1::jsonb)::text";
+                    transaction.texts(sql, &[Some(&refusal.detail)]).await?;
+                }
+                transaction.rollback().await?;
+                return refused(error);
+            }
+        };
+        if self == Self::CompareOutside {
+            transaction.commit().await?;
+            transaction = connection.begin(Isolation::ReadCommitted).await?;
+        }
+        done.outcome = Some(business(&mut transaction, write.scope, change).await?);
+        transaction.commit().await?;
+        if self == Self::IntentAfterCommit {
+            let mut transaction = connection.begin(Isolation::ReadCommitted).await?;
+            let revision = done.revision.to_string();
+            let sql = "INSERT INTO late_intent VALUES ($1, $2, $3)";
+            let row = [key[0], key[1], Some(&revision)];
+            transaction.texts(sql, &row).await?;
+            transaction.commit().await?;
+        }
+        admitted(done)
+    }
+}
+
+/// Replaces text in the installed `lock_fence`. It fails unless the text is there exactly once.
+fn replaced(old: &str, new: &str) -> String {
+    format!(
+        "DO $plant$ DECLARE source text := pg_get_functiondef('epoch_guard.lock_fence'::regproc);
+        BEGIN
+            IF cardinality(string_to_array(source, $old${old}$old$)) <> 2 THEN
+                RAISE 'the text to replace is not in lock_fence exactly once';
+            END IF;
+            EXECUTE replace(source, $old${old}$old$, $new${new}$new$);
+        END $plant$;"
+    )
+}
+
+/// Runs one case after `sql`. It must fail, and say all of `words`.
+fn fails(case: &str, sql: &str, bug: Option<Bug>, words: &[&str]) -> Result<()> {
+    let suite = Suite::new().map_err(any)?.only(&[case]);
+    let server = Server::start(&suite.pin(), suite.bundle(), Route::Direct)?;
+    server.as_superuser(sql)?;
+    let mut notes = Notes::<Client>::new(&server, Isolation::ReadCommitted);
+    notes.bug = bug;
+    let report = suite.run(&notes);
+    let mut failures = report.failures();
+    let caught = failures.any(|(name, why)| name == case && words.iter().all(|w| why.contains(w)));
+    ensure!(caught && !report.passed(), "{report}");
+    Ok(())
+}
+
+#[test]
+fn a_compare_outside_the_transaction_fails_takeover_at_every_step() -> Result<()> {
+    // The table's triggers would stop this bug by themselves.
+    let sql = "SELECT epoch_guard.unprotect('note')";
+    let bug = Some(Bug::CompareOutside);
+    fails(
+        "takeover at every step",
+        sql,
+        bug,
+        &["a late write changed"],
+    )
+}
+
+#[test]
+fn a_strict_comparison_of_epochs_fails_both_arrival_orders() -> Result<()> {
+    // A write passes if fence <= epoch. With fence < epoch, a holder's second write is refused.
+    let sql = replaced(
+        "(claims.incarnation, claims.epoch) < (fence.incarnation, fence.epoch)",
+        "NOT raised AND NOT (fence.incarnation, fence.epoch) < (claims.incarnation, claims.epoch)",
+    );
+    let words = ["renewed", "found Refused { reason: EpochSuperseded"];
+    fails("both arrival orders", &sql, None, &words)
+}
+
+#[test]
+fn an_intent_recorded_after_the_commit_fails_crash_at_every_step() -> Result<()> {
+    let sql = "CREATE TABLE late_intent (scope text, intent text, revision text);
+        GRANT ALL ON late_intent TO app";
+    let words = ["the retry", "found Admitted { revision: 2"];
+    let bug = Some(Bug::IntentAfterCommit);
+    fails("crash at every step", sql, bug, &words)
+}
+
+#[test]
+fn a_scope_taken_from_the_certificate_fails_another_scope() -> Result<()> {
+    let sql = replaced(
+        "PERFORM epoch_guard.demand(claims.scope = scope",
+        "scope := claims.scope; PERFORM epoch_guard.demand(claims.scope = scope",
+    );
+    let words = ["a certificate for", "found Admitted"];
+    fails("another scope", &sql, None, &words)
+}
+
+#[test]
+fn a_fence_deleted_with_the_data_fails_deleted_and_recreated_rows() -> Result<()> {
+    let sql = "CREATE FUNCTION tidy() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
+        BEGIN
+            DELETE FROM epoch_guard.fence WHERE scope = OLD.scope;
+            DELETE FROM epoch_guard.intent WHERE scope = OLD.scope;
+            RETURN NULL;
+        END $$;
+        CREATE CONSTRAINT TRIGGER tidy AFTER DELETE ON note INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION tidy()";
+    let words = ["the late write after the delete", "found Admitted"];
+    fails("deleted and recreated rows", sql, None, &words)
+}
+
+#[test]
+fn a_refusal_recorded_before_the_rollback_fails_refusal_kept() -> Result<()> {
+    let words = ["the refusals kept", "found []"];
+    fails("refusal kept", "", Some(Bug::RefusalRolledBack), &words)
+}
