@@ -3,6 +3,7 @@
 mod backup;
 mod connection;
 mod grant;
+mod guard;
 mod held;
 mod key;
 mod member;
@@ -27,6 +28,9 @@ use epoch_proto::duration;
 pub(crate) use backup::BackupCommand;
 pub(crate) use connection::Connection;
 pub(crate) use grant::{Acquire, CancelWait, Certify, OfGrant, Transfer};
+pub(crate) use guard::{
+    Database, GuardAdvance, GuardCommand, GuardInstall, GuardRefusals, GuardSql,
+};
 pub(crate) use held::Held;
 pub(crate) use key::{
     KeyCommand, KeySign, NodeKey, StatementCommand, StatementMake, StatementTerms,
@@ -146,6 +150,9 @@ pub(crate) enum Command {
     Record(RecordCommand),
     /// Verify a certificate offline, and show what it says.
     Verify(Box<Verify>),
+    /// Install and operate the guard of a PostgreSQL database.
+    #[command(subcommand)]
+    Guard(Box<GuardCommand>),
     /// See to the nodes' signing keys, the trust bundles and the pin (for operators).
     #[command(subcommand)]
     Key(Box<KeyCommand>),

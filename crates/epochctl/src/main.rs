@@ -12,6 +12,7 @@ mod escape;
 mod exit;
 mod files;
 mod grant;
+mod guard;
 mod held;
 mod key;
 mod member;
@@ -77,6 +78,7 @@ async fn dispatch(args: Args, output: Output) -> Result<ExitCode, Failure> {
     // Those of the commands that call nobody are not read.
     let calls_nobody = match &args.command {
         Command::Verify(verify) => verify.pin.is_none() || verify.bundle.is_some(),
+        Command::Guard(command) => !guard::calls_the_cluster(command),
         command => matches!(
             command,
             Command::Completion { .. }
@@ -132,6 +134,7 @@ async fn dispatch(args: Args, output: Output) -> Result<ExitCode, Failure> {
         Command::Verify(command) => {
             verify::verify(client, output, *command, &connection, deadline).await?
         }
+        Command::Guard(command) => return guard::guard(client, output, *command, deadline).await,
         Command::Key(command) => key::key(client, output, *command).await?,
         Command::Statement(command) => statement::statement(client, output, *command).await?,
         Command::HolderKey(command) => proof::holder_key(output, command)?,

@@ -1,0 +1,59 @@
+//! `guard status`.
+
+use std::process::ExitCode;
+
+use serde_json::Value;
+
+use super::cell;
+use super::database::Connection;
+use crate::exit::Failure;
+use crate::output::{Output, pairs};
+
+pub(super) async fn status(
+    connection: &mut Connection,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    connection.begin_as_owner().await?;
+    let status = connection.json("SELECT epoch_guard.status()", &[]).await?;
+    output.result(&status, || table(&status))?;
+    let blocked = items(&status["problems"]).any(|problem| problem["blocks"] == true);
+    Ok(match blocked {
+        true => ExitCode::FAILURE,
+        false => ExitCode::SUCCESS,
+    })
+}
+
+fn table(status: &Value) -> String {
+    let field = |name: &'static str| (name, cell(&status[name]));
+    let members = |name: &str| status[name].as_object().into_iter().flatten();
+    let (bundle, expires) = (&status["bundle"], &status["bundle_expires_at"]);
+    let mut rows = vec![
+        field("version"),
+        field("pin"),
+        field("incarnation"),
+        (
+            "bundle",
+            format!("{}, until {}", cell(bundle), cell(expires)),
+        ),
+        field("fences"),
+        field("refusals"),
+    ];
+    let setting = |(name, value): (&String, &Value)| format!("{name}={}", cell(value));
+    rows.extend(members("settings").map(|member| ("setting", setting(member))));
+    rows.extend(items(&status["writers"]).map(|role| ("writer", cell(role))));
+    let table = |(name, template): (&String, &Value)| format!("{name}: {}", cell(template));
+    rows.extend(members("tables").map(|member| ("protects", table(member))));
+    rows.extend(items(&status["problems"]).map(|problem| {
+        let level = match problem["blocks"] == true {
+            true => "error",
+            false => "warning",
+        };
+        let (problem, next_step) = (cell(&problem["problem"]), cell(&problem["next_step"]));
+        (level, format!("{problem}; {next_step}"))
+    }));
+    pairs(rows)
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
