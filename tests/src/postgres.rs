@@ -150,6 +150,12 @@ impl Postgres {
         self.server.url(user, database)
     }
 
+    /// Its port on 127.0.0.1.
+    #[must_use]
+    pub fn port(&self) -> u16 {
+        self.server.ports.client()
+    }
+
     /// Runs a script in `psql` up to its first error. Rows come bare, with `|` between columns.
     ///
     /// # Errors
@@ -204,7 +210,7 @@ default_pool_size = 60
 max_client_conn = 200
 ignore_startup_parameters = extra_float_digits
 ",
-            self.server.ports.client(),
+            self.port(),
             ports.client()
         );
         fs::write(folder.path().join("pgbouncer.ini"), settings)?;

@@ -95,6 +95,16 @@ BEGIN
     RETURN until;
 END $$;
 
+CREATE FUNCTION epoch_guard.refuse_if_void(presented uuid, seen uuid, facts jsonb DEFAULT '{}')
+RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF presented < seen THEN
+        PERFORM epoch_guard.refuse('INCARNATION_VOID', 'incarnation',
+            format('incarnation %s is below the guard''s %s', presented, seen),
+            'stop and save your work; the cluster was restored since', facts);
+    END IF;
+END $$;
+
 CREATE FUNCTION epoch_guard.verify(certificate text, config epoch_guard.config)
 RETURNS epoch_guard.claims LANGUAGE plpgsql AS $$
 DECLARE
@@ -118,13 +128,11 @@ BEGIN
     parts := epoch_guard.parts_of(certificate, 'epoch+jwt');
     payload := epoch_guard.decode_object(parts[1].payload);
 
-    -- A restore of the cluster makes new keys, so this cannot wait for the signature. The claim is
-    -- not verified, and only words a refusal.
-    IF epoch_guard.as_uuid(payload #> '{fence,incarnation}') < trusted THEN
-        PERFORM epoch_guard.refuse('INCARNATION_VOID', 'incarnation',
-            format('incarnation %s is below the bundle''s %s',
-                payload #>> '{fence,incarnation}', trusted),
-            'stop and save your work; the cluster was restored since');
+    -- A restore of the cluster makes new keys, so a certificate of before has no known key. Its
+    -- unverified claim only words the refusal.
+    IF NOT config.keys ? parts[1].kid THEN
+        PERFORM epoch_guard.refuse_if_void(
+            epoch_guard.as_uuid(payload #> '{fence,incarnation}'), trusted);
     END IF;
     PERFORM epoch_guard.demand(epoch_guard.verify_parts(parts, config.keys) >= config.signatures,
         'signatures', format('the guard needs signatures by %s nodes', config.signatures),
@@ -139,6 +147,7 @@ BEGIN
         CASE WHEN config.audience IS NULL THEN 'ask for one without an audience'
             ELSE 'ask for one with the audience ' || epoch_guard.shown(config.audience) END);
     claims.valid_until := epoch_guard.check_dates(payload, claims.epoch, config);
+    PERFORM epoch_guard.refuse_if_void(claims.incarnation, trusted);
     PERFORM epoch_guard.demand(claims.incarnation = trusted, 'unknown_incarnation',
         format('incarnation %s is above the bundle''s %s', claims.incarnation, trusted),
         import, needs_bundles);
@@ -210,11 +219,8 @@ BEGIN
         'the certificate expired during the wait for the fence',
         'ask the cluster for a fresh certificate', facts);
 
-    IF claims.incarnation < fence.incarnation THEN
-        PERFORM epoch_guard.refuse('INCARNATION_VOID', 'incarnation',
-            format('incarnation %s is below the fence''s %s', claims.incarnation, fence.incarnation),
-            'stop and save your work; the cluster was restored since', facts);
-    ELSIF (claims.incarnation, claims.epoch) < (fence.incarnation, fence.epoch) THEN
+    PERFORM epoch_guard.refuse_if_void(claims.incarnation, fence.incarnation, facts);
+    IF (claims.incarnation, claims.epoch) < (fence.incarnation, fence.epoch) THEN
         recorded := EXISTS (SELECT FROM epoch_guard.intent i
             WHERE (i.scope, i.intent, i.payload_sha256) = (scope, intent, payload_sha256));
         PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'fence',

@@ -1,0 +1,154 @@
+//! Trust bundles and statements: the SQL adopts exactly what epoch-core adopts.
+
+use anyhow::{Context as _, Result};
+use epoch_core::{Reason, SignedBundle, Trust};
+use serde_json::{Value, json};
+use tokio_postgres::Client;
+
+use super::{
+    CLUSTER, ROOT, admit, bundle, certificate, claims, connect, first_bundle, guarded, key, now_s,
+    refusal, signed,
+};
+
+const BUNDLE: &str = "epoch-bundle+jwt";
+/// Node 1 has rotated its key.
+const ROTATED: [(u64, u8); 3] = [(1, 5), (2, 2), (3, 3)];
+
+/// Whether anything was new; `None` if the chain is refused.
+async fn import(client: &Client, chain: &Value) -> Result<Option<bool>> {
+    let sql = "SELECT epoch_guard.import_bundles($1::text::jsonb)";
+    match client.query_one(sql, &[&chain.to_string()]).await {
+        Ok(row) => Ok(Some(row.get(0))),
+        refused => refusal(refused).map(|_refusal| None),
+    }
+}
+
+async fn needs_bundles(client: &Client, certificate: &str) -> Result<bool> {
+    let sql = "SELECT epoch_guard.needs_bundles($1)";
+    Ok(client.query_one(sql, &[&certificate]).await?.get(0))
+}
+
+#[tokio::test]
+async fn chains_are_judged_as_epoch_core_judges_them() -> Result<()> {
+    let now = now_s();
+    let first = first_bundle(now);
+    let next = |seeds: &[u8], sequence, member: &str, value: Value| {
+        let mut bundle = bundle(sequence, now, &ROTATED);
+        bundle[member] = value;
+        signed(seeds, BUNDLE, &bundle)
+    };
+    let plain = |seeds: &[u8], sequence| next(seeds, sequence, "iat", json!(now));
+    let life = |n| json!(format!("018f4d1c-0000-7000-8000-00000000000{n}"));
+    let root_as_node = bundle(2, now, &[(1, ROOT)])["keys"].clone();
+    let mut forged = plain(&[1, 2], 2);
+    forged.replace_range(forged.len() - 9.., "AAAAAAAAA");
+    let (good, same, refused) = (Some(true), Some(false), None);
+    let cases = [
+        (same, vec![first.clone()]),
+        (
+            good,
+            vec![first.clone(), plain(&[1, 2], 2), plain(&[5, 3], 3)],
+        ),
+        (good, vec![plain(&[ROOT], 7)]),
+        (good, vec![next(&[ROOT], 1, "incarnation", life(6))]),
+        (refused, vec![plain(&[1], 2)]),
+        (refused, vec![plain(&[3, 4], 2)]),
+        (refused, vec![plain(&[5, 2], 2)]),
+        (refused, vec![forged]),
+        (refused, vec![plain(&[1, 2], 3)]),
+        (refused, vec![plain(&[1, 2], 2), plain(&[1, 2], 3)]),
+        (refused, vec![plain(&[ROOT], 3), plain(&[ROOT], 2)]),
+        (refused, vec![plain(&[ROOT], 1)]),
+        (refused, vec![next(&[ROOT], 9, "incarnation", life(4))]),
+        (refused, vec![next(&[1, 2], 2, "incarnation", life(6))]),
+        (refused, vec![next(&[1, 2], 2, "exp", json!(now + 9_999))]),
+        (refused, vec![next(&[1, 2], 2, "max_age", json!(1))]),
+        (
+            refused,
+            vec![next(
+                &[1, 2],
+                2,
+                "root",
+                json!(key(9).verifying_key().to_base64url()),
+            )],
+        ),
+        (
+            refused,
+            vec![next(
+                &[ROOT],
+                2,
+                "iss",
+                json!(format!("epochd:{}", life(1).as_str().context("text")?)),
+            )],
+        ),
+        (refused, vec![next(&[ROOT], 2, "keys", root_as_node)]),
+        (refused, vec![next(&[ROOT], 2, "keys", json!([]))]),
+        (refused, vec![next(&[ROOT], 2, "keys", json!([1]))]),
+        (refused, vec![next(&[ROOT], 2, "sequence", json!("2"))]),
+        (refused, vec![next(&[ROOT], 2, "other", json!(1))]),
+        (
+            refused,
+            vec![signed(&[ROOT], "epoch+jwt", &bundle(2, now, &ROTATED))],
+        ),
+    ];
+
+    let postgres = guarded(&first).await?;
+    let app = connect(&postgres.url("app", "db")).await?;
+    for (number, (expected, chain)) in cases.into_iter().enumerate() {
+        let mut trust = Trust::new(super::pin());
+        trust.adopt(&[SignedBundle::parse(&first)?])?;
+        let parsed: Result<Vec<_>, _> = chain.iter().map(|b| SignedBundle::parse(b)).collect();
+        let by_core = parsed.ok().and_then(|chain| trust.adopt(&chain).ok());
+        app.batch_execute("BEGIN").await?;
+        let by_sql = import(&app, &json!({ "bundles": chain })).await?;
+        app.batch_execute("ROLLBACK").await?;
+        assert_eq!((by_core, by_sql), (expected, expected), "case {number}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_key_a_retired_one_an_expired_bundle_and_a_statement_take_effect() -> Result<()> {
+    let (now, invalid) = (now_s(), Some(Reason::CertificateInvalid));
+    let postgres = guarded(&first_bundle(now - 7_200)).await?;
+    let app = connect(&postgres.url("app", "db")).await?;
+    let (by_old, by_new) = (
+        certificate("a", 1),
+        signed(&[5], "epoch+jwt", &claims("a", 1)),
+    );
+    assert!(needs_bundles(&app, &by_old).await?);
+    assert_eq!(admit(&app, &by_old, "a").await?, invalid);
+
+    let renewed = signed(&[1, 2], BUNDLE, &bundle(2, now, &[(1, 1), (2, 2), (3, 3)]));
+    assert_eq!(
+        import(&app, &json!({"bundles": [renewed]})).await?,
+        Some(true)
+    );
+    assert!(!needs_bundles(&app, &by_old).await? && needs_bundles(&app, &by_new).await?);
+    assert_eq!(admit(&app, &by_old, "a").await?, None);
+
+    let rotated = signed(&[1, 2], BUNDLE, &bundle(3, now, &ROTATED));
+    assert_eq!(
+        import(&app, &json!({"bundles": [rotated]})).await?,
+        Some(true)
+    );
+    assert_eq!(admit(&app, &by_old, "a").await?, invalid);
+    assert_eq!(admit(&app, &by_new, "a").await?, None);
+
+    let far = signed(
+        &[2],
+        "epoch+jwt",
+        &claims("a", ((now + 2 * 86_400) * 1_000) << 10),
+    );
+    let statement = json!({
+        "iss": format!("epochd:{CLUSTER}"), "iat": now, "exp": now + 600, "jti": "1",
+        "statement": {"kind": "max_future", "seconds": 3 * 86_400},
+    });
+    for (seed, imported, expected) in [(2, None, invalid), (ROOT, Some(true), None)] {
+        let statement = signed(&[seed], "epoch-statement+jwt", &statement);
+        let chain = json!({"bundles": [], "statements": [statement]});
+        assert_eq!(import(&app, &chain).await?, imported);
+        assert_eq!(admit(&app, &far, "a").await?, expected);
+    }
+    Ok(())
+}
