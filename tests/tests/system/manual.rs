@@ -35,6 +35,9 @@ pages! {
     the_run_page_runs_as_printed: "run.md" in Checkout;
     the_patterns_run_as_printed: "patterns.md" in Checkout;
     the_certificates_page_runs_as_printed: "certificates.md" in Checkout;
+    the_fencing_page_runs_as_printed: "fencing.md" in Checkout;
+    the_postgres_page_runs_as_printed: "postgres.md" in Database;
+    the_postgres_reference_runs_as_printed: "postgres-reference.md" in Database;
     the_trust_page_runs_as_printed: "trust.md" in Checkout;
     the_deployment_page_runs_as_printed: "deploy.md" in Empty;
     the_tls_page_runs_as_printed: "tls.md" in Empty;

@@ -1,6 +1,6 @@
 //! Types a page's `sh` blocks into one shell, in order, and looks for its `text` blocks in the output.
 //!
-//! Only the ports are changed, so that a reader's own cluster on 7600 is left alone.
+//! Only the ports are changed, so that a reader's own cluster and database are left alone.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::binaries::{binary, installed};
 use epoch_tests::ports::Ports;
+use epoch_tests::postgres::{Postgres, program};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
@@ -24,6 +25,11 @@ const BOUND: Duration = Duration::from_secs(240);
 pub(super) enum Folder {
     /// The root of a checkout, with `epochd dev` running there.
     Checkout,
+    /// The same, with a new PostgreSQL server.
+    Database,
+    /// The same, after the first block of "Protect a PostgreSQL table".
+    #[expect(dead_code, reason = "no page uses it yet")]
+    Protected,
     /// An empty one. The page starts its own nodes.
     Empty,
 }
@@ -38,11 +44,21 @@ pub(super) async fn follow(page: &Page, folder: Folder) -> Result<()> {
     let [work, output, script] = ["work", "output", "script"].map(|name| outside.path().join(name));
     fs::create_dir(&work)?;
     let mut commands = "set -euo pipefail\ntrap 'echo \"FAILED: $BASH_COMMAND\"' ERR\n".to_owned();
-    if matches!(folder, Folder::Checkout) {
+    if !matches!(folder, Folder::Empty) {
         std::os::unix::fs::symlink(Path::new(ROOT).join("crates"), work.join("crates"))?;
         commands += START_DEV;
     }
+    if matches!(folder, Folder::Protected) {
+        commands.extend(Page::named("postgres.md")?.blocks("sh").next());
+    }
     commands.extend(page.blocks("sh"));
+    let postgres = match folder {
+        Folder::Database | Folder::Protected => Some(database().await?),
+        Folder::Checkout | Folder::Empty => None,
+    };
+    if let Some(postgres) = &postgres {
+        commands = commands.replace(":5432/", &format!(":{}/", postgres.port()));
+    }
     fs::write(&script, on_ports(&commands, &ports))?;
 
     let log = File::create(&output)?;
@@ -74,11 +90,23 @@ pub(super) async fn follow(page: &Page, folder: Folder) -> Result<()> {
     Ok(())
 }
 
+async fn database() -> Result<Postgres> {
+    let postgres = Postgres::start().await?;
+    // No superuser: the pages say that none is needed.
+    let admin = "CREATE ROLE postgres LOGIN CREATEROLE; ALTER DATABASE postgres OWNER TO postgres";
+    postgres
+        .psql("test", "postgres", admin)
+        .await?
+        .says(0, &[])?;
+    Ok(postgres)
+}
+
 fn shell(ports: &Ports) -> Result<Command> {
     let mut path = Vec::new();
     for program in ["epochd", "epochctl"] {
         path.push(binary(program)?.parent().context("no folder")?.to_owned());
     }
+    path.extend(program("psql").parent().map(Path::to_owned));
     path.extend(std::env::split_paths(&std::env::var("PATH")?));
     let mut shell = Command::new("bash");
     shell
