@@ -4,8 +4,17 @@ use std::fmt::Display;
 
 use epoch_client::{Error, ErrorKind, GrantLoss};
 use epoch_core::Reason;
+use pyo3::create_exception;
+use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use serde_json::{Value, json};
+
+create_exception!(
+    epochd._native,
+    Failed,
+    PyException,
+    "A failure. Its text is JSON."
+);
 
 /// What `epochd._errors.from_json` makes an exception of.
 #[derive(Debug)]
@@ -80,11 +89,6 @@ impl From<Error> for Failure {
 
 impl From<Failure> for PyErr {
     fn from(failure: Failure) -> Self {
-        Python::attach(|py| {
-            let errors = py.import("epochd._errors");
-            let made =
-                errors.and_then(|errors| errors.call_method1("from_json", (failure.to_json(),)));
-            made.map_or_else(|error| error, Self::from_value)
-        })
+        Failed::new_err(failure.to_json())
     }
 }

@@ -1,8 +1,10 @@
 //! The native part of the Python package `epochd`; `python/epochd/_native.pyi` gives its types.
 //!
-//! Architecture invariant: no Rust thread takes the interpreter lock, and no call from Python
-//! blocks. So keepalives go on whatever Python does, and nothing here can run into an interpreter
-//! that is shutting down. Results reach Python through [`runtime::Runtime`].
+//! Architecture invariant: no Rust thread takes the interpreter lock, so keepalives go on whatever
+//! Python does. Results reach Python through [`runtime::Runtime`].
+//!
+//! Architecture invariant: no call from Python gives the lock up or runs Python code. An exiting
+//! interpreter kills a daemon thread where it next takes the lock, which crashes under Rust frames.
 
 // A test binary has no interpreter to link with: the tests are in Python.
 #![cfg(not(test))]
@@ -58,6 +60,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(check_scope, module)?)?;
     module.add_function(wrap_pyfunction!(check_intent, module)?)?;
     module.add_function(wrap_pyfunction!(quoted_schema, module)?)?;
+    module.add("Failed", module.py().get_type::<failure::Failed>())?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     module.add("POSTGRES_VERSION", postgres::VERSION)?;
 

@@ -23,7 +23,7 @@ POSTGRES = [
     "psycopg-async",
     "asyncpg",
     "asyncpg-pool",
-    "sqlalchemy-psycopg-connection",
+    "sqlalchemy-psycopg2-connection",
     "sqlalchemy-psycopg-session",
     "sqlalchemy-asyncpg-connection",
     "sqlalchemy-asyncpg-session",

@@ -71,7 +71,11 @@ class Worker:
     def __init__(self, program: str, *arguments: str) -> None:
         command = [sys.executable, "-u", str(TESTS / "programs" / program), *arguments]
         pipe = subprocess.PIPE
-        self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+        paths = filter(None, [os.environ.get("PYTHONPATH"), str(EXAMPLES)])
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
+        self.process = subprocess.Popen(
+            command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, env=environment
+        )
 
     def says(self) -> str:
         assert self.process.stdout is not None

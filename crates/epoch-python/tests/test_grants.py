@@ -89,10 +89,11 @@ def test_a_loss_sets_lost_and_raises_at_the_check_and_at_the_end(
 def test_a_stall_limit_ends_only_the_grant_that_makes_no_progress(
     client: epochd.Client, scope: str
 ) -> None:
-    with client.grant(f"{scope}/busy", ttl=3, stall_limit=2) as busy:
+    with client.grant(f"{scope}/busy", ttl=2, stall_limit=1) as busy:
         stalled = pytest.raises(epochd.GrantLost, match="progress")
-        with stalled, client.grant(scope, ttl=3, stall_limit=2) as stuck:
-            until(lambda: (busy.progress(), stuck.lost)[1])  # type: ignore[func-returns-value]
+        with stalled, client.grant(scope, ttl=2, stall_limit=1) as stuck:
+            while not stuck.lost.wait("50ms"):
+                busy.progress()
 
 
 def test_closing_the_client_ends_its_grants_and_waits(scope: str) -> None:
@@ -112,6 +113,9 @@ def test_the_current_grant_is_the_innermost_one(client: epochd.Client, scope: st
     with client.grant(scope) as outer:
         with client.grant(f"{scope}/inner") as inner:
             assert epochd.current_grant() is inner
+            assert epochd.current_grant(scope) is outer
+            with pytest.raises(epochd.UsageError, match="no grant of 'other'"):
+                epochd.current_grant("other")
         assert epochd.current_grant() is outer
     with pytest.raises(epochd.UsageError, match="no grant"):
         epochd.current_grant()

@@ -47,7 +47,6 @@ impl Python {
         }
         command
             .env("PYTHONPATH", folder.path())
-            .env("PYTHONPYCACHEPREFIX", installed("")?.join("pycache"))
             .env("EPOCHCTL_BIN", binary("epochctl")?)
             .env("EPOCHCTL_ENDPOINTS", cluster.endpoints())
             .stdin(Stdio::null())
@@ -71,7 +70,7 @@ fn lay_out(package: &Path) -> Result<()> {
     fs::create_dir(package)?;
     for entry in fs::read_dir(format!("{PACKAGE}/python/epochd"))? {
         let entry = entry?;
-        // `maturin develop` leaves a native module among the sources.
+        // Not a native module that `maturin develop` has left among the sources.
         if entry.path().extension().is_none_or(|end| end != "so") {
             symlink(entry.path(), package.join(entry.file_name()))?;
         }
@@ -83,7 +82,9 @@ fn lay_out(package: &Path) -> Result<()> {
 /// `PYTEST_ADDOPTS="-k story -s"` selects tests and shows what they print.
 #[tokio::test]
 async fn the_package_passes_its_suite() -> Result<()> {
-    let (mut cluster, postgres) = tokio::try_join!(Cluster::start(), Postgres::start())?;
+    // A burst of 1,000 acquires must not cost the debug build's leader its lead.
+    let cluster = Cluster::start_with(&["--heartbeat-ms", "200", "--election-ms", "1000"]);
+    let (mut cluster, postgres) = tokio::try_join!(cluster, Postgres::start())?;
     let chain = run_epochctl(&cluster.endpoints(), &["key", "bundle"]).await?;
     let pin = cluster.pin()?.to_string();
     let guarded = postgres.guarded_database("python", &pin, &chain.stdout);

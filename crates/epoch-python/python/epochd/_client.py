@@ -9,7 +9,7 @@ from contextvars import ContextVar
 
 from . import _native, _settings
 from ._cluster import Cluster
-from ._errors import UsageError
+from ._errors import UsageError, translated
 from ._hold import Hold
 from ._lease import Lease, give_back, give_back_async, leases_of
 from ._settings import Duration, Path, Settings, Terms, seconds, text
@@ -58,7 +58,8 @@ def connect(
         identity=_settings.identity(cert, key),
         pin=None if pin is None else text("pin", pin),
     )
-    schema = _native.quoted_schema(text("guard_schema", guard_schema))
+    with translated():
+        schema = _native.quoted_schema(text("guard_schema", guard_schema))
     client = Client(Cluster(settings, schema), seconds("ttl", ttl, least=1))
     _connected.add(client)
     return client

@@ -9,6 +9,7 @@ from concurrent.futures import Future
 
 from . import _native
 from ._calls import Calls, calls
+from ._errors import translated
 from ._settings import Settings
 
 
@@ -38,6 +39,11 @@ class Cluster:
         self.native.fetch_chain(ticket)
         return chain
 
+    def verify(self, certificate: str, now_ms: int) -> _native.Certificate:
+        with translated():
+            return self.native.verify(certificate, now_ms)
+
     def _make(self) -> tuple[Calls, _native.Client]:
         settings = dataclasses.replace(self._settings, holder=self.holder)
-        return calls(), _native.Client(calls().runtime, settings)
+        with translated():
+            return calls(), _native.Client(calls().runtime, settings)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
+
+from . import _native
 
 
 class Error(Exception):
@@ -26,7 +29,7 @@ class UsageError(Error, ValueError):
 
 
 class Unavailable(Error):
-    """The cluster did not answer within the deadline."""
+    """The cluster did not answer within the deadline, or is at one of its limits."""
 
     retryable = True
 
@@ -104,6 +107,8 @@ _BY_REASON: dict[str | None, type[Error]] = {
     "TOO_LARGE": UsageError,
     "UNAUTHENTICATED": Denied,
     "WAIT_EXPIRED": ScopeHeld,
+    **dict.fromkeys(["GRANT_LIMIT", "QUEUE_FULL", "SESSION_LIMIT", "WAIT_LIMIT"], Unavailable),
+    **dict.fromkeys(["CLOCK_UNTRUSTED", "OVERLOADED", "RATE_LIMITED"], Unavailable),
 }
 
 
@@ -120,3 +125,12 @@ def from_json(text: str) -> Error:
         parts.append("nothing of this transaction is stored: save its content outside the scope")
     message = "; ".join(part for part in parts if part)
     return kind(f"{detail['reason']}: {message}" if issubclass(kind, Refused) else message, detail)
+
+
+@contextmanager
+def translated() -> Iterator[None]:
+    """For calls of the native module, which must not run Python code to make its exceptions."""
+    try:
+        yield
+    except _native.Failed as failure:
+        raise from_json(str(failure)) from None

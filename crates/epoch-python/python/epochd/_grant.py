@@ -23,7 +23,7 @@ class Grant:
 
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
-        incarnation, epoch = lease.native.rank()
+        incarnation, epoch = lease.rank()
         #: The name of what is held.
         self.scope: str = lease.terms.scope
         #: The fencing token: higher than that of every earlier grant of the scope.
@@ -38,17 +38,15 @@ class Grant:
     @property
     def certificate(self) -> str:
         """The signed proof of this grant. It is renewed in the background: read it for each use."""
-        return self._lease.native.certificate()
+        return self._lease.certificate()
 
     def check(self) -> None:
         """Raises `GrantLost` if the grant is lost. It makes no call to the cluster."""
-        loss = self._lease.loss()
-        if loss is not None:
-            raise loss
+        self._lease.check()
 
     def progress(self) -> None:
         """Says that the work is moving. A grant with a `stall_limit` is kept only by this."""
-        self._lease.native.progress()
+        self._lease.progress()
 
     @overload
     def admit(

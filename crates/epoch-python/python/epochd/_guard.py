@@ -18,7 +18,7 @@ class Guard(ABC):
     def __init__(self, driver: Driver, lease: Lease) -> None:
         self.driver = driver
         self.lease = lease
-        self.certificate = lease.native.certificate()
+        self.certificate = lease.certificate()
 
     async def admit(self, write: Write) -> Admission:
         await self._require_transaction()
@@ -39,8 +39,8 @@ class Guard(ABC):
         await self._require_transaction()
         try:
             await self._finish(intent, outcome)
-        except Error as error:
-            await self.driver.shielded(self._abort(error))
+        except Error:
+            await self.driver.shielded(self._abort(None))
             raise
 
     async def advance(self) -> bool:
@@ -66,33 +66,33 @@ class Guard(ABC):
         """
         try:
             yield
-            loss = self.lease.loss()
-            if loss is not None:
-                raise loss
         except Error as error:
-            if isinstance(error, Refused) and write is not None:
-                error.intent, error.payload = write.intent, write.payload
+            refusal = error if isinstance(error, Refused) else None
+            if refusal is not None and write is not None:
+                refusal.intent, refusal.payload = write.intent, write.payload
             if isinstance(error, GrantLost):
                 self.lease.lose(error)
-            await self.driver.shielded(self._abort(error))
-            loss = self.lease.loss()
-            if loss is not None and not isinstance(error, GrantLost):
-                raise loss from error
+            await self.driver.shielded(self._abort(refusal))
+            if not isinstance(error, GrantLost):
+                self.lease.check()
             raise
+        if self.lease.loss() is not None:
+            await self.driver.shielded(self._abort(None))
+            self.lease.check()
 
-    async def _abort(self, error: Error) -> None:
+    async def _abort(self, refusal: Refused | None) -> None:
         """Rolls the whole transaction back, and records a refusal in a transaction of its own.
 
         The driver's blocks still expect their transaction and savepoints, so it gets empty ones to
-        roll back. No failure here may hide `error`.
+        roll back. No failure here may hide the caller's error.
         """
         try:
             savepoints = await self.driver.savepoints()
             await self._roll_back()
-            if isinstance(error, Refused) and not error.recorded:
+            if refusal is not None:
                 try:
-                    await self._record(error)
-                    error.recorded = True
+                    await self._record(refusal)
+                    refusal.recorded = True
                 except Exception as failure:
                     log.warning("the refusal was not recorded: %s", failure)
                     await self._roll_back()

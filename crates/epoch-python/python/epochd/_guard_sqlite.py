@@ -9,7 +9,7 @@ from typing import Any
 
 from . import _native
 from ._drivers import Driver, Row
-from ._errors import CertificateInvalid, NotReady, Refused, UsageError, from_json
+from ._errors import CertificateInvalid, NotReady, Refused, UsageError, from_json, translated
 from ._guard import Guard
 from ._write import Admission, Write
 
@@ -112,14 +112,15 @@ class SqliteGuard(Guard):
         row = await self.driver.row(SQL["READ_FENCE"], keys)
         revision, intents = (0, 0) if row is None else row[9:]
         recorded = None if write.intent is None else await self.driver.row(SQL["READ_INTENT"], keys)
-        is_replay, raises, refusal = certificate.decide(
-            write.scope,
-            _fence(row),
-            None if write.intent is None else (write.intent, write.digest),
-            None if recorded is None else recorded[0],
-            write.expected_revision,
-            revision,
-        )
+        with translated():
+            is_replay, raises, refusal = certificate.decide(
+                write.scope,
+                _fence(row),
+                None if write.intent is None else (write.intent, write.digest),
+                None if recorded is None else recorded[0],
+                write.expected_revision,
+                revision,
+            )
         if refusal is not None:
             raise from_json(refusal)
         if raises:
@@ -141,7 +142,7 @@ class SqliteGuard(Guard):
         values = {"scope": write.scope, "revision": revision, "now": _now_ms()}
         if write.intent is not None:
             intent = {"intent": write.intent, "payload": write.digest, "outcome": b""}
-            epoch = self.lease.native.rank()[1]
+            epoch = self.lease.rank()[1]
             await self.driver.run(SQL["RECORD_INTENT"], {**values, **intent, "epoch": epoch})
             intents += 1
         bounds = {
@@ -159,7 +160,7 @@ class SqliteGuard(Guard):
                 "are stored; store less",
                 {"reason": "TOO_LARGE"},
             )
-        scope, epoch = self.lease.terms.scope, self.lease.native.rank()[1]
+        scope, epoch = self.lease.terms.scope, self.lease.rank()[1]
         values = {"scope": scope, "intent": intent, "epoch": epoch, "outcome": outcome}
         is_open = await self.driver.sqlite_is_in_transaction()
         if not is_open or not await self.driver.run(_FINISH, values):
@@ -183,7 +184,8 @@ class SqliteGuard(Guard):
     async def _decide_advance(self, certificate: _native.Certificate) -> tuple[bool, str | None]:
         scope = self._attempt[0]
         row = await self.driver.row(SQL["READ_FENCE"], {"scope": scope})
-        return certificate.decide_advance(scope, _fence(row))
+        with translated():
+            return certificate.decide_advance(scope, _fence(row))
 
     async def _raise_fence(self, certificate: _native.Certificate) -> None:
         fence = dict(zip(_FENCE_COLUMNS, certificate.fence()))
@@ -193,13 +195,13 @@ class SqliteGuard(Guard):
     async def _verify(self) -> _native.Certificate:
         cluster = self.lease.cluster
         try:
-            self._verified = cluster.native.verify(self.certificate, _now_ms())
+            self._verified = cluster.verify(self.certificate, _now_ms())
         except CertificateInvalid as error:
             if not error.detail["needs_bundles"]:
                 raise
         if self._verified is None:
             await self.driver.result(cluster.fetch_chain())
-            self._verified = cluster.native.verify(self.certificate, _now_ms())
+            self._verified = cluster.verify(self.certificate, _now_ms())
         return self._verified
 
     async def _roll_back(self) -> None:

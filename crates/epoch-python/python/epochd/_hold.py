@@ -13,21 +13,23 @@ from ._errors import UsageError
 from ._grant import Grant
 from ._lease import GIVE_BACK_SECONDS, Lease, give_back, give_back_async
 
-_current: ContextVar[Grant | None] = ContextVar("epochd.current_grant", default=None)
+#: The grants of the blocks that the caller is in, the innermost first.
+_current: ContextVar[tuple[Grant, ...]] = ContextVar("epochd.grants", default=())
 
 
-def current_grant() -> Grant:
-    """The grant of the innermost `grant()` block or `@fenced` function.
+def current_grant(scope: str | None = None) -> Grant:
+    """The grant of the innermost `grant()` block or `@fenced` function, or the one for `scope`.
 
     Tasks and `asyncio.to_thread` inherit it. A plain thread does not.
     """
-    grant = _current.get()
-    if grant is None:
-        raise UsageError(
-            "no grant is held here; call this inside `with client.grant(...)` or a @fenced "
-            "function, and start threads with contextvars.copy_context().run"
-        )
-    return grant
+    for grant in _current.get():
+        if scope in (None, grant.scope):
+            return grant
+    wanted = "grant" if scope is None else f"grant of {scope!r}"
+    raise UsageError(
+        f"no {wanted} is held here; call this inside `with client.grant(...)` or a @fenced "
+        "function, and start threads with contextvars.copy_context().run"
+    )
 
 
 class Hold:
@@ -36,13 +38,13 @@ class Hold:
     def __init__(self, new_lease: Callable[[], Lease]) -> None:
         self._new_lease = new_lease
         self._lease: Lease | None = None
-        self._outer: Grant | None = None
+        self._grant: Grant | None = None
 
     def __enter__(self) -> Grant:
         lease = self._begin()
         try:
             lease.start()
-            lease.granted.result()
+            lease.require_granted()
             return self._enter(lease)
         except BaseException:
             give_back([lease], GIVE_BACK_SECONDS)
@@ -67,7 +69,7 @@ class Hold:
         try:
             lease.start()
             await awaitable(lease.granted)
-            lease.granted.result()
+            lease.require_granted()
             self._canceller = _Canceller(lease)
             return self._enter(lease)
         except GeneratorExit:
@@ -103,15 +105,14 @@ class Hold:
         return self._lease
 
     def _enter(self, lease: Lease) -> Grant:
-        grant = Grant(lease)
-        # Not ContextVar.reset, which fails where a framework leaves the block in another task.
-        self._outer = _current.get()
-        _current.set(grant)
-        return grant
+        self._grant = Grant(lease)
+        _current.set((self._grant, *_current.get()))
+        return self._grant
 
     def _leave(self) -> Lease:
         assert self._lease is not None
-        _current.set(self._outer)
+        # Not ContextVar.reset, which fails where a framework leaves the block in another task.
+        _current.set(tuple(grant for grant in _current.get() if grant is not self._grant))
         return self._lease
 
 

@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from . import _native
 from ._calls import awaitable, calls
 from ._cluster import Cluster
-from ._errors import GrantLost
+from ._errors import GrantLost, UsageError, translated
 from ._settings import Duration, Terms, seconds
 
 #: How long an interrupt or the interpreter's exit waits for scopes to be given back, in seconds.
@@ -25,6 +25,7 @@ log = logging.getLogger("epochd")
 
 #: The leases of this process whose session may still be open.
 _open: set[Lease] = set()
+_is_exiting = False
 
 
 class Lease:
@@ -33,7 +34,7 @@ class Lease:
     def __init__(self, cluster: Cluster, terms: Terms) -> None:
         self.cluster = cluster
         self.terms = terms
-        self.native = _native.Lease()
+        self._native = _native.Lease()
         self.is_over = threading.Event()
         self._process_id = os.getpid()
         self._cause: GrantLost | None = None
@@ -44,20 +45,46 @@ class Lease:
         self._tickets = (granted, lost, closed)
 
     def start(self) -> None:
+        # First, so that nobody waits for the close of a lease that never began.
+        with translated():
+            self.cluster.native.hold(self._native, self.terms, self._tickets)
+        _open.add(self)
         self.lost.add_done_callback(lambda _: self.is_over.set())
         self.closed.add_done_callback(self._forget)
-        _open.add(self)
-        self.cluster.native.hold(self.native, self.terms, self._tickets)
 
     @property
     def is_inherited(self) -> bool:
         """Whether this is a forked child's copy, which must leave the parent's grant alone."""
         return self._process_id != os.getpid()
 
+    def require_granted(self) -> None:
+        """Waits for the scope, and raises if it was not granted."""
+        try:
+            self.granted.result()
+        except UsageError:
+            if _is_exiting:
+                # It ends a daemon thread without a traceback.
+                raise SystemExit from None
+            raise
+
+    def rank(self) -> tuple[str, int]:
+        """The incarnation and the epoch."""
+        with translated():
+            return self._native.rank()
+
+    def certificate(self) -> str:
+        with translated():
+            return self._native.certificate()
+
+    def progress(self) -> None:
+        with translated():
+            self._native.progress()
+
     def loss(self) -> GrantLost | None:
         """Why the grant is lost. A guard's refusal counts most, since it says what to save."""
         try:
-            self.native.check()
+            with translated():
+                self._native.check()
         except GrantLost as lost:
             if not self._is_ended:
                 return self._cause or lost
@@ -68,13 +95,19 @@ class Lease:
             )
         return self._cause
 
+    def check(self) -> None:
+        loss = self.loss()
+        if loss is not None:
+            raise loss
+
     def lose(self, cause: GrantLost) -> None:
         self._cause = self._cause or cause
         self.is_over.set()
 
     def end(self) -> None:
         self._is_ended = True
-        self.native.end()
+        if not self.is_inherited:
+            self._native.end()
 
     def _forget(self, closed: Future[str]) -> None:
         _open.discard(self)
@@ -131,5 +164,11 @@ async def give_back_async(leases: Iterable[Lease], timeout: float | None = None)
         await asyncio.wait(closes, timeout=timeout)
 
 
-atexit.register(lambda: give_back(_open.copy(), GIVE_BACK_SECONDS))
+@atexit.register
+def _give_all_back() -> None:
+    global _is_exiting
+    _is_exiting = True
+    give_back(_open.copy(), GIVE_BACK_SECONDS)
+
+
 os.register_at_fork(after_in_child=_open.clear)

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Union
 
 from . import _native
-from ._errors import UsageError
+from ._errors import UsageError, translated
 
 #: Seconds, a timedelta, or text such as "30s".
 Duration = Union[float, timedelta, str]
@@ -58,7 +58,8 @@ def seconds(name: str, value: Duration, least: float = 0) -> float:
         try:
             result = float(value.lstrip("\ufeff"))
         except ValueError:
-            result = _native.parse_duration(name, value)
+            with translated():
+                result = _native.parse_duration(name, value)
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
         result = value
     else:
@@ -92,7 +93,8 @@ def whole(name: str, value: object, least: int, most: int) -> int:
 
 def scope(value: object) -> str:
     checked = text("scope", value)
-    _native.check_scope(checked)
+    with translated():
+        _native.check_scope(checked)
     return checked
 
 
@@ -105,7 +107,9 @@ def endpoints(given: str | Iterable[str] | None) -> list[str]:
 
 def path(name: str, given: Path | None) -> str | None:
     """The file that an argument names, or else epochctl's variable of that name."""
-    found = _variable(name.upper()) if given is None else os.fspath(given)
+    if given is not None and not isinstance(given, (str, bytes, os.PathLike)):
+        raise UsageError(f"{name} must be a path, not {type(given).__name__}")
+    found = _variable(name.upper()) if given is None else os.fsdecode(given)
     # Absolute, since a token file is read again for each call, also after a chdir.
     return None if found is None else os.path.abspath(os.path.expanduser(found))
 

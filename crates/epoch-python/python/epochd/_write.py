@@ -6,7 +6,7 @@ import hashlib
 from dataclasses import dataclass
 
 from . import _native, _settings
-from ._errors import UsageError
+from ._errors import UsageError, translated
 
 
 @dataclass(frozen=True)
@@ -46,7 +46,8 @@ class Write:
 
 def intent_id(value: object) -> str:
     checked = _settings.text("intent", value)
-    _native.check_intent(checked)
+    with translated():
+        _native.check_intent(checked)
     return checked
 
 

@@ -38,6 +38,9 @@ class SqlAlchemy(Driver):
         return bool((await self._pooled()).driver_connection.in_transaction)
 
     async def autocommits(self) -> bool:
+        if not self._given.in_transaction():
+            # As the next statement would. On SQLite, a listener may send the BEGIN from here.
+            await self._done(self._given.begin())
         pooled = await self._pooled()
         if self.is_sqlite:
             return sqlite_autocommits(pooled.driver_connection)

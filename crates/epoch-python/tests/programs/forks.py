@@ -1,0 +1,29 @@
+"""Forks inside a grant. The child is refused that grant, takes its own, and exits normally."""
+
+import os
+import sys
+import warnings
+
+import epochd
+
+# From 3.12, Python warns of every fork in a process with threads.
+warnings.simplefilter("ignore", DeprecationWarning)
+scope = sys.argv[1]
+
+with epochd.connect() as client, client.grant(scope) as g:
+    child = os.fork()
+    if child == 0:
+        try:
+            g.check()
+        except epochd.UsageError as error:
+            print(error)
+        try:
+            client.grant(scope).__enter__()
+        except epochd.ScopeHeld:
+            print("held by the parent")
+        with client.grant(f"{scope}/child") as own:
+            print(own.holder.endswith(f":{os.getpid()}"))
+        # Through both blocks and the exit handlers.
+        sys.exit(0)
+    print("child ended with", os.waitpid(child, 0)[1])
+    input()

@@ -1,0 +1,52 @@
+"""The examples of the page "Use it from Python". Its first pattern is the story's worker."""
+
+from __future__ import annotations
+
+import asyncio
+import runpy
+import sqlite3
+from contextlib import closing
+from typing import Any
+
+import asyncpg
+import psycopg
+import pytest
+import report_worker
+from support import EXAMPLES
+
+import epochd
+
+
+@pytest.mark.usefixtures("database_url")
+def test_the_first_lines_write_the_report(admin: psycopg.Connection[Any]) -> None:
+    for _ in range(2):
+        epoch = runpy.run_path(str(EXAMPLES / "write_report.py"))["g"].epoch
+        stored = admin.execute("SELECT body FROM report WHERE id = 'note'").fetchall()
+        assert stored == [(f"written at epoch {epoch}",)]
+
+
+def test_a_report_is_signed_once_and_retracted(
+    client: epochd.Client, database_url: str, scope: str, report_id: str
+) -> None:
+    async def retract() -> None:
+        connection = await asyncpg.connect(database_url)
+        await report_worker.retract(connection, report_id)
+        await connection.close()
+
+    with psycopg.connect(database_url, autocommit=True) as db:
+        read = "SELECT body FROM report WHERE id = %s"
+        report_worker.write_or_save(client, db, report_id, lambda: "text")
+        for _ in range(2):
+            with client.grant(scope) as g:
+                assert report_worker.sign(g, db, report_id, "me") == b"signed"
+        assert db.execute(read, [report_id]).fetchall() == [("text, by me",)]
+        asyncio.run(retract())
+        assert db.execute(read, [report_id]).fetchall() == []
+
+
+def test_the_sqlite_example_writes(client: epochd.Client, scope: str) -> None:
+    with client.grant(scope) as g, closing(sqlite3.connect(":memory:")) as db:
+        db.execute("CREATE TABLE report (id, body)")
+        for body in "ab":
+            report_worker.write_to_sqlite(g, db, body)
+        assert db.execute("SELECT body FROM report").fetchall() == [("a",), ("b",)]
