@@ -270,7 +270,7 @@ RETURNS void LANGUAGE plpgsql AS $$
 #variable_conflict use_variable
 BEGIN
     DELETE FROM epoch_guard.intent i
-    WHERE i.scope = scope
+    WHERE i.scope = scope AND i.number < newest
         AND i.number < (SELECT min(o.number) FROM epoch_guard.intent o WHERE o.scope = scope) + 128
         AND (i.number <= newest - config.intents_per_scope
             OR i.recorded_at < clock_timestamp() - config.intent_age);
@@ -294,8 +294,16 @@ BEGIN
     END IF;
     locked := epoch_guard.lock_fence(certificate, scope, 'write', config, intent, payload_sha256);
     fence := locked.fence;
+    replayed := false;
+    revision := fence.revision + 1;
     IF intent IS NOT NULL THEN
-        SELECT * INTO recorded FROM epoch_guard.intent i WHERE i.scope = scope AND i.intent = intent;
+        INSERT INTO epoch_guard.intent VALUES (scope, intent, fence.intents + 1, revision,
+            pg_current_xact_id(), clock_timestamp(), payload_sha256)
+        ON CONFLICT ON CONSTRAINT intent_pkey DO NOTHING;
+        IF NOT FOUND THEN
+            SELECT * INTO STRICT recorded FROM epoch_guard.intent i
+            WHERE i.scope = scope AND i.intent = intent;
+        END IF;
     END IF;
 
     -- A replay comes before the revision check, because the first try has moved the revision on.
@@ -323,28 +331,24 @@ BEGIN
                 'expected_revision', expected_revision, 'revision', fence.revision));
     END IF;
 
-    replayed := false;
-    revision := fence.revision + 1;
     UPDATE epoch_guard.fence f SET revision = revision,
         intents = f.intents + (intent IS NOT NULL)::integer,
         admitted_by = pg_current_xact_id(), admitted_in = config.database_id
     WHERE f.scope = scope;
-    IF intent IS NOT NULL THEN
-        IF fence.intents % 64 = 63 THEN
-            PERFORM epoch_guard.forget_intents(scope, fence.intents + 1, config);
-        END IF;
-        INSERT INTO epoch_guard.intent VALUES (scope, intent, fence.intents + 1, revision,
-            pg_current_xact_id(), clock_timestamp(), payload_sha256);
+    IF intent IS NOT NULL AND fence.intents % 64 = 63 THEN
+        PERFORM epoch_guard.forget_intents(scope, fence.intents + 1, config);
     END IF;
 END $$;
 
 -- Admits one write to `scope` in the caller's transaction, and locks the fence until it ends.
 -- If `replayed` comes back true, the intent took effect before: skip the write, and commit.
+-- enable_seqscan: a scan of a small table would make all SERIALIZABLE writers conflict.
 CREATE FUNCTION epoch_guard.admit(
     certificate text, scope text, intent text DEFAULT NULL, payload text DEFAULT NULL,
     expected_revision bigint DEFAULT NULL, payload_sha256 bytea DEFAULT NULL,
     OUT replayed boolean, OUT revision bigint, OUT outcome bytea
-) LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+) LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
 #variable_conflict use_variable
 DECLARE
     until timestamptz;
@@ -385,7 +389,8 @@ END $$;
 
 -- Stores what a replay of the intent returns.
 CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome bytea) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
 #variable_conflict use_variable
 DECLARE
     bytes_max CONSTANT integer := (SELECT c.outcome_bytes FROM epoch_guard.config c WHERE c.single);
@@ -415,7 +420,8 @@ $$;
 -- The barrier: raises the fence without a write. It opens no protected table.
 CREATE FUNCTION epoch_guard.advance(
     certificate text, scope text, OUT raised boolean, OUT incarnation uuid, OUT epoch bigint
-) LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+) LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
 BEGIN
     SELECT l.raised, (l.fence).incarnation, (l.fence).epoch INTO raised, incarnation, epoch
     FROM epoch_guard.lock_fence(

@@ -6,7 +6,8 @@ INSERT INTO epoch_guard.migration VALUES (5, true);
 -- It is the WHEN condition of the row triggers. It never returns true, so no event is queued,
 -- however many rows a statement changes.
 CREATE FUNCTION epoch_guard.require_admission(scope text, new_scope text) RETURNS boolean
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
 #variable_conflict use_variable
 BEGIN
     PERFORM FROM epoch_guard.fence f WHERE f.scope = scope
@@ -64,7 +65,9 @@ BEGIN
             terms := terms || quote_literal(replace(replace(piece[1], '{{', '{'), '}}', '}'));
             CONTINUE;
         END IF;
-        SELECT attname, base.oid::regtype AS type, base.typcategory AS category INTO attribute
+        SELECT attname, base.oid::regtype AS type, base.typcategory AS category,
+            attcollation NOT IN (0, '"default"'::regcollation) AS has_collation
+        INTO attribute
         FROM pg_attribute
             JOIN pg_type own ON own.oid = atttypid
             JOIN pg_type base ON base.oid = coalesce(nullif(own.typbasetype, 0), own.oid)
@@ -80,7 +83,9 @@ BEGIN
                 || format('to_char(%s.%I::timestamp, %L)', row_name, attribute.attname, 'YYYY-MM-DD');
         ELSIF attribute.category IN ('S', 'E', 'B')
             OR attribute.type = ANY ('{int2, int4, int8, numeric, uuid}'::regtype[]) THEN
-            terms := terms || format('%s.%I::text COLLATE "C"', row_name, attribute.attname);
+            -- Scopes compare byte by byte, also if the column ignores case.
+            terms := terms || format('%s.%I::text%s', row_name, attribute.attname,
+                CASE WHEN attribute.has_collation THEN ' COLLATE "C"' END);
         ELSE
             -- With TimeZone or extra_float_digits, a writer could choose the row's scope.
             PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'template',

@@ -211,3 +211,33 @@ async fn intents_outcomes_and_refusals_are_bounded() -> Result<()> {
     ];
     expect(&postgres, "app", &before, &cases).await
 }
+
+#[tokio::test]
+async fn serializable_writers_of_different_scopes_do_not_conflict() -> Result<()> {
+    let postgres = guarded(&first_bundle(now_s())).await?;
+    let table = format!(
+        "CREATE TABLE log (scope text); SELECT epoch_guard.protect('log', '{{scope}}');
+        {}; {}; ANALYZE",
+        admit("a"),
+        admit("b")
+    );
+    postgres.psql("test", "db", &table).await?.says(0, &[])?;
+    let mut writers = Vec::new();
+    for scope in ["a", "b"] {
+        let writer = super::connect(&postgres.url("test", "db")).await?;
+        let write = format!(
+            "BEGIN ISOLATION LEVEL SERIALIZABLE; {};
+            SELECT epoch_guard.admit('{}', '{scope}', 'intent'); INSERT INTO log VALUES ('{scope}')",
+            admit(scope),
+            certificate(scope, 1),
+        );
+        writer.batch_execute(&write).await?;
+        writers.push(writer);
+    }
+    for writer in writers {
+        writer.batch_execute("COMMIT").await?;
+    }
+    let rows = postgres.psql("test", "db", "TABLE log").await?;
+    assert_eq!(rows.stdout, "a\nb\n");
+    Ok(())
+}
