@@ -56,6 +56,15 @@ impl Bug {
                 return refused(error);
             }
         };
+        if done.replayed {
+            transaction.commit().await?;
+            return admitted(done);
+        }
+        if let Some(intent) = write.intent {
+            guard
+                .finish(&mut transaction, write.scope, &intent.id, &change.outcome)
+                .await?;
+        }
         if self == Self::CompareOutside {
             transaction.commit().await?;
             transaction = connection.begin(Isolation::ReadCommitted).await?;
@@ -87,31 +96,35 @@ fn replaced(old: &str, new: &str) -> String {
     )
 }
 
-/// Runs one case after `sql`. It must fail, and say all of `words`.
-fn fails(case: &str, sql: &str, bug: Option<Bug>, words: &[&str]) -> Result<()> {
-    let suite = Suite::new().map_err(any)?.only(&[case]);
+/// Runs these cases after `sql`. Each must fail, and say all of `words`.
+fn fails(cases: &[&str], sql: &str, bug: Option<Bug>, words: &[&str]) -> Result<()> {
+    let suite = Suite::new().map_err(any)?.only(cases);
     let server = Server::start(&suite.pin(), suite.bundle(), Route::Direct)?;
     server.as_superuser(sql)?;
     let mut notes = Notes::<Client>::new(&server, Isolation::ReadCommitted);
     notes.bug = bug;
     let report = suite.run(&notes);
-    let mut failures = report.failures();
-    let caught = failures.any(|(name, why)| name == case && words.iter().all(|w| why.contains(w)));
-    ensure!(caught && !report.passed(), "{report}");
+    let failures = report.failures();
+    let caught = failures.filter(|(_, why)| words.iter().all(|word| why.contains(word)));
+    ensure!(
+        caught.map(|(name, _)| name).eq(cases.iter().copied()),
+        "{report}"
+    );
+    ensure!(!report.passed());
     Ok(())
 }
 
 #[test]
-fn a_compare_outside_the_transaction_fails_takeover_at_every_step() -> Result<()> {
+fn a_compare_outside_the_transaction_fails_the_races() -> Result<()> {
     // The table's triggers would stop this bug by themselves.
     let sql = "SELECT epoch_guard.unprotect('note')";
     let bug = Some(Bug::CompareOutside);
-    fails(
+    let cases = [
         "takeover at every step",
-        sql,
-        bug,
-        &["a late write changed"],
-    )
+        "race on the first write",
+        "interleavings",
+    ];
+    fails(&cases, sql, bug, &["a late write changed"])
 }
 
 #[test]
@@ -122,7 +135,7 @@ fn a_strict_comparison_of_epochs_fails_both_arrival_orders() -> Result<()> {
         "NOT raised AND NOT (fence.incarnation, fence.epoch) < (claims.incarnation, claims.epoch)",
     );
     let words = ["renewed", "found Refused { reason: EpochSuperseded"];
-    fails("both arrival orders", &sql, None, &words)
+    fails(&["both arrival orders"], &sql, None, &words)
 }
 
 #[test]
@@ -131,7 +144,7 @@ fn an_intent_recorded_after_the_commit_fails_crash_at_every_step() -> Result<()>
         GRANT ALL ON late_intent TO app";
     let words = ["the retry", "found Admitted { revision: 2"];
     let bug = Some(Bug::IntentAfterCommit);
-    fails("crash at every step", sql, bug, &words)
+    fails(&["crash at every step"], sql, bug, &words)
 }
 
 #[test]
@@ -141,7 +154,7 @@ fn a_scope_taken_from_the_certificate_fails_another_scope() -> Result<()> {
         "scope := claims.scope; PERFORM epoch_guard.demand(claims.scope = scope",
     );
     let words = ["a certificate for", "found Admitted"];
-    fails("another scope", &sql, None, &words)
+    fails(&["another scope"], &sql, None, &words)
 }
 
 #[test]
@@ -155,11 +168,11 @@ fn a_fence_deleted_with_the_data_fails_deleted_and_recreated_rows() -> Result<()
         CREATE CONSTRAINT TRIGGER tidy AFTER DELETE ON note INITIALLY DEFERRED
             FOR EACH ROW EXECUTE FUNCTION tidy()";
     let words = ["the late write after the delete", "found Admitted"];
-    fails("deleted and recreated rows", sql, None, &words)
+    fails(&["deleted and recreated rows"], sql, None, &words)
 }
 
 #[test]
 fn a_refusal_recorded_before_the_rollback_fails_refusal_kept() -> Result<()> {
     let words = ["the refusals kept", "found []"];
-    fails("refusal kept", "", Some(Bug::RefusalRolledBack), &words)
+    fails(&["refusal kept"], "", Some(Bug::RefusalRolledBack), &words)
 }
