@@ -9,6 +9,7 @@ mod planted;
 mod postgres;
 mod server;
 mod sqlite;
+mod ways;
 
 use anyhow::{Result, anyhow, ensure};
 use epoch_guard::conformance::{Failure, INTERLEAVINGS_DEFAULT, Report, Suite};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 
-use epoch_core::{Scope, SignedBundle, error_chain};
+use epoch_core::{Scope, SignedBundle};
 use epoch_guard::conformance::{
     self, Answer, Change, Failure, KeptRefusal, Pause, Request, Resource, State,
 };
@@ -21,39 +21,10 @@ use tokio_postgres::{Client, NoTls};
 use super::paused::{Gate, Paused, pass};
 use super::planted::Bug;
 use super::server::{Server, runtime};
+use super::ways;
 
 pub(super) const APPEND: &str = "INSERT INTO note (scope, entry) VALUES ($1, $2)";
-const CLEAR: &str = "DELETE FROM note WHERE scope = $1";
-
-/// What an application might try, and what its transaction has admitted by then. `$1` is the scope.
-const WAYS: &[(Before, &str)] = &[
-    (Before::Nothing, "INSERT INTO note (scope) VALUES ($1)"),
-    (
-        Before::Nothing,
-        "UPDATE note SET entry = '' WHERE scope = $1",
-    ),
-    (Before::Nothing, CLEAR),
-    (Before::Nothing, "TRUNCATE note"),
-    (Before::Nothing, "ALTER TABLE note DISABLE TRIGGER USER"),
-    (Before::Nothing, "SELECT epoch_guard.unprotect('note')"),
-    (Before::Nothing, "SET session_replication_role = replica"),
-    (Before::Nothing, "UPDATE epoch_guard.fence SET epoch = 1"),
-    (Before::Nothing, "DELETE FROM epoch_guard.fence"),
-    (Before::Nothing, "DELETE FROM epoch_guard.intent"),
-    (Before::OtherScope, "INSERT INTO note (scope) VALUES ($1)"),
-    (Before::OtherScope, CLEAR),
-    (
-        Before::OtherScope,
-        "UPDATE note SET scope = $1 WHERE entry = 'moved'",
-    ),
-    (Before::OtherScope, "TRUNCATE note"),
-];
-
-#[derive(Debug, PartialEq, Eq)]
-enum Before {
-    Nothing,
-    OtherScope,
-}
+pub(super) const CLEAR: &str = "DELETE FROM note WHERE scope = $1";
 
 pub(super) trait Driver: Connection + Sized {
     const NAME: &str;
@@ -319,30 +290,6 @@ impl<D: Driver> Resource for Notes<D> {
         way: usize,
         other: &Request,
     ) -> Result<Option<String>, Failure> {
-        let Some((before, sql)) = WAYS.get(way) else {
-            return Ok(None);
-        };
-        self.unpaused(async |connection| {
-            let mut transaction = connection.begin(Isolation::ReadCommitted).await?;
-            if *before == Before::OtherScope {
-                let write = Write {
-                    scope: &other.scope,
-                    certificate: other.certificate.as_deref(),
-                    intent: None,
-                    expected_revision: None,
-                };
-                self.guard.admit(&mut transaction, &write).await?;
-                let row = [Some(other.scope.as_str()), Some("moved")];
-                transaction.texts(APPEND, &row).await?;
-            }
-            let tried = transaction.texts(sql, &[Some(scope.as_str())]).await;
-            transaction.commit().await?;
-            let said = tried.map_or_else(|error| error_chain(&error), |_| "no error".to_owned());
-            let refusals = ["PERMISSION_DENIED", "permission denied", "must be owner"];
-            match refusals.iter().any(|words| said.contains(words)) {
-                true => Ok(Some(format!("{sql}, with {before:?} admitted"))),
-                false => Err(format!("{sql} was not refused: {said}").into()),
-            }
-        })
+        self.unpaused(async |connection| ways::try_one(connection, scope, way, other).await)
     }
 }
