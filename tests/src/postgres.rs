@@ -36,6 +36,7 @@ pub struct PgBouncer {
 #[derive(Debug)]
 struct Server {
     child: Child,
+    stop: Signal,
     ports: Ports,
     folder: TempDir,
 }
@@ -70,12 +71,18 @@ fn open_folder() -> Result<TempDir> {
 }
 
 impl Server {
-    async fn start(mut command: process::Command, ports: Ports, folder: TempDir) -> Result<Self> {
+    async fn start(
+        mut command: process::Command,
+        stop: Signal,
+        ports: Ports,
+        folder: TempDir,
+    ) -> Result<Self> {
         let log = File::create(folder.path().join("log"))?;
         let child = command.stdout(log.try_clone()?).stderr(log).spawn();
         let child = child.with_context(|| format!("{command:?}: run scripts/prerequisites"))?;
         let server = Self {
             child,
+            stop,
             ports,
             folder,
         };
@@ -101,8 +108,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Unlike SIGKILL, this lets PostgreSQL end its children and free its shared memory.
-        if kill_process(Pid::from_child(&self.child), Signal::QUIT).is_ok() {
+        if kill_process(Pid::from_child(&self.child), self.stop).is_ok() {
             drop(self.child.wait());
         }
     }
@@ -140,7 +146,8 @@ impl Postgres {
         let mut server = unprivileged(&program("postgres"), &folder);
         server.args(["-D", "data", "-F", "-h", "127.0.0.1", "-k", "", "-p"]);
         server.arg(ports.client().to_string());
-        let server = Server::start(server, ports, folder).await?;
+        // Unlike SIGKILL, this lets PostgreSQL end its children and free its shared memory.
+        let server = Server::start(server, Signal::QUIT, ports, folder).await?;
         Ok(Self { server })
     }
 
@@ -220,7 +227,7 @@ ignore_startup_parameters = extra_float_digits
         let program = Some(debian).filter(|path| path.exists());
         let mut server = unprivileged(program.unwrap_or(Path::new("pgbouncer")), &folder);
         server.arg("pgbouncer.ini");
-        let server = Server::start(server, ports, folder).await?;
+        let server = Server::start(server, Signal::KILL, ports, folder).await?;
         Ok(PgBouncer { server })
     }
 }
