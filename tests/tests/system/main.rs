@@ -37,5 +37,6 @@ mod story;
 mod surface;
 mod tls;
 mod trust;
+mod typescript;
 mod upgrade;
 mod watch;

@@ -112,6 +112,7 @@ fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
     let mut sources = String::new();
     for folder in [
         EXAMPLES,
+        &format!("{EXAMPLES}/typescript"),
         &format!("{ROOT}/tests/interop"),
         &format!("{ROOT}/tests/src"),
     ] {
@@ -124,7 +125,7 @@ fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
     // The pages write `:scope` where psycopg wants `%(scope)s`, and the drivers begin and commit.
     let sql = sources.replace("%(", ":").replace(")s", "") + "BEGINCOMMIT";
     for page in Page::all()? {
-        for code in ["python", "js", "rust"]
+        for code in ["python", "js", "ts", "rust"]
             .iter()
             .flat_map(|kind| page.blocks(kind))
         {
