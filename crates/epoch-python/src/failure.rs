@@ -75,7 +75,6 @@ impl From<Error> for Failure {
         };
         // The client's own advice is about request ids, which Python callers never see.
         let next_step = match reason {
-            Some(Reason::ScopeHeld | Reason::WaitExpired) => "try again later, or give more `wait`",
             None | Some(Reason::NoLeader | Reason::NoQuorum | Reason::SessionExpired)
                 if kind.is_some() =>
             {

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import os
 import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -46,7 +48,10 @@ def test_an_error_in_the_block_comes_out_and_frees_the_scope(
 def test_a_scope_that_stays_held_is_refused(
     client: epochd.Client, scope: str, wait: float | str
 ) -> None:
-    with client.grant(scope), pytest.raises(epochd.ScopeHeld, match="more `wait`") as held:
+    with (
+        client.grant(scope),
+        pytest.raises(epochd.ScopeHeld, match=f"{scope}.*`wait`") as held,
+    ):
         client.grant(scope, wait=wait).__enter__()
     assert held.value.retryable
 
@@ -107,6 +112,22 @@ def test_closing_the_client_ends_its_grants_and_waits(scope: str) -> None:
         waiter.result()
     with pytest.raises(epochd.UsageError, match="closed"):
         client.grant(scope).__enter__()
+
+
+def test_closed_clients_leave_no_connections_behind(scope: str) -> None:
+    def use() -> None:
+        with epochd.connect() as client, client.grant(scope):
+            pass
+
+    use()
+    before = len(os.listdir("/proc/self/fd"))
+    gc.disable()
+    try:
+        for _ in range(5):
+            use()
+        until(lambda: len(os.listdir("/proc/self/fd")) <= before)
+    finally:
+        gc.enable()
 
 
 def test_the_current_grant_is_the_innermost_one(client: epochd.Client, scope: str) -> None:

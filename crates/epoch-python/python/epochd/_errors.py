@@ -116,14 +116,16 @@ def from_json(text: str) -> Error:
     """The exception for an error detail of the native module or of the PostgreSQL guard."""
     detail = json.loads(text)
     kind = _BY_KIND.get(detail.pop("kind", None)) or _BY_REASON.get(detail.get("reason"), Error)
-    parts = [detail["message"], detail.get("next_step")]
+    parts = [detail["message"]]
+    if (detail.get("next_step") or "") not in detail["message"]:
+        parts.append(detail["next_step"])
     if kind is GrantLost:
         parts.append("stop, and save unwritten work outside the scope")
     elif kind is Superseded and detail.get("intent_recorded"):
         parts.append("this write is already stored: save only what came after it")
     elif kind is Superseded:
         parts.append("nothing of this transaction is stored: save its content outside the scope")
-    message = "; ".join(part for part in parts if part)
+    message = "; ".join(parts)
     return kind(f"{detail['reason']}: {message}" if issubclass(kind, Refused) else message, detail)
 
 

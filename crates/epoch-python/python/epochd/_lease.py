@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from . import _native
 from ._calls import awaitable, calls
 from ._cluster import Cluster
-from ._errors import GrantLost, UsageError, translated
+from ._errors import GrantLost, ScopeHeld, UsageError, translated
 from ._settings import Duration, Terms, seconds
 
 #: How long an interrupt or the interpreter's exit waits for scopes to be given back, in seconds.
@@ -23,8 +23,8 @@ GIVE_BACK_SECONDS = 3.0
 
 log = logging.getLogger("epochd")
 
-#: The leases of this process whose session may still be open.
-_open: set[Lease] = set()
+#: The leases of this process whose session may still be open, by the future of its close.
+_open: dict[Future[str], Lease] = {}
 _is_exiting = False
 
 
@@ -48,9 +48,11 @@ class Lease:
         # First, so that nobody waits for the close of a lease that never began.
         with translated():
             self.cluster.native.hold(self._native, self.terms, self._tickets)
-        _open.add(self)
-        self.lost.add_done_callback(lambda _: self.is_over.set())
-        self.closed.add_done_callback(self._forget)
+        _open[self.closed] = self
+        # No callback refers to the lease: a cycle would keep a closed client's connections open.
+        is_over = self.is_over
+        self.lost.add_done_callback(lambda _: is_over.set())
+        self.closed.add_done_callback(_forget)
 
     @property
     def is_inherited(self) -> bool:
@@ -61,6 +63,15 @@ class Lease:
         """Waits for the scope, and raises if it was not granted."""
         try:
             self.granted.result()
+        except ScopeHeld as held:
+            # The cluster's own words are about request ids, and do not name the scope.
+            is_delayed = held.reason == "LOCK_DELAYED"
+            state = "is in its last holder's lock delay" if is_delayed else "has another holder"
+            raise ScopeHeld(
+                f"{self.terms.scope!r} {state}, after a wait of {self.terms.wait:g} s; "
+                "try again later, or give more `wait`",
+                held.detail,
+            ) from None
         except UsageError:
             if _is_exiting:
                 # It ends a daemon thread without a traceback.
@@ -109,14 +120,11 @@ class Lease:
         if not self.is_inherited:
             self._native.end()
 
-    def _forget(self, closed: Future[str]) -> None:
-        _open.discard(self)
-        if closed.exception() is not None:
-            log.warning(
-                "%r was not given back, and is freed when its TTL ends: %s",
-                self.terms.scope,
-                closed.exception(),
-            )
+
+def _forget(closed: Future[str]) -> None:
+    scope, error = _open.pop(closed).terms.scope, closed.exception()
+    if error is not None:
+        log.warning("%r was not given back, and is freed when its TTL ends: %s", scope, error)
 
 
 class Lost:
@@ -141,7 +149,7 @@ class Lost:
 
 
 def leases_of(cluster: Cluster) -> list[Lease]:
-    return [lease for lease in _open.copy() if lease.cluster is cluster]
+    return [lease for lease in _open.copy().values() if lease.cluster is cluster]
 
 
 def give_back(leases: Iterable[Lease], timeout: float | None = None) -> None:
@@ -168,7 +176,7 @@ async def give_back_async(leases: Iterable[Lease], timeout: float | None = None)
 def _give_all_back() -> None:
     global _is_exiting
     _is_exiting = True
-    give_back(_open.copy(), GIVE_BACK_SECONDS)
+    give_back(_open.copy().values(), GIVE_BACK_SECONDS)
 
 
 os.register_at_fork(after_in_child=_open.clear)
