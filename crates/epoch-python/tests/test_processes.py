@@ -94,13 +94,13 @@ def test_ctrl_c_ends_a_wait_and_leaves_nothing_behind(
     assert worker.ends() == (0, "")
 
 
-def test_one_process_holds_a_thousand_grants(workers: Workers, scope: str) -> None:
-    ttl, idle_seconds = ("10", "30") if IS_LONG else ("60", "0.1")
-    worker = workers.start("many.py", scope, "1000", ttl, idle_seconds)
+def test_one_process_holds_many_grants(workers: Workers, scope: str) -> None:
+    count, ttl, idle_seconds = (1000, "10", "30") if IS_LONG else (100, "60", "0.1")
+    worker = workers.start("many.py", scope, str(count), ttl, idle_seconds)
     costs = json.loads(worker.says())
     print(costs)
     assert costs["threads"] < 10
-    assert held_under(scope) == 1000
+    assert held_under(scope) == count
     worker.go_on()
     assert worker.ends() == (0, "")
     assert held_under(scope) == 0

@@ -82,7 +82,7 @@ fn lay_out(package: &Path) -> Result<()> {
 /// `PYTEST_ADDOPTS="-k story -s"` selects tests and shows what they print.
 #[tokio::test]
 async fn the_package_passes_its_suite() -> Result<()> {
-    // A burst of 1,000 acquires must not cost the debug build's leader its lead.
+    // Slow elections: the debug build's leader must keep its lead beside a worker that spins.
     let cluster = Cluster::start_with(&["--heartbeat-ms", "200", "--election-ms", "1000"]);
     let (mut cluster, postgres) = tokio::try_join!(cluster, Postgres::start())?;
     let chain = run_epochctl(&cluster.endpoints(), &["key", "bundle"]).await?;

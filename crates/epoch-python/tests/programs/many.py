@@ -10,6 +10,8 @@ from typing import Any
 
 import epochd
 
+CALLS_AT_ONCE = 25
+
 scope, count, ttl, idle_seconds = sys.argv[1], int(sys.argv[2]), sys.argv[3], float(sys.argv[4])
 
 
@@ -21,11 +23,17 @@ def resident_mib() -> float:
 async def main() -> None:
     held: asyncio.Queue[None] = asyncio.Queue()
     release = asyncio.Event()
+    # A burst of all calls at once would test the debug build of the cluster, not this process.
+    turns = asyncio.Semaphore(CALLS_AT_ONCE)
 
     async def hold(number: int) -> None:
+        await turns.acquire()
         async with client.grant(f"{scope}/{number}"):
+            turns.release()
             held.put_nowait(None)
             await release.wait()
+            await turns.acquire()
+        turns.release()
 
     async def all_held() -> None:
         for _ in range(count):
