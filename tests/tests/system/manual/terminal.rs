@@ -27,9 +27,6 @@ pub(super) enum Folder {
     Checkout,
     /// The same, with a new PostgreSQL server.
     Database,
-    /// The same, after the first block of "Protect a PostgreSQL table".
-    #[expect(dead_code, reason = "no page uses it yet")]
-    Protected,
     /// An empty one. The page starts its own nodes.
     Empty,
 }
@@ -48,12 +45,9 @@ pub(super) async fn follow(page: &Page, folder: Folder) -> Result<()> {
         std::os::unix::fs::symlink(Path::new(ROOT).join("crates"), work.join("crates"))?;
         commands += START_DEV;
     }
-    if matches!(folder, Folder::Protected) {
-        commands.extend(Page::named("postgres.md")?.blocks("sh").next());
-    }
     commands.extend(page.blocks("sh"));
     let postgres = match folder {
-        Folder::Database | Folder::Protected => Some(database().await?),
+        Folder::Database => Some(database().await?),
         Folder::Checkout | Folder::Empty => None,
     };
     if let Some(postgres) = &postgres {
