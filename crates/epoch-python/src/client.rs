@@ -120,6 +120,16 @@ impl Client {
         Ok(())
     }
 
+    /// Answers with a fresh certificate, which the lease keeps.
+    fn certify(&self, lease: &Lease, ticket: Ticket) -> Result<(), Failure> {
+        let (inner, grant) = (Arc::clone(self.0.get()?), lease.grant()?.clone());
+        self.0.get()?.runtime.spawn(async move {
+            let fresh = grant.certify().await.map(|fresh| fresh.to_string());
+            inner.mailbox.post(ticket, fresh.map_err(Failure::from));
+        });
+        Ok(())
+    }
+
     /// Verifies a certificate. The failure says `needs_bundles` if a fresh chain may help.
     fn verify(&self, token: &str, now_ms: u64) -> Result<Certificate, Failure> {
         let verifier = self.0.get()?.verifier.lock();

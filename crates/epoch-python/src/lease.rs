@@ -122,7 +122,7 @@ impl Lease {
         Ok(&self.0.get()?.0)
     }
 
-    fn grant(&self) -> Result<&Grant, Failure> {
+    pub(crate) fn grant(&self) -> Result<&Grant, Failure> {
         let grant = self.state()?.grant.get();
         grant.ok_or_else(|| Failure::usage("the scope is not granted yet"))
     }

@@ -254,4 +254,4 @@ def test_a_connection_that_would_never_commit_is_refused(url: str) -> None:
 def test_langgraph_is_an_optional_extra() -> None:
     program = "import sys; sys.modules['langgraph'] = None; import epochd; import epochd.langgraph"
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert "pip install 'epochd[langgraph]'" in ran.stderr.splitlines()[-1]
+    assert "extra [langgraph]" in ran.stderr.splitlines()[-1]

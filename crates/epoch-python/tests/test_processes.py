@@ -78,6 +78,7 @@ def test_an_exit_with_open_grants_is_clean_and_frees_them(workers: Workers, scop
     worker.go_on()
     assert worker.ends() == (0, "")
     assert held_under(scope) == 0
+    assert holder_of(f"loop/{scope}") is None
 
 
 def test_ctrl_c_ends_a_wait_and_leaves_nothing_behind(

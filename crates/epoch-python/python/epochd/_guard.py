@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 from ._drivers import Driver
 from ._errors import Error, GrantLost, Refused, UsageError
@@ -32,6 +32,7 @@ class Guard(ABC):
                 "the connection is in a transaction already; commit or roll it back first, or "
                 "call admit() in it"
             )
+        await self._before_transaction()
         async with self.driver.transaction():
             yield await self.admit(write)
 
@@ -49,6 +50,14 @@ class Guard(ABC):
                 return await self._advance()
         async with self.driver.transaction(), self._all_or_nothing(None):
             return await self._advance()
+
+    async def _renew_certificate(self) -> None:
+        """For a certificate whose key was retired. If that fails, the guard refuses the old one."""
+        with suppress(Error):
+            self.certificate = await self.driver.result(self.lease.certify())
+
+    async def _before_transaction(self) -> None:  # noqa: B027 - most databases need nothing
+        """Does what is better committed apart from the caller's work."""
 
     async def _require_transaction(self) -> None:
         if await self.driver.autocommits():

@@ -8,13 +8,14 @@ from typing import Any
 
 from . import _native
 from ._drivers import Row
-from ._errors import NotReady, Refused, from_json
+from ._errors import Error, NotReady, Refused, from_json
 from ._guard import Guard
 from ._write import Admission, Write
 
 _ADMIT = """admit(CAST(:certificate AS text), CAST(:scope AS text), intent => CAST(:intent AS text),
     expected_revision => CAST(:revision AS bigint), payload_sha256 => CAST(:digest AS bytea))"""
 _ADVANCE = "advance(CAST(:certificate AS text), CAST(:scope AS text))"
+_NEEDS_BUNDLES = "needs_bundles(CAST(:certificate AS text))"
 _FINISH = "finish(CAST(:scope AS text), CAST(:intent AS text), CAST(:outcome AS bytea))"
 # JSON goes as text, whatever codec the caller has set for jsonb.
 _IMPORT = "import_bundles(CAST(CAST(:chain AS text) AS jsonb))"
@@ -32,7 +33,7 @@ _NOT_INSTALLED = "the guard is not installed in schema {schema}; run `epochctl g
 _CAUSES = {
     "3F000": _NOT_INSTALLED + ", or give connect() the guard_schema that it has",
     "42883": _NOT_INSTALLED + ", which also upgrades it",
-    "42501": "this role may not use the guard; have its owner run SELECT {schema}.allow('ROLE')",
+    "42501": "this role may not use the guard; allow it with `epochctl guard install --writer`",
 }
 
 
@@ -56,15 +57,32 @@ class PostgresGuard(Guard):
     async def _advance(self) -> bool:
         return bool((await self._present(_ADVANCE, scope=self.lease.terms.scope))[0])
 
+    async def _before_transaction(self) -> None:
+        """Imports a new key now. In the caller's transaction, other importers wait for its end."""
+        if self.lease.has_offered_keys:
+            return
+        self.lease.has_offered_keys = True
+        # `admit` meets the same error, and knows what to do about it.
+        with suppress(Error):
+            async with self.driver.transaction():
+                row = await self._call(_NEEDS_BUNDLES, certificate=self.certificate)
+                if row is not None and row[0]:
+                    await self._import_bundles()
+
+    async def _import_bundles(self) -> None:
+        chain = await self.driver.result(self.lease.cluster.fetch_chain())
+        await self._call(_IMPORT, chain=chain)
+        self._chain = chain
+
     async def _present(self, function: str, **values: Any) -> Row:
         """Calls a function that takes the certificate: in one round trip, if its key is known."""
-        schema = self.lease.cluster.schema
-        is_known = f"AND NOT {schema}.needs_bundles(CAST(:certificate AS text))"
+        is_known = f"AND NOT {self.lease.cluster.schema}.{_NEEDS_BUNDLES}"
         row = await self._call(function, is_known, certificate=self.certificate, **values)
         if row is None:
-            chain = await self.driver.result(self.lease.cluster.fetch_chain())
-            await self._call(_IMPORT, chain=chain)
-            self._chain = chain
+            await self._import_bundles()
+            row = await self._call(function, is_known, certificate=self.certificate, **values)
+        if row is None:
+            await self._renew_certificate()
             row = await self._call(function, certificate=self.certificate, **values)
         assert row is not None
         return row
@@ -79,7 +97,8 @@ class PostgresGuard(Guard):
         except Exception as error:
             state, detail = _diagnose(error)
             if state.startswith("ZE") and detail:
-                raise from_json(detail) from error
+                # The driver's error adds nothing, and may show the certificate.
+                raise from_json(detail) from None
             if state in _CAUSES:
                 message = _CAUSES[state].format(schema=schema)
                 raise NotReady(message, {"reason": "NOT_READY"}) from error

@@ -194,14 +194,19 @@ class SqliteGuard(Guard):
 
     async def _verify(self) -> _native.Certificate:
         cluster = self.lease.cluster
-        try:
-            self._verified = cluster.verify(self.certificate, _now_ms())
-        except CertificateInvalid as error:
-            if not error.detail["needs_bundles"]:
-                raise
-        if self._verified is None:
+
+        async def fetch_chain() -> None:
             await self.driver.result(cluster.fetch_chain())
-            self._verified = cluster.verify(self.certificate, _now_ms())
+
+        for remedy in (fetch_chain, self._renew_certificate):
+            try:
+                self._verified = cluster.verify(self.certificate, _now_ms())
+                return self._verified
+            except CertificateInvalid as error:
+                if not error.detail["needs_bundles"]:
+                    raise
+            await remedy()
+        self._verified = cluster.verify(self.certificate, _now_ms())
         return self._verified
 
     async def _roll_back(self) -> None:

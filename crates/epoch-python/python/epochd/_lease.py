@@ -26,6 +26,8 @@ log = logging.getLogger("epochd")
 #: The leases of this process whose session may still be open, by the future of its close.
 _open: dict[Future[str], Lease] = {}
 _is_exiting = False
+#: Held while a lease begins, so that the exit either sees it or prevents it.
+_starting = threading.RLock()
 
 
 class Lease:
@@ -39,16 +41,22 @@ class Lease:
         self._process_id = os.getpid()
         self._cause: GrantLost | None = None
         self._is_ended = False
+        #: Whether a database was already given the chance to import this grant's key.
+        self.has_offered_keys = False
         granted, self.granted = calls().expect()
         lost, self.lost = calls().expect()
         closed, self.closed = calls().expect()
         self._tickets = (granted, lost, closed)
 
     def start(self) -> None:
-        # First, so that nobody waits for the close of a lease that never began.
-        with translated():
-            self.cluster.native.hold(self._native, self.terms, self._tickets)
-        _open[self.closed] = self
+        with _starting:
+            if _is_exiting and threading.current_thread().daemon:
+                # Nobody would give this scope back. It ends the thread without a traceback.
+                raise SystemExit
+            # First, so that nobody waits for the close of a lease that never began.
+            with translated():
+                self.cluster.native.hold(self._native, self.terms, self._tickets)
+            _open[self.closed] = self
         # No callback refers to the lease: a cycle would keep a closed client's connections open.
         is_over = self.is_over
         self.lost.add_done_callback(lambda _: is_over.set())
@@ -86,6 +94,12 @@ class Lease:
     def certificate(self) -> str:
         with translated():
             return self._native.certificate()
+
+    def certify(self) -> Future[str]:
+        ticket, certificate = calls().expect()
+        with translated():
+            self.cluster.native.certify(self._native, ticket)
+        return certificate
 
     def progress(self) -> None:
         with translated():
@@ -175,8 +189,15 @@ async def give_back_async(leases: Iterable[Lease], timeout: float | None = None)
 @atexit.register
 def _give_all_back() -> None:
     global _is_exiting
-    _is_exiting = True
+    with _starting:
+        _is_exiting = True
     give_back(_open.copy().values(), GIVE_BACK_SECONDS)
 
 
-os.register_at_fork(after_in_child=_open.clear)
+def _after_fork() -> None:
+    global _starting
+    _open.clear()
+    _starting = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_after_fork)

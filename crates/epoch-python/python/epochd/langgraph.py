@@ -34,7 +34,7 @@ try:
     from psycopg.rows import DictRow, dict_row
 except ImportError as error:
     raise ImportError(
-        f"{error}; epochd.langgraph needs Python 3.11+ and `pip install 'epochd[langgraph]'`"
+        f"{error}; epochd.langgraph needs Python 3.11+ and the package's extra [langgraph]"
     ) from error
 
 from . import _checkpoints as shared

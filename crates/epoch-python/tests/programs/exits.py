@@ -1,6 +1,7 @@
 """Ends with open grants and waits: in a daemon thread, a generator and a task of a stopped loop."""
 
 import asyncio
+import contextlib
 import sys
 import threading
 from collections.abc import Iterator
@@ -17,6 +18,12 @@ def in_thread(name: str) -> None:
         held.release()
         while True:
             g.lost.wait(0.001)
+
+
+def in_loop() -> None:
+    while True:
+        with contextlib.suppress(epochd.GrantLost), client.grant(f"loop/{scope}", wait="1h"):
+            pass
 
 
 def in_generator() -> Iterator[None]:
@@ -40,6 +47,8 @@ loop.run_forever()
 loop.close()
 for name in ("thread", "main"):
     threading.Thread(target=in_thread, args=(name,), daemon=True).start()
+for _ in range(4):
+    threading.Thread(target=in_loop, daemon=True).start()
 held.acquire()
 print("holding")
 input()
