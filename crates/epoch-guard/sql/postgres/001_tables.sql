@@ -220,6 +220,9 @@ DECLARE
     command text;
 BEGIN
     FOR command IN
+        SELECT 'GRANT USAGE ON SCHEMA epoch_guard TO PUBLIC'
+        WHERE NOT has_schema_privilege('public', 'epoch_guard'::regnamespace, 'USAGE')
+        UNION ALL
         SELECT format('REVOKE %s ON %s FROM %s CASCADE', privilege, target, grantee)
         FROM epoch_guard.excess_privileges
         UNION ALL
@@ -234,6 +237,5 @@ BEGIN
     END LOOP;
 END $$;
 
-GRANT USAGE ON SCHEMA epoch_guard TO PUBLIC;
 CALL epoch_guard.set_privileges();
 COMMIT;

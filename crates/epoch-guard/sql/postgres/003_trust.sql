@@ -78,8 +78,13 @@ BEGIN
     BEGIN
         object := epoch_guard.strict_json(
             convert_from(epoch_guard.from_base64url(encoded), 'UTF8')::json);
-    EXCEPTION WHEN data_exception OR case_not_found OR statement_too_complex THEN
-        object := NULL;
+    EXCEPTION
+        WHEN untranslatable_character THEN
+            PERFORM epoch_guard.demand(false, 'encoding',
+                'a name in it cannot be stored in the encoding ' || getdatabaseencoding(),
+                'use a database in UTF8, or other names for the scope and the holder');
+        WHEN data_exception OR case_not_found OR statement_too_complex THEN
+            object := NULL;
     END;
     PERFORM epoch_guard.demand(jsonb_typeof(object) = 'object', 'malformed',
         'the header or payload is not a JSON object in base64url');
@@ -221,7 +226,7 @@ BEGIN
     ELSIF config.root IS NOT NULL AND replace IS NOT TRUE THEN
         PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'other_pin',
             format('the guard has another pin, of the cluster %s', config.cluster),
-            'check the pin; to replace it, use `epochctl guard install --replace-pin`');
+            'check the pin; to replace it, run `epochctl guard install --pin PIN --replace-pin`');
     END IF;
     UPDATE epoch_guard.config SET generation = generation + 1, cluster = new_cluster,
         root = new_root, bundle = NULL, statement = NULL, keys = '{}' WHERE single;
@@ -237,7 +242,8 @@ BEGIN
         bundle -> 'iss' = to_jsonb('epochd:' || config.cluster)
             AND epoch_guard.as_32_bytes(bundle -> 'root') = config.root,
         'other_pin', format('the bundle is not from the pinned cluster %s', config.cluster),
-        'check the pin, and which cluster the bundles came from');
+        'check the endpoints; if the cluster was created anew, have the guard''s owner run '
+            || '`epochctl guard install --pin NEW_PIN --replace-pin`');
     PERFORM epoch_guard.demand(
         epoch_guard.has_only(bundle, 'iss', 'incarnation', 'sequence', 'root', 'iat', 'exp',
             'lifetime', 'max_age', 'keys')
@@ -388,6 +394,7 @@ DECLARE
     config epoch_guard.config;
     compact text;
     header bytea;
+    incarnation text;
 BEGIN
     SELECT * INTO config FROM epoch_guard.config c WHERE c.single;
     IF (epoch_guard.as_time(config.bundle -> 'exp') > clock_timestamp()) IS NOT TRUE THEN
@@ -396,7 +403,11 @@ BEGIN
     FOREACH compact IN ARRAY coalesce(string_to_array(left(certificate, 9 * 8193), ','), '{}') LOOP
         header := epoch_guard.from_base64url(split_part(compact, '.', 1));
         IF NOT config.keys ? substring(encode(header, 'escape') FROM '"kid":"([^"]*)"') THEN
-            RETURN true;
+            -- No bundle helps a certificate from before a restore of the cluster.
+            incarnation := substring(
+                encode(epoch_guard.from_base64url(split_part(compact, '.', 2)), 'escape')
+                FROM '"incarnation":"([^"]*)"');
+            RETURN (incarnation COLLATE "C" < config.bundle ->> 'incarnation') IS NOT TRUE;
         END IF;
     END LOOP;
     RETURN false;

@@ -17,7 +17,8 @@ BEGIN
             CASE WHEN scope IS NULL THEN 'the row has no scope, because a column of it is NULL'
                 ELSE format('this transaction has not admitted the row''s scope %s',
                     epoch_guard.shown(scope)) END,
-            'call epoch_guard.admit first, in the same transaction; after a replay, skip the write',
+            'acquire exactly this scope, and admit it first in the same transaction; '
+                || 'after a replay, skip the write',
             jsonb_build_object('operation', 'write', 'scope', left(scope, 512)));
     END IF;
     IF new_scope IS DISTINCT FROM scope THEN

@@ -42,7 +42,7 @@ BEGIN
             'use one of ' || (SELECT string_agg(s.name, ', ') FROM epoch_guard.settings s));
     END IF;
     IF name = 'outcome_bytes' THEN
-        value := pg_size_bytes(regexp_replace(value, '([km])i?b?$', '\1B', 'i'));
+        value := pg_size_bytes(regexp_replace(value, '([km])i?b?$', E'\\1B', 'i'));
     ELSIF name IN ('intents_per_scope', 'refusals') THEN
         value := translate(value, '_,', '');
     END IF;
@@ -117,6 +117,9 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT true, 'this database was restored, copied or promoted, and must be reseeded',
         'run `epochctl guard reseed`'
     FROM config WHERE NOT epoch_guard.is_seeded(database_id, timeline, trust_failover)
+    UNION ALL
+    SELECT false, 'no table is protected, so a writer can skip the guard', 'call epoch_guard.protect'
+    WHERE NOT EXISTS (SELECT FROM protected)
     UNION ALL
     SELECT false, format('the guard belongs to %s, a role that can log in', owner),
         'install it as a role without login (`--owner`), or keep applications from using this one'

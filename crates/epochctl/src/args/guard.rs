@@ -10,6 +10,7 @@ pub(crate) enum GuardCommand {
     /// Install or upgrade the guard, and import the cluster's trust bundles. Safe to run again.
     Install(GuardInstall),
     /// Show the guard, its tables and its problems. Exits with 1 if it refuses all writes.
+    /// It does not ask the cluster.
     Status(Database),
     /// List the refusals that writers have recorded, newest first.
     Refusals(GuardRefusals),

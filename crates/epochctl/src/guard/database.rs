@@ -15,6 +15,8 @@ use crate::exit::{Failure, UNAVAILABLE};
 pub(super) struct Connection {
     pub(super) driver: PgConnection,
     schema: Schema,
+    /// How long a lock is waited for.
+    deadline: Duration,
 }
 
 impl Connection {
@@ -35,6 +37,7 @@ impl Connection {
             Ok(driver) => Ok(Self {
                 driver,
                 schema: database.schema.clone(),
+                deadline,
             }),
             Err(sqlx::Error::Database(refused)) => Err(Failure::local(
                 format!("PostgreSQL at {place} refuses: {}", refused.message()),
@@ -50,8 +53,12 @@ impl Connection {
 
     /// READ COMMITTED whatever the default, so that a statement after a wait sees what happened.
     pub(super) async fn begin(&mut self) -> Result<(), Failure> {
-        let begin = "BEGIN ISOLATION LEVEL READ COMMITTED";
-        self.script(begin.to_owned()).await
+        let ms = self
+            .deadline
+            .as_millis()
+            .clamp(1, i32::MAX.unsigned_abs().into());
+        let begin = format!("BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {ms}");
+        self.script(begin).await
     }
 
     /// Begins a transaction as the owner of a guard of this version.
@@ -147,6 +154,8 @@ fn failure(error: sqlx::Error) -> Failure {
     let hint = said.try_downcast_ref::<sqlx::postgres::PgDatabaseError>();
     let next_step = match said.code().as_deref() {
         Some("42501") => "connect as the guard's owner, or as a member of that role",
+        Some("55P03") => "end the open transaction that holds it (see pg_stat_activity), and retry",
+        Some("22P05") => "give a --prefix that leaves out scopes which this encoding cannot hold",
         Some("55000" | "25006") => "connect to the primary, not to a standby",
         _ => hint.and_then(|e| e.hint()).unwrap_or("nothing was changed"),
     };

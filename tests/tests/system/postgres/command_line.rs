@@ -23,7 +23,9 @@ pub(super) async fn install(shell: &Shell, postgres: &Postgres) -> Result<()> {
     .concat();
     // Two at once wait for each other.
     let (one, other) = tokio::try_join!(shell.json(&install), shell.json(&install))?;
-    assert_eq!((&one, &one["problems"]), (&other, &json!([])));
+    assert_eq!(one, other);
+    assert_eq!(one["problems"].as_array().map(Vec::len), Some(1));
+    assert_eq!(one["problems"][0]["next_step"], "call epoch_guard.protect");
     let table = "CREATE TABLE report (id int); SELECT epoch_guard.protect('report', 'r/{id}')";
     postgres.psql("test", "db", table).await?.says(0, &[])
 }
@@ -39,7 +41,7 @@ pub(super) async fn grant(shell: &Shell, scope: &str) -> Result<String> {
 
 #[tokio::test]
 async fn barriers_refusals_and_warnings_work_through_pgbouncer() -> Result<()> {
-    let (shell, postgres) = (Shell::new().await?, Postgres::start().await?);
+    let (mut shell, postgres) = (Shell::new().await?, Postgres::start().await?);
     install(&shell, &postgres).await?;
     let bouncer = postgres.pgbouncer().await?;
     let (admin, app) = (bouncer.url("test", "db"), bouncer.url("app", "db"));
@@ -63,7 +65,7 @@ async fn barriers_refusals_and_warnings_work_through_pgbouncer() -> Result<()> {
 
     let loosen = "ALTER TABLE report OWNER TO app; GRANT owner TO app;
         ALTER TABLE report DISABLE TRIGGER epoch_protect_delete;
-        GRANT TRUNCATE ON epoch_guard.fence TO PUBLIC";
+        REVOKE USAGE ON SCHEMA epoch_guard FROM PUBLIC; GRANT TRUNCATE ON epoch_guard.fence TO PUBLIC";
     postgres.psql("test", "db", loosen).await?.says(0, &[])?;
     let status = shell
         .run(&["guard", "status", "--database", &admin])
@@ -87,12 +89,25 @@ async fn barriers_refusals_and_warnings_work_through_pgbouncer() -> Result<()> {
     let again = shell.json(&again).await?;
     assert_eq!(again["settings"]["skew"], "00:02:00");
     assert!(!again["problems"].to_string().contains("PUBLIC has"));
-    Ok(())
+    shell
+        .json(&["guard", "refusals", "--database", &app])
+        .await?;
+
+    let stalled = super::connect(&postgres.url("test", "db")).await?;
+    stalled
+        .batch_execute("BEGIN; LOCK epoch_guard.config")
+        .await?;
+    let blocked = ["guard", "install", "--database", &admin, "--deadline", "1s"];
+    shell
+        .run(&blocked)
+        .await?
+        .says(1, &["lock", "open transaction"])?;
+    shell.cluster.unharmed()
 }
 
 #[tokio::test]
 async fn printed_steps_are_upgraded_in_any_schema_and_mistakes_are_named() -> Result<()> {
-    let (shell, postgres) = (Shell::new().await?, Postgres::start().await?);
+    let (mut shell, postgres) = (Shell::new().await?, Postgres::start().await?);
     let (url, pin) = (
         postgres.url("test", "postgres"),
         shell.cluster.pin()?.to_string(),
@@ -158,5 +173,5 @@ async fn printed_steps_are_upgraded_in_any_schema_and_mistakes_are_named() -> Re
         ran.says(code, &["--database"])?;
         assert!(!ran.stderr.contains("secret"), "{ran:?}");
     }
-    Ok(())
+    shell.cluster.unharmed()
 }

@@ -12,7 +12,7 @@ use super::{admit, certificate, connect, first_bundle, guarded, now_s};
 
 #[tokio::test]
 async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write() -> Result<()> {
-    let (shell, postgres) = (Shell::new().await?, Postgres::start().await?);
+    let (mut shell, postgres) = (Shell::new().await?, Postgres::start().await?);
     install(&shell, &postgres).await?;
     let app = connect(&postgres.url("app", "db")).await?;
     let (replaced, kept) = (grant(&shell, "r/1").await?, grant(&shell, "r/2").await?);
@@ -60,7 +60,7 @@ async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write(
         admit(&app, &grant(&shell, "r/3").await?, "r/3").await?,
         None
     );
-    Ok(())
+    shell.cluster.unharmed()
 }
 
 #[tokio::test]

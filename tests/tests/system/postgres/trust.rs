@@ -135,6 +135,10 @@ async fn a_new_key_a_retired_one_an_expired_bundle_and_a_statement_take_effect()
     assert_eq!(admit(&app, &by_old, "a").await?, invalid);
     assert_eq!(admit(&app, &by_new, "a").await?, None);
 
+    let mut restored_since = claims("a", 1);
+    restored_since["fence"]["incarnation"] = json!("018f4d1c-0000-7000-8000-000000000004");
+    assert!(!needs_bundles(&app, &signed(&[9], "epoch+jwt", &restored_since)).await?);
+
     let far = signed(
         &[2],
         "epoch+jwt",
