@@ -55,6 +55,7 @@ use epoch_proto::raft::Envelope;
 use epoch_proto::raft::peer_service_server::PeerServiceServer;
 use epoch_store::recovery::{self, Places, RecoverError, Recovered, Recovery};
 use epoch_store::{LogOptions, codec};
+use openraft::error::Fatal;
 use openraft::{ServerState, SnapshotPolicy};
 use tokio::sync::{RwLock, watch};
 use tonic::transport::Channel;
@@ -165,7 +166,7 @@ pub(crate) struct View {
     pub(crate) voters: Voters,
     /// The log index from which on these are the members.
     pub(crate) membership: u64,
-    /// Why the core is dead.
+    /// Why the core has failed. A core that was stopped on request has not.
     pub(crate) fatal: Option<String>,
 }
 
@@ -422,6 +423,7 @@ impl Consensus {
                 .running_state
                 .as_ref()
                 .err()
+                .filter(|fatal| **fatal != Fatal::Stopped)
                 .map(ToString::to_string),
         }
     }
@@ -685,6 +687,7 @@ fn config(seed: &Seed, timing: Timing) -> Result<openraft::Config, openraft::Con
 
 #[cfg(test)]
 mod tests {
+    use openraft::error::Fatal;
     use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
     use openraft::{EntryPayload, Membership};
 
@@ -703,6 +706,17 @@ mod tests {
             entries,
             leader_commit: None,
         }
+    }
+
+    /// The leader task may be past its check for a shutdown when the core stops. It must not exit
+    /// the process with a failure then.
+    #[tokio::test]
+    async fn a_core_that_was_stopped_on_request_has_not_failed() {
+        let node = TestNode::start(1).await;
+        node.consensus.stop().await;
+        let state = node.consensus.raft.metrics().borrow().running_state.clone();
+        assert_eq!(state, Err(Fatal::Stopped));
+        assert_eq!(node.consensus.view_now().fatal, None);
     }
 
     #[tokio::test]
