@@ -9,6 +9,11 @@ const EXIT_FATAL: i32 = 70;
 /// Says why and ends the process.
 pub fn stop(why: &str) -> ! {
     tracing::error!(why, "stopping: restart the node once the cause is mended");
+    // Unit tests have no subscriber to show the reason.
+    #[cfg(test)]
+    {
+        eprintln!("{why}");
+    }
     #[expect(
         clippy::exit,
         reason = "the one place: a dead core must not answer any more"

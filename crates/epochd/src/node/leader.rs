@@ -193,7 +193,12 @@ mod tests {
     use crate::init::{InitOptions, write_seeds};
     use crate::settings::{Settings, Tuning};
 
-    async fn start(data_dir: std::path::PathBuf, peers: TcpListener) -> Arc<Node> {
+    async fn start(
+        data_dir: std::path::PathBuf,
+        peers: TcpListener,
+        tasks: &TaskTracker,
+        stop: &CancellationToken,
+    ) -> Arc<Node> {
         let tuning = Tuning::default();
         let settings = Settings {
             data_dir,
@@ -205,8 +210,7 @@ mod tests {
             tls: None,
             allow_plaintext: false,
         };
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let node = Node::start(&settings, &tasks, &stop).await.unwrap();
+        let node = Node::start(&settings, tasks, stop).await.unwrap();
         node.consensus.serve_peers(peers);
         node
     }
@@ -237,22 +241,31 @@ mod tests {
             listeners.push(listener);
         }
         let folders = write_seeds(folder.path(), &seeds, &InitOptions::default()).unwrap();
+        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let mut nodes = Vec::new();
         for (folder, listener) in folders.into_iter().zip(listeners) {
-            nodes.push(start(folder, listener).await);
+            nodes.push(start(folder, listener, &tasks, &stop).await);
         }
         let serves = |node: &Node| node.serving.borrow().is_some();
         let leader = one_of(&nodes, serves).await;
         let leadership = leader.consensus.leading().unwrap();
-        let others: Vec<_> = nodes.into_iter().filter(|it| it.id != leader.id).collect();
+        let others: Vec<_> = nodes.iter().filter(|it| it.id != leader.id).collect();
         let voters = BTreeSet::from([leader.id, others[0].id]);
         leader.consensus.half_change_voters(voters.clone());
         let sets = |node: &Node| node.consensus.view_now().voters.sets().to_vec();
         // Whoever has it is the next leader.
-        for other in &others {
+        for other in others {
             one_of(&[Arc::clone(other)], |node| sets(node).len() == 2).await;
         }
         leader.consensus.step_down(leadership).await;
         one_of(&[leader], |node| sets(node) == [voters.clone()]).await;
+
+        // A node that still runs when its folder is removed ends the process.
+        stop.cancel();
+        for node in nodes {
+            node.consensus.stop().await;
+        }
+        tasks.close();
+        tasks.wait().await;
     }
 }
