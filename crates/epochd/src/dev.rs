@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use tempfile::TempDir;
 
 use crate::init::{InitOptions, Ports, on_one_host, write_seeds};
 use crate::seed::Seed;
@@ -44,26 +45,34 @@ pub struct DevArgs {
     pub tuning: Tuning,
 }
 
+impl DevArgs {
+    /// With `--ephemeral`, makes a temporary folder and points `data_dir` at it.
+    ///
+    /// # Errors
+    /// The folder cannot be made.
+    pub fn use_temporary_folder(&mut self) -> std::io::Result<Option<TempDir>> {
+        let temporary = self.ephemeral.then(tempfile::tempdir).transpose()?;
+        if let Some(folder) = &temporary {
+            self.data_dir = folder.path().to_owned();
+        }
+        Ok(temporary)
+    }
+}
+
 /// Three nodes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Dev {
     servers: Vec<Server>,
-    /// Removed when dropped, after the nodes.
-    _temporary: Option<tempfile::TempDir>,
 }
 
 impl Dev {
-    /// Makes the data folder if need be, and starts its nodes.
+    /// Makes the data folder if need be, and starts its nodes. Call [`Dev::stop`] also if this
+    /// fails or is cancelled: a node that still runs when the process ends reports a failure.
     ///
     /// # Errors
     /// A node does not start.
-    pub async fn start(args: &DevArgs) -> anyhow::Result<Self> {
-        let temporary = args.ephemeral.then(tempfile::tempdir).transpose()?;
-        let folder = temporary
-            .as_ref()
-            .map_or(args.data_dir.as_path(), |folder| folder.path());
-        let mut servers = Vec::new();
-        for data_dir in node_folders(folder, args.ports)? {
+    pub async fn start(&mut self, args: &DevArgs) -> anyhow::Result<()> {
+        for data_dir in node_folders(&args.data_dir, args.ports)? {
             let settings = Settings {
                 data_dir,
                 client_listen: None,
@@ -74,19 +83,9 @@ impl Dev {
                 tls: None,
                 allow_plaintext: false,
             };
-            match Server::start(&settings, None).await {
-                Ok(server) => servers.push(server),
-                Err(error) => {
-                    // Before a temporary folder is removed under them.
-                    futures::future::join_all(servers.into_iter().map(Server::stop)).await;
-                    return Err(error);
-                }
-            }
+            self.servers.push(Server::start(&settings, None).await?);
         }
-        Ok(Self {
-            servers,
-            _temporary: temporary,
-        })
+        Ok(())
     }
 
     /// Where clients are served.

@@ -110,8 +110,17 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         .mut_subcommands(without_empty_variables)
 }
 
+fn run(mut cli: Cli) -> anyhow::Result<ExitCode> {
+    // Removed after the runtime has ended: a write that is still under way would keep it in place.
+    let _temporary = match &mut cli.command {
+        Command::Dev(args) => args.use_temporary_folder()?,
+        _ => None,
+    };
+    run_command(cli)
+}
+
 #[tokio::main]
-async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+async fn run_command(cli: Cli) -> anyhow::Result<ExitCode> {
     epochd::log::start(&cli.log)?;
     if cli.next_format {
         epoch_store::read_drill_format();
@@ -165,21 +174,21 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Dev(args) => {
             epochd::fatal::stop_on_panic();
             epochd::fatal::raise_open_files_limit();
-            let mut stopping = pin!(stop_signal()?);
-            let dev = tokio::select! {
-                started = Dev::start(&args) => started?,
-                () = &mut stopping => return Ok(ExitCode::SUCCESS),
+            let stopping = stop_signal()?;
+            let mut dev = Dev::default();
+            let running = async {
+                dev.start(&args).await?;
+                tracing::info!(endpoints = dev.endpoints(), "three nodes are up");
+                dev.ready().await;
+                tracing::info!(endpoints = dev.endpoints(), "the cluster is ready");
+                std::future::pending().await
             };
-            tracing::info!(endpoints = dev.endpoints(), "three nodes are up");
-            tokio::select! {
-                () = dev.ready() => {
-                    tracing::info!(endpoints = dev.endpoints(), "the cluster is ready");
-                    stopping.await;
-                }
-                () = &mut stopping => {}
-            }
+            let ended = tokio::select! {
+                failed = running => failed,
+                () = stopping => Ok(ExitCode::SUCCESS),
+            };
             dev.stop().await;
-            Ok(ExitCode::SUCCESS)
+            ended
         }
         Command::Serve(args) => {
             epochd::fatal::stop_on_panic();

@@ -94,6 +94,8 @@ impl Server {
             }
         }
         let node = Node::start(settings, &tasks, &stop).await?;
+        // If the caller gives up on the start, the node's tasks must not outlive it.
+        let unless_started = stop.clone().drop_guard();
         let listen = async |given: &Option<String>, own: &str| {
             let (address, source) = match given {
                 Some(address) => (address.as_str(), "its settings"),
@@ -117,7 +119,7 @@ impl Server {
             Ok(listeners) => listeners,
             Err(error) => {
                 // The caller may remove the folder next, and a running node would die of that.
-                stop.cancel();
+                drop(unless_started);
                 node.consensus.stop().await;
                 return Err(error);
             }
@@ -126,7 +128,7 @@ impl Server {
         let server = Self {
             node,
             tasks,
-            stop,
+            stop: unless_started.disarm(),
             client_address,
         };
         server.watch_certificates(&tls, hangup);

@@ -10,6 +10,7 @@ use epoch_tests::json_client::JsonClient;
 use epoch_tests::ports::Ports;
 use epoch_tests::wait;
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 /// A running `epochd dev`, and its first node's client.
@@ -19,7 +20,7 @@ struct Dev {
 }
 
 impl Dev {
-    async fn start(ports: &Ports, arguments: &[&str], temporary: &Path) -> Result<Self> {
+    fn spawn(ports: &Ports, arguments: &[&str], temporary: &Path) -> Result<Self> {
         let process = Command::new(binary("epochd")?)
             .arg("dev")
             .args(arguments)
@@ -32,11 +33,16 @@ impl Dev {
             .kill_on_drop(true)
             .spawn()?;
         let client = JsonClient::new(&format!("127.0.0.1:{}", ports.client()))?;
+        Ok(Self { process, client })
+    }
+
+    async fn start(ports: &Ports, arguments: &[&str], temporary: &Path) -> Result<Self> {
+        let dev = Self::spawn(ports, arguments, temporary)?;
         wait::until("epochd dev serves", async || {
-            client.get("/readyz", &[]).await?.ok_text()
+            dev.client.get("/readyz", &[]).await?.ok_text()
         })
         .await?;
-        Ok(Self { process, client })
+        Ok(dev)
     }
 
     /// Stops it as a terminal's Ctrl-C or a supervisor would.
@@ -88,5 +94,29 @@ async fn an_ephemeral_cluster_leaves_nothing_behind() -> Result<()> {
     dev.stop(Signal::TERM).await?;
     let left: Vec<_> = temporary.path().read_dir()?.collect();
     ensure!(left.is_empty(), "it left {left:?}");
+    Ok(())
+}
+
+/// The signal comes when the first node runs and the others still start. What it interrupts differs
+/// from round to round.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_is_stopped_while_it_starts_ends_cleanly() -> Result<()> {
+    let ports = Ports::claim()?;
+    let temporary = tempfile::tempdir()?;
+    for _ in 0..5 {
+        let dev = Dev::spawn(&ports, &["--ephemeral"], temporary.path())?;
+        let listens = async {
+            while TcpStream::connect(("127.0.0.1", ports.client()))
+                .await
+                .is_err()
+            {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(wait::BOUND, listens).await?;
+        dev.stop(Signal::TERM).await?;
+        let left: Vec<_> = temporary.path().read_dir()?.collect();
+        ensure!(left.is_empty(), "it left {left:?}");
+    }
     Ok(())
 }
