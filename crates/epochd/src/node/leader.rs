@@ -49,6 +49,7 @@ pub(super) async fn run(node: Arc<Node>) {
             }
             if let Some(begun) = view.leading {
                 tracing::info!(node = node.id, term = begun.term, "leading");
+                node.renewals().elected(begun);
                 tokio::spawn(take_up(Arc::clone(&node), begun));
             }
             current = view.leading;

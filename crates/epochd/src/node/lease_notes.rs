@@ -223,7 +223,8 @@ pub(super) async fn recall(
     leadership: Leadership,
 ) -> BTreeMap<SessionKey, Duration> {
     let view = node.consensus.view_now();
-    let before = node.state.read().served_before(leadership);
+    let led = node.state.read().led_before(leadership);
+    let before = node.renewals().last_to_serve(&led);
     let own = node.renewals().recall(node.id, leadership);
     let (Some(before), Some(own)) = (before, own) else {
         return BTreeMap::new();

@@ -43,6 +43,8 @@ pub(crate) struct Renewals {
     source: Option<Source>,
     /// The oldest leadership that may still have renewals noted.
     oldest: Option<Leadership>,
+    /// The first leadership of this process.
+    first_elected: Option<Leadership>,
     begun: Duration,
     /// When the source sent its latest message.
     heard: Duration,
@@ -58,6 +60,7 @@ impl Renewals {
         Self {
             source: None,
             oldest: None,
+            first_elected: None,
             begun,
             heard: begun,
             prompt: None,
@@ -71,9 +74,31 @@ impl Renewals {
         self.source.map(|source| source.leadership)
     }
 
+    /// This node has won an election.
+    pub(crate) fn elected(&mut self, leadership: Leadership) {
+        self.first_elected.get_or_insert(leadership);
+    }
+
+    /// The first of `led` that may have served.
+    ///
+    /// The winner of a contested election can be deposed before it serves, and its first batch still
+    /// commits later. This process knows that of its own leaderships: one that serves becomes the source.
+    pub(crate) fn last_to_serve(&self, led: &[Leadership]) -> Option<Leadership> {
+        let is_own = |led: Leadership| {
+            let first = self.first_elected;
+            first.is_some_and(|first| led.node == first.node && led >= first)
+        };
+        let mut led = led.iter().copied();
+        led.find(|led| !is_own(*led) || Some(*led) <= self.leadership())
+    }
+
     /// This node begins to lead, and knows of all sessions when they were last renewed.
     pub(crate) fn lead(&mut self, source: Source, renewed: BTreeMap<SessionKey, Duration>) {
-        self.oldest = self.oldest.max(Some(source.leadership));
+        if self.oldest > Some(source.leadership) {
+            // That leadership has ended already, and must not replace what a later one has noted.
+            return;
+        }
+        self.oldest = Some(source.leadership);
         self.source = Some(source);
         self.renewed = renewed;
     }
@@ -217,6 +242,11 @@ pub(crate) fn last_renewed(
     last: Source,
     now: Duration,
 ) -> BTreeMap<SessionKey, Duration> {
+    let mut sources = answers.iter().filter_map(|answer| answer.source);
+    if sources.any(|source| source.leadership > last.leadership) {
+        // A later leadership has served after all, and its renewals would be left out.
+        return BTreeMap::new();
+    }
     let informed = || answers.iter().filter(|answer| answer.source == Some(last));
     let Some(heard) = informed().map(|answer| answer.heard).max() else {
         return BTreeMap::new();
@@ -447,6 +477,58 @@ mod tests {
         assert!(last_renewed(&answers, of_three, last, ms(1_000)).is_empty());
         answers.pop();
         assert!(last_renewed(&answers, of_three, FIRST, ms(1_000)).is_empty());
+    }
+
+    #[test]
+    fn a_node_passes_over_its_own_leaderships_that_never_served() {
+        let first = FIRST.leadership;
+        let led = [next(7), next(5), first];
+        let elected = |mut renewals: Renewals, leadership| {
+            renewals.elected(leadership);
+            renewals.elected(Leadership {
+                term: 9,
+                ..leadership
+            });
+            renewals
+        };
+        let restarted = || Renewals::new(ms(0));
+        let mut renewals = elected(told(20), next(5));
+        assert_eq!(renewals.last_to_serve(&led), Some(first));
+        assert_eq!(renewals.last_to_serve(&led[..2]), None);
+        assert_eq!(
+            elected(restarted(), next(5)).last_to_serve(&led),
+            Some(first)
+        );
+        // It cannot know whether an earlier process or another node has served.
+        assert_eq!(
+            elected(restarted(), next(7)).last_to_serve(&led),
+            Some(next(5))
+        );
+        let other = elected(told(20), Leadership { term: 4, node: 1 });
+        assert_eq!(other.last_to_serve(&led), Some(next(7)));
+
+        let source = |term| Source {
+            leadership: next(term),
+            ..FIRST
+        };
+        renewals.lead(source(5), BTreeMap::new());
+        assert_eq!(renewals.last_to_serve(&led), Some(next(5)));
+        renewals.lead(source(7), BTreeMap::new());
+        // A leadership that is taken up late hides no later one.
+        renewals.lead(source(5), BTreeMap::new());
+        assert_eq!(renewals.last_to_serve(&led), Some(next(7)));
+    }
+
+    #[test]
+    fn nothing_is_known_if_a_later_leadership_than_the_last_has_served() {
+        let later = Source {
+            leadership: next(4),
+            ..FIRST
+        };
+        let mut other = told(1_000);
+        other.note(later, PLACE, true, &[(SESSION, ms(1_100))], at(1_100));
+        let answers = [from(1, &mut told(1_000)), from(3, &mut other)];
+        assert!(last_renewed(&answers, of_three, FIRST, ms(1_200)).is_empty());
     }
 
     #[test]

@@ -7,6 +7,9 @@ use epoch_machine::{Changes, Leadership, State};
 
 use super::types::{AppliedMeta, leadership};
 
+/// How many leaderships are remembered. After more contested elections in a row, sessions get a full TTL.
+const LED_MAX: usize = 8;
+
 /// The state, written by the apply loop only. Reads take a short lock and never copy the state.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedState(Arc<RwLock<Replicated>>);
@@ -19,22 +22,24 @@ pub(super) struct Replicated {
     /// Since which index the state's changes are recorded; `None` for no index that it was at.
     recorded_since: Option<u64>,
     /// The leaderships whose batches were applied last, the latest first.
-    led: [Option<Leadership>; 2],
+    led: [Option<Leadership>; LED_MAX],
 }
 
 impl Replicated {
     /// A batch of that leadership has taken effect.
     pub(super) fn applied_batch_of(&mut self, leadership: Leadership) {
         if self.led[0] != Some(leadership) {
-            self.led = [Some(leadership), self.led[0]];
+            self.led.rotate_right(1);
+            self.led[0] = Some(leadership);
         }
     }
 }
 
 /// As far as a stored state tells.
-fn led(applied: &AppliedMeta) -> [Option<Leadership>; 2] {
-    let last = applied.last_log_id.as_ref();
-    [last.map(|id| leadership(&id.leader_id)), None]
+fn led(applied: &AppliedMeta) -> [Option<Leadership>; LED_MAX] {
+    let mut led = [None; LED_MAX];
+    led[0] = applied.last_log_id.map(|id| leadership(&id.leader_id));
+    led
 }
 
 /// A state as of one index, for the checkpoint or a snapshot.
@@ -144,15 +149,11 @@ impl StateRead<'_> {
         self.replicated.applied.last_log_id.map_or(0, |id| id.index)
     }
 
-    /// Who served before `leadership`, as far as is known here: every leadership that serves begins with
-    /// a batch.
-    pub(crate) fn served_before(&self, leadership: Leadership) -> Option<Leadership> {
-        let [last, before] = self.replicated.led;
-        if last == Some(leadership) {
-            before
-        } else {
-            last
-        }
+    /// The leaderships before `leadership` that have a batch in the log, the latest first, as far as is
+    /// known here. Every leadership that serves begins with a batch.
+    pub(crate) fn led_before(&self, leadership: Leadership) -> Vec<Leadership> {
+        let led = self.replicated.led.iter().flatten().copied();
+        led.filter(|led| *led != leadership).collect()
     }
 }
 
