@@ -16,7 +16,6 @@ pub mod events;
 pub mod folder;
 pub mod grants;
 pub mod herd;
-pub mod history;
 pub mod json_client;
 pub mod keeper;
 pub mod load;

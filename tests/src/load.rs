@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_core::{GrantHash, KeySet, RequestId, Verifier};
+use epoch_lab::{CallSpan, History};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
@@ -13,7 +14,6 @@ use tokio::task::JoinSet;
 use crate::caller::{Caller, Reply};
 use crate::clock;
 use crate::cluster::{Cluster, text};
-use crate::history::{History, Span};
 use crate::seed;
 use crate::wait;
 
@@ -254,7 +254,7 @@ impl Client {
         let asking = self.persist(|caller| async move {
             let sent_ns = clock::boot_ns();
             let reply = caller.acquire(scope, session, request_id).await;
-            let span = Span {
+            let span = CallSpan {
                 sent_ns,
                 returned_ns: clock::boot_ns(),
             };

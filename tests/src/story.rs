@@ -9,12 +9,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use epoch_client::{TrustFollower, TrustSettings};
 use epoch_core::{CachedVerifier, Certificate, Reason, RequestId, Scope};
 use epoch_guard::sqlite::{SqliteGuard, SqliteSettings, WriteError};
-use epoch_machine::promise::AdmissionKind;
+use epoch_lab::{AdmissionKind, CallSpan, History};
 
 use crate::agent::{Agent, EXIT_SUPERSEDED, Task};
 use crate::clock;
 use crate::cluster::{Cluster, number, text};
-use crate::history::{History, Span};
 use crate::report::Reports;
 use crate::wait;
 
@@ -325,7 +324,7 @@ impl Stage {
         );
         let (session, request_id) = (text(&step, "session_id")?, number(&step, "request_id")?);
         let (sent_ns, returned_ns) = (number(&step, "sent_ns")?, number(&step, "returned_ns")?);
-        let span = Span {
+        let span = CallSpan {
             sent_ns,
             returned_ns,
         };

@@ -3,9 +3,6 @@
 //! [`apply`] is a function of the state, the entry's place in the log and the batch: it reads no
 //! clock, no randomness and no unordered map, and does no I/O, so that every node that applies the
 //! same log has the same state. Time arrives as the batch's `wall_ms`.
-//!
-//! The promises that the machine is checked against, here and over the histories of real runs,
-//! are in [`promise`].
 #![deny(
     clippy::indexing_slicing,
     clippy::as_conversions,
@@ -34,7 +31,6 @@ mod limits;
 mod load;
 mod outcome;
 mod permission;
-pub mod promise;
 mod record;
 mod restore;
 mod rows;

@@ -1,41 +1,39 @@
-mod acquire;
-mod bounds;
-mod bundles;
+//! The outcome of each command is shown by a script in `tests/scenarios`. Rust tests cover only
+//! what a script cannot express. Scripts and random runs pass the same checks after every log
+//! entry (`oracle`, `consistent`), and `mutants` proves that those checks find bugs.
+
+/// Returns the formatted message as an error unless the condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($message:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($message)+));
+        }
+    };
+}
+
 mod changes;
-mod clocks;
-mod delay;
-mod digest;
+mod consistent;
 mod hash;
-mod history;
+mod inputs;
 mod keys;
-mod list;
 mod load;
 mod machine;
-mod many;
 mod mutants;
-mod mutants_of_permissions;
-mod mutants_of_trust;
-mod mutants_of_waits;
-mod offers;
-mod permissions;
-mod permitted;
+mod oracle;
 mod promises;
-mod queue;
 mod random;
-mod random_trust;
-mod records;
-mod release_and_revoke;
-mod request_ids;
+mod reads;
 mod restore;
-mod rotation;
 mod run;
 mod scenarios;
-mod sessions;
 mod shadow;
-mod statements;
-mod text;
-mod told;
-mod transfer;
-mod trusted;
-mod waits;
-mod writes;
+mod trust;
+
+/// The result of a check. The error says what is wrong.
+type CheckResult<T = ()> = Result<T, String>;
+
+/// Puts the name of a check before its error.
+fn named<T>(check: &str, result: Result<T, impl std::fmt::Display>) -> CheckResult<T> {
+    result.map_err(|error| format!("{check}: {error}"))
+}

@@ -1,5 +1,5 @@
-//! Memory per held scope, as the operating system sees it. A file of its own, so that nothing else
-//! runs in the process meanwhile.
+//! Resident memory for each held scope. This is a test binary of its own, so that nothing else
+//! allocates in the process.
 #![cfg(target_os = "linux")]
 #![expect(
     clippy::disallowed_methods,

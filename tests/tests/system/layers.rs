@@ -8,6 +8,7 @@ use cargo_metadata::{DependencyKind, MetadataCommand};
 /// Each crate's level: it may depend on lower ones only.
 const LEVELS: &[(&str, u32)] = &[
     ("epoch-core", 0),
+    ("epoch-lab", 1),
     ("epoch-machine", 1),
     ("epoch-proto", 1),
     ("epoch-store", 2),
@@ -16,11 +17,13 @@ const LEVELS: &[(&str, u32)] = &[
     ("epochd", 3),
     ("epoch-gateway", 3),
     ("epoch-python", 3),
-    ("epoch-lab", 4),
     ("epochctl", 5),
     ("epoch-tests", 6),
     ("epoch-fuzz", 6),
 ];
+
+/// The one exception: the state machine's tests, but not its library, use the promise checkers.
+const TESTS_ONLY: (&str, &str) = ("epoch-machine", "epoch-lab");
 
 /// Who may depend on a crate directly: everyone else goes through those.
 const WALLS: &[(&str, &[&str])] = &[
@@ -30,13 +33,7 @@ const WALLS: &[(&str, &[&str])] = &[
     // The log's owner: nobody else opens a log. epochctl reads backups.
     (
         "epoch-store",
-        &[
-            "epochd",
-            "epoch-lab",
-            "epochctl",
-            "epoch-tests",
-            "epoch-fuzz",
-        ],
+        &["epochd", "epochctl", "epoch-tests", "epoch-fuzz"],
     ),
 ];
 
@@ -148,7 +145,9 @@ fn violations(graph: &Graph) -> Vec<String> {
             .direct(member)
             .filter(|name| graph.members.contains(*name))
         {
-            if level(dependency).is_some_and(|level| level >= own) {
+            let excepted = (member.as_str(), dependency.as_str()) == TESTS_ONLY
+                && !graph.reached(member).contains(dependency.as_str());
+            if !excepted && level(dependency).is_some_and(|level| level >= own) {
                 found.push(format!(
                     "{member} depends on {dependency}, which is not below it"
                 ));
@@ -216,6 +215,8 @@ fn each_kind_of_violation_is_found() -> Result<()> {
     for (from, to, expected) in [
         ("epoch-core", "epoch-machine", "not below it"),
         ("epoch-machine", "epoch-proto", "not below it"),
+        ("epoch-machine", "epoch-lab", "not below it"),
+        ("epoch-lab", "epoch-machine", "not below it"),
         ("epoch-store", "openraft", "behind a wall"),
         ("epochd", "sled", "behind a wall"),
         ("epochctl", "openraft", "behind a wall"),

@@ -1,10 +1,10 @@
 //! Nodes that come, go and are replaced, under load, and disks that were rolled back.
 
 use anyhow::{Context as _, Result, ensure};
+use epoch_lab::History;
 use epoch_tests::cluster::{Cluster, number, text};
 use epoch_tests::command_line::run_epochctl;
 use epoch_tests::folder;
-use epoch_tests::history::History;
 use epoch_tests::load::{Load, Running};
 use epoch_tests::wait;
 

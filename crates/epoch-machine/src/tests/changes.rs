@@ -1,5 +1,5 @@
 use super::hash::hash_of_rows;
-use super::machine::Machine;
+use super::machine::TestMachine;
 use super::shadow::Shadow;
 use crate::changes::{Changes, RowChange};
 use crate::command::SessionKey;
@@ -9,7 +9,7 @@ use crate::state::SPENT_IDS_KEPT;
 use crate::terms::LockDelay;
 
 /// What one step changed, each row by a word.
-fn changed(machine: &mut Machine) -> Vec<String> {
+fn changed(machine: &mut TestMachine) -> Vec<String> {
     let changes = machine.state.take_changes();
     let word = |row| match row {
         RowChange::Session(key, row) => format!("session {} {}", key.index, row.is_some()),
@@ -24,7 +24,7 @@ fn changed(machine: &mut Machine) -> Vec<String> {
 
 #[test]
 fn each_command_changes_its_own_rows_and_no_others() {
-    let mut machine = Machine::new();
+    let mut machine = TestMachine::new();
     machine.state.track_changes();
     let session = machine.open(1);
     assert_eq!(changed(&mut machine), ["session 1 true"]);
@@ -51,7 +51,7 @@ fn each_command_changes_its_own_rows_and_no_others() {
 
 #[test]
 fn nothing_is_recorded_unless_asked_for_and_asking_again_begins_anew() {
-    let mut machine = Machine::new();
+    let mut machine = TestMachine::new();
     machine.open(1);
     assert!(machine.state.take_changes().is_empty());
     machine.open(2);
@@ -66,7 +66,7 @@ fn nothing_is_recorded_unless_asked_for_and_asking_again_begins_anew() {
 
 #[test]
 fn what_is_recorded_is_no_part_of_equality_or_the_hash() {
-    let mut machine = Machine::new();
+    let mut machine = TestMachine::new();
     machine.state.track_changes();
     machine.open(1);
     let mut other = machine.state.clone();
@@ -77,7 +77,7 @@ fn what_is_recorded_is_no_part_of_equality_or_the_hash() {
 
 #[test]
 fn changes_of_two_stretches_become_one() {
-    let mut machine = Machine::new();
+    let mut machine = TestMachine::new();
     machine.state.track_changes();
     let session = machine.open(1);
     machine.acquire("a", session, 1);
@@ -111,7 +111,7 @@ fn changes_of_two_stretches_become_one() {
 /// Random runs are too short for a session to forget an id.
 #[test]
 fn a_session_that_forgets_an_id_is_hashed_and_recorded() {
-    let mut machine = Machine::new();
+    let mut machine = TestMachine::new();
     machine.checked = false;
     let session = machine.open(1);
     machine.state.track_changes();

@@ -1,4 +1,4 @@
-//! Signing keys of small numbers, and what they sign.
+//! Signing keys, named by small numbers, and the texts that they sign.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -8,10 +8,9 @@ use epoch_core::{
     Statement, StatementKind, TextKind, Trust, Validity, VerifyingKey,
 };
 
-use super::machine::{Machine, WALL_MS};
-use crate::command::Command;
-use crate::outcome::Outcome;
-use crate::state::State;
+use super::machine::{TestMachine, WALL_MS};
+use super::{CheckResult, named};
+use crate::{Command, Outcome, State};
 
 /// The number of the root key.
 pub(super) const ROOT: u8 = 200;
@@ -19,12 +18,15 @@ pub(super) const NOW_S: u64 = WALL_MS / 1_000;
 pub(super) const LIFE_S: u64 = 30 * 86_400;
 pub(super) const AGE_S: u64 = 600;
 
+static KEYS: LazyLock<Vec<SigningKey>> = LazyLock::new(|| {
+    let key = |number| SigningKey::from_seed(&[number; 32]).unwrap();
+    (0..=u8::MAX).map(key).collect()
+});
 static NUMBERS: LazyLock<BTreeMap<KeyId, u8>> =
     LazyLock::new(|| (0..=u8::MAX).map(|number| (kid(number), number)).collect());
 
-/// The key of a number.
-pub(super) fn signing(number: u8) -> SigningKey {
-    SigningKey::from_seed(&[number; 32]).unwrap()
+pub(super) fn signing(number: u8) -> &'static SigningKey {
+    &KEYS[usize::from(number)]
 }
 
 pub(super) fn verifying(number: u8) -> VerifyingKey {
@@ -35,7 +37,6 @@ pub(super) fn kid(number: u8) -> KeyId {
     signing(number).id()
 }
 
-/// The number of a key.
 pub(super) fn number_of(kid: KeyId) -> u8 {
     NUMBERS[&kid]
 }
@@ -48,7 +49,7 @@ pub(super) fn bundle_key(node: NodeId, number: u8, since_s: u64) -> BundleKey {
     }
 }
 
-/// Of a bundle of the state's cluster and incarnation.
+/// The header of a bundle for the state's cluster and incarnation.
 pub(super) fn terms(state: &State, sequence: u64, issued_at_s: u64) -> BundleTerms {
     BundleTerms {
         cluster: state.cluster_id(),
@@ -71,14 +72,14 @@ pub(super) fn signed(bundle: &Bundle, signers: &[u8]) -> Arc<SignedBundle> {
     Arc::new(SignedBundle::from_parts(payload.clone(), signatures.collect()).unwrap())
 }
 
-/// Nodes with keys that sign at once, as (node, number).
+/// Keys that may sign at once, from (node, key number).
 pub(super) fn old_keys(keys: &[(NodeId, u8)]) -> Vec<BundleKey> {
     let keys = keys.iter();
     keys.map(|(node, number)| bundle_key(*node, *number, 0))
         .collect()
 }
 
-/// The key of a number as a node's next one, endorsed by the key of another number.
+/// Offers key `number` as the node's next key.
 pub(super) fn offer(
     state: &State,
     node: NodeId,
@@ -87,7 +88,7 @@ pub(super) fn offer(
 ) -> Arc<KeyOffer> {
     let endorser = endorser.map(signing);
     let (cluster, incarnation) = (state.cluster_id(), state.incarnation());
-    let offer = signing(number).offer(cluster, incarnation, node, endorser.as_ref());
+    let offer = signing(number).offer(cluster, incarnation, node, endorser);
     Arc::new(offer.unwrap())
 }
 
@@ -106,8 +107,8 @@ pub(super) fn statement(
     signing(signer).sign_statement(&statement).unwrap().into()
 }
 
-/// Who knows nothing but the root key believes the chain, link by link, to its end.
-pub(super) fn newcomers_believe(state: &State) -> Result<(), String> {
+/// A verifier that knows only the root key must accept the chain up to the newest bundle.
+pub(super) fn check_chain(state: &State) -> CheckResult {
     let Some(newest) = state.bundle() else {
         return Ok(());
     };
@@ -116,19 +117,17 @@ pub(super) fn newcomers_believe(state: &State) -> Result<(), String> {
         root: newest.bundle().terms().root.clone(),
     });
     let chain: Vec<_> = state.bundles_after(0).cloned().collect();
-    trust.adopt(&chain).map_err(|error| error.to_string())?;
-    if trust.bundle() == Some(newest.bundle()) {
-        Ok(())
-    } else {
-        Err(format!("the chain ends at {:?}", trust.bundle()))
-    }
+    named("the chain", trust.adopt(&chain))?;
+    let end = trust.bundle();
+    ensure!(end == Some(newest.bundle()), "the chain ends at {end:?}");
+    Ok(())
 }
 
-impl Machine {
+impl TestMachine {
     pub(super) fn put_bundle(&mut self, bundle: Arc<SignedBundle>) -> Outcome {
-        let came = self.one(Command::PutBundle { by: None, bundle });
-        newcomers_believe(&self.state).unwrap();
-        came
+        let outcome = self.one(Command::PutBundle { by: None, bundle });
+        check_chain(&self.state).unwrap();
+        outcome
     }
 
     /// Bundle 1: nodes 1 to 3 with keys 1 to 3, which sign at once.
@@ -151,18 +150,18 @@ impl Machine {
         self.wall_ms / 1_000
     }
 
-    /// What is due now.
+    /// The bundle that is due now.
     pub(super) fn due(&self) -> Option<Bundle> {
         self.state.due_bundle(self.now_s())
     }
 
-    /// Has these keys sign what is due, and takes it in.
+    /// Puts the due bundle, signed by these keys.
     pub(super) fn renew(&mut self, signers: &[u8]) -> Outcome {
         let due = self.due().expect("nothing is due");
         self.put_bundle(signed(&due, signers))
     }
 
-    /// A successor of the newest bundle, issued now, whatever is due.
+    /// A successor of the newest bundle, issued now, whether or not one is due.
     pub(super) fn next(&self, keys: Vec<BundleKey>) -> Bundle {
         let current = self.state.bundle().unwrap().bundle();
         current.next(self.now_s(), keys).unwrap()
@@ -181,27 +180,4 @@ impl Machine {
         let kid = kid(number);
         self.one(Command::RetireKey { by: None, kid })
     }
-
-    /// The keys of the newest bundle, as (node, number).
-    pub(super) fn in_bundle(&self) -> Vec<(NodeId, u8)> {
-        let newest = self.state.bundle().unwrap().bundle();
-        let keys = newest.keys().iter();
-        keys.map(|key| (key.node, number_of(key.key.id())))
-            .collect()
-    }
-
-    /// All keys and how they stand, as `1:7 aging`.
-    pub(super) fn standings(&self) -> Vec<String> {
-        standings(&self.state)
-    }
-}
-
-pub(super) fn standings(state: &State) -> Vec<String> {
-    let keys = state.signing_keys().into_iter();
-    keys.map(|key| {
-        let number = number_of(key.key.id());
-        let standing = format!("{:?}", key.standing).to_lowercase();
-        format!("{}:{number} {standing}", key.node)
-    })
-    .collect()
 }

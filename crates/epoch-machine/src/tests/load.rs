@@ -1,16 +1,16 @@
 use epoch_core::{Bundle, Holder, OpenId, RequestId};
 use uuid::Uuid;
 
+use super::consistent::consistent;
 use super::keys::{NOW_S, ROOT, kid, old_keys, signed, terms, verifying};
 use super::machine::{
-    LEADERSHIP, Machine, audit_record, epoch, permission, principal, scope, token,
+    LEADERSHIP, TestMachine, audit_record, epoch, permission, principal, scope, token,
 };
 use crate::admin::{AdminRow, Offer, Retired};
 use crate::command::{SessionKey, Ttl};
 use crate::limits::Limits;
 use crate::load::{Head, HeldRow, LoadError, Loader, ScopeRow, SessionRow};
 use crate::load::{SpentRow, StandingRow};
-use crate::promise::consistent;
 use crate::rows::SpentUse;
 use crate::state::{
     AUDIT_KEPT, BUNDLES_MAX, LIMITED_MAX, OFFERS_MAX, PERMISSIONS_MAX, PERMISSIONS_OF_ONE_MAX,
@@ -33,7 +33,7 @@ pub(super) fn reloaded(state: &State) -> Result<State, LoadError> {
 }
 
 fn head() -> Head {
-    Machine::new().state.head()
+    TestMachine::new().state.head()
 }
 
 fn session_row(index: u64, open_id: u128) -> SessionRow {
@@ -89,7 +89,7 @@ fn spend(loader: &mut Loader, session: u64, id: u64) -> Result<(), LoadError> {
 
 #[test]
 fn a_state_that_went_out_and_in_is_equal_and_consistent() {
-    let mut machine = Machine::new();
+    let mut machine = TestMachine::new();
     let (first, second) = (machine.open(1), machine.open(2));
     for (id, session) in (1..200).zip([first, second].into_iter().cycle()) {
         let grant = machine.acquire(&format!("{id}"), session, id);
@@ -113,7 +113,7 @@ fn a_state_that_went_out_and_in_is_equal_and_consistent() {
 
 #[test]
 fn equality_is_of_what_later_entries_can_see() {
-    let mut machine = Machine::new();
+    let mut machine = TestMachine::new();
     machine.open(1);
     let mut other = machine.state.clone();
     other.origin = std::sync::Arc::new(crate::rows::Origin {
@@ -206,7 +206,7 @@ fn a_request_id_is_found_twice_however_many_scopes_lie_between() {
 }
 
 fn bundle(sequence: u64, signers: &[u8]) -> AdminRow {
-    let terms = terms(&Machine::new().state, sequence, NOW_S);
+    let terms = terms(&TestMachine::new().state, sequence, NOW_S);
     let bundle = Bundle::new(terms, old_keys(&[(1, 1)])).unwrap();
     AdminRow::Bundle(signed(&bundle, signers))
 }
@@ -228,7 +228,7 @@ fn retired(number: u8) -> AdminRow {
 
 #[test]
 fn rows_of_trust_that_do_not_fit_together_are_refused() {
-    let mut other = Machine::new().state;
+    let mut other = TestMachine::new().state;
     other.incarnation = epoch_core::Incarnation(Uuid::from_u128(9));
     let of_another_life = Bundle::new(terms(&other, 1, NOW_S), old_keys(&[(1, 1)])).unwrap();
     let of_another_life = AdminRow::Bundle(signed(&of_another_life, &[ROOT]));

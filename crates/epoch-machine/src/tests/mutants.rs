@@ -1,462 +1,230 @@
-//! Bugs planted around `apply`: each must be found by the random run, or the run proves nothing.
+//! Bugs planted around `apply`. The random run must find each one, with the expected check.
 
-use epoch_core::{Epoch, RequestId};
+mod bugs;
 
-use super::promises::Failure;
-use super::run::{Apply, Run};
-use crate::apply::apply;
-use crate::command::{Batch, Entry};
-use crate::outcome::{Applied, ForeignLeadership, Outcome, Refusal};
-use crate::promise::Violation;
-use crate::rows::Row;
-use crate::state::State;
+use super::random::Workload;
+use super::run::RandomRun;
+use crate::{Applied, Batch, Command, Entry, Event, ForeignLeadership, Outcome, Refusal, State};
+use crate::{GrantEventKind, WaitEnd, apply};
 
-type Outcomes = Result<Applied, ForeignLeadership>;
-
-pub(super) fn found(planted: Apply) -> Failure {
-    (1..=200)
-        .find_map(|seed| Run::new(seed, planted).steps(2_000).err())
-        .expect("the planted bug was not found")
+/// One log entry in the hands of a bug, which calls [`Self::apply`] once.
+struct Mutation<'a> {
+    before: State,
+    state: &'a mut State,
+    entry: Entry,
+    batch: Batch,
+    outcomes: Vec<Outcome>,
+    events: Vec<Event>,
+    is_foreign: bool,
 }
 
-/// As [`found`], where operators do most.
-pub(super) fn found_with_operators(planted: Apply) -> Failure {
-    (1..=200)
-        .find_map(|seed| Run::with_busy_operators(seed, planted).steps(500).err())
-        .expect("the planted bug was not found")
-}
-
-fn gives_the_last_epoch_again(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    let outcomes = apply(state, entry, batch)?;
-    // Free rows remember one less than was given.
-    let free: Vec<_> = state.free.iter().cloned().collect();
-    for (epoch, name) in free {
-        if let Ok(lower) = Epoch::new(epoch.get() - 1) {
-            state.free.remove(&(epoch, name.clone()));
-            state.free.insert((lower, name.clone()));
-            state.rows.put_scope(name, Row::free(lower));
+impl Mutation<'_> {
+    fn apply(&mut self) {
+        match apply(self.state, self.entry, &self.batch) {
+            Ok(applied) => (self.outcomes, self.events) = (applied.outcomes, applied.events),
+            Err(ForeignLeadership) => self.is_foreign = true,
         }
     }
-    Ok(outcomes)
-}
 
-#[test]
-fn an_epoch_given_again_is_found() {
-    let failure = found(gives_the_last_epoch_again);
-    let Failure::Promise(violation) = failure else {
-        panic!("{failure}")
-    };
-    assert!(
-        matches!(
-            violation,
-            Violation::Twice { .. } | Violation::NotRising { .. }
-        ),
-        "{violation}"
-    );
-}
-
-fn takes_batches_of_any_leadership(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    apply(
-        state,
-        entry,
-        &Batch {
-            leadership: entry.leadership,
-            ..batch.clone()
-        },
-    )
-}
-
-#[test]
-fn a_batch_of_another_leadership_that_takes_effect_is_found() {
-    let failure = found(takes_batches_of_any_leadership);
-    assert!(matches!(failure, Failure::Foreign(_)), "{failure}");
-}
-
-fn drops_free_rows_too_early(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    let outcomes = apply(state, entry, batch)?;
-    for (_, name) in std::mem::take(&mut state.free) {
-        state.rows.remove_scope(&name);
-    }
-    Ok(outcomes)
-}
-
-#[test]
-fn a_row_dropped_too_early_is_found() {
-    let failure = found(drops_free_rows_too_early);
-    let Failure::Promise(violation) = failure else {
-        panic!("{failure}")
-    };
-    assert!(
-        matches!(
-            violation,
-            Violation::Twice { .. } | Violation::NotRising { .. }
-        ),
-        "{violation}"
-    );
-}
-
-fn follows_a_clock_that_steps_back(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    let outcomes = apply(state, entry, batch)?;
-    state.now_ms = batch.wall_ms.unwrap_or(0);
-    Ok(outcomes)
-}
-
-#[test]
-fn time_that_is_lowered_is_found() {
-    let failure = found(follows_a_clock_that_steps_back);
-    assert!(matches!(failure, Failure::Time), "{failure}");
-}
-
-fn leaves_time_out(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    apply(
-        state,
-        entry,
-        &Batch {
-            wall_ms: Some(1),
-            ..batch.clone()
-        },
-    )
-}
-
-#[test]
-fn epochs_without_time_do_not_survive_a_rollback() {
-    let failure = found(leaves_time_out);
-    let Failure::Promise(violation) = failure else {
-        panic!("{failure}")
-    };
-    assert!(
-        matches!(
-            violation,
-            Violation::Twice { .. } | Violation::NotRising { .. }
-        ),
-        "{violation}"
-    );
-}
-
-fn grants_without_knowing_the_time(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    let wall_ms = batch.wall_ms.unwrap_or_else(|| state.now_ms());
-    apply(
-        state,
-        entry,
-        &Batch {
-            wall_ms: Some(wall_ms),
-            ..batch.clone()
-        },
-    )
-}
-
-#[test]
-fn epochs_of_a_leader_that_does_not_know_the_time_do_not_survive_a_rollback() {
-    let failure = found(grants_without_knowing_the_time);
-    let Failure::Promise(violation) = failure else {
-        panic!("{failure}")
-    };
-    assert!(
-        matches!(
-            violation,
-            Violation::Twice { .. } | Violation::NotRising { .. }
-        ),
-        "{violation}"
-    );
-}
-
-fn forgets_spent_ids(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    let outcomes = apply(state, entry, batch)?;
-    let ids: Vec<_> = state.rows.spent().keys().copied().collect();
-    for id in ids {
-        state.rows.remove_spent(id);
-    }
-    Ok(outcomes)
-}
-
-#[test]
-fn a_second_epoch_for_one_request_id_is_found() {
-    let failure = found(forgets_spent_ids);
-    assert!(
-        matches!(failure, Failure::Promise(Violation::MoreThanOne { .. })),
-        "{failure}"
-    );
-}
-
-fn names_the_entry_before(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    let mut outcomes = apply(state, entry, batch)?;
-    for outcome in &mut outcomes.outcomes {
-        if let Outcome::Granted { grant, .. } = outcome {
-            grant.position.index -= 1;
+    /// Applies the entry, then lets `bug` change the state and each command's outcome.
+    fn apply_and_edit(&mut self, bug: impl Fn(&mut State, &Command, &mut Outcome)) {
+        self.apply();
+        for (command, outcome) in self.batch.commands.iter().zip(&mut self.outcomes) {
+            bug(self.state, command, outcome);
         }
     }
-    Ok(outcomes)
 }
 
-#[test]
-fn a_wrong_position_is_found() {
-    let failure = found(names_the_entry_before);
-    let Failure::Promise(violation) = failure else {
-        panic!("{failure}")
-    };
-    assert!(
-        matches!(
-            violation,
-            Violation::NoSuchPosition { .. } | Violation::SharedPosition { .. }
-        ),
-        "{violation}"
-    );
-}
-
-fn answers_what_it_did_not_do(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    let mut outcomes = apply(state, entry, batch)?;
-    for outcome in &mut outcomes.outcomes {
-        if let Outcome::Granted { grant, new: false } = outcome {
-            let other = grant.request_id.map_or(0, RequestId::get) + 1_000_000;
-            grant.request_id = RequestId::new(other).ok();
+/// Searches from `first_seed` until a run fails. The error must start with one of `checks`.
+#[track_caller]
+fn assert_found(
+    (workload, first_seed): (Workload, u64),
+    checks: &[&str],
+    bug: impl Fn(&mut Mutation<'_>),
+) {
+    let planted = |state: &mut State, entry, batch: &Batch| {
+        let mut step = Mutation {
+            before: state.clone(),
+            state,
+            entry,
+            batch: batch.clone(),
+            outcomes: Vec::new(),
+            events: Vec::new(),
+            is_foreign: false,
+        };
+        bug(&mut step);
+        if step.is_foreign {
+            *step.state = step.before;
+            return Err(ForeignLeadership);
         }
-    }
-    Ok(outcomes)
-}
-
-#[test]
-fn an_answer_that_is_not_in_the_log_is_found() {
-    let failure = found(answers_what_it_did_not_do);
-    let Failure::Promise(violation) = failure else {
-        panic!("{failure}")
+        let (outcomes, events) = (step.outcomes, step.events);
+        Ok(Applied { outcomes, events })
     };
-    assert!(
-        matches!(
-            violation,
-            Violation::NotCommitted { .. } | Violation::Twice { .. }
-        ),
-        "{violation}"
-    );
+    let found = (first_seed..first_seed + 200).find_map(|seed| {
+        let result = RandomRun::new(seed, workload, &planted).run(300);
+        result.err().map(|why| (seed, why))
+    });
+    let (seed, why) = found.expect("the planted bug was not found");
+    println!("found with seed {seed}: {why}");
+    assert!(checks.iter().any(|check| why.starts_with(check)), "{why}");
 }
 
-fn leaves_a_request_id_behind(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    let bound = state.bound.clone();
-    let outcomes = apply(state, entry, batch)?;
-    if let Some(id) = bound.iter().find(|id| !state.bound.contains(*id)) {
-        state.bound.insert(id.clone());
-    }
-    Ok(outcomes)
+/// One test for each row: the bug, the workload and first seed, and the checks that may find it.
+/// The seed only shortens the search for a bug that shows rarely; a passing test prints it.
+macro_rules! mutants {
+    ($($bug:ident: $workload:ident, $seed:literal, $checks:expr;)*) => {$(
+        #[test]
+        fn $bug() {
+            assert_found((Workload::$workload, $seed), &$checks, bugs::$bug);
+        }
+    )*};
 }
 
-#[test]
-fn parts_that_disagree_are_found() {
-    let failure = found(leaves_a_request_id_behind);
-    assert!(
-        matches!(failure, Failure::Promise(Violation::Inconsistent(_))),
-        "{failure}"
-    );
+mutants! {
+    grants_the_last_epoch_again: CLIENTS, 1, ["P1"];
+    drops_free_rows_too_early: CLIENTS, 1, ["P1"];
+    leaves_the_time_out_of_epochs: CLIENTS, 1, ["P1"];
+    grants_without_knowing_the_time: CLIENTS, 11, ["P1"];
+    answers_with_a_grant_that_is_not_in_the_log: CLIENTS, 9, ["P2", "P1 unique"];
+    forgets_spent_request_ids: CLIENTS, 1, ["P3"];
+    reports_the_previous_log_index: CLIENTS, 1, ["P4"];
+    accepts_batches_of_any_leader: CLIENTS, 1, ["foreign batch"];
+    follows_a_clock_that_steps_back: CLIENTS, 1, ["time"];
+    changes_the_state_on_a_refusal: CLIENTS, 1, ["no-op"];
+    leaves_an_ended_grant_in_the_index: CLIENTS, 1, ["state"];
+    keeps_the_old_digest_after_a_transfer: CLIENTS, 1, ["state"];
+
+    serves_the_last_waiter_first: CLIENTS, 1, ["events: granted out of turn"];
+    reports_a_granted_wait_as_cancelled: CLIENTS, 1, ["events"];
+    keeps_the_waits_of_ended_sessions: CLIENTS, 1, ["events", "state"];
+    queues_a_retry_again: CLIENTS, 1, ["no-op", "events", "state"];
+    ignores_lock_delays: CLIENTS, 1, ["events"];
+
+    lets_an_old_holder_write: CLIENTS, 1, ["records"];
+    executes_an_intent_again: CLIENTS, 15, ["records"];
+    forgets_an_intent: CLIENTS, 1, ["records"];
+
+    opens_sessions_for_another_principal: OPERATORS, 1, ["permissions"];
+    ignores_permissions: OPERATORS, 1, ["permissions", "state"];
+    ignores_limits: PRINCIPALS, 6, ["permissions"];
+    drops_an_audit_record: OPERATORS, 1, ["audit"];
+
+    accepts_a_bundle_with_too_few_signatures: OPERATORS, 10, ["trust"];
+    accepts_keys_that_were_not_requested: OPERATORS, 1, ["trust"];
+    forgets_requested_rotations: OPERATORS, 1, ["trust"];
+    retires_a_key_that_is_needed: OPERATORS, 6, ["trust"];
+    forgets_retired_keys: OPERATORS, 2, ["trust"];
+    loses_the_start_of_the_chain: OPERATORS, 8, ["trust", "state"];
 }
 
-fn changes_something_on_a_refusal(state: &mut State, entry: Entry, batch: &Batch) -> Outcomes {
-    let outcomes = apply(state, entry, batch)?;
-    if outcomes
-        .outcomes
-        .iter()
-        .any(|outcome| matches!(outcome, Outcome::Refused(_)))
-    {
-        state.now_ms += 1;
-    }
-    Ok(outcomes)
+/// For each pattern, a function that tests for it.
+macro_rules! matchers {
+    ($($pattern:pat $(if $guard:expr)?),* $(,)?) => {
+        &[$(|it| matches!(it, $pattern $(if $guard)?)),*]
+    };
 }
 
-#[test]
-fn a_refusal_that_changes_something_is_found() {
-    let failure = found(changes_something_on_a_refusal);
-    assert!(matches!(failure, Failure::Refused(_)), "{failure}");
-}
+type Matchers<T> = &'static [fn(&T) -> bool];
 
-fn opened(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Opened { new: true, .. })
-}
-
-fn closed(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Closed { closed: true, .. })
-}
-
-fn granted(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Granted { new: true, .. })
-}
-
-fn released(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Released { released: true })
-}
-
-fn waits(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Waiting)
-}
-
-fn waits_no_more(outcome: &Outcome) -> bool {
-    matches!(
-        outcome,
+/// Plants `forget` after each kind of outcome that changes a row.
+fn assert_found_after_each_change(check: &str, forget: fn(&mut State, &State)) {
+    let of_clients: Matchers<Outcome> = matchers![
+        Outcome::Opened { new: true, .. },
+        Outcome::Closed { closed: true, .. },
+        Outcome::Granted { new: true, .. },
+        Outcome::Released { released: true },
+        Outcome::Waiting,
         Outcome::WaitCancelled {
             cancelled: true,
             ..
-        }
-    )
-}
-
-fn transferred(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Transferred { new: true, .. })
-}
-
-fn written(outcome: &Outcome) -> bool {
-    matches!(
-        outcome,
+        },
+        Outcome::Transferred { new: true, .. },
         Outcome::RecordWritten {
             had_effect: true,
             replayed: false,
             ..
+        },
+        Outcome::DelayEnded { ended: true },
+    ];
+    let of_operators: Matchers<Outcome> = matchers![
+        Outcome::PermissionGranted,
+        Outcome::PermissionRevoked { revoked: true },
+        Outcome::TokenAdded { new: true },
+        Outcome::TokenRemoved { removed: true },
+        Outcome::LimitsSet,
+        Outcome::BundlePut,
+        Outcome::KeyOffered,
+        Outcome::RotationWanted { .. },
+        Outcome::KeyRetired { retired: true },
+        Outcome::StatementPut,
+        // Its only change is the audit record.
+        Outcome::Refused(Refusal::FirstOperator),
+    ];
+    for (search, kinds) in [
+        ((Workload::CLIENTS, 1), of_clients),
+        ((Workload::OPERATORS, 1), of_operators),
+    ] {
+        for kind in kinds {
+            assert_found(search, &[check], |step| {
+                step.apply();
+                if step.outcomes.iter().any(kind) {
+                    forget(step.state, &step.before);
+                }
+            });
         }
-    )
+    }
 }
 
-fn undelayed(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::DelayEnded { ended: true })
-}
-
-fn permitted(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::PermissionGranted)
-}
-
-fn forbidden(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::PermissionRevoked { revoked: true })
-}
-
-fn token_added(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::TokenAdded { new: true })
-}
-
-fn token_removed(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::TokenRemoved { removed: true })
-}
-
-fn limited(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::LimitsSet)
-}
-
-fn bundle_put(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::BundlePut)
-}
-
-fn key_offered(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::KeyOffered)
-}
-
-fn keys_wanted(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::RotationWanted { .. })
-}
-
-fn key_retired(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::KeyRetired { retired: true })
-}
-
-fn statement_put(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::StatementPut)
-}
-
-/// Of a command whose only effect is its audit record.
-fn audited(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Refused(Refusal::FirstOperator))
-}
-
-/// The batch's changes do not reach the hash when there is an outcome of the kind.
-fn unhashed(
-    state: &mut State,
-    entry: Entry,
-    batch: &Batch,
-    kind: fn(&Outcome) -> bool,
-) -> Outcomes {
-    let before = state.clone();
-    let outcomes = apply(state, entry, batch)?;
-    if outcomes.outcomes.iter().any(kind) {
+#[test]
+fn leaves_a_change_out_of_the_hash() {
+    assert_found_after_each_change("hash", |state, before| {
         state.rows.forget_hash_since(&before.rows);
-    }
-    Ok(outcomes)
+    });
 }
 
 #[test]
-fn a_change_that_the_hash_does_not_see_is_found() {
-    let bugs: [Apply; 9] = [
-        |state, entry, batch| unhashed(state, entry, batch, opened),
-        |state, entry, batch| unhashed(state, entry, batch, closed),
-        |state, entry, batch| unhashed(state, entry, batch, granted),
-        |state, entry, batch| unhashed(state, entry, batch, released),
-        |state, entry, batch| unhashed(state, entry, batch, waits),
-        |state, entry, batch| unhashed(state, entry, batch, waits_no_more),
-        |state, entry, batch| unhashed(state, entry, batch, transferred),
-        |state, entry, batch| unhashed(state, entry, batch, written),
-        |state, entry, batch| unhashed(state, entry, batch, undelayed),
-    ];
-    for bug in bugs {
-        let failure = found(bug);
-        assert!(matches!(failure, Failure::Hash), "{failure}");
-    }
-    let bugs: [Apply; 11] = [
-        |state, entry, batch| unhashed(state, entry, batch, permitted),
-        |state, entry, batch| unhashed(state, entry, batch, forbidden),
-        |state, entry, batch| unhashed(state, entry, batch, token_added),
-        |state, entry, batch| unhashed(state, entry, batch, token_removed),
-        |state, entry, batch| unhashed(state, entry, batch, limited),
-        |state, entry, batch| unhashed(state, entry, batch, bundle_put),
-        |state, entry, batch| unhashed(state, entry, batch, key_offered),
-        |state, entry, batch| unhashed(state, entry, batch, keys_wanted),
-        |state, entry, batch| unhashed(state, entry, batch, key_retired),
-        |state, entry, batch| unhashed(state, entry, batch, statement_put),
-        |state, entry, batch| unhashed(state, entry, batch, audited),
-    ];
-    for bug in bugs {
-        let failure = found_with_operators(bug);
-        assert!(matches!(failure, Failure::Hash), "{failure}");
-    }
-}
-
-/// The batch's changes are not recorded when there is an outcome of the kind.
-fn unrecorded(
-    state: &mut State,
-    entry: Entry,
-    batch: &Batch,
-    kind: fn(&Outcome) -> bool,
-) -> Outcomes {
-    let before = state.clone();
-    let outcomes = apply(state, entry, batch)?;
-    if outcomes.outcomes.iter().any(kind) {
+fn leaves_a_change_out_of_the_checkpoint() {
+    assert_found_after_each_change("changes", |state, before| {
         state.rows.forget_changes_since(&before.rows);
-    }
-    Ok(outcomes)
+    });
 }
 
 #[test]
-fn a_change_that_is_not_recorded_is_found() {
-    let bugs: [Apply; 9] = [
-        |state, entry, batch| unrecorded(state, entry, batch, opened),
-        |state, entry, batch| unrecorded(state, entry, batch, closed),
-        |state, entry, batch| unrecorded(state, entry, batch, granted),
-        |state, entry, batch| unrecorded(state, entry, batch, released),
-        |state, entry, batch| unrecorded(state, entry, batch, waits),
-        |state, entry, batch| unrecorded(state, entry, batch, waits_no_more),
-        |state, entry, batch| unrecorded(state, entry, batch, transferred),
-        |state, entry, batch| unrecorded(state, entry, batch, written),
-        |state, entry, batch| unrecorded(state, entry, batch, undelayed),
+fn leaves_a_change_out_of_a_principals_usage() {
+    let kinds: Matchers<Event> = matchers![
+        Event::Grant(grant) if grant.kind == GrantEventKind::Granted,
+        Event::Grant(grant) if grant.kind == GrantEventKind::Transferred,
+        Event::WaitEnded { end: WaitEnd::Cancelled, .. },
+        Event::SessionEnded { .. },
     ];
-    for bug in bugs {
-        let failure = found(bug);
-        assert!(matches!(failure, Failure::Changes), "{failure}");
+    for kind in kinds {
+        assert_found((Workload::PRINCIPALS, 1), &["state: usage"], |step| {
+            step.apply();
+            if step.events.iter().any(kind) {
+                step.state.rows.forget_usage_since(&step.before.rows);
+            }
+        });
     }
-    let bugs: [Apply; 11] = [
-        |state, entry, batch| unrecorded(state, entry, batch, permitted),
-        |state, entry, batch| unrecorded(state, entry, batch, forbidden),
-        |state, entry, batch| unrecorded(state, entry, batch, token_added),
-        |state, entry, batch| unrecorded(state, entry, batch, token_removed),
-        |state, entry, batch| unrecorded(state, entry, batch, limited),
-        |state, entry, batch| unrecorded(state, entry, batch, bundle_put),
-        |state, entry, batch| unrecorded(state, entry, batch, key_offered),
-        |state, entry, batch| unrecorded(state, entry, batch, keys_wanted),
-        |state, entry, batch| unrecorded(state, entry, batch, key_retired),
-        |state, entry, batch| unrecorded(state, entry, batch, statement_put),
-        |state, entry, batch| unrecorded(state, entry, batch, audited),
+}
+
+#[test]
+fn drops_or_repeats_an_event() {
+    let kinds: Matchers<Event> = matchers![
+        Event::Grant(_),
+        Event::WaitBegun { .. },
+        Event::WaitEnded { .. },
+        Event::DelayBegun { .. },
+        Event::DelayEnded { .. },
+        Event::SessionEnded { .. },
     ];
-    for bug in bugs {
-        let failure = found_with_operators(bug);
-        assert!(matches!(failure, Failure::Changes), "{failure}");
+    for (kind, copies) in kinds.iter().flat_map(|kind| [(kind, 0), (kind, 2)]) {
+        // Without its event, a new wait looks like a retry that changed the state.
+        assert_found((Workload::CLIENTS, 1), &["events", "no-op"], |step| {
+            step.apply();
+            if let Some(at) = step.events.iter().position(kind) {
+                let replacement = vec![step.events[at].clone(); copies];
+                step.events.splice(at..=at, replacement);
+            }
+        });
     }
 }

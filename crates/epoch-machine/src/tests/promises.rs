@@ -1,177 +1,44 @@
-//! Every promise, over everything the random run does.
+//! The random run on the real state machine. `scripts/soak` runs it for longer.
 
-use std::collections::BTreeMap;
+use super::random::Workload;
+use super::run::{RandomRun, RareEvents};
+use crate::apply;
 
-use super::run::Run;
-use crate::apply::apply;
-use crate::command::Batch;
-use crate::event::{Event, GrantEventKind, WaitEnd};
-use crate::outcome::Outcome;
-use crate::promise::Violation;
+/// Six runs of consecutive seeds include every workload.
+const STEPS_DEFAULT: u64 = 6 * STEPS_PER_RUN;
+const STEPS_PER_RUN: u64 = 2_000;
 
-const STEPS_DEFAULT: u64 = 40_000;
-/// A history is checked as a whole at its end: shorter ones find violations sooner.
-const STEPS_PER_EPISODE: u64 = 2_000;
-
-/// Of a million steps, how often each of these happens at least: a run that never gets anywhere
-/// would prove nothing.
-const EXPECTED: &[(&str, u64)] = &[
+/// The least number of each rare event in a million steps. A run without them proves little.
+const RARE_EVENTS_MIN: [(&str, u64); 5] = [
     ("foreign batches", 10_000),
     ("rollbacks", 1_000),
-    ("leaders' knowledge of the time", 1_000),
-    ("bundles by nodes", 500),
-    ("keys brought in by nodes", 100),
+    ("changes of clock trust", 1_000),
+    ("bundles signed by nodes", 500),
+    ("keys added by nodes", 100),
 ];
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the caller sets seed and length")]
 fn every_promise_holds_over_random_commands_rollbacks_and_leadership_changes() {
-    let number = |name: &str| setting(name).map(|text| text.parse::<u64>().unwrap());
-    let steps = number("EPOCH_STEPS").unwrap_or(STEPS_DEFAULT);
-    let seed = number("EPOCH_SEED").unwrap_or(1);
-    let mut covered = Coverage::default();
-    for episode in 0..steps.div_ceil(STEPS_PER_EPISODE) {
-        let seed = seed.wrapping_add(episode);
-        match Run::new(seed, apply).steps(STEPS_PER_EPISODE) {
-            Ok(coverage) => covered.add(&coverage),
-            Err(failure) => panic!(
-                "{failure}; once more with EPOCH_SEED={seed} EPOCH_STEPS={STEPS_PER_EPISODE}"
-            ),
+    let setting = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let steps: u64 = setting("EPOCH_STEPS", STEPS_DEFAULT);
+    let first_seed = setting("EPOCH_SEED", 1);
+    let mut total = RareEvents::new();
+    for run in 0..steps.div_ceil(STEPS_PER_RUN) {
+        let seed = first_seed.wrapping_add(run);
+        let result = RandomRun::new(seed, Workload::of_seed(seed), &apply).run(STEPS_PER_RUN);
+        let rare_events = result.unwrap_or_else(|why| {
+            panic!("{why}; to repeat it, set EPOCH_SEED={seed} EPOCH_STEPS={STEPS_PER_RUN}")
+        });
+        for (what, times) in rare_events {
+            *total.entry(what).or_default() += times;
         }
     }
-    println!("{covered:#?}");
-    if steps < STEPS_DEFAULT {
-        return;
-    }
-    for (what, per_million) in EXPECTED {
-        let times = covered.times.get(what).copied().unwrap_or(0);
-        let expected = steps * per_million / 1_000_000;
-        assert!(times >= expected, "{what}: {times}; {covered:#?}");
-    }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a test takes its settings from outside"
-)]
-fn setting(name: &str) -> Option<String> {
-    std::env::var(name).ok()
-}
-
-/// How often things happened.
-#[derive(Debug, Default)]
-pub(super) struct Coverage {
-    times: BTreeMap<&'static str, u64>,
-    refusals: BTreeMap<String, u64>,
-}
-
-impl Coverage {
-    pub(super) fn count(&mut self, what: &'static str) {
-        *self.times.entry(what).or_default() += 1;
-    }
-
-    fn add(&mut self, other: &Self) {
-        for (what, times) in &other.times {
-            *self.times.entry(what).or_default() += times;
-        }
-        for (refusal, times) in &other.refusals {
-            *self.refusals.entry(refusal.clone()).or_default() += times;
+    println!("{total:#?}");
+    if steps >= STEPS_DEFAULT {
+        for (what, per_million) in RARE_EVENTS_MIN {
+            let times = total.get(what).copied().unwrap_or(0);
+            assert!(times >= steps * per_million / 1_000_000, "{what}: {times}");
         }
     }
-
-    pub(super) fn events(&mut self, events: &[Event]) {
-        for event in events {
-            self.count(match event {
-                Event::SessionOpened { new: true, .. } => "sessions opened",
-                Event::SessionOpened { new: false, .. } => "sessions opened again",
-                Event::SessionEnded { expired: true, .. } => "sessions expired",
-                Event::SessionEnded { expired: false, .. } => "sessions closed",
-                Event::Grant(grant) => match grant.kind {
-                    GrantEventKind::Granted if grant.ended.is_some() => "reissues",
-                    GrantEventKind::Granted => "grants",
-                    GrantEventKind::Released => "releases",
-                    GrantEventKind::Expired => "grants expired",
-                    GrantEventKind::Revoked => "revokes",
-                    GrantEventKind::Transferred if grant.request_id.is_some() => {
-                        "transfers to who waited"
-                    }
-                    GrantEventKind::Transferred => "transfers",
-                },
-                Event::WaitBegun { .. } => "waits begun",
-                Event::WaitEnded { end, .. } => match end {
-                    WaitEnd::Granted => "handovers",
-                    WaitEnd::Expired => "waits expired",
-                    WaitEnd::Cancelled => "waits cancelled",
-                    WaitEnd::SessionEnded => "waits of sessions that ended",
-                },
-                Event::DelayBegun { .. } => "delays begun",
-                Event::DelayEnded { .. } => "delays ended",
-            });
-        }
-    }
-
-    pub(super) fn outcome(&mut self, outcome: &Outcome) {
-        let what = match outcome {
-            Outcome::Granted { new: false, .. } => "granted again",
-            Outcome::GrantedMany { new: true, .. } => "granted many",
-            Outcome::GrantedMany { new: false, .. } => "granted many again",
-            Outcome::Transferred { new: false, .. } => "transferred again",
-            Outcome::WaitCancelled {
-                granted: Some(_), ..
-            } => "cancels after the grant",
-            Outcome::DelayEnded { ended: true } => "delays ended by command",
-            Outcome::RecordWritten { replayed: true, .. } => "writes replayed",
-            Outcome::RecordWritten { .. } => "writes",
-            Outcome::RefusedMany { .. } => "refused many",
-            Outcome::BundlePut => "bundles",
-            Outcome::KeyOffered => "keys offered",
-            Outcome::RotationWanted { .. } => "keys wanted",
-            Outcome::KeyRetired { retired: true } => "keys retired",
-            Outcome::StatementPut => "statements",
-            Outcome::Refused(refusal) => {
-                let name = refusal_name(&format!("{refusal:?}"));
-                *self.refusals.entry(name).or_default() += 1;
-                "refused"
-            }
-            _ => "of other effect",
-        };
-        self.count(what);
-    }
-}
-
-/// The name of a refusal without its details.
-pub(super) fn refusal_name(debug: &str) -> String {
-    debug.chars().take_while(|c| c.is_alphanumeric()).collect()
-}
-
-/// What went wrong.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
-    #[error("{0}")]
-    Promise(#[from] Violation),
-    #[error("two replicas differ after {0:?}")]
-    Replicas(Batch),
-    #[error("a batch of another leadership took effect: {0:?}")]
-    Foreign(Batch),
-    #[error("commands without an effect changed the state: {0:?}")]
-    Refused(Batch),
-    #[error("events do not tell what happened: {0}")]
-    Told(String),
-    #[error("not as it is permitted: {0}")]
-    Permitted(String),
-    #[error("a signing key came in or went as it may not: {0}")]
-    Trusted(String),
-    #[error("what operators did is not recorded")]
-    Audit,
-    #[error("a record is not what was written: {0}")]
-    Record(String),
-    #[error("the state is another after it went out and in as rows")]
-    Rows,
-    #[error("the hash is not that of the rows")]
-    Hash,
-    #[error("the recorded changes do not lead to the rows")]
-    Changes,
-    #[error("replicated time was lowered")]
-    Time,
-    #[error("no new life can begin with it: {0}")]
-    Restore(String),
 }

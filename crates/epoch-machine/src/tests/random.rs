@@ -1,22 +1,19 @@
 //! Random commands from a seed.
 
+mod trust;
+
 use std::num::NonZeroU64;
 
 use epoch_core::{Epoch, Holder, IntentId, OpenId, Principal, RequestId, Scope, SessionId};
 use uuid::Uuid;
 
-use super::random_trust::trust_command;
-use crate::command::{Command, Scopes, SessionKey, Ttl};
-use crate::event::{Event, GrantEvent, GrantEventKind};
-use crate::limits::Limits;
-use crate::outcome::Outcome;
-use crate::permission::{Prefix, Verbs};
-use crate::record::{IntentDigest, Value};
-use crate::state::State;
-use crate::terms::{LockDelay, Metadata, Terms, Wait};
-use crate::token::{TokenHash, TokenLabel};
+use crate::{
+    Command, Event, GrantEvent, GrantEventKind, IntentDigest, Limits, LockDelay, Metadata, Outcome,
+    Prefix, Scopes, SessionKey, State, Terms, TokenHash, TokenLabel, Ttl, Value, Verbs, Wait,
+};
+use trust::trust_command;
 
-/// splitmix64: small, and the same everywhere.
+/// splitmix64: small, and the same on every platform.
 #[derive(Debug, Clone)]
 pub(super) struct Random(u64);
 
@@ -47,61 +44,64 @@ impl Random {
     }
 }
 
-/// A grant that some client believes it has or had.
-#[derive(Debug, Clone)]
-struct Believed {
-    scope: Scope,
-    session: SessionId,
-    epoch: Epoch,
+/// One command in so many is of each kind. The rest are clients' commands.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Workload {
+    /// Permissions, tokens and limits. Without these, sessions have no principal.
+    access: Option<u64>,
+    /// Bundles, keys and statements.
+    trust: Option<u64>,
 }
 
-/// What clients, operators and the leader know, and choose from: recent things, some of them long
-/// gone.
+impl Workload {
+    pub(super) const CLIENTS: Self = Self::new(None, None);
+    pub(super) const PRINCIPALS: Self = Self::new(Some(12), None);
+    pub(super) const OPERATORS: Self = Self::new(Some(2), Some(3));
+
+    const fn new(access: Option<u64>, trust: Option<u64>) -> Self {
+        Self { access, trust }
+    }
+
+    pub(super) fn of_seed(seed: u64) -> Self {
+        let every = |nth| seed.is_multiple_of(nth).then_some(12);
+        Self::new(every(3), every(2))
+    }
+}
+
+/// A grant that a client believes it holds.
+type BelievedGrant = (Scope, SessionId, Epoch);
+
+/// Plays the clients, operators and leader. Commands refer to recent sessions, grants and waits,
+/// some of which have ended.
 #[derive(Debug, Default)]
-pub(super) struct Clients {
+pub(super) struct CommandSource {
     sessions: Vec<SessionId>,
-    believed: Vec<Believed>,
-    /// Waits, and delays, as they began.
+    believed: Vec<BelievedGrant>,
     waits: Vec<(Scope, SessionKey, RequestId)>,
     delays: Vec<(Scope, Epoch)>,
     /// Commands whose answer was lost.
     unanswered: Vec<Command>,
-    /// Commands that were answered, to be repeated for no good reason.
+    /// Commands that were answered, to be sent again as late duplicates.
     answered: Vec<Command>,
     request_ids: u64,
-    /// Whether there are principals, and operators who give them permissions: one command in so
-    /// many is theirs.
-    operators: Option<u64>,
-    /// As many commands are about signing keys.
-    keepers: Option<u64>,
+    workload: Workload,
 }
 
-impl Clients {
+impl CommandSource {
     const KNOWN_MAX: usize = 24;
     const SESSIONS_KNOWN: usize = 14;
     const UNANSWERED_MAX: usize = 8;
     const SCOPES: u64 = 6;
     const OPEN_IDS: u64 = 12;
 
-    /// In one run in three there are permissions.
-    pub(super) fn new(random: &mut Random) -> Self {
+    pub(super) fn new(workload: Workload) -> Self {
         Self {
-            operators: random.one_in(3).then_some(12),
-            keepers: random.one_in(3).then_some(12),
+            workload,
             ..Self::default()
         }
     }
 
-    /// Operators do most.
-    pub(super) fn with_busy_operators() -> Self {
-        Self {
-            operators: Some(2),
-            keepers: Some(3),
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn told(&mut self, events: &[Event]) {
+    pub(super) fn observe(&mut self, events: &[Event]) {
         for event in events {
             match event {
                 Event::Grant(GrantEvent {
@@ -111,11 +111,7 @@ impl Clients {
                     who: Some((_, session)),
                     ..
                 }) => {
-                    let believed = Believed {
-                        scope: Scope::parse(scope).unwrap(),
-                        session: *session,
-                        epoch: *epoch,
-                    };
+                    let believed = (Scope::parse(scope).unwrap(), *session, *epoch);
                     push_bounded(&mut self.believed, believed, Self::KNOWN_MAX);
                 }
                 Event::WaitBegun {
@@ -127,11 +123,11 @@ impl Clients {
                     let wait = (Scope::parse(scope).unwrap(), *session, *request_id);
                     push_bounded(&mut self.waits, wait, Self::KNOWN_MAX);
                 }
-                // Mostly; some go on with a session that is gone.
+                // One client in eight keeps using its ended session.
                 Event::SessionEnded { session, .. } if session.index % 8 > 0 => {
                     let ended = |id: &SessionId| SessionKey::from(id) == *session;
                     self.sessions.retain(|id| !ended(id));
-                    self.believed.retain(|believed| !ended(&believed.session));
+                    self.believed.retain(|believed| !ended(&believed.1));
                 }
                 Event::DelayBegun { scope, epoch, .. } => {
                     let delay = (Scope::parse(scope).unwrap(), *epoch);
@@ -142,12 +138,12 @@ impl Clients {
         }
     }
 
-    pub(super) fn answered(&mut self, command: Command, outcome: &Outcome, missed: bool) {
+    pub(super) fn answered(&mut self, command: Command, outcome: &Outcome, lost: bool) {
         if let Outcome::Opened { session, .. } = outcome {
             push_bounded(&mut self.sessions, *session, Self::SESSIONS_KNOWN);
             return;
         }
-        if missed && !matches!(outcome, Outcome::Released { .. }) {
+        if lost && !matches!(outcome, Outcome::Released { .. }) {
             push_bounded(&mut self.unanswered, command, Self::UNANSWERED_MAX);
         } else if matches!(
             command,
@@ -157,12 +153,11 @@ impl Clients {
         }
     }
 
-    /// The next command, at a leader's time; the honest know the state.
     pub(super) fn command(&mut self, random: &mut Random, state: &State, wall_ms: u64) -> Command {
-        if self.keepers.is_some_and(|odds| random.one_in(odds)) {
+        if self.workload.trust.is_some_and(|odds| random.one_in(odds)) {
             return trust_command(random, state, wall_ms);
         }
-        if self.operators.is_some_and(|odds| random.one_in(odds)) {
+        if self.workload.access.is_some_and(|odds| random.one_in(odds)) {
             return operator_command(random);
         }
         match random.below(200) {
@@ -197,7 +192,7 @@ impl Clients {
         let known = random.of(&self.sessions).copied();
         match known {
             Some(session) if !random.one_in(30) => session,
-            // At the place of another's, or nowhere.
+            // A forged id: a real position with another open id.
             Some(session) => SessionId {
                 open_id: open_id(random),
                 ..session
@@ -210,7 +205,7 @@ impl Clients {
         }
     }
 
-    /// Mostly a fresh one; some used before, by this session or another.
+    /// Usually a fresh id, sometimes one that any session has used.
     fn request_id(&mut self, random: &mut Random) -> RequestId {
         if !random.one_in(5) {
             self.request_ids += 1;
@@ -289,8 +284,8 @@ impl Clients {
         Command::EndDelay { scope, epoch }
     }
 
-    /// A grant, mostly as its holder believes it is, and mostly one of the latest.
-    fn grant(&mut self, random: &mut Random) -> Believed {
+    /// Usually a recent grant, sometimes with the wrong session or epoch.
+    fn grant(&mut self, random: &mut Random) -> BelievedGrant {
         let recent = self.believed.len().saturating_sub(8);
         let all = if random.one_in(3) {
             &self.believed
@@ -298,29 +293,17 @@ impl Clients {
             &self.believed[recent..]
         };
         match random.of(all).cloned() {
-            Some(believed) => Believed {
-                session: if random.one_in(20) {
-                    self.session(random)
-                } else {
-                    believed.session
-                },
-                epoch: near(random, believed.epoch),
-                ..believed
-            },
-            None => Believed {
-                scope: scope(random),
-                session: self.session(random),
-                epoch: Epoch::new(1 + random.below(1 << 50)).unwrap(),
-            },
+            Some((scope, _, epoch)) if random.one_in(20) => (scope, self.session(random), epoch),
+            Some((scope, session, epoch)) => (scope, session, near(random, epoch)),
+            None => {
+                let epoch = Epoch::new(1 + random.below(1 << 50)).unwrap();
+                (scope(random), self.session(random), epoch)
+            }
         }
     }
 
     fn release(&mut self, random: &mut Random) -> Command {
-        let Believed {
-            scope,
-            session,
-            epoch,
-        } = self.grant(random);
+        let (scope, session, epoch) = self.grant(random);
         Command::Release {
             scope,
             session,
@@ -329,11 +312,7 @@ impl Clients {
     }
 
     fn transfer(&mut self, random: &mut Random) -> Command {
-        let Believed {
-            scope,
-            session,
-            epoch,
-        } = self.grant(random);
+        let (scope, session, epoch) = self.grant(random);
         let (_, waiting, _) = self.known_wait(random);
         Command::Transfer {
             scope,
@@ -344,11 +323,7 @@ impl Clients {
     }
 
     fn write(&mut self, random: &mut Random) -> Command {
-        let Believed {
-            scope,
-            session,
-            epoch,
-        } = self.grant(random);
+        let (scope, session, epoch) = self.grant(random);
         let value = Value::new(&[u8::try_from(random.below(3)).unwrap(); 30]).ok();
         let value = value.filter(|_| !random.one_in(4));
         let id = IntentId::parse(&format!("intent {}", random.below(12))).unwrap();
@@ -364,20 +339,15 @@ impl Clients {
     }
 
     fn revoke(&mut self, random: &mut Random) -> Command {
-        let (
-            named,
-            Believed {
-                scope: of, epoch, ..
-            },
-        ) = (!random.one_in(4), self.grant(random));
+        let (named, (of, _, epoch)) = (!random.one_in(4), self.grant(random));
         Command::Revoke {
             scope: if named { of } else { scope(random) },
             epoch: named.then_some(epoch),
-            by: self.operators.and_then(|_| operator(random)),
+            by: self.workload.access.and_then(|_| operator(random)),
         }
     }
 
-    /// Mostly by the principal that the holder is named after.
+    /// Usually the holder is named after the principal, as it must be.
     fn open(&mut self, random: &mut Random) -> Command {
         let holder = ["agent-a", "agent-b"][usize::from(random.one_in(10))];
         let principal = match random.below(20) {
@@ -385,7 +355,7 @@ impl Clients {
             1 => Some("agent-b"),
             _ => Some(holder),
         };
-        let principal = principal.filter(|_| self.operators.is_some());
+        let principal = principal.filter(|_| self.workload.access.is_some());
         let below = if random.one_in(20) { "/7" } else { "" };
         Command::Open {
             open_id: open_id(random),
@@ -415,13 +385,15 @@ fn near(random: &mut Random, epoch: Epoch) -> Epoch {
 }
 
 fn scope(random: &mut Random) -> Scope {
-    let number = random.below(Clients::SCOPES);
+    let number = random.below(CommandSource::SCOPES);
     Scope::parse(["a", "a/b", "b", "\u{e9}", "e\u{301}", "B"][usize::try_from(number).unwrap()])
         .unwrap()
 }
 
 fn open_id(random: &mut Random) -> OpenId {
-    OpenId(Uuid::from_u128(u128::from(random.below(Clients::OPEN_IDS))))
+    OpenId(Uuid::from_u128(u128::from(
+        random.below(CommandSource::OPEN_IDS),
+    )))
 }
 
 fn terms(random: &mut Random) -> Terms {
@@ -438,8 +410,8 @@ fn wait(random: &mut Random) -> Wait {
     Wait::from_ms(ms).unwrap()
 }
 
-/// Mostly the one who may.
-pub(super) fn operator(random: &mut Random) -> Option<Principal> {
+/// Usually the principal that may operate.
+fn operator(random: &mut Random) -> Option<Principal> {
     let name = match random.below(20) {
         0 => None,
         1 => Some("agent-a"),

@@ -5,20 +5,20 @@ use std::hash::Hash;
 
 use stateright::{Checker, Model, Property};
 
-/// What came of it.
+/// The result of checking a model.
 #[derive(Debug)]
-pub(crate) struct Checked {
-    /// Different states reached.
+pub(crate) struct Exploration {
+    /// The number of distinct states.
     pub(crate) states: usize,
-    /// Steps of the longest path looked at.
+    /// The length of the longest path explored.
     pub(crate) steps: usize,
-    /// The shortest way to a broken promise, in words.
+    /// The shortest path to a broken promise, in words.
     pub(crate) story: Option<Vec<String>>,
 }
 
-/// Looks at every state within the model's bounds, those that fewer steps lead to first, until a
-/// promise is broken. One thread: the same story each time.
-pub(crate) fn check<M>(model: M) -> Checked
+/// Searches the model's states breadth first until a promise is broken. It uses one thread, so that
+/// it finds the same path each time.
+pub(crate) fn check<M>(model: M) -> Exploration
 where
     M: Model + Send + Sync + 'static,
     M::State: Clone + Debug + PartialEq + Hash + Send + Sync + 'static,
@@ -36,7 +36,7 @@ where
             .filter_map(|(state, action)| checker.model().format_step(&state, action?))
             .collect()
     });
-    Checked {
+    Exploration {
         states: checker.unique_state_count(),
         // The first state counts as a depth of one.
         steps: checker.max_depth().saturating_sub(1),

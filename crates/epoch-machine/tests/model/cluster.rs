@@ -1,8 +1,7 @@
-//! Three nodes, whose disks go back to an earlier state without a word: is every epoch of a scope
-//! given once, and a later acquire never a lower one (P1)?
+//! Checks P1 with three nodes whose disks can be silently rolled back.
 //!
-//! Consensus is Raft as far as it matters here: who votes for whom, whose log replaces whose, and
-//! when a leader answers. The epochs come from the real state machine.
+//! Raft is reduced to votes, log replacement, and when a leader answers.
+//! The epochs come from the real state machine.
 
 mod story;
 
@@ -11,23 +10,23 @@ use std::fmt;
 use epoch_machine::Leadership;
 use stateright::{Model, Property};
 
-use crate::machine::Machine;
-use crate::rule::Rule;
+use crate::machine::EpochSource;
+use crate::rule::SafetyRule;
 
 /// The quiet second, in ticks of half a second.
 const QUIET: u64 = 2;
-/// For so many ticks after its last acknowledgement a leader speaks: 600 ms are more than one tick
-/// and less than two.
+/// How many ticks a leader keeps sending after its last acknowledgement. 600 ms is between one
+/// tick and two.
 const SILENCE_AFTER: u64 = 1;
 const NODES: usize = 3;
 const FIRST: Leadership = Leadership { term: 1, node: 1 };
 
-/// By how many ticks each node's clock is ahead: by as much as clocks that agree may be apart.
+/// How many ticks each node's clock is ahead. Clocks that agree differ by at most one.
 const AHEAD: [u64; NODES] = [1, 1, 0];
 
-/// How often each thing happens at most.
+/// The maximum number of each kind of step.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
+pub(crate) struct ClusterBounds {
     pub(crate) ticks: u64,
     pub(crate) acquires: usize,
     pub(crate) elections: u64,
@@ -36,7 +35,7 @@ pub(crate) struct Bounds {
     pub(crate) late_votes: u64,
 }
 
-impl fmt::Display for Bounds {
+impl fmt::Display for ClusterBounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             ticks,
@@ -54,24 +53,23 @@ impl fmt::Display for Bounds {
     }
 }
 
-/// The model.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    pub(crate) removed: Option<Rule>,
-    pub(crate) bounds: Bounds,
-    /// Whether callers who were not answered ask again, and are given what their first try came to.
-    pub(crate) asks_again: bool,
-    pub(crate) machine: Machine,
+pub(crate) struct ClusterModel {
+    pub(crate) removed: Option<SafetyRule>,
+    pub(crate) bounds: ClusterBounds,
+    /// Whether unanswered callers retry, and receive the result of their first attempt.
+    pub(crate) retries: bool,
+    pub(crate) machine: EpochSource,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct State {
+pub(crate) struct ClusterState {
     tick: u64,
-    nodes: [Node; NODES],
-    /// Every acquire that was proposed. Logs name them by their place here.
-    acquires: Vec<Acquire>,
-    delayed_append: Option<Append>,
-    /// A vote on its way to who asked for it.
+    nodes: [ModelNode; NODES],
+    /// Every acquire that was proposed. Logs refer to them by index.
+    acquires: Vec<ProposedAcquire>,
+    delayed_append: Option<SentAppend>,
+    /// A vote in flight to its candidate.
     delayed_vote: Option<Leadership>,
     elections: u64,
     rollbacks: u64,
@@ -80,39 +78,39 @@ pub(crate) struct State {
     broken: bool,
 }
 
-/// An append on its way.
+/// An append in flight.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Append {
+struct SentAppend {
     leadership: Leadership,
     log: Vec<u8>,
     sent: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Node {
+struct ModelNode {
     /// On the disk: the highest leadership voted for or followed.
     vote: Leadership,
     /// On the disk.
     log: Vec<u8>,
     quiet_until: u64,
-    /// If it leads, under its vote: when a quorum has last acknowledged that.
+    /// Set while it leads: the tick of the last acknowledgement by a quorum.
     leading: Option<u64>,
 }
 
 /// One acquire, in a batch of its own. The scope is free again at the end of it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Acquire {
+struct ProposedAcquire {
     leadership: Leadership,
     wall_ms: u64,
     epoch: u64,
-    /// The highest epoch that anybody had been given before.
+    /// The highest epoch that any caller had received when this was proposed.
     after: u64,
     /// Whether its caller has been given the epoch.
     given: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Action {
+pub(crate) enum ClusterStep {
     Tick,
     Propose {
         leader: usize,
@@ -124,10 +122,10 @@ pub(crate) enum Action {
     DelayAppend {
         leader: usize,
     },
-    /// Whether the leader hears the answer.
+    /// `acknowledged`: whether the reply reaches the leader.
     ArriveAppend {
         to: usize,
-        heard: bool,
+        acknowledged: bool,
     },
     Elect {
         node: usize,
@@ -144,42 +142,42 @@ pub(crate) enum Action {
     },
 }
 
-impl Cluster {
-    fn has(&self, rule: Rule) -> bool {
+impl ClusterModel {
+    fn has(&self, rule: SafetyRule) -> bool {
         self.removed != Some(rule)
     }
 
-    fn may_speak(&self, state: &State, leader: usize) -> bool {
+    fn may_speak(&self, state: &ClusterState, leader: usize) -> bool {
         state.nodes[leader].leading.is_some_and(|acknowledged| {
-            !self.has(Rule::Silence) || state.tick <= acknowledged + SILENCE_AFTER
+            !self.has(SafetyRule::Silence) || state.tick <= acknowledged + SILENCE_AFTER
         })
     }
 
-    fn is_quiet(&self, state: &State, node: usize, rule: Rule) -> bool {
+    fn is_quiet(&self, state: &ClusterState, node: usize, rule: SafetyRule) -> bool {
         self.has(rule) && state.tick < state.nodes[node].quiet_until
     }
 
     /// Whether there is still a leader who would answer the acquire's caller.
-    fn may_be_given(&self, state: &State, acquire: &Acquire) -> bool {
-        let leads = |node: &Node| node.leading.is_some() && node.vote == acquire.leadership;
-        !acquire.given && (self.asks_again || state.nodes.iter().any(leads))
+    fn may_be_given(&self, state: &ClusterState, acquire: &ProposedAcquire) -> bool {
+        let leads = |node: &ModelNode| node.leading.is_some() && node.vote == acquire.leadership;
+        !acquire.given && (self.retries || state.nodes.iter().any(leads))
     }
 
-    fn tick(&self, state: &mut State) {
+    fn tick(&self, state: &mut ClusterState) {
         state.tick += 1;
         for node in 0..NODES {
-            if !self.may_speak(state, node) && self.has(Rule::StepDown) {
+            if !self.may_speak(state, node) && self.has(SafetyRule::StepDown) {
                 state.nodes[node].leading = None;
             }
-            // Once over, it would only tell equal states apart.
+            // A past deadline would only make equal states differ.
             if state.nodes[node].quiet_until <= state.tick {
                 state.nodes[node].quiet_until = 0;
             }
         }
     }
 
-    fn propose(&self, state: &mut State, leader: usize) {
-        let wall_ms = if self.has(Rule::ClockStamp) {
+    fn propose(&self, state: &mut ClusterState, leader: usize) {
+        let wall_ms = if self.has(SafetyRule::ClockStamp) {
             state.tick + AHEAD[leader]
         } else {
             0
@@ -188,14 +186,14 @@ impl Cluster {
         let acquires = node.log.iter().map(|id| &state.acquires[usize::from(*id)]);
         let mut walls: Vec<u64> = acquires.map(|acquire| acquire.wall_ms).collect();
         walls.push(wall_ms);
-        if !self.has(Rule::RowDrop) {
+        if !self.has(SafetyRule::RowDrop) {
             // As if the scope had never been there: only the time is left.
             walls = walls.into_iter().max().into_iter().collect();
         }
         let given = state.acquires.iter().filter(|acquire| acquire.given);
         let after = given.map(|acquire| acquire.epoch).max().unwrap_or(0);
         node.log.push(u8::try_from(state.acquires.len()).unwrap());
-        state.acquires.push(Acquire {
+        state.acquires.push(ProposedAcquire {
             leadership: node.vote,
             wall_ms,
             epoch: self.machine.epoch(&walls),
@@ -204,23 +202,23 @@ impl Cluster {
         });
     }
 
-    /// A leader hears that a follower has its log. The two are a quorum: what was sent is committed,
-    /// and the callers that wait for it are answered.
-    fn acknowledged(&self, state: &mut State, append: &Append) {
+    /// A follower acknowledges an append. With the leader it is a quorum, so the entries are
+    /// committed and their callers are answered.
+    fn acknowledged(&self, state: &mut ClusterState, append: &SentAppend) {
         let node = &mut state.nodes[place(append.leadership)];
         if node.vote != append.leadership || node.leading.is_none() {
             return;
         }
         node.leading = node.leading.max(Some(append.sent));
         for id in append.log.iter().map(|id| usize::from(*id)) {
-            let Acquire {
+            let ProposedAcquire {
                 epoch,
                 after,
                 given,
                 leadership,
                 ..
             } = state.acquires[id];
-            if given || leadership != node.vote && !self.asks_again {
+            if given || leadership != node.vote && !self.retries {
                 continue;
             }
             let mut others = state.acquires.iter().filter(|other| other.given);
@@ -230,10 +228,10 @@ impl Cluster {
     }
 }
 
-impl State {
-    fn append_of(&self, leader: usize) -> Append {
-        let Node { vote, log, .. } = &self.nodes[leader];
-        Append {
+impl ClusterState {
+    fn append_of(&self, leader: usize) -> SentAppend {
+        let ModelNode { vote, log, .. } = &self.nodes[leader];
+        SentAppend {
             leadership: *vote,
             log: log.clone(),
             sent: self.tick,
@@ -247,8 +245,8 @@ impl State {
     }
 
     /// A leader's log reaches a node, which refuses it if it knows of a later leadership.
-    fn append(&mut self, to: usize, append: &Append) -> Option<()> {
-        let Append {
+    fn append(&mut self, to: usize, append: &SentAppend) -> Option<()> {
+        let SentAppend {
             leadership, log, ..
         } = append;
         let node = &mut self.nodes[to];
@@ -259,7 +257,7 @@ impl State {
             node.vote = *leadership;
             node.leading = None;
         }
-        // Raft goes by the ids of entries, not by what is in them.
+        // Raft compares the ids of entries, not their contents.
         let leadership_of = |id: &u8| self.acquires[usize::from(*id)].leadership;
         let pairs = node.log.iter().zip(log);
         let same = pairs.take_while(|(own, new)| leadership_of(own) == leadership_of(new));
@@ -271,7 +269,7 @@ impl State {
         Some(())
     }
 
-    /// Both have a new vote then, and neither leads yet.
+    /// Both nodes store the new vote. Neither leads yet.
     fn vote(&mut self, node: usize, voter: usize) -> Leadership {
         let known = self.nodes[node].vote.max(self.nodes[voter].vote);
         let vote = Leadership {
@@ -296,18 +294,18 @@ impl State {
     }
 }
 
-impl Model for Cluster {
-    type State = State;
-    type Action = Action;
+impl Model for ClusterModel {
+    type State = ClusterState;
+    type Action = ClusterStep;
 
-    fn init_states(&self) -> Vec<State> {
-        let node = |leading| Node {
+    fn init_states(&self) -> Vec<ClusterState> {
+        let node = |leading| ModelNode {
             vote: FIRST,
             log: Vec::new(),
             quiet_until: 0,
             leading,
         };
-        vec![State {
+        vec![ClusterState {
             tick: 0,
             nodes: [node(Some(0)), node(None), node(None)],
             acquires: Vec::new(),
@@ -321,64 +319,74 @@ impl Model for Cluster {
         }]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+    fn actions(&self, state: &ClusterState, actions: &mut Vec<ClusterStep>) {
         let bounds = &self.bounds;
         let may_be_given = |acquire| self.may_be_given(state, acquire);
         if state.acquires.len() == bounds.acquires && !state.acquires.iter().any(may_be_given) {
             return;
         }
         if state.tick < bounds.ticks {
-            actions.push(Action::Tick);
+            actions.push(ClusterStep::Tick);
         }
         if state.delayed_vote.is_some() {
-            actions.push(Action::ArriveVote);
+            actions.push(ClusterStep::ArriveVote);
         }
         for node in 0..NODES {
             let others = (0..NODES).filter(|other| *other != node);
             if self.may_speak(state, node) {
                 let leader = node;
                 if state.acquires.len() < bounds.acquires {
-                    actions.push(Action::Propose { leader });
+                    actions.push(ClusterStep::Propose { leader });
                 }
-                actions.extend(others.clone().map(|to| Action::Append { leader, to }));
+                actions.extend(others.clone().map(|to| ClusterStep::Append { leader, to }));
                 if state.late_appends < bounds.late_appends && !state.nodes[leader].log.is_empty() {
-                    actions.push(Action::DelayAppend { leader });
+                    actions.push(ClusterStep::DelayAppend { leader });
                 }
             }
             if let Some(append) = &state.delayed_append
                 && append.leadership.node != number(node)
             {
                 let to = node;
-                actions.push(Action::ArriveAppend { to, heard: false });
+                actions.push(ClusterStep::ArriveAppend {
+                    to,
+                    acknowledged: false,
+                });
                 // Within the tick that would be an append without delay.
                 if append.sent < state.tick {
-                    actions.push(Action::ArriveAppend { to, heard: true });
+                    actions.push(ClusterStep::ArriveAppend {
+                        to,
+                        acknowledged: true,
+                    });
                 }
             }
             if state.elections < bounds.elections {
-                actions.extend(others.clone().map(|voter| Action::Elect { node, voter }));
+                actions.extend(
+                    others
+                        .clone()
+                        .map(|voter| ClusterStep::Elect { node, voter }),
+                );
             }
             if state.late_votes < bounds.late_votes {
-                actions.extend(others.map(|voter| Action::DelayVote { node, voter }));
+                actions.extend(others.map(|voter| ClusterStep::DelayVote { node, voter }));
             }
             if state.rollbacks < bounds.rollbacks {
                 let entries = 0..=state.nodes[node].log.len();
-                actions.extend(entries.map(|entries| Action::RollBack { node, entries }));
+                actions.extend(entries.map(|entries| ClusterStep::RollBack { node, entries }));
             }
         }
     }
 
-    fn next_state(&self, before: &State, action: Action) -> Option<State> {
+    fn next_state(&self, before: &ClusterState, action: ClusterStep) -> Option<ClusterState> {
         let is_quiet = |node, rule| self.is_quiet(before, node, rule);
         match action {
-            Action::Append { to, .. } | Action::ArriveAppend { to, .. }
-                if is_quiet(to, Rule::QuietAcknowledgements) =>
+            ClusterStep::Append { to, .. } | ClusterStep::ArriveAppend { to, .. }
+                if is_quiet(to, SafetyRule::QuietAcknowledgements) =>
             {
                 return None;
             }
-            Action::Elect { node, voter } | Action::DelayVote { node, voter }
-                if is_quiet(node, Rule::QuietVotes)
-                    || is_quiet(voter, Rule::QuietVotes)
+            ClusterStep::Elect { node, voter } | ClusterStep::DelayVote { node, voter }
+                if is_quiet(node, SafetyRule::QuietVotes)
+                    || is_quiet(voter, SafetyRule::QuietVotes)
                     || before.last(node) < before.last(voter) =>
             {
                 return None;
@@ -387,36 +395,36 @@ impl Model for Cluster {
         }
         let mut state = before.clone();
         match action {
-            Action::Tick => self.tick(&mut state),
-            Action::Propose { leader } => self.propose(&mut state, leader),
-            Action::Append { leader, to } => {
+            ClusterStep::Tick => self.tick(&mut state),
+            ClusterStep::Propose { leader } => self.propose(&mut state, leader),
+            ClusterStep::Append { leader, to } => {
                 let append = before.append_of(leader);
                 state.append(to, &append)?;
                 self.acknowledged(&mut state, &append);
             }
-            Action::DelayAppend { leader } => {
+            ClusterStep::DelayAppend { leader } => {
                 state.late_appends += 1;
                 state.delayed_append = Some(before.append_of(leader));
             }
-            Action::ArriveAppend { to, heard } => {
+            ClusterStep::ArriveAppend { to, acknowledged } => {
                 let append = state.delayed_append.take()?;
                 state.append(to, &append)?;
-                if heard {
+                if acknowledged {
                     self.acknowledged(&mut state, &append);
                 }
             }
-            Action::Elect { node, voter } => {
+            ClusterStep::Elect { node, voter } => {
                 state.elections += 1;
                 state.vote(node, voter);
                 state.nodes[node].leading = Some(state.tick);
             }
-            Action::DelayVote { node, voter } => {
+            ClusterStep::DelayVote { node, voter } => {
                 state.late_votes += 1;
                 let vote = state.vote(node, voter);
                 // The time limit is less than a tick: a late vote is a lost one.
-                state.delayed_vote = (!self.has(Rule::VoteLimit)).then_some(vote);
+                state.delayed_vote = (!self.has(SafetyRule::VoteLimit)).then_some(vote);
             }
-            Action::ArriveVote => {
+            ClusterStep::ArriveVote => {
                 let vote = state.delayed_vote.take()?;
                 let node = &mut state.nodes[place(vote)];
                 if node.vote != vote {
@@ -424,18 +432,20 @@ impl Model for Cluster {
                 }
                 node.leading = Some(state.tick);
             }
-            Action::RollBack { node, entries } => state.roll_back(node, entries),
+            ClusterStep::RollBack { node, entries } => state.roll_back(node, entries),
         }
         Some(state)
     }
 
-    fn format_step(&self, before: &State, action: Action) -> Option<String> {
+    fn format_step(&self, before: &ClusterState, action: ClusterStep) -> Option<String> {
         let after = self.next_state(before, action.clone())?;
         story::step(before, &after, &action)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always("P1", |_, state: &State| !state.broken)]
+        vec![Property::always("P1", |_, state: &ClusterState| {
+            !state.broken
+        })]
     }
 }
 

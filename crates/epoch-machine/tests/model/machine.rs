@@ -1,4 +1,4 @@
-//! The real state machine, asked for one thing: which epoch the last entry of a log gives.
+//! Uses the real state machine to find the epoch that the last entry of a log grants.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,13 +12,13 @@ pub(crate) const TICK: &str = "Half a second passes.";
 
 /// Every entry is one acquire of the same scope, which is free again at the entry's end.
 #[derive(Debug, Default)]
-pub(crate) struct Machine {
-    /// By the times that the entries carry: the same few logs come up again and again.
+pub(crate) struct EpochSource {
+    /// A cache, keyed by the entries' times: the same few logs recur.
     known: Mutex<BTreeMap<Vec<u64>, u64>>,
 }
 
-impl Machine {
-    /// The epoch that the last entry gives, where the entries carry these times.
+impl EpochSource {
+    /// The epoch of the last entry, in a log whose entries carry these times.
     pub(crate) fn epoch(&self, walls: &[u64]) -> u64 {
         let mut known = self.known.lock().unwrap();
         if let Some(epoch) = known.get(walls) {
@@ -30,7 +30,7 @@ impl Machine {
     }
 }
 
-/// An epoch as its time and what is above it: 5+1 is the first one of millisecond 5.
+/// An epoch as its time and a count: 5+1 is the first epoch of millisecond 5.
 pub(crate) fn notation(epoch: u64) -> String {
     format!("{}+{}", epoch >> 10, epoch % (1 << 10))
 }

@@ -1,6 +1,6 @@
-//! Every state that a few steps can lead to, in small models of how epochs are given and guarded:
-//! no promise is broken in any of them, and without any one of the rules one is. The shortest way
-//! to that is told in `crates/epochd/docs/model.md`, which has to say what is found here.
+//! Explores every state of small models of how epochs are granted and guarded. With all safety
+//! rules in place no promise is broken; without any one of them, one is. The shortest paths to a
+//! broken promise must match `crates/epochd/docs/model.md`.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,
@@ -16,18 +16,18 @@ mod sessions;
 
 use std::fmt::{Display, Write as _};
 
-use check::{Checked, check};
-use cluster::{Bounds, Cluster};
-use machine::Machine;
-use restores::{Certificates, Restores};
-use rule::Rule;
-use sessions::Sessions;
+use check::{Exploration, check};
+use cluster::{ClusterBounds, ClusterModel};
+use machine::EpochSource;
+use restores::{CertificateCache, RestoreModel};
+use rule::SafetyRule;
+use sessions::SessionModel;
 
 const DOCUMENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../epochd/docs/model.md");
-/// What follows this line in the document is written here.
+/// The test generates the document from this line on.
 const HEADING: &str = "## What the checker finds\n";
 
-const FEW: Bounds = Bounds {
+const FEW: ClusterBounds = ClusterBounds {
     ticks: 2,
     acquires: 2,
     elections: 1,
@@ -35,77 +35,77 @@ const FEW: Bounds = Bounds {
     late_appends: 0,
     late_votes: 0,
 };
-const ROLLBACKS: Bounds = Bounds {
+const ROLLBACKS: ClusterBounds = ClusterBounds {
     ticks: 3,
     rollbacks: 2,
     ..FEW
 };
-const TWO_ELECTIONS: Bounds = Bounds {
+const TWO_ELECTIONS: ClusterBounds = ClusterBounds {
     elections: 2,
     ..FEW
 };
-const LATE_APPEND: Bounds = Bounds {
+const LATE_APPEND: ClusterBounds = ClusterBounds {
     late_appends: 1,
     ..FEW
 };
-const LATE_VOTE: Bounds = Bounds {
+const LATE_VOTE: ClusterBounds = ClusterBounds {
     late_votes: 1,
     ..FEW
 };
 
-fn cluster(removed: Option<Rule>, bounds: Bounds) -> Cluster {
-    Cluster {
+fn cluster(removed: Option<SafetyRule>, bounds: ClusterBounds) -> ClusterModel {
+    ClusterModel {
         removed,
         bounds,
-        asks_again: false,
-        machine: Machine::default(),
+        retries: false,
+        machine: EpochSource::default(),
     }
 }
 
-fn sessions(removed: Option<Rule>) -> Sessions {
-    Sessions {
+fn sessions(removed: Option<SafetyRule>) -> SessionModel {
+    SessionModel {
         removed,
         ticks: 8,
         terms: 3,
     }
 }
 
-fn restores(removed: Option<Rule>) -> Restores {
-    Restores {
+fn restores(removed: Option<SafetyRule>) -> RestoreModel {
+    RestoreModel {
         removed,
         ticks: 4,
         acquires: 3,
-        machine: Machine::default(),
-        certificates: Certificates::default(),
+        machine: EpochSource::default(),
+        certificates: CertificateCache::default(),
     }
 }
 
 /// The promise that is broken without a rule, and how.
-fn without(rule: Rule) -> (&'static str, Checked) {
+fn without(rule: SafetyRule) -> (&'static str, Exploration) {
     let removed = Some(rule);
     match rule {
-        Rule::ClockStamp
-        | Rule::QuietVotes
-        | Rule::QuietAcknowledgements
-        | Rule::Silence
-        | Rule::RowDrop => ("P1", check(cluster(removed, FEW))),
-        Rule::StepDown => ("P1", check(cluster(removed, LATE_APPEND))),
-        Rule::VoteLimit => ("P1", check(cluster(removed, LATE_VOTE))),
-        Rule::LeadershipStamp => ("P6", check(sessions(removed))),
-        Rule::Incarnation => ("P5", check(restores(removed))),
+        SafetyRule::ClockStamp
+        | SafetyRule::QuietVotes
+        | SafetyRule::QuietAcknowledgements
+        | SafetyRule::Silence
+        | SafetyRule::RowDrop => ("P1", check(cluster(removed, FEW))),
+        SafetyRule::StepDown => ("P1", check(cluster(removed, LATE_APPEND))),
+        SafetyRule::VoteLimit => ("P1", check(cluster(removed, LATE_VOTE))),
+        SafetyRule::LeadershipStamp => ("P6", check(sessions(removed))),
+        SafetyRule::Incarnation => ("P5", check(restores(removed))),
     }
 }
 
-/// Checks the models with all rules in place, and says how far.
+/// Checks the models with all rules in place, and tabulates their bounds.
 fn table() -> String {
     let mut table = "\
-        With all rules in place no promise is broken. Looked at was every state within these bounds:\n\
+        With all rules in place, no promise is broken in any state within these bounds:\n\
         \n\
-        | model | at most | states | steps to the farthest |\n\
+        | model | bounds | states | longest path |\n\
         | --- | --- | --- | --- |\n"
         .to_owned();
-    let mut row = |name: &str, bounds: &dyn Display, checked: Checked| {
-        let Checked {
+    let mut row = |name: &str, bounds: &dyn Display, checked: Exploration| {
+        let Exploration {
             states,
             steps,
             story,
@@ -123,7 +123,7 @@ fn table() -> String {
     table
 }
 
-fn section(title: &str, why: &str, promise: &str, checked: Checked) -> String {
+fn section(title: &str, why: &str, promise: &str, checked: Exploration) -> String {
     let Some(story) = checked.story else {
         panic!("{title}: no promise is broken")
     };
@@ -141,33 +141,33 @@ fn section(title: &str, why: &str, promise: &str, checked: Checked) -> String {
 )]
 fn promises_are_kept_and_without_any_one_rule_broken_as_documented() {
     let mut found = table();
-    for rule in Rule::ALL {
+    for rule in SafetyRule::ALL {
         let (promise, checked) = without(rule);
         let title = format!("Without {}", rule.name());
         found += &section(&title, rule.removed(), promise, checked);
     }
-    let asks_again = Cluster {
-        asks_again: true,
+    let retries = ClusterModel {
+        retries: true,
         ..cluster(None, TWO_ELECTIONS)
     };
     found += &section(
         "With all rules: what is not promised",
-        "A caller who was not answered asks again, and is given what the first try came to",
+        "A caller that got no answer retries, and receives the result of its first attempt",
         "P1",
-        check(asks_again),
+        check(retries),
     );
 
     let text = std::fs::read_to_string(DOCUMENT).unwrap();
-    let (written, said) = text.split_once(HEADING).unwrap();
+    let (written, documented) = text.split_once(HEADING).unwrap();
     let found = format!("\n{found}");
     if std::env::var_os("EPOCH_REWRITE").is_some() {
         std::fs::write(DOCUMENT, format!("{written}{HEADING}{found}")).unwrap();
     } else {
-        let mut lines = said.lines().zip(found.lines());
-        let differs = lines.find(|(said, found)| said != found);
+        let mut lines = documented.lines().zip(found.lines());
+        let differs = lines.find(|(documented, found)| documented != found);
         assert!(
-            said == found,
-            "{DOCUMENT} says otherwise, first where {differs:?}; EPOCH_REWRITE=1 writes what is found"
+            documented == found,
+            "{DOCUMENT} differs, first at {differs:?}; EPOCH_REWRITE=1 rewrites it"
         );
     }
 }
@@ -175,18 +175,18 @@ fn promises_are_kept_and_without_any_one_rule_broken_as_documented() {
 #[test]
 #[ignore = "takes minutes, and a release build"]
 fn promises_are_kept_within_wider_bounds() {
-    let late = Bounds {
+    let late = ClusterBounds {
         ticks: 4,
         rollbacks: 2,
         ..LATE_APPEND
     };
-    let long = Bounds {
+    let long = ClusterBounds {
         ticks: 5,
         elections: 3,
         rollbacks: 3,
         ..FEW
     };
-    let three_acquires = Bounds {
+    let three_acquires = ClusterBounds {
         ticks: 3,
         acquires: 3,
         ..LATE_VOTE

@@ -1,5 +1,5 @@
-//! One backup, restored twice while the first cluster goes on, and a resource with a guard: does a
-//! write of an older holder ever follow one of a newer?
+//! Checks P5 with one guarded resource, and a backup that is restored twice while the original
+//! cluster keeps running.
 //!
 //! The epochs come from the real state machine; the guard is the real `decide()`, over real
 //! certificates.
@@ -14,66 +14,65 @@ use epoch_core::{
 use stateright::{Model, Property};
 use uuid::Uuid;
 
-use crate::machine::{Machine, TICK, notation};
-use crate::rule::Rule;
+use crate::machine::{EpochSource, TICK, notation};
+use crate::rule::SafetyRule;
 
 /// By how many ticks of half a second the clock of each cluster is ahead: the first one's, and
 /// those of the machines that its backup is restored on.
 const AHEAD: [u64; 3] = [0, 4, 0];
 
-/// The model.
 #[derive(Debug)]
-pub(crate) struct Restores {
-    pub(crate) removed: Option<Rule>,
+pub(crate) struct RestoreModel {
+    pub(crate) removed: Option<SafetyRule>,
     pub(crate) ticks: u64,
     pub(crate) acquires: usize,
-    pub(crate) machine: Machine,
-    pub(crate) certificates: Certificates,
+    pub(crate) machine: EpochSource,
+    pub(crate) certificates: CertificateCache,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct State {
+pub(crate) struct RestoreState {
     tick: u64,
     /// The log of each cluster: the times of its acquires.
     logs: Vec<Vec<u64>>,
-    granted: Vec<Granted>,
+    granted: Vec<ModelGrant>,
     /// What the guard has recorded.
-    fence: Option<Granted>,
-    /// The newest that it has admitted or been raised to.
-    newest: Option<Granted>,
+    fence: Option<ModelGrant>,
+    /// The newest grant that it has admitted or been raised to.
+    newest: Option<ModelGrant>,
     broken: bool,
 }
 
 /// In order of age: a later restore is newer, and in one cluster a higher epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Granted {
+pub(crate) struct ModelGrant {
     cluster: usize,
     epoch: u64,
     /// Tells grants with the same epoch apart.
     holder: usize,
 }
 
-impl Granted {
+impl ModelGrant {
     fn age(self) -> (usize, u64) {
         (self.cluster, self.epoch)
     }
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Action {
+pub(crate) enum RestoreStep {
     Tick,
     Restore,
     Acquire { cluster: usize },
-    Write(Granted),
-    Barrier(Granted),
+    Write(ModelGrant),
+    Barrier(ModelGrant),
 }
 
-/// Signed once each.
+/// Each grant is signed only once.
 #[derive(Debug, Default)]
-pub(crate) struct Certificates(Mutex<BTreeMap<(usize, Granted), Certificate>>);
+pub(crate) struct CertificateCache(Mutex<BTreeMap<(usize, ModelGrant), Certificate>>);
 
-impl Certificates {
-    fn of(&self, incarnation: usize, granted: Granted) -> Certificate {
+impl CertificateCache {
+    fn of(&self, incarnation: usize, granted: ModelGrant) -> Certificate {
         let mut known = self.0.lock().unwrap();
         let certificate = known.entry((incarnation, granted));
         certificate
@@ -86,7 +85,7 @@ fn scope() -> Scope {
     Scope::parse("a").unwrap()
 }
 
-fn certificate_of(incarnation: usize, granted: Granted) -> Certificate {
+fn certificate_of(incarnation: usize, granted: ModelGrant) -> Certificate {
     let cluster = ClusterId(Uuid::from_u128(1));
     let holder = format!("{}-{}", granted.cluster, granted.holder);
     let fence = Fence {
@@ -116,7 +115,7 @@ fn certificate_of(incarnation: usize, granted: Granted) -> Certificate {
     Verifier::new(cluster, keys).verify(&text, 0).unwrap()
 }
 
-impl Restores {
+impl RestoreModel {
     /// How far the checker looks.
     pub(crate) fn bounds(&self) -> String {
         let restores = AHEAD.len() - 1;
@@ -126,8 +125,8 @@ impl Restores {
         )
     }
 
-    fn certificate(&self, granted: Granted) -> Certificate {
-        let incarnation = if self.removed == Some(Rule::Incarnation) {
+    fn certificate(&self, granted: ModelGrant) -> Certificate {
+        let incarnation = if self.removed == Some(SafetyRule::Incarnation) {
             0
         } else {
             granted.cluster
@@ -136,7 +135,7 @@ impl Restores {
     }
 
     /// Whether the guard admits a write.
-    fn write(&self, state: &mut State, granted: Granted) -> bool {
+    fn write(&self, state: &mut RestoreState, granted: ModelGrant) -> bool {
         let fence = state.fence.map(|fence| self.certificate(fence));
         let (scope, certificate) = (scope(), self.certificate(granted));
         let decision = decide(&Attempt {
@@ -154,8 +153,8 @@ impl Restores {
         decision.verdict == Verdict::Admit
     }
 
-    /// Whether the guard's fence stands at the grant afterwards.
-    fn barrier(&self, state: &mut State, granted: Granted) -> bool {
+    /// Whether the guard's fence is at the grant afterwards.
+    fn barrier(&self, state: &mut RestoreState, granted: ModelGrant) -> bool {
         let fence = state.fence.map(|fence| self.certificate(fence));
         let fence = fence.as_ref().map(Certificate::fence);
         match decide_advance(&scope(), fence, &self.certificate(granted)) {
@@ -169,18 +168,18 @@ impl Restores {
     }
 }
 
-impl Model for Restores {
-    type State = State;
-    type Action = Action;
+impl Model for RestoreModel {
+    type State = RestoreState;
+    type Action = RestoreStep;
 
-    fn init_states(&self) -> Vec<State> {
-        // In the backup; given twice, as can happen (`Cluster::asks_again`).
-        let given = |holder| Granted {
+    fn init_states(&self) -> Vec<RestoreState> {
+        // The backup has an epoch that was granted twice, which can happen (`ClusterModel::retries`).
+        let given = |holder| ModelGrant {
             cluster: 0,
             epoch: self.machine.epoch(&[0]),
             holder,
         };
-        vec![State {
+        vec![RestoreState {
             tick: 0,
             logs: vec![vec![0]],
             granted: vec![given(0), given(1)],
@@ -190,32 +189,32 @@ impl Model for Restores {
         }]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+    fn actions(&self, state: &RestoreState, actions: &mut Vec<RestoreStep>) {
         if state.tick < self.ticks {
-            actions.push(Action::Tick);
+            actions.push(RestoreStep::Tick);
         }
         if state.logs.len() < AHEAD.len() {
-            actions.push(Action::Restore);
+            actions.push(RestoreStep::Restore);
         }
         if state.granted.len() < 2 + self.acquires {
             let clusters = 0..state.logs.len();
-            actions.extend(clusters.map(|cluster| Action::Acquire { cluster }));
+            actions.extend(clusters.map(|cluster| RestoreStep::Acquire { cluster }));
         }
         for granted in &state.granted {
-            actions.push(Action::Write(*granted));
-            actions.push(Action::Barrier(*granted));
+            actions.push(RestoreStep::Write(*granted));
+            actions.push(RestoreStep::Barrier(*granted));
         }
     }
 
-    fn next_state(&self, before: &State, action: Action) -> Option<State> {
+    fn next_state(&self, before: &RestoreState, action: RestoreStep) -> Option<RestoreState> {
         let mut state = before.clone();
         match action {
-            Action::Tick => state.tick += 1,
-            Action::Restore => state.logs.push(vec![0]),
-            Action::Acquire { cluster } => {
+            RestoreStep::Tick => state.tick += 1,
+            RestoreStep::Restore => state.logs.push(vec![0]),
+            RestoreStep::Acquire { cluster } => {
                 let log = &mut state.logs[cluster];
                 log.push(state.tick + AHEAD[cluster]);
-                let granted = Granted {
+                let granted = ModelGrant {
                     cluster,
                     epoch: self.machine.epoch(log),
                     holder: 0,
@@ -224,7 +223,7 @@ impl Model for Restores {
                 state.broken = earlier.any(|one| one.cluster == cluster && *one >= granted);
                 state.granted.push(granted);
             }
-            Action::Write(granted) => {
+            RestoreStep::Write(granted) => {
                 let admitted = self.write(&mut state, granted);
                 state.broken = admitted
                     && state
@@ -234,7 +233,7 @@ impl Model for Restores {
                     state.newest = state.newest.max(Some(granted));
                 }
             }
-            Action::Barrier(granted) => {
+            RestoreStep::Barrier(granted) => {
                 if self.barrier(&mut state, granted) {
                     state.newest = state.newest.max(Some(granted));
                 }
@@ -243,11 +242,11 @@ impl Model for Restores {
         Some(state)
     }
 
-    fn format_step(&self, before: &State, action: Action) -> Option<String> {
+    fn format_step(&self, before: &RestoreState, action: RestoreStep) -> Option<String> {
         let after = self.next_state(before, action.clone())?;
         Some(match action {
-            Action::Tick => TICK.to_owned(),
-            Action::Restore => {
+            RestoreStep::Tick => TICK.to_owned(),
+            RestoreStep::Restore => {
                 let cluster = before.logs.len();
                 let clock = match AHEAD[cluster] / 2 {
                     0 => "right".to_owned(),
@@ -255,11 +254,11 @@ impl Model for Restores {
                 };
                 format!("The backup is restored as cluster {cluster}, whose clock is {clock}.")
             }
-            Action::Acquire { cluster } => format!(
+            RestoreStep::Acquire { cluster } => format!(
                 "Cluster {cluster} gives epoch {}.",
                 notation(after.granted.last()?.epoch)
             ),
-            Action::Write(granted) => format!(
+            RestoreStep::Write(granted) => format!(
                 "The holder of {} of cluster {} writes, and `decide()` says {}.",
                 notation(granted.epoch),
                 granted.cluster,
@@ -269,7 +268,7 @@ impl Model for Restores {
                     "`Refuse`"
                 }
             ),
-            Action::Barrier(granted) => format!(
+            RestoreStep::Barrier(granted) => format!(
                 "The holder of {} of cluster {} has the fence raised.",
                 notation(granted.epoch),
                 granted.cluster
@@ -278,7 +277,7 @@ impl Model for Restores {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always("P1 and P5", |_, state: &State| {
+        vec![Property::always("P1 and P5", |_, state: &RestoreState| {
             !state.broken
         })]
     }

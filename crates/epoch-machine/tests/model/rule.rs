@@ -1,8 +1,8 @@
-//! The rules that are taken away one at a time, in the words of the document.
+//! The safety rules that are removed one at a time, with their text for the document.
 
 /// One rule of the design.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rule {
+pub(crate) enum SafetyRule {
     ClockStamp,
     QuietVotes,
     QuietAcknowledgements,
@@ -14,7 +14,7 @@ pub(crate) enum Rule {
     Incarnation,
 }
 
-impl Rule {
+impl SafetyRule {
     pub(crate) const ALL: [Self; 9] = [
         Self::ClockStamp,
         Self::QuietVotes,
@@ -27,7 +27,6 @@ impl Rule {
         Self::Incarnation,
     ];
 
-    /// What it is called.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::ClockStamp => "the clock stamp",
@@ -54,23 +53,25 @@ impl Rule {
             Self::QuietAcknowledgements => {
                 "A process acknowledges appends as soon as it has started, without waiting for `QUIET`"
             }
-            Self::Silence => "`Contact::may_speak` allows a leader to go on after `SILENCE_AFTER`",
+            Self::Silence => {
+                "`Contact::may_speak` lets a leader keep sending after `SILENCE_AFTER`"
+            }
             Self::StepDown => {
                 "A leader that has fallen silent does not `step_down`, and counts answers to what it \
                  sent before"
             }
             Self::VoteLimit => {
-                "A vote counts however late it comes, not only within openraft's \
+                "A vote counts however late it arrives, not only within openraft's \
                  `election_timeout_min`"
             }
             Self::RowDrop => {
-                "The row of a free scope goes at once, whatever `epoch_rule::forgettable` says"
+                "The row of a free scope is dropped at once, whatever `epoch_rule::forgettable` says"
             }
             Self::LeadershipStamp => {
                 "`apply` does not compare `Batch::leadership` with that of the log entry"
             }
             Self::Incarnation => {
-                "A restored cluster goes on with the incarnation of its backup, so that `Fence` \
+                "A restored cluster keeps the incarnation of its backup, so that `Fence` \
                  compares epochs alone"
             }
         }

@@ -1,8 +1,7 @@
-//! One session, and two nodes that take turns in leading: is it ever expired although its
-//! keepalives are acknowledged?
+//! Checks P6 with one session and two nodes that lead in turn.
 //!
-//! The log is taken for granted here: an entry is in it when the node that proposes it leads.
-//! Whether the batch then takes effect is the real state machine's word.
+//! Replication is not modelled: an entry is committed if its proposer leads. The real state machine
+//! decides whether the batch takes effect.
 
 use std::collections::BTreeSet;
 
@@ -12,45 +11,44 @@ use stateright::{Model, Property};
 use uuid::Uuid;
 
 use crate::machine::{self, TICK};
-use crate::rule::Rule;
+use crate::rule::SafetyRule;
 
 /// The session's time to live, in ticks of half a second.
 const TTL: u64 = 2;
-/// What a new leader gives on top.
+/// The extra time that a new leader allows.
 const GRACE: u64 = 2;
 const FIRST: Leadership = Leadership { term: 1, node: 1 };
 
-/// The model.
 #[derive(Debug)]
-pub(crate) struct Sessions {
-    pub(crate) removed: Option<Rule>,
+pub(crate) struct SessionModel {
+    pub(crate) removed: Option<SafetyRule>,
     pub(crate) ticks: u64,
     pub(crate) terms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct State {
+pub(crate) struct LeaseState {
     tick: u64,
-    /// Whom a quorum follows.
+    /// The leader that a quorum follows.
     leader: Leadership,
-    /// The leases of each node that leads, or has not heard yet that it does not any more.
-    leases: [Option<Lease>; 2],
-    /// Expiries that wait to be proposed, by the leadership whose clock they ran out by.
+    /// The leases of each node that leads, or does not know yet that it was deposed.
+    leases: [Option<LeaderLease>; 2],
+    /// Expiries that wait to be proposed, each with the leadership that queued it.
     queued: BTreeSet<Leadership>,
-    /// When the last keepalive arrived that was acknowledged; or the session's Open.
+    /// When the last acknowledged keepalive, or the Open, arrived.
     acknowledged: u64,
     expired: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Lease {
+struct LeaderLease {
     leadership: Leadership,
     deadline: u64,
     expiring: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Action {
+pub(crate) enum LeaseStep {
     Tick,
     KeepAlive,
     /// A node finds that the session's time has run out.
@@ -65,7 +63,7 @@ pub(crate) enum Action {
     },
 }
 
-impl Sessions {
+impl SessionModel {
     /// How far the checker looks.
     pub(crate) fn bounds(&self) -> String {
         format!("ticks {}, terms {}", self.ticks, self.terms)
@@ -104,17 +102,17 @@ fn takes_effect(made: Leadership, written: Leadership) -> bool {
     })
 }
 
-impl Model for Sessions {
-    type State = State;
-    type Action = Action;
+impl Model for SessionModel {
+    type State = LeaseState;
+    type Action = LeaseStep;
 
-    fn init_states(&self) -> Vec<State> {
-        let lease = Lease {
+    fn init_states(&self) -> Vec<LeaseState> {
+        let lease = LeaderLease {
             leadership: FIRST,
             deadline: TTL,
             expiring: false,
         };
-        vec![State {
+        vec![LeaseState {
             tick: 0,
             leader: FIRST,
             leases: [Some(lease), None],
@@ -124,29 +122,29 @@ impl Model for Sessions {
         }]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+    fn actions(&self, state: &LeaseState, actions: &mut Vec<LeaseStep>) {
         if state.expired {
             return;
         }
         if state.tick < self.ticks {
-            actions.push(Action::Tick);
+            actions.push(LeaseStep::Tick);
         }
-        actions.push(Action::KeepAlive);
+        actions.push(LeaseStep::KeepAlive);
         for node in 0..2 {
-            actions.push(Action::RunOut { node });
+            actions.push(LeaseStep::RunOut { node });
             if state.leader.term < self.terms {
-                actions.push(Action::Elect { node });
+                actions.push(LeaseStep::Elect { node });
             }
         }
         let queued = state.queued.iter();
-        actions.extend(queued.map(|queued| Action::Propose { queued: *queued }));
+        actions.extend(queued.map(|queued| LeaseStep::Propose { queued: *queued }));
     }
 
-    fn next_state(&self, before: &State, action: Action) -> Option<State> {
+    fn next_state(&self, before: &LeaseState, action: LeaseStep) -> Option<LeaseState> {
         let mut state = before.clone();
         match action {
-            Action::Tick => state.tick += 1,
-            Action::KeepAlive => {
+            LeaseStep::Tick => state.tick += 1,
+            LeaseStep::KeepAlive => {
                 // The leadership check: only the node that a quorum follows acknowledges.
                 let lease = state.leases[place(state.leader)].as_mut()?;
                 if lease.expiring {
@@ -155,7 +153,7 @@ impl Model for Sessions {
                 lease.deadline = lease.deadline.max(state.tick + TTL);
                 state.acknowledged = state.tick;
             }
-            Action::RunOut { node } => {
+            LeaseStep::RunOut { node } => {
                 let lease = state.leases[node].as_mut()?;
                 if lease.expiring || state.tick < lease.deadline {
                     return None;
@@ -163,20 +161,20 @@ impl Model for Sessions {
                 lease.expiring = true;
                 state.queued.insert(lease.leadership);
             }
-            Action::Elect { node } => {
+            LeaseStep::Elect { node } => {
                 state.leader = Leadership {
                     term: state.leader.term + 1,
                     node: u64::try_from(node).unwrap() + 1,
                 };
-                state.leases[node] = Some(Lease {
+                state.leases[node] = Some(LeaderLease {
                     leadership: state.leader,
                     deadline: state.tick + TTL + GRACE,
                     expiring: false,
                 });
             }
-            Action::Propose { queued } => {
+            LeaseStep::Propose { queued } => {
                 state.queued.remove(&queued);
-                let made = if self.removed == Some(Rule::LeadershipStamp) {
+                let made = if self.removed == Some(SafetyRule::LeadershipStamp) {
                     state.leader
                 } else {
                     queued
@@ -188,23 +186,23 @@ impl Model for Sessions {
         Some(state)
     }
 
-    fn format_step(&self, before: &State, action: Action) -> Option<String> {
+    fn format_step(&self, before: &LeaseState, action: LeaseStep) -> Option<String> {
         let after = self.next_state(before, action.clone())?;
         Some(match action {
-            Action::Tick => TICK.to_owned(),
-            Action::KeepAlive => {
+            LeaseStep::Tick => TICK.to_owned(),
+            LeaseStep::KeepAlive => {
                 format!("Node {} acknowledges a keepalive.", before.leader.node)
             }
-            Action::RunOut { node } => format!(
-                "On node {} the session's time has run out: an `Expire` is queued.",
+            LeaseStep::RunOut { node } => format!(
+                "On node {} the session's lease runs out, and an `Expire` is queued.",
                 node + 1
             ),
-            Action::Elect { node } => format!(
-                "Node {} is elected in term {}, and gives the session its full time anew.",
+            LeaseStep::Elect { node } => format!(
+                "Node {} is elected in term {}, and gives the session a full TTL.",
                 node + 1,
                 after.leader.term
             ),
-            Action::Propose { queued } => format!(
+            LeaseStep::Propose { queued } => format!(
                 "Node {} proposes the `Expire` that was queued in term {}: the session {}.",
                 queued.node,
                 queued.term,
@@ -214,7 +212,7 @@ impl Model for Sessions {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always("P6", |_, state: &State| {
+        vec![Property::always("P6", |_, state: &LeaseState| {
             !state.expired || state.tick >= state.acknowledged + TTL
         })]
     }

@@ -1,4 +1,4 @@
-//! The words of a script. `tests/scenarios/README.md` explains them.
+//! Parses the commands of a script. `tests/scenarios/README.md` describes the language.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU64;
@@ -6,28 +6,22 @@ use std::num::NonZeroU64;
 use epoch_core::{Epoch, Holder, IntentId, OpenId, Principal, RequestId, Scope, SessionId};
 use uuid::Uuid;
 
-use crate::command::{Command, Scopes, SessionKey, Ttl};
-use crate::format::Format;
-use crate::limits::Limits;
-use crate::permission::{Prefix, Verb, Verbs};
-use crate::record::{IntentDigest, Value};
-use crate::state::State;
-use crate::terms::{LockDelay, Metadata, Terms, Wait};
-use crate::token::{TokenHash, TokenLabel};
-
 use super::trust;
+use crate::tests::CheckResult;
+use crate::{
+    Command, Format, IntentDigest, Limits, LockDelay, Metadata, Prefix, Scopes, SessionKey, State,
+    Terms, TokenHash, TokenLabel, Ttl, Value, Verb, Verbs, Wait,
+};
 
-pub(super) type Result<T> = std::result::Result<T, String>;
-
-/// One line: a verb, words, and what is named.
-pub(super) struct Line<'a> {
+/// A verb, positional words, and `name=value` arguments.
+pub(super) struct ScriptLine<'a> {
     pub(super) verb: &'a str,
     words: VecDeque<&'a str>,
     named: BTreeMap<&'a str, &'a str>,
 }
 
-impl<'a> Line<'a> {
-    pub(super) fn parse(text: &'a str) -> Result<Self> {
+impl<'a> ScriptLine<'a> {
+    pub(super) fn parse(text: &'a str) -> CheckResult<Self> {
         let mut words: VecDeque<_> = text.split_whitespace().collect();
         let verb = words.pop_front().ok_or("an empty line")?;
         let named = words.iter().filter_map(|word| word.split_once('='));
@@ -36,7 +30,7 @@ impl<'a> Line<'a> {
         Ok(Self { verb, words, named })
     }
 
-    pub(super) fn word(&mut self, what: &str) -> Result<&'a str> {
+    pub(super) fn word(&mut self, what: &str) -> CheckResult<&'a str> {
         let next = self.words.pop_front();
         next.ok_or_else(|| format!("{} needs {what}", self.verb))
     }
@@ -45,18 +39,17 @@ impl<'a> Line<'a> {
         self.named.remove(name)
     }
 
-    pub(super) fn required(&mut self, name: &str) -> Result<&'a str> {
+    pub(super) fn required(&mut self, name: &str) -> CheckResult<&'a str> {
         let value = self.optional(name);
         value.ok_or_else(|| format!("{} needs {name}=", self.verb))
     }
 
-    /// Nothing may be left: a misspelt name would go unnoticed.
-    pub(super) fn end(&self) -> Result<()> {
-        if self.words.is_empty() && self.named.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("{}: {:?} {:?}?", self.verb, self.words, self.named))
-        }
+    /// Fails on unused arguments, so that a typo does not go unnoticed.
+    pub(super) fn end(&self) -> CheckResult<()> {
+        let Self { words, named, .. } = self;
+        let all_used = words.is_empty() && named.is_empty();
+        ensure!(all_used, "unknown arguments: {words:?} {named:?}");
+        Ok(())
     }
 
     fn flag(&mut self, name: &str) -> bool {
@@ -64,42 +57,42 @@ impl<'a> Line<'a> {
         found.is_some_and(|at| self.words.remove(at).is_some())
     }
 
-    fn scope(&mut self) -> Result<Scope> {
+    pub(super) fn scope(&mut self) -> CheckResult<Scope> {
         scope(self.word("a scope")?)
     }
 
-    fn epoch(&mut self) -> Result<Epoch> {
+    pub(super) fn epoch(&mut self) -> CheckResult<Epoch> {
         epoch(self.word("an epoch")?)
     }
 
-    fn request_id(&mut self) -> Result<RequestId> {
+    fn request_id(&mut self) -> CheckResult<RequestId> {
         let id = number(self.required("id")?)?;
         RequestId::new(id).map_err(text)
     }
 
-    pub(super) fn principal(&mut self) -> Result<Principal> {
+    pub(super) fn principal(&mut self) -> CheckResult<Principal> {
         principal(self.word("a principal")?)
     }
 
-    pub(super) fn by(&mut self) -> Result<Option<Principal>> {
+    pub(super) fn by(&mut self) -> CheckResult<Option<Principal>> {
         self.optional("by").map(principal).transpose()
     }
 
-    fn prefix(&mut self) -> Result<Prefix> {
+    fn prefix(&mut self) -> CheckResult<Prefix> {
         Prefix::parse(self.optional("prefix").unwrap_or("")).map_err(text)
     }
 
     /// `token=7` stands for a token whose hash is all 7.
-    pub(super) fn token(&mut self) -> Result<TokenHash> {
+    pub(super) fn token(&mut self) -> CheckResult<TokenHash> {
         Ok(TokenHash([byte(self.required("token")?)?; 32]))
     }
 
-    fn limit(&mut self, name: &str) -> Result<Option<u32>> {
+    fn limit(&mut self, name: &str) -> CheckResult<Option<u32>> {
         let limit = self.optional(name).map(number).transpose()?;
         limit.map(u32::try_from).transpose().map_err(text)
     }
 
-    fn terms(&mut self) -> Result<Terms> {
+    fn terms(&mut self) -> CheckResult<Terms> {
         let delay = self.optional("delay").map_or(Ok(0), milliseconds)?;
         let metadata = self.optional("metadata").unwrap_or("");
         Ok(Terms {
@@ -109,36 +102,47 @@ impl<'a> Line<'a> {
     }
 }
 
-/// Who is who in a script.
+/// A script's names for its sessions.
 #[derive(Debug, Default)]
-pub(super) struct Names {
-    pub(super) sessions: BTreeMap<String, SessionId>,
+pub(in crate::tests) struct SessionNames {
+    pub(in crate::tests) ids: BTreeMap<String, SessionId>,
+    /// The first name of each session, for output.
+    by_key: BTreeMap<SessionKey, String>,
     open_ids: BTreeMap<String, OpenId>,
 }
 
-impl Names {
+impl SessionNames {
+    pub(super) fn opened(&mut self, name: &str, session: SessionId) {
+        let first_name = self.by_key.entry(SessionKey::from(&session));
+        first_name.or_insert_with(|| name.to_owned());
+        self.ids.insert(name.to_owned(), session);
+    }
+
+    pub(super) fn name(&self, session: SessionKey) -> &str {
+        &self.by_key[&session]
+    }
+
     fn open_id(&mut self, name: &str) -> OpenId {
         let next = u128::try_from(self.open_ids.len()).unwrap() + 1;
         let id = OpenId(Uuid::from_u128(next));
         *self.open_ids.entry(name.to_owned()).or_insert(id)
     }
 
-    pub(super) fn session(&self, name: &str) -> Result<SessionId> {
-        let session = self.sessions.get(name).copied();
+    pub(super) fn session(&self, name: &str) -> CheckResult<SessionId> {
+        let session = self.ids.get(name).copied();
         session.ok_or_else(|| format!("{name} has not opened a session"))
     }
 
-    fn of(&self, line: &mut Line<'_>) -> Result<SessionId> {
+    fn of(&self, line: &mut ScriptLine<'_>) -> CheckResult<SessionId> {
         self.session(line.word("a session")?)
     }
 
-    /// The command that a line stands for, in a state and at the leader's time.
     pub(super) fn command(
         &mut self,
-        mut line: Line<'_>,
+        mut line: ScriptLine<'_>,
         state: &State,
         wall_ms: u64,
-    ) -> Result<Command> {
+    ) -> CheckResult<Command> {
         let command = match line.verb {
             "open" => self.open(&mut line)?,
             "close" => Command::Close {
@@ -157,7 +161,11 @@ impl Names {
             },
             "acquire-many" => {
                 let session = self.of(&mut line)?;
-                let scopes = line.words.drain(..).map(scope).collect::<Result<_>>()?;
+                let scopes = line
+                    .words
+                    .drain(..)
+                    .map(scope)
+                    .collect::<CheckResult<_>>()?;
                 Command::AcquireMany {
                     scopes: Scopes::new(scopes).map_err(text)?,
                     session,
@@ -208,14 +216,14 @@ impl Names {
             "put" | "delete" => self.write(&mut line)?,
             verb => match trust::command(&mut line, state, wall_ms)? {
                 Some(command) => command,
-                None => return Err(format!("{verb}?")),
+                None => return Err(format!("unknown command {verb}")),
             },
         };
         line.end()?;
         Ok(command)
     }
 
-    fn open(&mut self, line: &mut Line<'_>) -> Result<Command> {
+    fn open(&mut self, line: &mut ScriptLine<'_>) -> CheckResult<Command> {
         let name = line.word("a name")?;
         let stall = line.optional("stall").map(milliseconds).transpose()?;
         let holder_key = line.optional("key").map(byte).transpose()?;
@@ -230,7 +238,7 @@ impl Names {
         })
     }
 
-    fn write(&mut self, line: &mut Line<'_>) -> Result<Command> {
+    fn write(&mut self, line: &mut ScriptLine<'_>) -> CheckResult<Command> {
         let value = match line.verb {
             "put" => Some(value(line.required("value")?)?),
             _ => None,
@@ -249,7 +257,7 @@ impl Names {
     }
 }
 
-fn operator_command(line: &mut Line<'_>) -> Result<Command> {
+fn operator_command(line: &mut ScriptLine<'_>) -> CheckResult<Command> {
     let by = line.by()?;
     let principal = line.principal()?;
     Ok(match line.verb {
@@ -293,30 +301,30 @@ fn operator_command(line: &mut Line<'_>) -> Result<Command> {
     })
 }
 
-fn principal(word: &str) -> Result<Principal> {
+fn principal(word: &str) -> CheckResult<Principal> {
     Principal::parse(word).map_err(text)
 }
 
-fn label(word: &str) -> Result<TokenLabel> {
+fn label(word: &str) -> CheckResult<TokenLabel> {
     TokenLabel::parse(word).map_err(text)
 }
 
 /// `acquire,read`
-fn verbs(word: &str) -> Result<Verbs> {
-    let verbs = word.split(',').map(verb).collect::<Result<Vec<_>>>()?;
+fn verbs(word: &str) -> CheckResult<Verbs> {
+    let verbs = word.split(',').map(verb).collect::<CheckResult<Vec<_>>>()?;
     Verbs::new(verbs).map_err(text)
 }
 
-pub(super) fn verb(word: &str) -> Result<Verb> {
-    Verb::parse(word).ok_or_else(|| format!("{word:?} is no verb"))
+pub(super) fn verb(word: &str) -> CheckResult<Verb> {
+    Verb::parse(word).ok_or_else(|| format!("{word:?} is not a verb"))
 }
 
-pub(super) fn byte(word: &str) -> Result<u8> {
+pub(super) fn byte(word: &str) -> CheckResult<u8> {
     u8::try_from(number(word)?).map_err(text)
 }
 
-/// A text, or `4096xZ` for so many of a letter.
-fn value(word: &str) -> Result<Value> {
+/// Literal text, or `4096xZ` for 4,096 times Z.
+fn value(word: &str) -> CheckResult<Value> {
     let many = word.split_once('x').and_then(|(count, letter)| {
         let count: usize = count.parse().ok()?;
         Some(letter.repeat(count))
@@ -325,38 +333,39 @@ fn value(word: &str) -> Result<Value> {
     Value::new(bytes.as_bytes()).map_err(text)
 }
 
-pub(super) fn scope(word: &str) -> Result<Scope> {
+fn scope(word: &str) -> CheckResult<Scope> {
     Scope::parse(word).map_err(text)
 }
 
-fn epoch(word: &str) -> Result<Epoch> {
+fn epoch(word: &str) -> CheckResult<Epoch> {
     Epoch::new(stamp(word)?).map_err(text)
 }
 
 /// `1000+1`: the milliseconds and the number within them.
-fn stamp(word: &str) -> Result<u64> {
+fn stamp(word: &str) -> CheckResult<u64> {
     match word.split_once('+') {
         Some((ms, count)) => Ok((number(ms)? << 10) + number(count)?),
         None => number(word),
     }
 }
 
-fn wait(line: &mut Line<'_>) -> Result<Wait> {
+fn wait(line: &mut ScriptLine<'_>) -> CheckResult<Wait> {
     let ms = line.optional("wait").map_or(Ok(0), milliseconds)?;
     Wait::from_ms(ms).map_err(text)
 }
 
 /// `10s` or `1500ms`.
-fn milliseconds(word: &str) -> Result<u64> {
+fn milliseconds(word: &str) -> CheckResult<u64> {
     match (word.strip_suffix("ms"), word.strip_suffix('s')) {
         (Some(ms), _) => number(ms),
         (None, Some(seconds)) => Ok(number(seconds)? * 1_000),
-        (None, None) => Err(format!("{word:?} is no time")),
+        (None, None) => Err(format!("{word:?} is not a duration")),
     }
 }
 
-pub(super) fn number(word: &str) -> Result<u64> {
-    word.parse().map_err(|_no| format!("{word:?} is no number"))
+pub(super) fn number(word: &str) -> CheckResult<u64> {
+    word.parse()
+        .map_err(|_no| format!("{word:?} is not a number"))
 }
 
 pub(super) fn text(error: impl std::fmt::Display) -> String {

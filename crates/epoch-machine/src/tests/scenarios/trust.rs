@@ -1,19 +1,20 @@
-//! What scripts say of bundles, signing keys and statements. Keys have small numbers.
+//! The commands and queries of a script for bundles, signing keys and statements.
 
-use std::fmt::Write as _;
+use epoch_core::{Bundle, BundleKey, BundleTerms, NodeId, Statement, StatementKind};
 
-use epoch_core::{Bundle, BundleKey, BundleTerms, NodeId, Pin, Statement, StatementKind};
-
-use super::language::{Line, Result, byte, number, text};
-use crate::admin::StatementTopic;
-use crate::command::{Command, NodeChange};
-use crate::state::State;
+use super::language::{ScriptLine, byte, number, text};
+use crate::tests::CheckResult;
 use crate::tests::keys::{
-    AGE_S, ROOT, bundle_key, kid, number_of, offer, signed, standings, statement, terms, verifying,
+    AGE_S, ROOT, bundle_key, kid, number_of, offer, signed, statement, terms,
 };
+use crate::{Command, NodeChange, NodeNeeded, State, StatementTopic};
 
-/// The command of a line, if it is one of these.
-pub(super) fn command(line: &mut Line<'_>, state: &State, wall_ms: u64) -> Result<Option<Command>> {
+/// `None` if the line is not one of these commands.
+pub(super) fn command(
+    line: &mut ScriptLine<'_>,
+    state: &State,
+    wall_ms: u64,
+) -> CheckResult<Option<Command>> {
     let now_s = wall_ms / 1_000;
     Ok(Some(match line.verb {
         "put-bundle" => Command::PutBundle {
@@ -43,7 +44,7 @@ pub(super) fn command(line: &mut Line<'_>, state: &State, wall_ms: u64) -> Resul
                 "add" => NodeChange::Add,
                 "admit" => NodeChange::Admit(number(line.word("a node")?)?),
                 "remove" => NodeChange::Remove(number(line.word("a node")?)?),
-                other => return Err(format!("{other} is no change of a node")),
+                other => return Err(format!("{other} is not add, admit or remove")),
             },
         },
         "put-statement" => Command::PutStatement {
@@ -63,57 +64,58 @@ pub(super) fn command(line: &mut Line<'_>, state: &State, wall_ms: u64) -> Resul
     }))
 }
 
-/// What anyone may ask.
-pub(super) fn told(line: &mut Line<'_>, state: &State, wall_ms: u64) -> Result<String> {
-    let mut out = String::new();
+pub(super) fn query(
+    line: &mut ScriptLine<'_>,
+    state: &State,
+    now_s: u64,
+) -> CheckResult<Vec<String>> {
+    let mut lines = Vec::new();
     match line.verb {
         "keys" => {
-            for standing in standings(state) {
-                let _ = writeln!(out, "  {standing}");
+            for key in state.signing_keys() {
+                let stage = format!("{:?}", key.standing).to_lowercase();
+                lines.push(format!("{}:{} {stage}", key.node, number_of(key.key.id())));
             }
-            for node in state.rotations() {
-                let _ = writeln!(out, "  of node {node} one is wanted");
-            }
+            let wanted = |node| format!("of node {node} one is wanted");
+            lines.extend(state.rotations().map(wanted));
         }
-        "bundles" => {
-            for bundle in state.bundles_after(0) {
-                let signers = bundle.signatures().iter().map(|(kid, _)| *kid);
-                let signers: Vec<_> = signers.map(|kid| name(number_of(kid))).collect();
-                let shown = shown(bundle.bundle());
-                let _ = writeln!(out, "  {shown}, signed by {}", signers.join(","));
-            }
-        }
+        "bundles" => lines.extend(state.bundles_after(0).map(|bundle| {
+            let signers = bundle.signatures().iter();
+            let signers: Vec<_> = signers.map(|(kid, _)| name(number_of(*kid))).collect();
+            let (shown, signers) = (shown(bundle.bundle()), signers.join(","));
+            format!("{shown}, signed by {signers}")
+        })),
         "due" => {
-            let at_s = line.optional("at").map_or(Ok(wall_ms / 1_000), number)?;
-            let due = state.due_bundle(at_s);
-            let _ = due.map(|due| writeln!(out, "  {}", shown(&due)));
+            let at_s = line.optional("at").map_or(Ok(now_s), number)?;
+            lines.extend(state.due_bundle(at_s).as_ref().map(shown));
+        }
+        "needed" => {
+            let needed = state.needed_of(number(line.word("a node")?)?);
+            lines.extend(needed.map(|needed| match needed {
+                NodeNeeded::ToRenew { retire } => {
+                    let keys: Vec<_> = retire.into_iter().map(number_of).collect();
+                    format!("to renew the bundle, until keys {keys:?} are retired")
+                }
+                NodeNeeded::ToSign { until_s } => format!("to sign, until {until_s:?}"),
+            }));
         }
         _ => {
-            let pin = Pin {
-                cluster: state.cluster_id(),
-                root: verifying(ROOT),
-            };
-            for topic in [StatementTopic::Clock, StatementTopic::MaxFuture] {
-                let Some(kept) = state.kept_statement(topic) else {
-                    continue;
-                };
-                let then_ms = kept.issued_at_s * 1_000;
-                let said = Statement::verify(&kept.text, &pin, then_ms).map_err(text)?;
-                let (kind, validity) = (said.kind(), said.validity());
+            let topics = [StatementTopic::Clock, StatementTopic::MaxFuture];
+            for kept in topics.into_iter().filter_map(|it| state.kept_statement(it)) {
+                let (pin, then_ms) = (state.pin().unwrap(), kept.issued_at_s * 1_000);
+                let statement = Statement::verify(&kept.text, &pin, then_ms).map_err(text)?;
+                let (kind, validity) = (statement.kind(), statement.validity());
                 let (from, until) = (validity.issued_at_s, validity.expires_at_s);
-                let _ = writeln!(out, "  {kind:?} from {from} until {until}");
+                lines.push(format!("{kind:?} from {from} until {until}"));
             }
+            assert_eq!(lines.len(), state.statements().count());
         }
     }
-    Ok(if out.is_empty() {
-        "  none\n".to_owned()
-    } else {
-        out
-    })
+    Ok(lines)
 }
 
-/// `due`, or one of `keys=1:1,2:2`: those that the newest bundle has stay as they are there.
-fn bundle(line: &mut Line<'_>, state: &State, now_s: u64) -> Result<Bundle> {
+/// The due bundle, or one with `keys=1:1,2:2`. Keys of the newest bundle keep their start time.
+fn bundle(line: &mut ScriptLine<'_>, state: &State, now_s: u64) -> CheckResult<Bundle> {
     let issued_at_s = line.optional("issued").map_or(Ok(now_s), number)?;
     let newest = state.bundle().map(|newest| newest.bundle());
     let Some(keys) = line.optional("keys") else {
@@ -135,7 +137,7 @@ fn bundle(line: &mut Line<'_>, state: &State, now_s: u64) -> Result<Bundle> {
     } else {
         0
     };
-    let key = |word: &str| -> Result<BundleKey> {
+    let key = |word: &str| -> CheckResult<BundleKey> {
         let (node, key) = word.split_once(':').ok_or("keys=NODE:KEY,...")?;
         let new = bundle_key(number(node)?, byte(key)?, since_s);
         let kept = newest.and_then(|newest| newest.find(new.key.id()));
@@ -144,7 +146,7 @@ fn bundle(line: &mut Line<'_>, state: &State, now_s: u64) -> Result<Bundle> {
             .cloned()
             .unwrap_or(new))
     };
-    let keys = keys.split(',').map(key).collect::<Result<_>>()?;
+    let keys = keys.split(',').map(key).collect::<CheckResult<_>>()?;
     Bundle::new(terms, keys).map_err(text)
 }
 
@@ -174,7 +176,7 @@ fn name(key: u8) -> String {
     }
 }
 
-fn number_or_root(word: &str) -> Result<u8> {
+fn number_or_root(word: &str) -> CheckResult<u8> {
     match word {
         "root" => Ok(ROOT),
         word => byte(word),
@@ -182,6 +184,6 @@ fn number_or_root(word: &str) -> Result<u8> {
 }
 
 /// `root`, or `1,2`.
-fn numbers(word: &str) -> Result<Vec<u8>> {
+fn numbers(word: &str) -> CheckResult<Vec<u8>> {
     word.split(',').map(number_or_root).collect()
 }

@@ -1,57 +1,65 @@
 //! The steps of the cluster in words.
 
-use super::{Action, State, number};
+use super::{ClusterState, ClusterStep, number};
 use crate::machine::{TICK, notation};
 
-/// What happens between two states; `None` if it is not of that action.
-pub(super) fn step(before: &State, after: &State, action: &Action) -> Option<String> {
+/// Describes a step. `None` if the states do not fit the action.
+pub(super) fn step(
+    before: &ClusterState,
+    after: &ClusterState,
+    action: &ClusterStep,
+) -> Option<String> {
     let answers = answers(before, after);
     Some(match *action {
-        Action::Tick => TICK.to_owned(),
-        Action::Propose { leader } => {
+        ClusterStep::Tick => TICK.to_owned(),
+        ClusterStep::Propose { leader } => {
             let leader = number(leader);
             let wall_ms = after.acquires.last()?.wall_ms;
             format!("Node {leader} proposes an acquire, in a batch with `wall_ms` {wall_ms}.")
         }
-        Action::Append { leader, to } => {
+        ClusterStep::Append { leader, to } => {
             let (leader, to) = (number(leader), number(to));
             format!("Node {to} acknowledges the log of node {leader}{answers}.")
         }
-        Action::DelayAppend { leader } => {
-            format!("Node {} sends its log, which is held up.", number(leader))
+        ClusterStep::DelayAppend { leader } => {
+            format!("Node {} sends its log, which is delayed.", number(leader))
         }
-        Action::ArriveAppend { to, heard } => {
+        ClusterStep::ArriveAppend { to, acknowledged } => {
             let (to, leader) = (number(to), before.delayed_append.as_ref()?.leadership.node);
-            let acknowledges = if heard { "acknowledges" } else { "takes in" };
+            let acknowledges = if acknowledged {
+                "acknowledges"
+            } else {
+                "stores"
+            };
             format!("Node {to} {acknowledges} the log that node {leader} sent{answers}.")
         }
-        Action::Elect { node, voter } => {
+        ClusterStep::Elect { node, voter } => {
             let (node, voter) = (number(node), number(voter));
             format!("Node {voter} votes for node {node}, which leads from now on.")
         }
-        Action::DelayVote { node, voter } => {
+        ClusterStep::DelayVote { node, voter } => {
             let (node, voter) = (number(node), number(voter));
-            format!("Node {voter} votes for node {node}; the answer is held up.")
+            format!("Node {voter} votes for node {node}; the answer is delayed.")
         }
-        Action::ArriveVote => {
+        ClusterStep::ArriveVote => {
             let vote = before.delayed_vote?;
             format!(
                 "The vote reaches node {}, which leads from now on.",
                 vote.node
             )
         }
-        Action::RollBack { node, entries } => {
+        ClusterStep::RollBack { node, entries } => {
             let node = number(node);
             format!(
-                "The disk of node {node} is put back to a log of {entries} entries, and a new \
+                "The disk of node {node} is rolled back to a log of {entries} entries, and a new \
                      process starts."
             )
         }
     })
 }
 
-/// What callers are given in a step.
-fn answers(before: &State, after: &State) -> String {
+/// The epochs that callers receive in a step.
+fn answers(before: &ClusterState, after: &ClusterState) -> String {
     let pairs = before.acquires.iter().zip(&after.acquires);
     let given = pairs.filter(|(before, after)| before.given != after.given);
     let given: Vec<_> = given.map(|(_, one)| notation(one.epoch)).collect();

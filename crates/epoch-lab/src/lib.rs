@@ -1,0 +1,28 @@
+//! Tools for tests and drills.
+//!
+//! A run is written down as plain records, and one function for each promise checks them. The
+//! checkers do not know where the records come from, so the same ones judge the state machine's
+//! random runs and the runs of real processes. [`History`] collects the records of such a run.
+//!
+//! | promise | checker |
+//! | --- | --- |
+//! | P1 unique and rising | [`unique_and_rising`] |
+//! | P2 committed before seen | [`committed_before_seen`] |
+//! | P3 exactly one | [`exactly_one`] |
+//! | P4 provenance | [`provenance`] |
+//! | P5 no late write | [`no_late_write`] |
+//! | P6 no early loss | [`no_early_loss`] |
+
+mod history;
+mod promise;
+mod record;
+
+pub use history::{CallSpan, History};
+pub use promise::{
+    Violation, committed_before_seen, exactly_one, no_early_loss, no_late_write, provenance,
+    unique_and_rising,
+};
+pub use record::{
+    AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, IssuedGrant,
+    KeepaliveAck, ObservedExpiry,
+};

@@ -1,0 +1,218 @@
+//! One checker for each promise. Each takes O(n log n) time for n records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use epoch_core::{Epoch, Incarnation};
+
+use crate::record::{
+    AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, IssuedGrant, KeepaliveAck,
+    ObservedExpiry,
+};
+
+/// A broken promise.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{promise} is broken: {evidence}")]
+pub struct Violation {
+    /// The promise's number and name, such as `P3 exactly one`.
+    pub promise: &'static str,
+    /// The records that show it.
+    pub evidence: String,
+}
+
+fn broken(promise: &'static str, evidence: String) -> Result<(), Violation> {
+    Err(Violation { promise, evidence })
+}
+
+/// P1: no two grants of a scope share an epoch. If one acquire returned before another was sent,
+/// its (incarnation, epoch) is smaller, unless both were answered with the same grant.
+///
+/// A rollback of the cluster's disks can make an ended grant current again, and a retry of its
+/// request then returns it after higher ones. That is not a new grant, and a fence refuses it. So
+/// in a history that spans rollbacks, `sent` must be the time of the request's first attempt. In
+/// any other history, use the time of the answered attempt, which finds more violations.
+///
+/// # Errors
+/// The first violation, or a record that returned before it was sent.
+pub fn unique_and_rising(history: &[AnsweredGrant]) -> Result<(), Violation> {
+    if let Some(record) = history.iter().find(|record| record.returned < record.sent) {
+        let evidence = format!("{record:?} returned before it was sent");
+        return broken("the history", evidence);
+    }
+    let by_epoch = history.iter().map(|record| {
+        let key = (&record.grant.scope, rank(record));
+        (key, record)
+    });
+    if let Some((first, second)) = conflict(by_epoch, |record| &record.grant) {
+        let evidence = format!("{first:?} and {second:?} share an epoch");
+        return broken("P1 unique", evidence);
+    }
+    rising(history)
+}
+
+fn rising(history: &[AnsweredGrant]) -> Result<(), Violation> {
+    let mut by_sent: Vec<_> = history.iter().collect();
+    by_sent.sort_unstable_by_key(|record| record.sent);
+    let mut by_returned = by_sent.clone();
+    by_returned.sort_unstable_by_key(|record| record.returned);
+    let mut returned = by_returned.into_iter().peekable();
+
+    // For each scope, the highest grant that returned before `later` was sent.
+    let mut highest = BTreeMap::new();
+    for later in by_sent {
+        while let Some(record) = returned.next_if(|record| record.returned < later.sent) {
+            let so_far = highest.entry(&record.grant.scope).or_insert(record);
+            if rank(record) > rank(so_far) {
+                *so_far = record;
+            }
+        }
+        if let Some(earlier) = highest.get(&later.grant.scope)
+            && rank(earlier) > rank(later)
+        {
+            let evidence = format!("{earlier:?} returned before {later:?} was sent");
+            return broken("P1 rising", evidence);
+        }
+    }
+    Ok(())
+}
+
+fn rank(record: &AnsweredGrant) -> (Incarnation, Epoch) {
+    (record.grant.incarnation, record.grant.epoch)
+}
+
+/// The first two records that have the same key and different grants.
+fn conflict<'a, K: Ord, R>(
+    records: impl Iterator<Item = (K, &'a R)>,
+    grant: impl Fn(&R) -> &IssuedGrant,
+) -> Option<(&'a R, &'a R)> {
+    let mut seen = BTreeMap::new();
+    records
+        .map(|(key, record)| (*seen.entry(key).or_insert(record), record))
+        .find(|(first, record)| grant(first) != grant(record))
+}
+
+/// P2: every answered grant is in `log`, the grants that were ever committed in any incarnation.
+///
+/// # Errors
+/// The first answer that is not in the log.
+pub fn committed_before_seen(
+    answered: &[AnsweredGrant],
+    log: &[IssuedGrant],
+) -> Result<(), Violation> {
+    let log: BTreeSet<_> = log.iter().collect();
+    match answered.iter().find(|answer| !log.contains(&answer.grant)) {
+        Some(answer) => broken(
+            "P2 committed before seen",
+            format!("no entry has {answer:?}"),
+        ),
+        None => Ok(()),
+    }
+}
+
+/// P3: one (session, request id) yields at most one (scope, incarnation, epoch).
+///
+/// The promise does not span a rollback of the cluster's disks: check the answers from before and
+/// after one separately.
+///
+/// # Errors
+/// The first request with two different grants.
+pub fn exactly_one(history: &[AnsweredGrant]) -> Result<(), Violation> {
+    let by_request = history.iter().filter_map(|record| {
+        let key = (record.grant.session, record.grant.request_id?);
+        Some((key, record))
+    });
+    match conflict(by_request, |record| &record.grant) {
+        Some((first, second)) => {
+            let evidence = format!("one request id yielded {first:?} and {second:?}");
+            broken("P3 exactly one", evidence)
+        }
+        None => Ok(()),
+    }
+}
+
+/// P4: each grant's position names an applied entry, the leader that wrote it, and a command of its
+/// batch. No two grants of one scope share a position. Grants of different scopes can: the end of
+/// a session hands over all its scopes.
+///
+/// This checks the log only. Verifying a certificate checks that it says the same.
+///
+/// # Errors
+/// The first grant with a wrong position.
+pub fn provenance(grants: &[CommittedGrant], log: &[AppliedEntry]) -> Result<(), Violation> {
+    let entries: BTreeSet<_> = log.iter().collect();
+    for grant in grants {
+        let with_commands = |commands| AppliedEntry {
+            index: grant.position.index,
+            term: grant.position.term,
+            leader: grant.position.leader,
+            commands,
+        };
+        let shortest = with_commands(grant.position.offset.saturating_add(1));
+        let longest = with_commands(u32::MAX);
+        let mut matching = entries.range::<AppliedEntry, _>(shortest..=longest);
+        if matching.next().is_none() {
+            let evidence = format!("the log has no command at the position of {grant:?}");
+            return broken("P4 provenance", evidence);
+        }
+    }
+    let by_position = grants.iter().map(|record| {
+        let CommittedGrant { grant, position } = record;
+        ((grant.incarnation, position, &grant.scope), record)
+    });
+    match conflict(by_position, |record| &record.grant) {
+        Some((first, second)) => {
+            let evidence = format!("{first:?} and {second:?} share a position");
+            broken("P4 provenance", evidence)
+        }
+        None => Ok(()),
+    }
+}
+
+/// P5: in each scope, the (incarnation, epoch) that a resource admits never decreases.
+///
+/// `history` is all that one resource admitted, in the order in which it took effect.
+///
+/// # Errors
+/// The first write or barrier that is below an earlier one.
+pub fn no_late_write(history: &[AdmittedWrite]) -> Result<(), Violation> {
+    let mut fences = BTreeMap::new();
+    for write in history {
+        if let Some(before) = fences.insert(&write.scope, write)
+            && (before.incarnation, before.epoch) > (write.incarnation, write.epoch)
+        {
+            let evidence = format!("{write:?} was admitted after {before:?}");
+            return broken("P5 no late write", evidence);
+        }
+    }
+    Ok(())
+}
+
+/// P6: no session expires within the TTL of an acknowledged keepalive.
+///
+/// A keepalive counts from when it was sent and an expiry from when it was observed, so network
+/// delay cannot cause a false alarm.
+///
+/// # Errors
+/// The first session that expired too early.
+pub fn no_early_loss(
+    keepalives: &[KeepaliveAck],
+    expiries: &[ObservedExpiry],
+) -> Result<(), Violation> {
+    let mut deadlines = BTreeMap::new();
+    for keepalive in keepalives {
+        let until_ms = keepalive.sent_ms.saturating_add(keepalive.ttl_ms);
+        let deadline_ms = deadlines.entry(keepalive.session).or_insert(0);
+        *deadline_ms = until_ms.max(*deadline_ms);
+    }
+    for expiry in expiries {
+        if let Some(deadline_ms) = deadlines.get(&expiry.session)
+            && expiry.seen_ms < *deadline_ms
+        {
+            let evidence = format!("{expiry:?} had a lease until {deadline_ms} ms");
+            return broken("P6 no early loss", evidence);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,94 @@
+//! The records that a history consists of.
+
+use epoch_core::{Epoch, Incarnation, Position, RequestId, Scope, SessionId};
+
+/// The identity of a grant.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IssuedGrant {
+    /// The scope that was granted.
+    pub scope: Scope,
+    /// The incarnation of the cluster that granted it.
+    pub incarnation: Incarnation,
+    /// The epoch.
+    pub epoch: Epoch,
+    /// The session that holds it.
+    pub session: SessionId,
+    /// The acquire's request id; `None` for a transferred grant.
+    pub request_id: Option<RequestId>,
+}
+
+/// A successful acquire, as its caller saw it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AnsweredGrant {
+    /// The grant in the answer.
+    pub grant: IssuedGrant,
+    /// When the call was sent. Any monotonic clock or counter will do, if all records share it.
+    pub sent: u64,
+    /// When the answer arrived, on the same clock.
+    pub returned: u64,
+}
+
+/// A grant in the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommittedGrant {
+    /// The grant.
+    pub grant: IssuedGrant,
+    /// The log position that the grant claims.
+    pub position: Position,
+}
+
+/// A log entry that was applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AppliedEntry {
+    /// Its index in the log.
+    pub index: u64,
+    /// The term of the leader that wrote it.
+    pub term: u64,
+    /// That leader's node id.
+    pub leader: u64,
+    /// The number of commands in its batch.
+    pub commands: u32,
+}
+
+/// What a resource admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AdmissionKind {
+    /// A write that took effect.
+    Write,
+    /// A barrier.
+    Barrier,
+}
+
+/// A write or barrier that a resource admitted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AdmittedWrite {
+    /// The scope that the resource checks.
+    pub scope: Scope,
+    /// The certificate's incarnation.
+    pub incarnation: Incarnation,
+    /// The certificate's epoch.
+    pub epoch: Epoch,
+    /// Whether it was a write or a barrier.
+    pub kind: AdmissionKind,
+}
+
+/// An acknowledged keepalive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeepaliveAck {
+    /// The session that it renewed.
+    pub session: SessionId,
+    /// When it was sent, on any clock that all records share. Clients count the TTL from then.
+    pub sent_ms: u64,
+    /// The TTL in the acknowledgement.
+    pub ttl_ms: u64,
+}
+
+/// Evidence that a session has expired: its calls were refused, or another session got its scope.
+/// A closed session does not count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ObservedExpiry {
+    /// The session.
+    pub session: SessionId,
+    /// When it was observed, on the keepalives' clock. The session expired then or earlier.
+    pub seen_ms: u64,
+}

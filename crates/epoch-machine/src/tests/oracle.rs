@@ -1,0 +1,139 @@
+//! A second opinion on each log entry. Small models follow the commands, outcomes and events by
+//! rules of their own, and must arrive at what the state holds.
+
+mod events;
+mod permissions;
+mod records;
+mod trust;
+
+use super::keys::check_chain;
+use super::{CheckResult, named};
+use crate::{AdminRow, Applied, Batch, Command, Entry, Event, ForeignLeadership, Outcome, State};
+use events::EventModel;
+use permissions::PermissionModel;
+use records::RecordModel;
+use trust::TrustModel;
+
+/// The function under test: `apply`, or `apply` with a planted bug.
+pub(super) type ApplyFn<'a> =
+    &'a dyn Fn(&mut State, Entry, &Batch) -> Result<Applied, ForeignLeadership>;
+
+/// One applied log entry.
+pub(super) struct Transition<'a> {
+    pub(super) before: &'a State,
+    pub(super) after: &'a State,
+    pub(super) entry: Entry,
+    pub(super) batch: &'a Batch,
+    pub(super) outcomes: &'a [Outcome],
+    pub(super) events: &'a [Event],
+}
+
+impl Transition<'_> {
+    fn results(&self) -> impl Iterator<Item = (&Command, &Outcome)> {
+        self.batch.commands.iter().zip(self.outcomes)
+    }
+}
+
+pub(super) struct Oracle {
+    events: EventModel,
+    permissions: PermissionModel,
+    records: RecordModel,
+    trust: TrustModel,
+}
+
+impl Oracle {
+    pub(super) fn of(state: &State) -> Self {
+        Self {
+            events: EventModel::of(state),
+            permissions: PermissionModel::of(state),
+            records: RecordModel::of(state),
+            trust: TrustModel::of(state),
+        }
+    }
+
+    /// Checks the next entry. The error starts with the name of the check that failed.
+    pub(super) fn check(&mut self, step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResult {
+        let Transition { before, after, .. } = step;
+        ensure!(after.now_ms() >= before.now_ms(), "time: it went back");
+        named("no-op", no_ops_change_nothing(step, apply))?;
+        named("trust", self.trust.follow(step))?;
+        if after.bundle() != before.bundle() {
+            named("trust", check_chain(after))?;
+        }
+        named("events", self.events.follow(step))?;
+        named("permissions", self.permissions.follow(step))?;
+        let newest = |state: &State| state.audit(None, 1).records.pop().map_or(0, |it| it.number);
+        let audited = step.batch.commands.iter().filter(|it| is_audited(it));
+        let expected = newest(before) + u64::try_from(audited.count()).unwrap();
+        ensure!(newest(after) == expected, "audit: expected {expected}");
+        named("records", self.records.follow(step))
+    }
+}
+
+/// A batch of refusals and retries leaves the state as an empty batch would, except for the audit
+/// records.
+fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResult {
+    let Transition { batch, events, .. } = *step;
+    // A new wait has the same outcome as its retry, but comes with an event.
+    let began_wait = step.outcomes.contains(&Outcome::Waiting) && !events.is_empty();
+    if began_wait || !step.outcomes.iter().all(is_no_op) {
+        return Ok(());
+    }
+    ensure!(events.is_empty(), "{batch:?} caused {events:?}");
+    let empty = Batch {
+        commands: Vec::new(),
+        ..*batch
+    };
+    let (mut expected, mut actual) = (step.before.clone(), step.after.clone());
+    apply(&mut expected, step.entry, &empty).unwrap();
+    if batch.commands.iter().any(is_audited) {
+        for state in [&mut expected, &mut actual] {
+            remove_admin_rows(state, |row| matches!(row, AdminRow::Audit(_)));
+        }
+    }
+    ensure!(actual == expected, "{batch:?} changed the state");
+    Ok(())
+}
+
+/// Removes the matching rows behind the state machine's back, and returns them.
+pub(super) fn remove_admin_rows(state: &mut State, which: fn(&AdminRow) -> bool) -> Vec<AdminRow> {
+    let rows: Vec<_> = state.admin_rows().filter(which).collect();
+    for row in &rows {
+        state.rows.remove_admin(&row.key());
+    }
+    rows
+}
+
+fn is_audited(command: &Command) -> bool {
+    match command {
+        Command::PutBundle { bundle, .. } => bundle.names_signer(bundle.bundle().terms().root.id()),
+        Command::Revoke { .. } => true,
+        other => permissions::operator(other).is_some(),
+    }
+}
+
+fn is_no_op(outcome: &Outcome) -> bool {
+    matches!(
+        outcome,
+        Outcome::Refused(_)
+            | Outcome::RefusedMany { .. }
+            | Outcome::Waiting
+            | Outcome::Granted { new: false, .. }
+            | Outcome::GrantedMany { new: false, .. }
+            | Outcome::Transferred { new: false, .. }
+            | Outcome::RecordWritten { replayed: true, .. }
+            | Outcome::WaitCancelled {
+                granted: Some(_),
+                ..
+            }
+            | Outcome::WaitEnded { ended: false }
+            | Outcome::DelayEnded { ended: false }
+            | Outcome::Released { released: false }
+            | Outcome::PermissionRevoked { revoked: false }
+            | Outcome::TokenAdded { new: false }
+            | Outcome::TokenRemoved { removed: false }
+            | Outcome::KeyRetired { retired: false }
+            | Outcome::Closed { closed: false, .. }
+            | Outcome::Expired { expired: false, .. }
+    )
+}

@@ -1,0 +1,186 @@
+//! Sessions, grants, queues and lock delays, rebuilt from events alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use epoch_core::{Cursor, Epoch, RequestId, Scope};
+
+use super::{CheckResult, Transition, named};
+use crate::{
+    Event, GrantEvent, GrantEventKind, LockDelay, SessionKey, StandingRow, State, WaitEnd,
+};
+
+/// If this differs from the state, an event was missing, wrong or repeated.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct EventModel {
+    sessions: BTreeSet<SessionKey>,
+    grants: BTreeMap<Arc<str>, (Epoch, SessionKey, Option<RequestId>)>,
+    queues: BTreeMap<Arc<str>, Vec<(SessionKey, RequestId)>>,
+    delays: BTreeMap<Arc<str>, Epoch>,
+}
+
+impl EventModel {
+    pub(super) fn of(state: &State) -> Self {
+        let mut model = Self {
+            sessions: state.sessions().map(|(key, _)| key).collect(),
+            ..Self::default()
+        };
+        for row in state.scope_rows() {
+            let name = row.scope.shared();
+            match row.standing {
+                StandingRow::Held(held) => {
+                    let grant = (row.epoch, held.session, held.request_id);
+                    model.grants.insert(name, grant);
+                }
+                StandingRow::Free(delay) if !delay.is_zero() => {
+                    model.delays.insert(name, row.epoch);
+                }
+                StandingRow::Free(_) => {}
+            }
+        }
+        for row in state.wait_rows() {
+            let queue = model.queues.entry(row.scope.shared()).or_default();
+            queue.push((row.session, row.request_id));
+        }
+        model
+    }
+
+    pub(super) fn follow(&mut self, step: &Transition<'_>) -> CheckResult {
+        let (index, mut offset) = (step.entry.index, 0);
+        for (at, event) in step.events.iter().enumerate() {
+            let previous = step.events[..at].last();
+            let next = step.events.get(at + 1);
+            if let Event::Grant(grant) = event {
+                offset += 1;
+                let expected = (Cursor { index, offset }, step.after.now_ms());
+                let stamp = (grant.cursor, grant.time_ms);
+                ensure!(stamp == expected, "{grant:?} is not at {expected:?}");
+                let delayed = matches!(next, Some(Event::DelayBegun { .. }));
+                let needed = needs_delay(step.before, grant);
+                ensure!(delayed || !needed, "no lock delay after {grant:?}");
+            }
+            let checked = self.event(previous, event, next);
+            checked.map_err(|why| format!("{why}: {event:?}"))?;
+        }
+        self.queues.retain(|_, queue| !queue.is_empty());
+        ensure!(*self == Self::of(step.after), "they add up to {self:?}");
+        Ok(())
+    }
+
+    fn event(
+        &mut self,
+        previous: Option<&Event>,
+        event: &Event,
+        next: Option<&Event>,
+    ) -> CheckResult {
+        match event {
+            Event::SessionOpened { session, new, .. } => {
+                ensure!(self.sessions.insert(*session) == *new, "wrong `new`");
+            }
+            Event::SessionEnded { session, .. } => {
+                ensure!(self.sessions.remove(session), "no such session");
+                let holds = self.grants.values().any(|grant| grant.1 == *session);
+                let waits = self.queues.values().flatten().any(|id| id.0 == *session);
+                ensure!(!holds && !waits, "it still holds or waits");
+            }
+            Event::Grant(grant) => named("grant", self.grant(grant))?,
+            Event::WaitBegun {
+                scope,
+                session,
+                request_id,
+                ..
+            } => {
+                let taken = self.grants.contains_key(scope) || self.delays.contains_key(scope);
+                ensure!(taken, "the scope is free");
+                let queue = self.queues.entry(Arc::clone(scope)).or_default();
+                ensure!(queue.iter().all(|id| id.0 != *session), "it waits twice");
+                queue.push((*session, *request_id));
+            }
+            Event::WaitEnded {
+                scope,
+                session,
+                request_id,
+                end,
+            } => {
+                let queue = self.queues.entry(Arc::clone(scope)).or_default();
+                let ahead = queue.iter().position(|id| *id == (*session, *request_id));
+                let ahead = ahead.ok_or("no such wait")?;
+                queue.remove(ahead);
+                let grant = grant_event(next, scope).filter(|grant| {
+                    let id = (holder(grant), grant.request_id);
+                    is_new_grant(grant) && id == (Some(*session), Some(*request_id))
+                });
+                let granted = *end == WaitEnd::Granted;
+                ensure!(grant.is_some() == granted, "the next event disagrees");
+                // First come, first served. Only a transfer bypasses the queue.
+                let from_queue = grant.is_some_and(|grant| grant.kind == GrantEventKind::Granted);
+                ensure!(!from_queue || ahead == 0, "granted out of turn");
+            }
+            Event::DelayBegun {
+                scope,
+                epoch,
+                delay,
+            } => {
+                let expired = grant_event(previous, scope)
+                    .is_some_and(|it| (it.kind, it.epoch) == (GrantEventKind::Expired, *epoch));
+                let is_first = self.delays.insert(Arc::clone(scope), *epoch).is_none();
+                // While the leader cannot grant, short delays reserve the scope for its queue.
+                let has_queue = self.queues.get(scope).is_some_and(|all| !all.is_empty());
+                let reserved = *delay == LockDelay::OF_CLOCKS && has_queue;
+                ensure!((expired && is_first) || reserved, "nothing expired");
+            }
+            Event::DelayEnded { scope } => {
+                ensure!(self.delays.remove(scope).is_some(), "no such delay");
+            }
+        }
+        Ok(())
+    }
+
+    fn grant(&mut self, grant: &GrantEvent) -> CheckResult {
+        let old = self.grants.remove(&grant.scope);
+        let (old_epoch, old_holder) = old.map(|(epoch, session, _)| (epoch, session)).unzip();
+        ensure!(grant.ended == old_epoch, "another grant ended");
+        let epoch_fits = match grant.kind {
+            GrantEventKind::Released | GrantEventKind::Expired => old_epoch == Some(grant.epoch),
+            _ => old_epoch < Some(grant.epoch),
+        };
+        ensure!(epoch_fits, "wrong epoch");
+        let holder_fits = match grant.kind {
+            // The scope was free, or this is a reissue.
+            GrantEventKind::Granted => old_holder.is_none() || old_holder == holder(grant),
+            GrantEventKind::Transferred => old_holder.is_some() && old_holder != holder(grant),
+            _ => old_holder == holder(grant),
+        };
+        ensure!(holder_fits, "wrong session");
+        if is_new_grant(grant) {
+            ensure!(!self.delays.contains_key(&grant.scope), "it is delayed");
+            let session = holder(grant).filter(|session| self.sessions.contains(session));
+            let new = (grant.epoch, session.ok_or("no session")?, grant.request_id);
+            self.grants.insert(Arc::clone(&grant.scope), new);
+        }
+        Ok(())
+    }
+}
+
+fn grant_event<'a>(event: Option<&'a Event>, scope: &str) -> Option<&'a GrantEvent> {
+    match event {
+        Some(Event::Grant(grant)) if *grant.scope == *scope => Some(grant),
+        _ => None,
+    }
+}
+
+fn holder(grant: &GrantEvent) -> Option<SessionKey> {
+    grant.who.as_ref().map(|(_, session)| session.into())
+}
+
+fn is_new_grant(grant: &GrantEvent) -> bool {
+    [GrantEventKind::Granted, GrantEventKind::Transferred].contains(&grant.kind)
+}
+
+/// Whether the event is the expiry of a grant that asked for a lock delay.
+fn needs_delay(before: &State, event: &GrantEvent) -> bool {
+    event.kind == GrantEventKind::Expired
+        && before
+            .held(&Scope::parse(&event.scope).unwrap())
+            .is_some_and(|grant| grant.epoch == event.epoch && !grant.terms.lock_delay.is_zero())
+}

@@ -1,0 +1,180 @@
+//! Permissions and sessions' principals, rebuilt from commands and outcomes, to predict denials.
+
+use std::collections::BTreeMap;
+
+use epoch_core::{Principal, Scope, SessionHash, SessionId};
+
+use super::{CheckResult, Transition};
+use crate::{Command, Outcome, Prefix, Refusal, SessionKey, State, Usage, Verb, Verbs};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct PermissionModel {
+    permissions: BTreeMap<(Principal, Prefix), Verbs>,
+    sessions: BTreeMap<SessionKey, (SessionId, Option<Principal>)>,
+}
+
+impl PermissionModel {
+    pub(super) fn of(state: &State) -> Self {
+        let permissions = state.permissions(None, usize::MAX - 1).permissions;
+        let sessions = state.sessions().map(|(key, session)| {
+            let id = key.with(session.open_id);
+            (key, (id, session.principal.clone()))
+        });
+        Self {
+            permissions: permissions
+                .into_iter()
+                .map(|its| ((its.principal, its.prefix), its.verbs))
+                .collect(),
+            sessions: sessions.collect(),
+        }
+    }
+
+    pub(super) fn follow(&mut self, step: &Transition<'_>) -> CheckResult {
+        let mut limits_changed = false;
+        for (command, outcome) in step.results() {
+            let denied = *outcome == Outcome::Refused(Refusal::PermissionDenied);
+            let as_predicted = denied != self.allows(command);
+            ensure!(as_predicted, "{command:?} got {outcome:?} with {self:?}");
+            if let Command::Transfer { scope, to, .. } = command
+                && let Outcome::Transferred { new: true, .. } = outcome
+            {
+                ensure!(self.may_take_over(to, scope), "{command:?} was allowed");
+            }
+            limits_changed |= matches!(command, Command::SetLimits { .. });
+            self.learn(command, outcome);
+        }
+        ensure!(*self == Self::of(step.after), "expected {self:?}");
+        if !limits_changed {
+            self.stays_within_limits(step.before, step.after)?;
+        }
+        Ok(())
+    }
+
+    fn learn(&mut self, command: &Command, outcome: &Outcome) {
+        match (command, outcome) {
+            (
+                Command::GrantPermission {
+                    principal,
+                    prefix,
+                    verbs,
+                    ..
+                },
+                Outcome::PermissionGranted,
+            ) => {
+                let key = (principal.clone(), prefix.clone());
+                self.permissions.insert(key, *verbs);
+            }
+            (
+                Command::RevokePermission {
+                    principal, prefix, ..
+                },
+                Outcome::PermissionRevoked { .. },
+            ) => {
+                self.permissions
+                    .remove(&(principal.clone(), prefix.clone()));
+            }
+            (Command::Open { principal, .. }, Outcome::Opened { session, .. }) => {
+                let opened = (*session, principal.clone());
+                self.sessions.insert(session.into(), opened);
+            }
+            (Command::Close { session }, Outcome::Closed { closed: true, .. }) => {
+                self.sessions.remove(&session.into());
+            }
+            (Command::Expire { session }, Outcome::Expired { .. }) => {
+                self.sessions.remove(session);
+            }
+            _ => {}
+        }
+    }
+
+    fn may(&self, principal: Option<&Principal>, verb: Verb, text: &str) -> bool {
+        self.permissions.is_empty()
+            || self.permissions.iter().any(|((who, prefix), verbs)| {
+                Some(who) == principal
+                    && verbs.has(verb)
+                    && text.as_bytes().starts_with(prefix.as_str().as_bytes())
+            })
+    }
+
+    /// A call in an ended session is refused as expired, not as denied.
+    fn may_acquire(&self, session: &SessionId, scope: &Scope) -> bool {
+        match self.sessions.get(&session.into()) {
+            Some((id, principal)) if id == session => {
+                self.may(principal.as_ref(), Verb::Acquire, scope.as_str())
+            }
+            _ => true,
+        }
+    }
+
+    fn may_take_over(&self, hash: &SessionHash, scope: &Scope) -> bool {
+        let mut sessions = self.sessions.values();
+        sessions.any(|(id, principal)| {
+            id.hash() == *hash && self.may(principal.as_ref(), Verb::Acquire, scope.as_str())
+        })
+    }
+
+    fn allows(&self, command: &Command) -> bool {
+        match command {
+            Command::Open {
+                holder, principal, ..
+            } => {
+                let acquires = |who: &Principal| {
+                    let mut its = self.permissions.iter();
+                    its.any(|((other, _), verbs)| other == who && verbs.has(Verb::Acquire))
+                };
+                let named_so = |who: &Principal| {
+                    let below = format!("{who}/");
+                    holder.as_str() == who.as_str() || holder.as_str().starts_with(&below)
+                };
+                let may = |who: &Principal| named_so(who) && acquires(who);
+                self.permissions.is_empty() || principal.as_ref().is_some_and(may)
+            }
+            Command::Acquire { scope, session, .. }
+            | Command::WriteRecord { scope, session, .. } => self.may_acquire(session, scope),
+            Command::AcquireMany {
+                scopes, session, ..
+            } => scopes.iter().all(|scope| self.may_acquire(session, scope)),
+            Command::Revoke { scope, by, .. } => {
+                self.may(by.as_ref(), Verb::Revoke, scope.as_str())
+            }
+            // Operating needs a permission on the empty prefix, the only one that matches "".
+            other => operator(other).is_none_or(|by| self.may(by.as_ref(), Verb::Operate, "")),
+        }
+    }
+
+    /// Usage may exceed a lowered limit, but may not grow beyond one.
+    fn stays_within_limits(&self, before: &State, after: &State) -> CheckResult {
+        for principal in self.sessions.values().filter_map(|(_, who)| who.as_ref()) {
+            let limits = after.limits(principal);
+            let (had, has) = (before.usage(principal), after.usage(principal));
+            let total = |usage: Usage| usage.grants + usage.waits;
+            for (had, has, limit) in [
+                (had.sessions, has.sessions, limits.sessions),
+                (total(had), total(has), limits.grants),
+                (had.waits, has.waits, limits.waits),
+            ] {
+                let within = has <= had || limit.is_none_or(|limit| has <= limit);
+                ensure!(within, "{principal} has {has}, beyond {limits:?}");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The caller, if the command needs the permission to operate.
+pub(super) fn operator(command: &Command) -> Option<&Option<Principal>> {
+    match command {
+        Command::GrantPermission { by, .. }
+        | Command::RevokePermission { by, .. }
+        | Command::AddToken { by, .. }
+        | Command::RemoveToken { by, .. }
+        | Command::SetLimits { by, .. }
+        | Command::RotateKeys { by, .. }
+        | Command::RetireKey { by, .. }
+        | Command::PutStatement { by, .. }
+        | Command::ChangeNode { by, .. }
+        | Command::TransferLeader { by, .. }
+        | Command::RaiseFormat { by, .. } => Some(by),
+        _ => None,
+    }
+}

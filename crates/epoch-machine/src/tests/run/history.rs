@@ -1,0 +1,157 @@
+//! The records of a random run, for the promise checkers.
+
+use std::collections::BTreeMap;
+
+use epoch_core::{OpenId, RequestId, Scope, SessionId};
+use epoch_lab::{
+    AnsweredGrant, AppliedEntry, CommittedGrant, IssuedGrant, Violation, committed_before_seen,
+    exactly_one, provenance, unique_and_rising,
+};
+use uuid::Uuid;
+
+use crate::tests::oracle::Transition;
+use crate::{Command, Event, Grant, GrantEvent, GrantEventKind, State};
+
+#[derive(Debug, Default)]
+pub(super) struct RunHistory {
+    /// The clock of all records.
+    tick: u64,
+    /// When each acquire was first sent.
+    first_sent: BTreeMap<(SessionId, Option<RequestId>, Scope), u64>,
+    /// All answers, across rollbacks. A retry counts from its first attempt, because a rollback
+    /// can make an ended grant current again.
+    answered: Vec<AnsweredGrant>,
+    /// All epochs that were granted or burnt, across rollbacks, in the order of the log.
+    applied: Vec<AnsweredGrant>,
+    pub(super) surviving: SurvivingHistory,
+}
+
+/// The records that no rollback has undone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct SurvivingHistory {
+    answered: Vec<AnsweredGrant>,
+    committed: Vec<CommittedGrant>,
+    entries: Vec<AppliedEntry>,
+}
+
+impl RunHistory {
+    fn now(&mut self) -> u64 {
+        self.tick += 1;
+        self.tick
+    }
+
+    /// Records that a command is sent, and returns the time.
+    pub(super) fn sent(&mut self, command: &Command) -> u64 {
+        let now = self.now();
+        let (scopes, session, first_id) = match command {
+            Command::Acquire {
+                scope,
+                session,
+                request_id,
+                ..
+            } => (vec![scope], session, request_id),
+            Command::AcquireMany {
+                scopes,
+                session,
+                request_id,
+                ..
+            } => (scopes.iter().collect(), session, request_id),
+            _ => return now,
+        };
+        for (id, scope) in (first_id.get()..).zip(scopes) {
+            let request = (*session, RequestId::new(id).ok(), scope.clone());
+            self.first_sent.entry(request).or_insert(now);
+        }
+        now
+    }
+
+    /// Records an entry, with every epoch that its events report.
+    pub(super) fn applied(&mut self, step: &Transition<'_>) {
+        self.surviving.entries.push(AppliedEntry {
+            index: step.entry.index,
+            term: step.entry.leadership.term,
+            leader: step.entry.leadership.node,
+            commands: u32::try_from(step.outcomes.len()).unwrap(),
+        });
+        for event in step.events {
+            if let Event::Grant(event) = event {
+                self.epoch_applied(step.after, event);
+            }
+        }
+    }
+
+    fn epoch_applied(&mut self, state: &State, event: &GrantEvent) {
+        let session = match (event.kind, &event.who) {
+            (GrantEventKind::Granted | GrantEventKind::Transferred, Some((_, session))) => *session,
+            // A burnt epoch counts as granted to a session that cannot exist.
+            (GrantEventKind::Revoked, _) => SessionId {
+                open_id: OpenId(Uuid::max()),
+                index: event.cursor.index,
+                offset: event.cursor.offset,
+            },
+            _ => return,
+        };
+        let grant = IssuedGrant {
+            scope: Scope::parse(&event.scope).unwrap(),
+            incarnation: state.incarnation(),
+            epoch: event.epoch,
+            session,
+            request_id: event.request_id,
+        };
+        // The position of a grant that ended in the same entry is no longer known.
+        let current = state.held(&grant.scope);
+        if let Some(Grant { position, .. }) = current.filter(|it| it.epoch == grant.epoch) {
+            let (committed, grant) = (&mut self.surviving.committed, grant.clone());
+            committed.push(CommittedGrant { grant, position });
+        }
+        let now = self.now();
+        self.applied.push(AnsweredGrant {
+            grant,
+            sent: now,
+            returned: now,
+        });
+    }
+
+    /// Records a grant in an outcome. If the answer is lost, only its position is checked.
+    pub(super) fn answered(&mut self, state: &State, grant: &Grant, sent: u64, lost: bool) {
+        let issued = IssuedGrant {
+            scope: grant.scope.clone(),
+            incarnation: state.incarnation(),
+            epoch: grant.epoch,
+            session: grant.session,
+            request_id: grant.request_id,
+        };
+        self.surviving.committed.push(CommittedGrant {
+            grant: issued.clone(),
+            position: grant.position,
+        });
+        if lost {
+            return;
+        }
+        let mut answer = AnsweredGrant {
+            grant: issued,
+            sent,
+            returned: self.now(),
+        };
+        self.surviving.answered.push(answer.clone());
+        let request = (grant.session, grant.request_id, grant.scope.clone());
+        answer.sent = self.first_sent.get(&request).copied().unwrap_or(sent);
+        self.answered.push(answer);
+    }
+
+    /// The time part of the highest epoch, across rollbacks.
+    pub(super) fn highest_epoch_ms(&self) -> u64 {
+        let epochs = self.applied.iter().map(|record| record.grant.epoch.get());
+        epochs.max().unwrap_or(0) >> 10
+    }
+
+    pub(super) fn check(&self) -> Result<(), Violation> {
+        for history in [&self.surviving.answered, &self.answered, &self.applied] {
+            unique_and_rising(history)?;
+        }
+        let log: Vec<_> = self.applied.iter().map(|it| it.grant.clone()).collect();
+        committed_before_seen(&self.answered, &log)?;
+        exactly_one(&self.surviving.answered)?;
+        provenance(&self.surviving.committed, &self.surviving.entries)
+    }
+}
