@@ -1,33 +1,42 @@
-//! Small files that are there whole or not at all: seeds, keys.
+//! Small files that are replaced atomically, such as seeds and keys.
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 
-use crate::fs::{FileSystem, read_exact_at};
+use crate::fs::{File, FileSystem, folder_of, read_exact_at};
 
-/// Ends the name of a file that is not complete yet. One found at start is left over from a crash
-/// and was never acknowledged.
+/// The suffix of a file that is not complete yet. If one exists at start, a crash left it, and it
+/// was never acknowledged.
 pub const TEMP_SUFFIX: &str = ".tmp";
 
-/// Writes `bytes` as the file `path`, replacing what was there. After a crash at any moment the
-/// file has its old contents or the new ones; once this returns, the new ones. Only the owner can
-/// read or write it.
+/// Replaces the file `path` atomically and durably: after a crash it has the old contents or the new
+/// ones, and once this returns, the new ones. Only the owner can read or write it.
 ///
 /// # Errors
 /// What the disk reports; [`io::ErrorKind::InvalidInput`] if `path` names no file in a folder.
 pub fn write_durably(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temp = temp_path(path)?;
-    match fs.remove(&temp) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
+    match fs.remove(&temp_path(path)?) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => create_durably(fs, path, bytes).map(drop),
     }
+}
+
+/// As [`write_durably`], where no temporary file can be left over. Returns the open file.
+pub(crate) fn create_durably(
+    fs: &dyn FileSystem,
+    path: &Path,
+    bytes: &[u8],
+) -> io::Result<Arc<dyn File>> {
+    let temp = temp_path(path)?;
     let file = fs.create(&temp)?;
     file.write_at(bytes, 0)?;
     file.sync_all()?;
     fs.rename(&temp, path)?;
-    fs.sync_folder(folder_of(path))
+    fs.sync_folder(folder_of(path))?;
+    Ok(file)
 }
 
 /// Reads the whole file `path`.
@@ -47,8 +56,8 @@ pub fn read_bounded(fs: &dyn FileSystem, path: &Path, max_bytes: usize) -> io::R
     }
 }
 
-/// As [`write_durably`], with a last line that holds the text's hash, so that [`read_sealed`] finds
-/// any change. JSON stays a sequence of JSON texts: the line is a string.
+/// As [`write_durably`], with a last line that holds the text's hash, so that [`read_sealed`]
+/// detects any change. The line is a JSON string, so a JSON file stays a sequence of JSON texts.
 ///
 /// # Errors
 /// As [`write_durably`].
@@ -59,48 +68,30 @@ pub fn write_sealed(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Result<
 /// Reads what [`write_sealed`] wrote.
 ///
 /// # Errors
-/// As [`read_bounded`]; [`io::ErrorKind::InvalidData`] if the text is not the one that was written.
+/// As [`read_bounded`]; [`io::ErrorKind::InvalidData`] if the text does not match its hash.
 pub fn read_sealed(fs: &dyn FileSystem, path: &Path, max_bytes: usize) -> io::Result<String> {
-    let damaged = || {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            "its last line's hash does not fit",
-        )
-    };
-    let whole = String::from_utf8(read_bounded(fs, path, max_bytes)?);
-    let whole = whole.map_err(|_not_text| damaged())?;
-    let lines = whole
-        .strip_suffix('\n')
-        .and_then(|lines| lines.rsplit_once('\n'));
-    match lines {
+    let whole = String::from_utf8(read_bounded(fs, path, max_bytes)?).unwrap_or_default();
+    let lines = whole.strip_suffix('\n').unwrap_or_default();
+    match lines.rsplit_once('\n') {
         Some((text, found)) if found == seal(text) => Ok(text.to_owned()),
-        Some(_) | None => Err(damaged()),
+        Some(_) | None => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "its contents do not match the hash in its last line",
+        )),
     }
 }
 
 fn seal(text: &str) -> String {
-    let mut line = String::from("\"sha256:");
-    for byte in Sha256::digest(text.as_bytes()) {
-        line.push_str(&format!("{byte:02x}"));
-    }
-    line.push('"');
-    line
+    let digest = Sha256::digest(text.as_bytes());
+    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("\"sha256:{hex}\"")
 }
 
-pub(crate) fn temp_path(path: &Path) -> io::Result<PathBuf> {
-    let Some(name) = path.file_name() else {
-        return Err(io::ErrorKind::InvalidInput.into());
-    };
+fn temp_path(path: &Path) -> io::Result<PathBuf> {
+    let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let mut name = name.to_os_string();
     name.push(TEMP_SUFFIX);
     Ok(path.with_file_name(name))
-}
-
-fn folder_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        Some(_) | None => Path::new("."),
-    }
 }
 
 #[cfg(test)]
@@ -111,7 +102,7 @@ mod tests {
     use crate::RealFs;
 
     #[test]
-    fn a_file_is_replaced_whole_and_private() {
+    fn a_file_is_replaced_whole_and_private_and_read_within_a_bound() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("key");
         std::fs::write(folder.path().join("key.tmp"), "left over").unwrap();
@@ -121,17 +112,21 @@ mod tests {
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(RealFs.list(folder.path()).unwrap(), ["key"]);
+        let refused = |path: &Path| read_bounded(&RealFs, path, 5).unwrap_err().kind();
+        assert_eq!(refused(&path), io::ErrorKind::FileTooLarge);
+        assert_eq!(
+            refused(&folder.path().join("none")),
+            io::ErrorKind::NotFound
+        );
     }
 
     #[test]
-    fn any_change_of_a_sealed_file_is_found() {
+    fn any_change_of_a_sealed_file_is_detected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("peers");
-        write_sealed(&RealFs, &path, "{\n  \"a\": 1\n}").unwrap();
-        assert_eq!(
-            read_sealed(&RealFs, &path, 200).unwrap(),
-            "{\n  \"a\": 1\n}"
-        );
+        let text = "{\n  \"a\": 1\n}";
+        write_sealed(&RealFs, &path, text).unwrap();
+        assert_eq!(read_sealed(&RealFs, &path, 200).unwrap(), text);
         let good = std::fs::read(&path).unwrap();
         let refused = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
@@ -145,16 +140,5 @@ mod tests {
                 assert!(refused(&bad), "bit {bit} of byte {at}");
             }
         }
-    }
-
-    #[test]
-    fn a_file_beyond_the_bound_is_not_read() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("key");
-        write_durably(&RealFs, &path, b"1234567").unwrap();
-        let error = read_bounded(&RealFs, &path, 6).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
-        let missing = read_bounded(&RealFs, &folder.path().join("none"), 6).unwrap_err();
-        assert_eq!(missing.kind(), io::ErrorKind::NotFound);
     }
 }

@@ -5,20 +5,20 @@ use std::path::{Path, PathBuf};
 
 use crate::fs::{FileSystem, FolderHold};
 
-/// Holds a folder for this process until dropped. The operating system lets it go when the process
-/// ends, however it ends, so a stale lock needs no cleaning up.
+/// Locks a folder until dropped. The operating system releases the lock however the process ends, so
+/// there are no stale locks.
 #[derive(Debug)]
 pub struct FolderLock {
     _hold: Box<dyn FolderHold>,
 }
 
-/// Why a folder could not be taken.
+/// Why a folder could not be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process, or another part of this one, holds it.
+    /// Another process, or another part of this one, holds the lock.
     #[error("{} is in use by another process: stop it, or choose another folder", .0.display())]
     Held(PathBuf),
-    /// The folder could not be made or opened.
+    /// The folder could not be created or opened.
     #[error("cannot lock {}: check that the folder exists and is writable", .path.display())]
     Io {
         /// The folder.
@@ -29,10 +29,10 @@ pub enum LockError {
 }
 
 impl FolderLock {
-    /// Takes `folder`, which is created if missing.
+    /// Locks `folder`, which is created if missing.
     ///
     /// # Errors
-    /// [`LockError::Held`] at once, without waiting, if it is taken.
+    /// [`LockError::Held`] at once, without waiting, if it is already locked.
     pub fn acquire(fs: &dyn FileSystem, folder: &Path) -> Result<Self, LockError> {
         fs.create_folder(folder)
             .and_then(|()| fs.lock_folder(folder))
@@ -58,10 +58,7 @@ mod tests {
         let path = folder.path().join("a/b");
         let first = FolderLock::acquire(&RealFs, &path).unwrap();
         let refused = FolderLock::acquire(&RealFs, &path).unwrap_err();
-        assert!(
-            matches!(&refused, LockError::Held(held) if *held == path),
-            "{refused}"
-        );
+        assert!(matches!(refused, LockError::Held(held) if held == path));
         drop(first);
         FolderLock::acquire(&RealFs, &path).unwrap();
     }

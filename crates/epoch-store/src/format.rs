@@ -39,7 +39,7 @@ mod tests {
     use super::*;
     use crate::checkpoint::{Checkpoint, CheckpointError, Saved};
     use crate::codec::{DecodeError, decode_batch, encode_batch};
-    use crate::recovery::{Places, RecoverError, Recovery, recover};
+    use crate::recovery::{RecoverError, Recovery, StorePaths, recover};
     use crate::snapshot::{self, DamageKind, SnapshotMeta, Snapshots};
     use crate::testing::{apply_batch, fresh_state};
     use crate::{LogOptions, RealFs};
@@ -158,14 +158,14 @@ mod tests {
         )));
     }
 
-    fn start(places: &Places) -> Result<Recovery, RecoverError> {
+    fn start(places: &StorePaths) -> Result<Recovery, RecoverError> {
         recover(places, LogOptions::default(), fresh_state())
     }
 
     #[test]
     fn a_start_refuses_a_newer_versions_snapshot_by_name_and_leaves_it() {
         let root = tempfile::tempdir().unwrap();
-        let places = Places::real(root.path());
+        let places = StorePaths::real(root.path());
         let folder = root.path().join("snapshots");
         let snapshots = Snapshots::open(RealFs::shared(), &folder).unwrap();
         let state = raised(fresh_state(), UNREADABLE);
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn a_start_refuses_a_newer_versions_checkpoint_by_name_and_leaves_it() {
         let root = tempfile::tempdir().unwrap();
-        let places = Places::real(root.path());
+        let places = StorePaths::real(root.path());
         let mut fresh = fresh_state();
         fresh.track_changes();
         let mut state = raised(fresh, UNREADABLE);

@@ -1,4 +1,4 @@
-//! The seam between what is stored and the disk.
+//! The file-system interface, so that tests can replace the disk with a simulation.
 
 use std::fmt::Debug;
 use std::io;
@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 /// The file operations the store needs, and no others.
 ///
-/// Nothing is durable until the call that says so returns: [`File::sync_data`] or
-/// [`File::sync_all`] for contents, [`FileSystem::sync_folder`] for names. Files are readable and
-/// writable by their owner only, since the log holds what sessions must keep secret.
+/// Contents are durable only after [`File::sync_data`] or [`File::sync_all`], and names only after
+/// [`FileSystem::sync_folder`]. Only the owner can read or write the files, because the log holds
+/// session secrets.
 pub trait FileSystem: Debug + Send + Sync {
     /// Opens an existing file for reading and writing.
     ///
@@ -17,7 +17,7 @@ pub trait FileSystem: Debug + Send + Sync {
     /// [`io::ErrorKind::NotFound`] if there is none; otherwise what the disk reports.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// Opens an existing file for reading only, which a disk mounted read-only allows.
+    /// Opens an existing file for reading only. This also works on a read-only mount.
     ///
     /// # Errors
     /// As [`FileSystem::open`].
@@ -31,7 +31,7 @@ pub trait FileSystem: Debug + Send + Sync {
     /// [`io::ErrorKind::AlreadyExists`] if the name is taken; otherwise what the disk reports.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// Gives a file another name in the same folder, in one step; a file already there is replaced.
+    /// Renames a file atomically within its folder, replacing any file of the new name.
     ///
     /// # Errors
     /// What the disk reports.
@@ -50,7 +50,7 @@ pub trait FileSystem: Debug + Send + Sync {
     /// [`io::ErrorKind::NotFound`] if there is no such folder; otherwise what the disk reports.
     fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
 
-    /// Creates a folder and any missing parents, durably. One that is there already is fine.
+    /// Creates a folder and any missing parents, durably. Succeeds if the folder exists.
     ///
     /// # Errors
     /// What the disk reports.
@@ -62,17 +62,17 @@ pub trait FileSystem: Debug + Send + Sync {
     /// What the disk reports.
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
 
-    /// Takes an existing folder for this process alone, until the returned value is dropped or the
+    /// Locks an existing folder exclusively, until the returned value is dropped or the
     /// process ends.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] if somebody else holds it; otherwise what the disk reports.
+    /// [`io::ErrorKind::WouldBlock`] if it is already locked; otherwise what the disk reports.
     fn lock_folder(&self, folder: &Path) -> io::Result<Box<dyn FolderHold>>;
 }
 
 /// An open file. All calls may be made from several threads at once.
 pub trait File: Debug + Send + Sync {
-    /// Reads up to `buffer.len()` bytes from `offset`; fewer, and at last 0, at the file's end.
+    /// Reads up to `buffer.len()` bytes from `offset`. Returns 0 at the file's end.
     ///
     /// # Errors
     /// What the disk reports.
@@ -103,15 +103,18 @@ pub trait File: Debug + Send + Sync {
     fn sync_all(&self) -> io::Result<()>;
 }
 
-/// What [`FileSystem::lock_folder`] returns: dropping it lets the folder go.
+/// The lock that [`FileSystem::lock_folder`] returns. Dropping it unlocks the folder.
 pub trait FolderHold: Debug + Send + Sync {}
 
 /// Fills `buffer` from `offset`.
 ///
 /// # Errors
 /// [`io::ErrorKind::UnexpectedEof`] if the file ends first; otherwise what the disk reports.
-pub(crate) fn read_exact_at(file: &dyn File, mut buffer: &mut [u8], offset: u64) -> io::Result<()> {
-    let mut offset = offset;
+pub(crate) fn read_exact_at(
+    file: &dyn File,
+    mut buffer: &mut [u8],
+    mut offset: u64,
+) -> io::Result<()> {
     while !buffer.is_empty() {
         let count = file.read_at(buffer, offset)?;
         if count == 0 {
@@ -121,4 +124,10 @@ pub(crate) fn read_exact_at(file: &dyn File, mut buffer: &mut [u8], offset: u64)
         buffer = buffer.get_mut(count..).unwrap_or_default();
     }
     Ok(())
+}
+
+/// The folder that holds `path`: the current one for a bare name.
+pub(crate) fn folder_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|parent| *parent != Path::new(""));
+    parent.unwrap_or(Path::new("."))
 }

@@ -38,10 +38,10 @@ pub use folder_lock::{FolderLock, LockError};
 pub use format::{read_drill_format, readable};
 pub use fs::{File, FileSystem, FolderHold};
 pub use log::{
-    ENTRY_BYTES_MAX, FlushStats, Log, LogOptions, LogReader, LogReport, MarkSyncer,
-    OPAQUE_BYTES_MAX, OpenError, Purged, ReadError, SegmentReport, TornTail, WriteError,
-    ZeroFiller, has_log, inspect as inspect_log,
+    DiskError, ENTRY_BYTES_MAX, Log, LogOptions, LogReader, LogReport, LogWriteError, MarkSyncer,
+    OPAQUE_BYTES_MAX, OpenError, Purged, ReadError, SegmentReport, TornTail, ZeroFiller, has_log,
+    inspect as inspect_log,
 };
 pub use real_fs::RealFs;
 #[cfg(any(test, feature = "sim"))]
-pub use sim_fs::{Fault, Repeat, SimFs, SplitMix};
+pub use sim_fs::{DiskFault, Repeat, SimFs, SplitMix};

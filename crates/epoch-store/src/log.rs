@@ -2,115 +2,105 @@
 //!
 //! # Promises
 //!
-//! - A call that changes the log returns `Ok` only once the change is on the disk (`fdatasync`).
-//!   [`Log::save_committed`] is the exception: it is lazy.
-//! - What was acknowledged is there after any crash, or the log refuses to open and says which file
-//!   is wrong, where, and what was expected. One thing it cannot see: whole frames missing at the
-//!   very end, newer than the last sync of `synced`, on a disk that lost what it had synced.
-//! - After a failed write every later call fails: what the disk holds is then unknown, and only
-//!   opening the log again finds out. The process must end.
+//! - A call that changes the log returns `Ok` only after the change is synced (`fdatasync`). The
+//!   exception is [`Log::save_committed`], which is lazy.
+//! - After any crash, either everything acknowledged is there, or opening fails and names the file,
+//!   the offset and what it expected. One loss is undetectable: a disk drops whole synced frames at
+//!   the very end of the log, newer than the last sync of the file `synced`.
+//! - After a failed write the log is *poisoned*: every later call fails, because only reopening can
+//!   tell what the disk holds. The process must exit.
 //! - Memory: 32 bytes for each unpurged entry, the cache, and one frame of at most 16 MiB.
 //!
 //! # Files
 //!
-//! A log folder holds segments `log-<number, 20 digits>`, numbered without gaps, the side file
-//! `synced`, and `LOCK`, which keeps other processes out. Names that end in `.tmp` are incomplete
-//! and removed on opening. A new segment is written under such a name with its head, synced and
-//! renamed, and the folder synced, before a frame is appended to it; a removed segment is always
-//! the lowest, one at a time, each followed by a sync of the folder.
+//! A log folder holds consecutively numbered segments `log-<number, 20 digits>`, the file `synced`,
+//! and `LOCK`, which keeps other processes out. Files named `*.tmp` are incomplete; opening removes
+//! them. A new segment gets its name only after its head is synced, and takes frames only after the
+//! folder is synced. Segments are removed lowest first, with a folder sync after each.
 //!
-//! The bytes are described in the module `format`.
+//! The module `format` describes the bytes.
 //!
 //! # Opening
 //!
-//! Segments are read in order. Refused by name: a gap in segment, frame or entry numbers; a first
-//! entry above the purge point + 1; a head that does not restate vote and purge point; a frame that
-//! was written whole and is wrong; an end before the number in `synced`; and after the last good
-//! frame of a segment anything but zeros, with one exception. In the last segment a crash leaves of
-//! the one frame that was being written any of its sectors; it was not acknowledged, and is made
-//! zero. Sectors of another frame after it, sectors that end in neither zero nor an end byte, and
-//! sectors outside the frame are no trace of a crash: the log is refused.
+//! Segments are read in order. These are refused:
 //!
-//! [`inspect`] decides by the same code and changes nothing.
+//! - a gap in segment, frame or entry numbers, or a first entry above the purge point + 1;
+//! - a segment head that does not restate the vote and the purge point;
+//! - a completely written frame that fails its checks;
+//! - a log that ends before the frame number in `synced`;
+//! - anything but zeros after a segment's last valid frame.
+//!
+//! The exception to the last rule is a *torn write* in the last segment: any subset of the sectors
+//! of the one frame that was being written at a crash. It was never acknowledged, and is zeroed.
+//!
+//! [`inspect`] runs the same checks and changes nothing.
 //!
 //! # Filling ahead
 //!
-//! A flush that makes a file grow costs the disk a second write. [`ZeroFiller`] therefore writes
-//! zeros ahead of the log's end. It never writes where a frame is or is being written: both take
-//! their range under one lock. A crash may undo any part of it, which leaves zeros or a shorter
-//! file, and both are a clean end.
+//! A flush that grows a file costs the disk a second write, so [`ZeroFiller`] writes zeros ahead of
+//! the log's end. It never overwrites a frame: both reserve their range under one lock. A crash may
+//! undo any part of the filling. That leaves zeros or a shorter file, and both are a clean end.
 
 mod error;
 mod fill;
 mod format;
+mod index;
 mod inspect;
 mod mark;
 mod options;
-mod prepare;
+mod reader;
 mod record;
+mod repair;
 mod scan;
 mod segment;
-mod survey;
+mod segment_reader;
 #[cfg(test)]
 mod tests;
-mod view;
 
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::error::{OpenError, ReadError, WriteError};
+pub use self::error::{DiskError, LogWriteError, OpenError, ReadError};
 pub use self::fill::ZeroFiller;
 pub use self::inspect::{LogReport, SegmentReport, TornTail, inspect};
 pub use self::mark::MarkSyncer;
 pub use self::options::LogOptions;
+pub use self::reader::LogReader;
 pub use self::segment::has_log;
-pub use self::view::LogReader;
 
-use self::fill::Filling;
-use self::format::PAYLOAD_BYTES_MAX;
+use self::error::DiskContext as _;
+use self::fill::FillState;
+use self::format::{FrameLink, PAYLOAD_BYTES_MAX};
 use self::mark::SyncedMark;
-use self::prepare::{begin, mend, remove_incomplete};
 use self::record::{
     ENTRIES_HEAD_BYTES, ENTRY_HEAD_BYTES, SegmentHead, put_committed, put_entries, put_purge,
     put_truncate, put_vote,
 };
-use self::scan::Scanned;
-use self::segment::{ActiveSegment, DiskError};
-use self::survey::Survey;
-use self::view::Shared;
+use self::scan::LogScan;
+use self::segment::ActiveSegment;
 use crate::folder_lock::FolderLock;
-use crate::fs::{File, FileSystem};
+use crate::fs::FileSystem;
 
 /// Largest entry, in bytes.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// Largest vote, log id or committed mark, in bytes.
 pub const OPAQUE_BYTES_MAX: usize = 4 << 10;
 
-/// Entry bytes in one frame: leaves room for a committed mark that goes along.
+/// Entry bytes in one frame. Leaves room for a committed mark in the same frame.
 const FRAME_ENTRY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 2 * OPAQUE_BYTES_MAX;
 
-/// How far a log is purged.
+/// A log's purge point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Purged {
-    /// The highest index that is gone.
+    /// The highest purged index.
     pub index: u64,
-    /// What the caller gave to be kept for it.
+    /// The caller's log id for that index.
     pub log_id: Bytes,
 }
 
-/// What an append cost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FlushStats {
-    /// Flushes: 1, or more if the entries did not fit into 16 MiB together; 0 without entries.
-    pub flushes: u64,
-    /// Bytes written to the segment, framing and padding included.
-    pub bytes: u64,
-}
-
-/// The log of one node, with its vote. One per folder; calls block until the disk has answered.
+/// One node's log and vote. Calls block until the disk has answered.
 #[derive(Debug)]
 pub struct Log {
     fs: Arc<dyn FileSystem>,
@@ -118,17 +108,17 @@ pub struct Log {
     options: LogOptions,
     reader: LogReader,
     active: ActiveSegment,
-    filling: Arc<Filling>,
+    filler: ZeroFiller,
     mark: SyncedMark,
     vote: Option<Bytes>,
     committed: Option<Bytes>,
-    /// Whether `committed` is not on the disk yet.
-    committed_waits: bool,
+    /// Whether `committed` has changed since the last flush.
+    committed_is_dirty: bool,
     _lock: FolderLock,
 }
 
 impl Log {
-    /// Opens the log in `folder`; a missing or empty folder becomes an empty log.
+    /// Opens the log in `folder`. A missing or empty folder becomes an empty log.
     ///
     /// # Errors
     /// [`OpenError`] says what is wrong, where, and what to do.
@@ -138,58 +128,44 @@ impl Log {
         options: LogOptions,
     ) -> Result<Self, OpenError> {
         options.check()?;
-        let lock = FolderLock::acquire(fs.as_ref(), folder)?;
-        let survey = Survey::of(fs.as_ref(), folder, options.cache_bytes_max)?;
-        remove_incomplete(fs.as_ref(), &survey.incomplete)?;
-        let mark = match survey.synced {
-            Some(_) => SyncedMark::open(fs.as_ref(), folder)?,
-            None => SyncedMark::create(fs.as_ref(), folder)?,
-        };
-        let Scanned {
-            view,
-            vote,
-            committed,
-            active,
-            end,
-            ..
-        } = match survey.scanned {
-            Some(mut scanned) => {
-                scanned.active.file = open_to_write(fs.as_ref(), &scanned.active.path)?;
-                mend(&scanned.active, &scanned.end)?;
-                scanned
+        let disk = fs.as_ref();
+        let lock = FolderLock::acquire(disk, folder)?;
+        let mut scan = LogScan::of(disk, folder, options.cache_bytes_max)?;
+        for path in &scan.report.incomplete {
+            disk.remove(path).during("remove", path)?;
+            tracing::info!(file = %path.display(), "removed a file left incomplete by a crash");
+        }
+        if scan.report.synced.is_none() {
+            SyncedMark::create(disk, folder)?;
+        }
+        let active = match scan.last {
+            Some(last) => repair::reopen(disk, last, scan.report.torn_tail.as_ref())?,
+            None => {
+                let head = SegmentHead::empty(1, 0);
+                let first = ActiveSegment::create(disk, folder, &head, FrameLink::default())?;
+                scan.index.add_segment(first.number, first.file.clone());
+                first
             }
-            None => begin(fs.as_ref(), folder, options.cache_bytes_max)?,
         };
-        // The process before this one may have died between renaming a segment and this sync.
-        fs.sync_folder(folder)
-            .map_err(|source| DiskError::new("sync", folder, source))?;
-        mark.begin(active.last_frame)
-            .map_err(|source| DiskError::new("write to", mark.path(), source))?;
-        let filling = Filling::new(
-            options.segment_bytes_max,
-            active.number,
-            // Its own handle: it must not take the kernel's report of a failed write away from the
-            // log's.
-            open_to_write(fs.as_ref(), &active.path)?,
-            active.end,
-            end.size,
-        );
+        // The previous process may have died between renaming a segment and syncing the folder.
+        disk.sync_folder(folder).during("sync", folder)?;
+        let mark = SyncedMark::open(disk, folder, active.last_frame.number)?;
+        let reader = LogReader::new(scan.index);
+        let fill = FillState::new(disk, &active)?;
         let log = Self {
             fs,
             folder: folder.to_path_buf(),
             options,
-            reader: LogReader {
-                shared: Arc::new(Shared::new(view)),
-            },
+            filler: ZeroFiller::new(fill, options.segment_bytes_max, reader.clone()),
+            reader,
             active,
-            filling: Arc::new(filling),
             mark,
-            vote,
-            committed,
-            committed_waits: false,
+            vote: scan.report.vote,
+            committed: scan.report.committed,
+            committed_is_dirty: false,
             _lock: lock,
         };
-        log.remove_idle_segments()?;
+        log.remove_unused_segments()?;
         Ok(log)
     }
 
@@ -199,65 +175,53 @@ impl Log {
         self.reader.clone()
     }
 
-    /// A handle that makes the side file `synced` durable; to be called about every second, so
-    /// that a log that lost its end in a power failure is found out.
+    /// A handle that syncs the file `synced`, so that opening detects a log that has lost its end.
     #[must_use]
     pub fn mark_syncer(&self) -> MarkSyncer {
         self.mark.syncer()
     }
 
-    /// A handle that fills the last segment with zeros ahead, so that flushes are faster.
+    /// A handle that fills the last segment with zeros ahead, which makes flushes faster.
     #[must_use]
     pub fn zero_filler(&self) -> ZeroFiller {
-        ZeroFiller {
-            filling: Arc::clone(&self.filling),
-            shared: Arc::clone(&self.reader.shared),
-        }
+        self.filler.clone()
     }
 
-    /// Appends entries, the first of which follows the log's last one (in an empty log: the purge
-    /// point, or index 0 if there is none). On the disk when this returns.
+    /// Appends consecutive entries and syncs them, in one flush for each 16 MiB. The first must
+    /// follow the log's last entry. In an empty log it follows the purge point, or has index 0.
     ///
     /// # Errors
-    /// [`WriteError`]; then none of them is acknowledged, though some may be on the disk.
-    pub fn append(&mut self, entries: &[(u64, Bytes)]) -> Result<FlushStats, WriteError> {
+    /// [`LogWriteError`]. No entry is acknowledged then, though some may be on disk.
+    pub fn append(&mut self, entries: &[(u64, Bytes)]) -> Result<(), LogWriteError> {
         self.check_poisoned()?;
-        let mut next = self.reader.shared.view().next();
-        for (index, payload) in entries {
-            if *index != next {
-                return Err(WriteError::NotConsecutive {
-                    expected: next,
-                    found: *index,
-                });
+        let mut expected = self.reader.index().next();
+        for &(found, ref payload) in entries {
+            if found != expected {
+                return Err(LogWriteError::NotConsecutive { expected, found });
             }
-            next = next
-                .checked_add(1)
-                .ok_or(WriteError::IndexExhausted(next))?;
+            expected = index_after(found)?;
             check_size("log entry", payload, ENTRY_BYTES_MAX)?;
         }
-        let mut stats = FlushStats::default();
         let mut rest = entries;
         while let Some((first, _)) = rest.first() {
-            let (now, later) = rest.split_at(frame_share(rest));
+            let (framed, later) = rest.split_at(entries_in_next_frame(rest));
             rest = later;
-            let mut payload = Vec::with_capacity(now.iter().map(entry_bytes).sum());
-            let places = put_entries(&mut payload, *first, now);
-            let flushed = self.flush(payload)?;
-            stats.flushes += 1;
-            stats.bytes += flushed.bytes;
-            let mut view = self.reader.shared.view_mut();
-            for ((_, entry), at) in now.iter().zip(places) {
-                view.push(self.active.number, flushed.offset, at, entry.clone());
+            let mut payload = Vec::with_capacity(framed.iter().map(entry_bytes).sum());
+            let offsets = put_entries(&mut payload, *first, framed);
+            let frame_offset = self.flush(payload)?;
+            let mut index = self.reader.index_mut();
+            for ((_, entry), at) in framed.iter().zip(offsets) {
+                index.push(self.active.number, frame_offset, at, entry.clone());
             }
         }
-        Ok(stats)
+        Ok(())
     }
 
-    /// Saves the vote in place of the last one. On the disk when this returns.
+    /// Replaces the vote and syncs it.
     ///
     /// # Errors
-    /// [`WriteError`]; the vote must then not be acted on.
-    pub fn save_vote(&mut self, vote: Bytes) -> Result<(), WriteError> {
+    /// [`LogWriteError`]. The caller must not act on the vote then.
+    pub fn save_vote(&mut self, vote: Bytes) -> Result<(), LogWriteError> {
         check_size("vote", &vote, OPAQUE_BYTES_MAX)?;
         let mut payload = Vec::new();
         put_vote(&mut payload, &vote);
@@ -272,42 +236,34 @@ impl Log {
         self.vote.clone()
     }
 
-    /// Removes entry `from` and all after it; nothing to do if there are none. On the disk when
-    /// this returns.
+    /// Durably removes entry `from` and all later ones, if there are any.
     ///
     /// # Errors
-    /// [`WriteError`]
-    pub fn truncate_from(&mut self, from: u64) -> Result<(), WriteError> {
-        {
-            let view = self.reader.shared.view();
-            if let Some(purged) = view.purged().filter(|purged| from <= purged.index) {
-                return Err(WriteError::Purged {
-                    from,
-                    purged: purged.index,
-                });
-            }
-            if from >= view.next() {
-                return self.check_poisoned();
-            }
+    /// [`LogWriteError`]
+    pub fn truncate_from(&mut self, from: u64) -> Result<(), LogWriteError> {
+        let purged = self.purged().map(|purged| purged.index);
+        if let Some(purged) = purged.filter(|purged| from <= *purged) {
+            return Err(LogWriteError::Purged { from, purged });
+        }
+        if from >= self.reader.index().next() {
+            return self.check_poisoned();
         }
         let mut payload = Vec::new();
         put_truncate(&mut payload, from);
         self.flush(payload)?;
-        self.reader.shared.view_mut().truncate(from);
+        self.reader.index_mut().truncate(from);
         Ok(())
     }
 
-    /// Removes all entries up to and with `index`, keeps `log_id` for it, and gives back the space
-    /// of whole segments. `index` may lie beyond the last entry: the next one then follows it.
-    /// Nothing to do if the log is purged that far. On the disk when this returns.
+    /// Durably removes all entries up to and including `index`, stores `log_id` for it, and deletes
+    /// the segments that are no longer needed. If `index` is beyond the last entry, the next entry
+    /// follows `index`. Does nothing if the log is already purged that far.
     ///
     /// # Errors
-    /// [`WriteError`]
-    pub fn purge_to(&mut self, index: u64, log_id: Bytes) -> Result<(), WriteError> {
+    /// [`LogWriteError`]
+    pub fn purge_to(&mut self, index: u64, log_id: Bytes) -> Result<(), LogWriteError> {
         check_size("log id", &log_id, OPAQUE_BYTES_MAX)?;
-        if index == u64::MAX {
-            return Err(WriteError::IndexExhausted(index));
-        }
+        index_after(index)?;
         if self.purged().is_some_and(|purged| index <= purged.index) {
             return self.check_poisoned();
         }
@@ -315,40 +271,34 @@ impl Log {
         let mut payload = Vec::new();
         put_purge(&mut payload, &purged);
         self.flush(payload)?;
-        self.reader.shared.view_mut().purge(purged);
-        self.remove_idle_segments()
+        self.reader.index_mut().purge(purged);
+        self.remove_unused_segments()
             .map_err(|error| self.poison(error))
     }
 
-    /// Remembers how far entries are committed, in place of the last mark. Lazy: it goes to the
-    /// disk with the next flush, so a crash may bring back an earlier one.
+    /// Replaces the committed mark. It is written with the next flush, so a crash may bring back an
+    /// earlier one.
     ///
     /// # Errors
-    /// [`WriteError`]
-    pub fn save_committed(&mut self, committed: Bytes) -> Result<(), WriteError> {
+    /// [`LogWriteError`]
+    pub fn save_committed(&mut self, committed: Bytes) -> Result<(), LogWriteError> {
         self.check_poisoned()?;
         check_size("committed mark", &committed, OPAQUE_BYTES_MAX)?;
-        self.committed_waits |= self.committed.as_ref() != Some(&committed);
+        self.committed_is_dirty |= self.committed.as_ref() != Some(&committed);
         self.committed = Some(committed);
         Ok(())
     }
 
-    /// The mark last saved; after a crash, perhaps an earlier one.
+    /// The committed mark last saved; after a crash, perhaps an earlier one.
     #[must_use]
     pub fn committed(&self) -> Option<Bytes> {
         self.committed.clone()
     }
 
-    /// How far the log is purged.
+    /// The purge point, if the log was ever purged.
     #[must_use]
     pub fn purged(&self) -> Option<Purged> {
         self.reader.purged()
-    }
-
-    /// Index of the first entry, if there is one.
-    #[must_use]
-    pub fn first_index(&self) -> Option<u64> {
-        self.reader.first_index()
     }
 
     /// Index of the last entry, if there is one.
@@ -357,139 +307,111 @@ impl Log {
         self.reader.last_index()
     }
 
-    /// Bytes of payload of the entries from `index` on, to decide when a snapshot is due.
-    #[must_use]
-    pub fn bytes_since(&self, index: u64) -> u64 {
-        self.reader.bytes_since(index)
-    }
-
-    /// As [`LogReader::read`].
-    ///
-    /// # Errors
-    /// [`ReadError`]
-    pub fn read(&self, range: Range<u64>, bytes_max: u64) -> Result<Vec<(u64, Bytes)>, ReadError> {
-        self.reader.read(range, bytes_max)
-    }
-
-    fn flush(&mut self, mut payload: Vec<u8>) -> Result<Flushed, WriteError> {
+    /// Writes and syncs one frame, and returns its offset in the active segment.
+    fn flush(&mut self, mut payload: Vec<u8>) -> Result<u32, LogWriteError> {
         self.check_poisoned()?;
-        if let Some(committed) = self.committed.as_ref().filter(|_| self.committed_waits) {
+        if let Some(committed) = self.committed.as_ref().filter(|_| self.committed_is_dirty) {
             put_committed(&mut payload, committed);
         }
-        let flushed = self
-            .try_flush(&payload)
-            .map_err(|error| self.poison(error))?;
-        self.committed_waits = false;
-        Ok(flushed)
+        let written = self.write_frame(&payload);
+        let offset = written.map_err(|error| self.poison(error))?;
+        self.committed_is_dirty = false;
+        // A frame begins below the largest allowed `segment_bytes_max`, or right after a head.
+        Ok(u32::try_from(offset).unwrap_or(u32::MAX))
     }
 
-    fn try_flush(&mut self, payload: &[u8]) -> Result<Flushed, DiskError> {
-        if !self
-            .active
-            .takes(payload.len(), self.options.segment_bytes_max)
-        {
+    fn write_frame(&mut self, payload: &[u8]) -> Result<u64, DiskError> {
+        let is_full = self.active.next_frame(payload).end > self.options.segment_bytes_max;
+        // A frame larger than a whole segment gets a segment of its own.
+        if is_full && self.active.has_records {
             self.roll()?;
         }
-        self.filling.reserve(&self.active.place(payload.len()));
-        let (offset, bytes) = self.active.append(payload)?;
-        self.mark
-            .write(self.active.last_frame)
-            .map_err(|source| DiskError::new("write to", self.mark.path(), source))?;
-        // A frame begins below the highest `segment_bytes_max`, or right after a head.
-        Ok(Flushed {
-            offset: u32::try_from(offset).unwrap_or(u32::MAX),
-            bytes,
-        })
+        let range = self.active.next_frame(payload);
+        self.filler.reserve(&range);
+        self.active.append(payload)?;
+        self.mark.write(self.active.last_frame.number)?;
+        Ok(range.start)
     }
 
     /// Begins the next segment.
     fn roll(&mut self) -> Result<(), DiskError> {
+        let next_index = self.reader.index().next();
         let head = SegmentHead {
             segment: self.active.number + 1,
-            next_index: self.reader.shared.view().next(),
+            next_index,
             vote: self.vote.clone(),
             purged: self.purged(),
             committed: self.committed.clone(),
         };
-        let (last_frame, last_crc) = (self.active.last_frame, self.active.last_crc);
         let fs = self.fs.as_ref();
-        self.active = ActiveSegment::create(fs, &self.folder, &head, last_frame, last_crc)?;
-        let (number, end) = (self.active.number, self.active.end);
-        self.filling
-            .go_on_with(number, open_to_write(fs, &self.active.path)?, end);
-        let segment = self.active.to_file();
-        self.reader
-            .shared
-            .view_mut()
-            .add_segment(head.segment, segment);
+        self.active = ActiveSegment::create(fs, &self.folder, &head, self.active.last_frame)?;
+        self.filler.switch_to(FillState::new(fs, &self.active)?);
+        let file = self.active.file.clone();
+        self.reader.index_mut().add_segment(head.segment, file);
         Ok(())
     }
 
-    /// Removes the segments that hold nothing that is needed, lowest first. Each removal is durable
-    /// before the next: if a crash undid one but not a later one, the log would have a gap.
-    fn remove_idle_segments(&self) -> Result<(), DiskError> {
-        let shared = &self.reader.shared;
+    /// Removes fully purged segments, lowest first. Each removal is durable before the next: if a
+    /// crash undid one but not a later one, the log would have a gap.
+    fn remove_unused_segments(&self) -> Result<(), DiskError> {
         loop {
-            let Some((number, path)) = shared.view().idle_segment(self.active.number) else {
+            let Some((number, path)) = self.reader.index().unused_segment(self.active.number)
+            else {
                 return Ok(());
             };
             self.fs
                 .remove(&path)
                 .and_then(|()| self.fs.sync_folder(&self.folder))
-                .map_err(|source| DiskError::new("remove", &path, source))?;
-            drop(shared.view_mut().remove_segment(number));
+                .during("remove", &path)?;
+            // Closing a removed file frees its blocks, so do that outside the index's lock.
+            let removed = self.reader.index_mut().remove_segment(number);
+            drop(removed);
         }
     }
 
-    fn check_poisoned(&self) -> Result<(), WriteError> {
-        if self.reader.shared.is_poisoned() {
-            Err(WriteError::Poisoned)
-        } else {
-            Ok(())
+    fn check_poisoned(&self) -> Result<(), LogWriteError> {
+        if self.reader.is_poisoned() {
+            return Err(LogWriteError::Poisoned);
         }
+        Ok(())
     }
 
-    fn poison(&self, error: DiskError) -> WriteError {
-        self.reader.shared.poison();
-        WriteError::from(error)
+    fn poison(&self, error: DiskError) -> LogWriteError {
+        self.reader.poison();
+        error.into()
     }
 }
 
 impl Drop for Log {
     fn drop(&mut self) {
-        self.filling.close();
+        self.filler.close();
     }
 }
 
-struct Flushed {
-    offset: u32,
-    bytes: u64,
-}
-
-fn open_to_write(fs: &dyn FileSystem, path: &Path) -> Result<Arc<dyn File>, DiskError> {
-    fs.open(path)
-        .map_err(|source| DiskError::new("open", path, source))
+/// Indices stay below `u64::MAX`, so that there is always a next one.
+fn index_after(index: u64) -> Result<u64, LogWriteError> {
+    let next = index.checked_add(1);
+    next.ok_or(LogWriteError::IndexExhausted(index))
 }
 
 fn entry_bytes((_, payload): &(u64, Bytes)) -> usize {
     ENTRY_HEAD_BYTES + payload.len()
 }
 
-/// How many of `entries` go into one frame: at least one.
-fn frame_share(entries: &[(u64, Bytes)]) -> usize {
+/// How many of `entries` fit into one frame: at least one.
+fn entries_in_next_frame(entries: &[(u64, Bytes)]) -> usize {
     let mut bytes = ENTRIES_HEAD_BYTES;
-    let fits = entries.iter().take_while(|entry| {
+    let fitting = entries.iter().take_while(|entry| {
         bytes += entry_bytes(entry);
         bytes <= FRAME_ENTRY_BYTES_MAX
     });
-    fits.count().max(1)
+    fitting.count().max(1)
 }
 
-fn check_size(what: &'static str, bytes: &Bytes, max: usize) -> Result<(), WriteError> {
+fn check_size(what: &'static str, bytes: &Bytes, max: usize) -> Result<(), LogWriteError> {
     let bytes = bytes.len();
-    if bytes <= max {
-        Ok(())
-    } else {
-        Err(WriteError::TooLarge { what, bytes, max })
+    if bytes > max {
+        return Err(LogWriteError::TooLarge { what, bytes, max });
     }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The operating system's files.
+//! The real file system.
 
 use std::fs::{DirBuilder, File as StdFile, OpenOptions, TryLockError};
 use std::io;
@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::fs::{File, FileSystem, FolderHold};
+use crate::fs::{File, FileSystem, FolderHold, folder_of};
 
 const FILE_MODE: u32 = 0o600;
 const FOLDER_MODE: u32 = 0o700;
@@ -17,7 +17,7 @@ const LOCK_NAME: &str = "LOCK";
 pub struct RealFs;
 
 impl RealFs {
-    /// This file system, in the shape the store takes it.
+    /// This file system as a shared trait object.
     #[must_use]
     pub fn shared() -> Arc<dyn FileSystem> {
         Arc::new(Self)
@@ -26,9 +26,7 @@ impl RealFs {
 
 impl FileSystem for RealFs {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(
-            OpenOptions::new().read(true).write(true).open(path)?,
-        ))
+        Ok(Arc::new(read_write().open(path)?))
     }
 
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -36,13 +34,7 @@ impl FileSystem for RealFs {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let mut options = OpenOptions::new();
-        options
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(FILE_MODE);
-        Ok(Arc::new(options.open(path)?))
+        Ok(Arc::new(read_write().create_new(true).open(path)?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -68,15 +60,10 @@ impl FileSystem for RealFs {
     }
 
     fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        if folder.is_dir() {
+        if folder.is_dir() || folder.parent().is_none() {
             return Ok(());
         }
-        // A relative path's parent is "", which is the current folder.
-        let parent = match folder.parent() {
-            Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-            Some(parent) => parent,
-            None => return Ok(()),
-        };
+        let parent = folder_of(folder);
         self.create_folder(parent)?;
         match DirBuilder::new().mode(FOLDER_MODE).create(folder) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -90,20 +77,19 @@ impl FileSystem for RealFs {
     }
 
     fn lock_folder(&self, folder: &Path) -> io::Result<Box<dyn FolderHold>> {
-        let mut options = OpenOptions::new();
-        options
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(FILE_MODE);
-        let file = options.open(folder.join(LOCK_NAME))?;
+        let file = read_write().create(true).open(folder.join(LOCK_NAME))?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(file)),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
+}
+
+fn read_write() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).mode(FILE_MODE);
+    options
 }
 
 impl FolderHold for StdFile {}

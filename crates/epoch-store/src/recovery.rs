@@ -1,13 +1,13 @@
-//! Starting: the newest state there is, and whether the log goes on from it.
+//! Recovery at start: loads the newest state, and checks that the log continues from it.
 //!
 //! # Promises
 //!
-//! - The state is the newest of the whole snapshots and of the checkpoint with the snapshot it
-//!   goes on from, checked in full, or the fresh one when there is none.
-//! - A state below the log's purge point is never started from: entries between the two are gone,
-//!   so the log does not make up for it. Such a start is [`Recovery::Short`], and says by how much.
-//! - Nothing is removed but a checkpoint that is of no use.
-//! - What a newer version has written, and this one cannot read, is refused and left as it is.
+//! - The state is the newest one among the intact snapshots and the checkpoint on top of its base
+//!   snapshot, fully checked. If there is none, it is the fresh state.
+//! - A node never starts from a state below the log's purge point, because the entries between the
+//!   two are gone. The result is then [`Recovery::Gap`].
+//! - Recovery removes nothing but an unusable checkpoint.
+//! - Data in a newer format is refused and left unchanged.
 
 #[cfg(test)]
 mod tests;
@@ -26,19 +26,19 @@ use crate::snapshot::{self, FolderError, SnapshotFile, SnapshotMeta, Snapshots};
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
 
-/// Where a node keeps what it knows.
+/// Where a node stores its data.
 #[derive(Clone, Debug)]
-pub struct Places {
-    /// The disk of log and snapshots.
+pub struct StorePaths {
+    /// The file system of the log and the snapshots.
     pub fs: Arc<dyn FileSystem>,
-    /// Their folder: they are in `log` and `snapshots` in it.
+    /// The parent of the folders `log` and `snapshots`.
     pub folder: PathBuf,
-    /// The checkpoint's folder, which is always the operating system's: sled knows no other disk.
+    /// The checkpoint's folder. It is always on the real file system: sled supports no other.
     pub checkpoint: PathBuf,
 }
 
-impl Places {
-    /// All in one folder on the operating system's disk, the checkpoint in `checkpoint`.
+impl StorePaths {
+    /// Everything under `folder`, on the real file system.
     #[must_use]
     pub fn real(folder: &Path) -> Self {
         Self {
@@ -49,142 +49,115 @@ impl Places {
     }
 }
 
-/// What a start found.
+/// The result of [`recover`].
 #[derive(Debug)]
 pub enum Recovery {
-    /// A state from which the log goes on.
-    Whole(Box<Recovered>),
-    /// No such state.
-    Short(Short),
+    /// The log continues from the state.
+    Complete(Box<Recovered>),
+    /// Entries are missing between the newest state and the log.
+    Gap(LogGap),
 }
 
-/// A state from which the log goes on, and everything opened.
+/// The opened stores, and a state from which the log continues.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The log. Its entries after the state are to be applied once they are known to be
-    /// committed. It may end before the state: a snapshot was received, and the process ended
-    /// before the log was purged.
+    /// The log. Apply its entries after the state once they are known to be committed. It may end
+    /// before the state, if the process died between receiving a snapshot and purging the log.
     pub log: Log,
     /// The snapshots.
     pub snapshots: Snapshots,
-    /// The checkpoint. It goes on with its chain if the state is its own.
+    /// The checkpoint. If the state came from it, the next save extends its chain.
     pub checkpoint: Checkpoint,
     /// The state.
     pub state: State,
-    /// Which state it is; `None` for the fresh one, before the first entry.
+    /// The state's log position; `None` for the fresh state, before the first entry.
     pub meta: Option<SnapshotMeta>,
-    /// Where it comes from.
-    pub source: Source,
+    /// Where the state came from.
+    pub source: StateSource,
 }
 
-/// Where a state comes from.
+/// Where a recovered state came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
-    /// There was none.
+pub enum StateSource {
+    /// No state was stored.
     Fresh,
-    /// The checkpoint, with the snapshot it goes on from.
+    /// The checkpoint, on top of its base snapshot.
     Checkpoint,
     /// A snapshot.
     Snapshot,
 }
 
-impl std::fmt::Display for Source {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Fresh => "none: the log from its beginning",
-            Self::Checkpoint => "checkpoint",
-            Self::Snapshot => "snapshot",
-        })
-    }
-}
-
-/// The newest state is below the log's purge point: there was one that is now damaged or gone. A
-/// snapshot of a peer's at [`Short::purged`] or above is needed; once [`Snapshots::receive`] has
-/// taken it in, [`recover`] finds it. The log is not held open meanwhile.
+/// The newest state is below the log's purge point, because a newer one is damaged or gone. The node
+/// needs a peer's snapshot at [`LogGap::purged`] or above. Store it with [`Snapshots::receive`], then
+/// call [`recover`] again. The log is closed meanwhile.
 #[derive(Debug)]
-pub struct Short {
+pub struct LogGap {
     /// The snapshots. [`Snapshots::damaged`] says what is wrong with them.
     pub snapshots: Snapshots,
-    /// Index of the newest state; `None` when there is none at all.
+    /// Index of the newest state; `None` if there is none.
     pub index: Option<u64>,
-    /// Up to where entries are gone.
+    /// The log's purge point.
     pub purged: u64,
 }
 
-impl Short {
-    /// How many entries are missing between the newest state and the log.
-    #[must_use]
-    pub fn missing(&self) -> u64 {
-        match self.index {
-            Some(index) => self.purged.saturating_sub(index),
-            None => self.purged.saturating_add(1),
-        }
-    }
-}
-
-/// Why a start failed.
+/// Why recovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The log.
+    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] OpenError),
-    /// The folder of snapshots.
+    /// The snapshot folder cannot be opened.
     #[error(transparent)]
     Snapshots(#[from] FolderError),
-    /// The checkpoint cannot be emptied either.
+    /// The checkpoint can be neither opened nor emptied.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// Another version of this program has been at work here.
-    #[error("another version of epochd has been at work here")]
+    /// The data is in a format that this version cannot read.
+    #[error("another version of epochd wrote this data folder")]
     Format(#[source] Unreadable),
-    /// A snapshot of another cluster.
+    /// A snapshot belongs to another cluster.
     #[error(
-        "{} is of another cluster, incarnation or group than this node: was the data folder \
+        "{} belongs to another cluster, incarnation or group than this node: was the data folder \
          mixed up with another one?", .0.display()
     )]
     Foreign(PathBuf),
 }
 
-/// Opens all that is stored, and finds the newest state. `fresh` is the state before the first
-/// entry; a state of another cluster, incarnation or group than its is not started from.
+/// Opens log, snapshots and checkpoint, and loads the newest state. `fresh` is the state before the
+/// first entry. A stored state must have the same cluster, incarnation and group.
 ///
 /// # Errors
-/// [`RecoverError`]. Damage to checkpoint or snapshots is none: they are done without, as far as
-/// the others and the log go.
+/// [`RecoverError`]. A damaged checkpoint or snapshot is no error: recovery skips it.
 pub fn recover(
-    places: &Places,
+    paths: &StorePaths,
     log_options: LogOptions,
     fresh: State,
 ) -> Result<Recovery, RecoverError> {
-    let Places {
-        fs,
-        folder,
-        checkpoint,
-    } = places;
+    let StorePaths { fs, folder, .. } = paths;
     let log = Log::open(Arc::clone(fs), &folder.join(LOG), log_options)?;
     let snapshots = Snapshots::open(Arc::clone(fs), &folder.join(SNAPSHOTS))?;
     let mut damaged = snapshots.damaged().iter();
     if let Some(unreadable) = damaged.find_map(|error| Unreadable::behind(error)) {
         return Err(RecoverError::Format(unreadable));
     }
-    let (mut checkpoint, _) = Checkpoint::open(checkpoint, &fresh)?;
+    let (mut checkpoint, _) = Checkpoint::open(&paths.checkpoint, &fresh)?;
     let found = newest_state(fs.as_ref(), &snapshots, &mut checkpoint, &fresh)?;
     let (state, meta, source) = match found {
         Some((state, meta, source)) => (state, Some(meta), source),
-        None => (fresh, None, Source::Fresh),
+        None => (fresh, None, StateSource::Fresh),
     };
     let index = meta.as_ref().map(|meta| meta.index);
     let purged = log.purged().map(|purged| purged.index);
     let last = log.last_index();
-    tracing::info!(from = %source, index, purged, last, "newest state on the disk");
+    tracing::info!(from = ?source, index, purged, last, "newest state on the disk");
     match purged {
-        // No state at all is below index 0.
-        Some(purged) if index < Some(purged) => Ok(Recovery::Short(Short {
+        // `None`, the fresh state, sorts below index 0.
+        Some(purged) if index < Some(purged) => Ok(Recovery::Gap(LogGap {
             snapshots,
             index,
             purged,
         })),
-        Some(_) | None => Ok(Recovery::Whole(Box::new(Recovered {
+        Some(_) | None => Ok(Recovery::Complete(Box::new(Recovered {
             log,
             snapshots,
             checkpoint,
@@ -195,14 +168,14 @@ pub fn recover(
     }
 }
 
-/// The newest state that can be loaded. Where the checkpoint is newer than every snapshot, its base
-/// is the only one that is read.
+/// The newest state that can be loaded. If the checkpoint is newer than every snapshot, only its
+/// base snapshot is read.
 fn newest_state(
     fs: &dyn FileSystem,
     snapshots: &Snapshots,
     checkpoint: &mut Checkpoint,
     fresh: &State,
-) -> Result<Option<(State, SnapshotMeta, Source)>, RecoverError> {
+) -> Result<Option<(State, SnapshotMeta, StateSource)>, RecoverError> {
     let whole = snapshots.whole();
     for file in &whole {
         let newer = checkpoint
@@ -211,14 +184,14 @@ fn newest_state(
         if newer.is_some()
             && let Some((state, meta)) = load_checkpoint(fs, &whole, checkpoint)?
         {
-            return Ok(Some((state, meta, Source::Checkpoint)));
+            return Ok(Some((state, meta, StateSource::Checkpoint)));
         }
         match snapshot::load(fs, file) {
             Ok((state, _)) if !same_owner(&state.head(), &fresh.head()) => {
                 return Err(RecoverError::Foreign(file.path.clone()));
             }
-            Ok((state, meta)) => return Ok(Some((state, meta, Source::Snapshot))),
-            // Its hash fits: it was written wrong, or the disk has just failed.
+            Ok((state, meta)) => return Ok(Some((state, meta, StateSource::Snapshot))),
+            // Its hash matched, so it was written wrongly or the disk has just failed.
             Err(error) => tracing::error!(
                 snapshot = %file.path.display(),
                 error = error_chain(&error.source),
@@ -227,10 +200,10 @@ fn newest_state(
         }
     }
     let loaded = load_checkpoint(fs, &whole, checkpoint)?;
-    Ok(loaded.map(|(state, meta)| (state, meta, Source::Checkpoint)))
+    Ok(loaded.map(|(state, meta)| (state, meta, StateSource::Checkpoint)))
 }
 
-/// The checkpoint's state. One that does not load is removed.
+/// The checkpoint's state. A checkpoint that fails to load is removed.
 fn load_checkpoint(
     fs: &dyn FileSystem,
     whole: &[SnapshotFile],
@@ -240,6 +213,6 @@ fn load_checkpoint(
     let base = whole
         .iter()
         .find(|file| Some(Base::from(&file.meta)) == base);
-    // Why it is of no use is in the log.
+    // `load` has logged why the checkpoint is unusable.
     Ok(checkpoint.load(fs, base)?.unwrap_or_default())
 }

@@ -1,27 +1,25 @@
-//! A file system in memory, for tests: it loses at a crash what a disk may lose.
+//! An in-memory file system for tests. At a crash it loses what a real disk may lose.
 //!
 //! # What is durable
 //!
-//! - A file's contents are durable once [`File::sync_data`] or [`File::sync_all`] returned. At a
-//!   power failure each sector of 512 bytes of each unsynced write is kept or lost on its own, so
-//!   writes are torn and reordered; so is each growth of the file. A sector that is kept is
-//!   kept as the whole file looked after that write. Lost sectors are what they were before, or
-//!   zero if the file has grown.
-//! - A name (create, rename, remove) is durable once [`FileSystem::sync_folder`] returned. At a
-//!   power failure a random number of the oldest unsynced changes in a folder survives, as in a
-//!   journal. A rename is one change: it survives whole or not at all. It says nothing about the
-//!   contents: a renamed file that was not synced may be empty.
-//! - Folders are durable as soon as they are made.
-//! - A failed sync leaves each of the file's unsynced sectors either durable or never to become so,
-//!   as Linux does: they can still be read, and a later sync succeeds without them. Only writing
-//!   them once more helps.
+//! - A file's contents are durable after [`File::sync_data`] or [`File::sync_all`]. At a power
+//!   failure, each 512-byte sector of each unsynced write survives or is lost independently, and so
+//!   does each growth of the file. So writes are torn and reordered. A surviving sector has the
+//!   contents that it had after that write. A lost one has its earlier contents, or zeros.
+//! - A name (create, rename, remove) is durable after [`FileSystem::sync_folder`]. At a power failure
+//!   a random prefix of a folder's unsynced changes survives, as in a journal. A rename is atomic,
+//!   but does not sync the contents: a renamed file may be empty.
+//! - Folders are durable as soon as they are created.
+//! - A failed sync makes some of the file's unsynced sectors durable and marks the others clean, as
+//!   Linux does. They can still be read, and a later sync succeeds without writing them. Only
+//!   writing them again helps.
 //!
-//! # What can be made to happen
+//! # Injecting faults
 //!
-//! Operations that change something (create, rename, remove, write, sync, folder sync, making a
-//! folder) are counted from 1. The n-th can be made to fail ([`SimFs::fail_at`]) or
-//! to be the process's last ([`SimFs::crash_at`]). [`SimFs::restart`] is the power failure. Every
-//! random choice comes from the seeds given, so a run repeats exactly.
+//! Operations that change something are counted from 1: create, rename, remove, write, sync, folder
+//! sync and folder creation. The n-th can fail ([`SimFs::fail_at`]) or crash the process
+//! ([`SimFs::crash_at`]). [`SimFs::restart`] is the power failure. All random choices come from the
+//! given seeds, so a run repeats exactly.
 
 mod disk;
 mod faults;
@@ -34,56 +32,81 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub use self::faults::{Fault, Repeat};
+pub use self::faults::{DiskFault, Repeat};
 pub use self::random::SplitMix;
 
-use self::disk::Disk;
-use self::faults::Verdict;
-use self::file::Contents;
+use self::disk::{Inode, SimDisk};
+use self::faults::Injected;
+use self::file::FileContents;
 use crate::fs::{File, FileSystem, FolderHold};
 
-/// The file system. Clones are the same one. Handles from before a restart fail in every call.
-#[derive(Clone, Debug)]
+/// Runs instead of [`File::sync_data`].
+type SyncHook = dyn Fn(Arc<dyn File>) -> io::Result<()> + Send + Sync;
+
+/// The simulated file system. Clones share one disk. After a restart, older handles fail every call.
+#[derive(Clone)]
 pub struct SimFs {
-    disk: Arc<Mutex<Disk>>,
+    disk: Arc<Mutex<SimDisk>>,
+    sync_hook: Option<Arc<SyncHook>>,
+}
+
+impl std::fmt::Debug for SimFs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SimFs")
+    }
 }
 
 impl SimFs {
-    /// An empty one. The seed decides how much of a failed write is written.
+    /// An empty file system. The seed decides how much of a failed write is written.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self::with(Disk::new(seed))
+        Self::with(SimDisk::new(seed))
     }
 
-    fn with(disk: Disk) -> Self {
+    fn with(disk: SimDisk) -> Self {
         Self {
             disk: Arc::new(Mutex::new(disk)),
+            sync_hook: None,
         }
     }
 
-    /// This file system, in the shape the store takes it.
+    /// This file system as a shared trait object.
     #[must_use]
     pub fn shared(&self) -> Arc<dyn FileSystem> {
         Arc::new(self.clone())
     }
 
-    /// How many operations that change something were begun.
+    /// As [`Self::shared`], but `hook` runs instead of each [`File::sync_data`]. It can do the real
+    /// sync with [`File::sync_all`].
+    #[must_use]
+    pub fn with_sync_hook(
+        &self,
+        hook: impl Fn(Arc<dyn File>) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Arc<dyn FileSystem> {
+        let mut hooked = self.clone();
+        hooked.sync_hook = Some(Arc::new(hook));
+        Arc::new(hooked)
+    }
+
+    /// How many changing operations have begun.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.disk().faults.operations
     }
 
     /// Fails the `count`-th changing operation from now, 1 being the next. A failed write has
-    /// written any part of its bytes. A later call takes the place of this one.
-    pub fn fail_at(&self, count: u64, fault: Fault, repeat: Repeat) {
-        self.disk().faults.fail_at(count, fault, repeat);
+    /// written any prefix of its bytes. Replaces an earlier plan.
+    pub fn fail_at(&self, count: u64, fault: DiskFault, repeat: Repeat) {
+        let plan = &mut self.disk().faults;
+        plan.fail = Some((plan.operations + count, fault, repeat));
     }
 
-    /// Ends the process at the `count`-th changing operation from now, 1 being the next: that
-    /// operation is done, in part if it is a write, or not done, and it and every later call
-    /// fails, reads included. A later call takes the place of this one.
+    /// Crashes the process at the `count`-th changing operation from now, 1 being the next. That
+    /// operation may take effect, a write also in part. It fails, and so does every later call,
+    /// reads included. Replaces an earlier plan.
     pub fn crash_at(&self, count: u64) {
-        self.disk().faults.crash_at(count);
+        let plan = &mut self.disk().faults;
+        plan.crash = Some(plan.operations + count);
     }
 
     /// Whether the process has ended, by [`Self::crash_at`] or a restart.
@@ -92,22 +115,23 @@ impl SimFs {
         self.disk().faults.is_dead
     }
 
-    /// A disk that lies: from now on each `every`-th sync, of a file or a folder, does nothing and
-    /// reports success. 0 for an honest one. Stays so through restarts.
+    /// From now on, every `every`-th file or folder sync does nothing and reports success, also
+    /// after restarts. 0 turns this off.
     pub fn skip_syncs(&self, every: u64) {
-        self.disk().faults.skip_syncs(every);
+        let plan = &mut self.disk().faults;
+        (plan.skip_every, plan.syncs) = (every, 0);
     }
 
-    /// Power failure and restart: the file system as the next process finds it. `seed` decides what
-    /// of the unsynced is lost: from one disk, several seeds give several outcomes. The process
-    /// before, if it was not dead, is from now on. Plans to fail or crash are forgotten.
+    /// Cuts the power, and returns the file system that the next process finds. `seed` decides which
+    /// unsynced changes are lost; one disk can be restarted with several seeds. The previous process
+    /// is dead from now on. Planned failures and crashes do not carry over.
     #[must_use]
     pub fn restart(&self, seed: u64) -> Self {
         Self::with(self.disk().after_power_failure(seed))
     }
 
-    /// As [`Self::restart`], but the power stayed on: the operating system still has all that was
-    /// written, unsynced as before, and hands it on: `self` has no files any more.
+    /// As [`Self::restart`], but the power stays on: unsynced changes survive, still unsynced. The
+    /// files move to the result, so `self` has none afterwards.
     #[must_use]
     pub fn restart_process(&self) -> Self {
         Self::with(self.disk().after_process_end())
@@ -119,7 +143,7 @@ impl SimFs {
         self.disk().paths()
     }
 
-    /// The whole of a file as a process reads it.
+    /// A file's contents as a process would read them.
     ///
     /// # Errors
     /// [`io::ErrorKind::NotFound`]
@@ -127,9 +151,8 @@ impl SimFs {
         Ok(self.disk().find(path)?.lock().live().to_vec())
     }
 
-    /// Damages a file: puts `bytes` at `offset`, on the disk and in memory, growing it as needed.
-    /// As the next three, this is not an operation of the process: it is not counted and does not
-    /// fail by plan. Unsynced changes of the file are synced first.
+    /// Damages a file: writes `bytes` at `offset` and syncs the file. Like the next three calls,
+    /// this is not counted as an operation, and planned faults do not affect it.
     ///
     /// # Errors
     /// [`io::ErrorKind::NotFound`]
@@ -149,50 +172,50 @@ impl SimFs {
         self.disk().find(path)?.lock().resize(length)
     }
 
-    /// Damages a folder: puts a file with these contents into it, in place of one of that name.
+    /// Damages a folder: durably creates or replaces a file.
     ///
     /// # Errors
     /// [`io::ErrorKind::NotFound`] if there is no such folder.
     pub fn put(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let mut contents = Contents::default();
+        let mut contents = FileContents::default();
         contents.write(0, bytes)?;
         contents.sync();
-        self.disk().put(path, contents)
+        self.disk().replace(path, Some(contents))
     }
 
-    /// Damages a folder: takes a file away.
+    /// Damages a folder: durably removes a file.
     ///
     /// # Errors
     /// [`io::ErrorKind::NotFound`]
     pub fn lose(&self, path: &Path) -> io::Result<()> {
-        self.disk().lose(path)
+        self.disk().find(path)?;
+        self.disk().replace(path, None)
     }
 
-    fn disk(&self) -> MutexGuard<'_, Disk> {
-        lock(&self.disk)
+    fn disk(&self) -> MutexGuard<'_, SimDisk> {
+        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
-    disk.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The disk, unless the process is dead.
+    fn live_disk(&self) -> io::Result<MutexGuard<'_, SimDisk>> {
+        let disk = self.disk();
+        disk.faults.check_alive()?;
+        Ok(disk)
+    }
+
+    fn handle(&self, inode: Inode) -> Arc<dyn File> {
+        let fs = self.clone();
+        Arc::new(SimFile { fs, inode })
+    }
 }
 
 impl FileSystem for SimFs {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let disk = self.disk();
-        disk.faults.check_alive()?;
-        Ok(Arc::new(SimFile {
-            disk: Arc::clone(&self.disk),
-            contents: disk.find(path)?,
-        }))
+        Ok(self.handle(self.live_disk()?.find(path)?))
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let contents = self.disk().change(|disk| disk.create(path))?;
-        Ok(Arc::new(SimFile {
-            disk: Arc::clone(&self.disk),
-            contents,
-        }))
+        Ok(self.handle(self.disk().change(|disk| disk.create(path))?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -204,14 +227,11 @@ impl FileSystem for SimFs {
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        let disk = self.disk();
-        disk.faults.check_alive()?;
-        Ok(disk.folder(folder)?.names())
+        Ok(self.live_disk()?.folder(folder)?.names())
     }
 
     fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        let mut disk = self.disk();
-        disk.faults.check_alive()?;
+        let mut disk = self.live_disk()?;
         if disk.folder(folder).is_ok() {
             return Ok(());
         }
@@ -223,91 +243,60 @@ impl FileSystem for SimFs {
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
         self.disk().change(|disk| {
-            if disk.faults.lie() {
-                return Ok(());
+            if !disk.faults.skips_sync() {
+                disk.folder(folder)?.sync();
             }
-            disk.folder_mut(folder)?.sync();
             Ok(())
         })
     }
 
     fn lock_folder(&self, folder: &Path) -> io::Result<Box<dyn FolderHold>> {
-        let mut disk = self.disk();
-        disk.faults.check_alive()?;
-        if std::mem::replace(&mut disk.folder_mut(folder)?.is_held, true) {
+        let mut disk = self.live_disk()?;
+        if std::mem::replace(&mut disk.folder(folder)?.is_locked, true) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(SimHold {
-            disk: Arc::clone(&self.disk),
+        Ok(Box::new(SimFolderLock {
+            fs: self.clone(),
             folder: folder.to_path_buf(),
         }))
     }
 }
 
 #[derive(Debug)]
-struct SimHold {
-    disk: Arc<Mutex<Disk>>,
+struct SimFolderLock {
+    fs: SimFs,
     folder: PathBuf,
 }
 
-impl FolderHold for SimHold {}
+impl FolderHold for SimFolderLock {}
 
-impl Drop for SimHold {
+impl Drop for SimFolderLock {
     fn drop(&mut self) {
-        // After a restart the folder is another disk's, and this one has none.
-        if let Ok(folder) = lock(&self.disk).folder_mut(&self.folder) {
-            folder.is_held = false;
+        // After a restart the folder has moved to another disk.
+        if let Ok(folder) = self.fs.disk().folder(&self.folder) {
+            folder.is_locked = false;
         }
     }
 }
 
+#[derive(Debug)]
 struct SimFile {
-    disk: Arc<Mutex<Disk>>,
-    contents: disk::Shared,
-}
-
-impl std::fmt::Debug for SimFile {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("SimFile")
-    }
-}
-
-impl SimFile {
-    fn sync(&self) -> io::Result<()> {
-        let mut disk = lock(&self.disk);
-        let mut contents = self.contents.lock();
-        match disk.faults.next()? {
-            Verdict::Go if disk.faults.lie() => Ok(()),
-            Verdict::Go => {
-                contents.sync();
-                Ok(())
-            }
-            Verdict::Fail(error) => {
-                contents.settle(&mut disk.random);
-                Err(error)
-            }
-            Verdict::Die(error) => {
-                if disk.random.coin() {
-                    contents.sync();
-                }
-                Err(error)
-            }
-        }
-    }
+    fs: SimFs,
+    inode: Inode,
 }
 
 impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        lock(&self.disk).faults.check_alive()?;
-        Ok(self.contents.lock().read(buffer, offset))
+        let _disk = self.fs.live_disk()?;
+        Ok(self.inode.lock().read(buffer, offset))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut disk = lock(&self.disk);
-        let mut contents = self.contents.lock();
+        let mut disk = self.fs.disk();
+        let mut contents = self.inode.lock();
         match disk.faults.next()? {
-            Verdict::Go => contents.write(offset, bytes),
-            Verdict::Fail(error) | Verdict::Die(error) => {
+            Injected::Nothing => contents.write(offset, bytes),
+            Injected::Error(error) | Injected::Crash(error) => {
                 let part = disk.random.up_to(bytes.len());
                 contents.write(offset, bytes.get(..part).unwrap_or_default())?;
                 Err(error)
@@ -316,15 +305,36 @@ impl File for SimFile {
     }
 
     fn size(&self) -> io::Result<u64> {
-        lock(&self.disk).faults.check_alive()?;
-        Ok(self.contents.lock().live().len() as u64)
+        let _disk = self.fs.live_disk()?;
+        Ok(self.inode.lock().live().len() as u64)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.sync()
+        match &self.fs.sync_hook {
+            Some(hook) => hook(self.fs.handle(self.inode.clone())),
+            None => self.sync_all(),
+        }
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.sync()
+        let mut disk = self.fs.disk();
+        let mut contents = self.inode.lock();
+        match disk.faults.next()? {
+            Injected::Nothing if disk.faults.skips_sync() => Ok(()),
+            Injected::Nothing => {
+                contents.sync();
+                Ok(())
+            }
+            Injected::Error(error) => {
+                contents.sync_partly(&mut disk.random);
+                Err(error)
+            }
+            Injected::Crash(error) => {
+                if disk.random.coin() {
+                    contents.sync();
+                }
+                Err(error)
+            }
+        }
     }
 }

@@ -1,100 +1,111 @@
-//! Why a call on the log failed, one type for each kind of call.
+//! The log's errors, one type for each kind of call.
 
 use std::io;
-use std::path::PathBuf;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
 
 use crate::LockError;
 
-/// Why the log could not be opened. Nothing but complete frames that were cut off while being
-/// written is ever repaired by opening: everything else is named and left as it is.
+const POISONED: &str = "the log accepts no calls after a failed write: restart this process";
+
+/// The disk reported an error.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {step} {}: check the disk, then restart the node", .path.display())]
+pub struct DiskError {
+    step: &'static str,
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// Adds the step and the path to an I/O error.
+pub(super) trait DiskContext<T> {
+    fn during(self, step: &'static str, path: &Path) -> Result<T, DiskError>;
+}
+
+impl<T> DiskContext<T> for io::Result<T> {
+    fn during(self, step: &'static str, path: &Path) -> Result<T, DiskError> {
+        self.map_err(|source| {
+            let path = path.to_path_buf();
+            DiskError { step, path, source }
+        })
+    }
+}
+
+/// Why the log could not be opened. Opening repairs only a torn write. It reports any other damage
+/// and leaves it in place.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// A setting is out of bounds.
-    #[error("{name} must be between {min} and {max}, not {value}")]
+    #[error("{name} must be between {} and {}, not {value}", .range.start(), .range.end())]
     Option {
         /// The setting.
         name: &'static str,
         /// Its value.
         value: u64,
-        /// Lowest allowed.
-        min: u64,
-        /// Highest allowed.
-        max: u64,
+        /// The allowed values.
+        range: RangeInclusive<u64>,
     },
-    /// Another process has the log.
+    /// The folder could not be locked.
     #[error(transparent)]
     Locked(#[from] LockError),
     /// The disk reported an error.
-    #[error("cannot {step} {}: see to the disk, then start again", .path.display())]
-    Io {
-        /// What was being done.
-        step: &'static str,
-        /// The file or folder.
-        path: PathBuf,
-        /// What the disk reported.
-        source: io::Error,
-    },
-    /// Bytes that were on the disk have changed or are gone.
+    #[error(transparent)]
+    Io(#[from] DiskError),
+    /// Bytes on the disk have changed or are gone.
     #[error(
         "{} is damaged at byte {offset}: expected {expected}. Do not delete or edit it: replace \
          this node",
         .file.display()
     )]
     Damaged {
-        /// The segment file, or the side file `synced`.
+        /// A segment, or the file `synced`.
         file: PathBuf,
         /// Where in the file, in bytes.
         offset: u64,
         /// What should have been there.
         expected: String,
     },
-    /// A file of the log is not there.
-    #[error(
-        "{} is missing: put the file back, replace this node",
-        .file.display()
-    )]
-    Missing {
-        /// The file that should be there.
-        file: PathBuf,
-    },
-    /// The log ends before what was acknowledged: the disk was rolled back or lost a write.
+    /// A file of the log is missing.
+    #[error("{} is missing: put the file back, or replace this node", .0.display())]
+    Missing(PathBuf),
+    /// The log ends before an acknowledged frame: the disk was rolled back or lost a write.
     #[error(
         "{} ends at byte {offset} with frame {last}, but frame {synced} had been synced: \
          acknowledged entries are gone. Replace this node",
         .file.display()
     )]
     Short {
-        /// The last segment file.
+        /// The last segment.
         file: PathBuf,
-        /// Where its good frames end, in bytes.
+        /// Where its valid frames end, in bytes.
         offset: u64,
-        /// The last good frame's number.
+        /// The number of the last valid frame.
         last: u64,
-        /// The number in the side file `synced`.
+        /// The number in the file `synced`.
         synced: u64,
     },
-    /// Entries that were neither purged nor truncated are not there.
+    /// Entries are missing that were neither purged nor truncated.
     #[error(
         "{} begins with entry {first}, expected entry {expected} or a lower one: an earlier \
-         segment is missing. Put it back, replace this node",
+         segment is missing. Put it back, or replace this node",
         .file.display()
     )]
     FirstEntry {
-        /// The first segment file.
+        /// The first segment.
         file: PathBuf,
-        /// The first index the log can know.
+        /// The first index that the log has.
         first: u64,
         /// The index after the purge point.
         expected: u64,
     },
-    /// A newer program wrote it.
+    /// A newer version wrote the log.
     #[error(
         "{} has format version {version} at byte {offset}, which this program cannot read: \
          start a newer one",
         .file.display()
     )]
     Version {
-        /// The file.
+        /// The segment.
         file: PathBuf,
         /// Where in the file, in bytes.
         offset: u64,
@@ -103,47 +114,44 @@ pub enum OpenError {
     },
 }
 
-/// Why a change was not acknowledged.
+impl OpenError {
+    pub(super) fn damaged(file: &Path, offset: u64, expected: impl Into<String>) -> Self {
+        Self::Damaged {
+            file: file.to_path_buf(),
+            offset,
+            expected: expected.into(),
+        }
+    }
+}
+
+/// Why a change was not acknowledged. Only after [`Self::Io`] may part of it be on disk.
 #[derive(Debug, thiserror::Error)]
-pub enum WriteError {
-    /// An earlier write failed, so what is on the disk is not known any more.
-    #[error(
-        "the log takes no more calls after a failed write: end this process and start it again"
-    )]
+pub enum LogWriteError {
+    /// An earlier write failed, so the disk's contents are unknown.
+    #[error("{POISONED}")]
     Poisoned,
-    /// The disk reported an error. The log is poisoned from here on.
-    #[error(
-        "cannot {step} {}: nothing of this call is acknowledged; end this process, see to the \
-         disk, then start again",
-        .path.display()
-    )]
-    Io {
-        /// What was being done.
-        step: &'static str,
-        /// The file or folder.
-        path: PathBuf,
-        /// What the disk reported.
-        source: io::Error,
-    },
-    /// The entries do not follow each other or the log's last one. Nothing was written.
+    /// The disk reported an error. The log is poisoned from now on.
+    #[error(transparent)]
+    Io(#[from] DiskError),
+    /// The entries do not follow each other or the log's last entry.
     #[error("entry {found} cannot be appended: the next index is {expected}")]
     NotConsecutive {
-        /// The index that comes next.
+        /// The next index.
         expected: u64,
         /// The index given.
         found: u64,
     },
-    /// A payload is too large. Nothing was written.
+    /// A payload is too large.
     #[error("a {what} of {bytes} bytes is too large: the limit is {max}")]
     TooLarge {
-        /// What was given.
+        /// The kind of payload.
         what: &'static str,
         /// Its size in bytes.
         bytes: usize,
         /// The limit in bytes.
         max: usize,
     },
-    /// The truncation would remove what is already purged. Nothing was written.
+    /// The truncation reaches below the purge point.
     #[error("the log cannot be truncated from {from}: everything up to {purged} is purged")]
     Purged {
         /// The index given.
@@ -151,7 +159,7 @@ pub enum WriteError {
         /// The purge point.
         purged: u64,
     },
-    /// The index leaves no room for a next one. Nothing was written.
+    /// The index leaves no room for a next one.
     #[error("{0} is too high for an index")]
     IndexExhausted(u64),
 }
@@ -159,31 +167,24 @@ pub enum WriteError {
 /// Why entries could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// A write failed: what this log holds is not known any more.
-    #[error(
-        "the log takes no more calls after a failed write: end this process and start it again"
-    )]
+    /// An earlier write failed, so the disk's contents are unknown.
+    #[error("{POISONED}")]
     Poisoned,
     /// The disk reported an error.
-    #[error("cannot read {}: see to the disk", .path.display())]
-    Io {
-        /// The segment file.
-        path: PathBuf,
-        /// What the disk reported.
-        source: io::Error,
-    },
-    /// The bytes on the disk are not those that were written.
+    #[error(transparent)]
+    Io(#[from] DiskError),
+    /// An entry has changed on disk.
     #[error(
         "{} is damaged at byte {offset}: entry {index} does not match its checksum. Replace this \
          node",
         .file.display()
     )]
     Damaged {
-        /// The segment file.
+        /// The segment.
         file: PathBuf,
         /// Where the entry's frame begins, in bytes.
         offset: u64,
-        /// The entry.
+        /// The entry's index.
         index: u64,
     },
 }

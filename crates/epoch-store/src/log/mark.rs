@@ -1,172 +1,127 @@
-//! The side file `synced`: the number of the last synced frame.
+//! The file `synced`, which holds the number of the last synced frame.
 //!
-//! It is written after each flush but not synced with it, so it may lag behind the log, and is
-//! never ahead of it. A log that ends before it has lost acknowledged frames.
+//! It is written after each flush but not synced with it. So it may lag behind the log, but is never
+//! ahead. A log that ends before this number has lost acknowledged frames.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::OpenError;
+use bytes::Buf as _;
+
+use super::error::DiskContext as _;
+use super::{DiskError, OpenError};
 use crate::durable_file::{read_bounded, write_durably};
 use crate::fs::{File, FileSystem};
 
 pub(super) const MARK_NAME: &str = "synced";
 
-const SLOT: usize = 512;
-const SLOTS: usize = 2;
-const MAGIC: [u8; 4] = *b"EPSM";
-const VERSION: u8 = 1;
+const SLOT_BYTES: usize = 512;
+const FILE_BYTES: usize = 2 * SLOT_BYTES;
+const MAGIC_AND_VERSION: [u8; 8] = *b"EPSM\x01\0\0\0";
 const RECORD_BYTES: usize = 20;
 
-/// Writes the side file.
+/// Writes the file `synced`.
 #[derive(Debug)]
 pub(super) struct SyncedMark {
     path: PathBuf,
     file: Arc<dyn File>,
 }
 
-/// Makes the side file durable. To be called about every second from any thread: it never waits
-/// for an append, nor an append for it.
+/// Syncs the file `synced`. Call it about every second, from any thread: it never waits for an
+/// append, nor an append for it.
 #[derive(Clone, Debug)]
-pub struct MarkSyncer {
-    file: Arc<dyn File>,
-}
+pub struct MarkSyncer(Arc<dyn File>);
 
 impl MarkSyncer {
-    /// Makes durable what was last written to the side file.
+    /// Makes the last written frame number durable.
     ///
     /// # Errors
-    /// What the disk reports. The process must then end, as after a failed write of the log.
+    /// What the disk reports. The process must then exit, as after a failed write of the log.
     pub fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.0.sync_data()
     }
 }
 
 impl SyncedMark {
-    /// A durable side file that says no frame was synced yet.
-    pub(super) fn create(fs: &dyn FileSystem, folder: &Path) -> Result<Self, OpenError> {
+    /// Creates the file durably, with frame number 0.
+    pub(super) fn create(fs: &dyn FileSystem, folder: &Path) -> Result<(), DiskError> {
         let path = folder.join(MARK_NAME);
-        let mut bytes = vec![0; SLOT * SLOTS];
+        let mut bytes = [0; FILE_BYTES];
         bytes[..RECORD_BYTES].copy_from_slice(&encode(0));
-        match write_durably(fs, &path, &bytes).and_then(|()| fs.open(&path)) {
-            Ok(file) => Ok(Self { path, file }),
-            Err(source) => Err(OpenError::Io {
-                step: "create",
-                path,
-                source,
-            }),
-        }
+        write_durably(fs, &path, &bytes).during("create", &path)
     }
 
-    /// The side file that is there.
-    pub(super) fn open(fs: &dyn FileSystem, folder: &Path) -> Result<Self, OpenError> {
+    /// Opens the file, then writes and syncs the log's last frame number. If the previous process
+    /// died while writing a slot, it was this number's slot. That slot must be valid on disk before
+    /// the other is written, or a second crash could leave no valid slot.
+    pub(super) fn open(fs: &dyn FileSystem, folder: &Path, frame: u64) -> Result<Self, DiskError> {
         let path = folder.join(MARK_NAME);
-        match fs.open(&path) {
-            Ok(file) => Ok(Self { path, file }),
-            Err(source) => Err(OpenError::Io {
-                step: "open",
-                path,
-                source,
-            }),
-        }
+        let file = fs.open(&path).during("open", &path)?;
+        let mark = Self { path, file };
+        mark.write(frame)?;
+        mark.file.sync_data().during("sync", &mark.path)?;
+        Ok(mark)
     }
 
-    /// Writes and syncs the number of the last frame that opening found. If the process before died
-    /// in the middle of writing a slot, it is this one, and it must be good on the disk before the
-    /// other one is written: a crash during that write would leave no good slot.
-    pub(super) fn begin(&self, number: u64) -> io::Result<()> {
-        self.write(number)?;
-        self.file.sync_data()
-    }
-
-    /// Says that frame `number` is synced. Consecutive numbers go to different slots.
-    pub(super) fn write(&self, number: u64) -> io::Result<()> {
-        let offset = if number.is_multiple_of(2) {
-            0
-        } else {
-            SLOT as u64
+    /// The frame number in the file; `None` if there is no such file.
+    pub(super) fn read(fs: &dyn FileSystem, folder: &Path) -> Result<Option<u64>, OpenError> {
+        let path = folder.join(MARK_NAME);
+        let bytes = match read_bounded(fs, &path, FILE_BYTES) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.during("read", &path)?,
         };
-        self.file.write_at(&encode(number), offset)
+        // A crash can damage the slot being written, but never the other one.
+        let frame = bytes.chunks(SLOT_BYTES).filter_map(decode).max();
+        let damaged = || OpenError::damaged(&path, 0, "the number of the last synced frame");
+        frame.map(Some).ok_or_else(damaged)
     }
 
-    pub(super) fn path(&self) -> &Path {
-        &self.path
+    /// Records that `frame` is synced. Consecutive numbers go to different slots.
+    pub(super) fn write(&self, frame: u64) -> Result<(), DiskError> {
+        let offset = frame % 2 * SLOT_BYTES as u64;
+        let written = self.file.write_at(&encode(frame), offset);
+        written.during("write to", &self.path)
     }
 
     pub(super) fn syncer(&self) -> MarkSyncer {
-        MarkSyncer {
-            file: Arc::clone(&self.file),
-        }
+        MarkSyncer(Arc::clone(&self.file))
     }
 }
 
-/// The number in the side file; `None` if there is no such file.
-pub(super) fn read_mark(fs: &dyn FileSystem, folder: &Path) -> Result<Option<u64>, OpenError> {
-    let path = folder.join(MARK_NAME);
-    let bytes = match read_bounded(fs, &path, SLOT * SLOTS) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => {
-            return Err(OpenError::Io {
-                step: "read",
-                path,
-                source,
-            });
-        }
-    };
-    // A crash can spoil the slot being written, never the other one.
-    match bytes.chunks(SLOT).filter_map(decode).max() {
-        Some(number) => Ok(Some(number)),
-        None => Err(OpenError::Damaged {
-            file: path,
-            offset: 0,
-            expected: String::from("the number of the last synced frame"),
-        }),
-    }
-}
-
-fn encode(number: u64) -> [u8; RECORD_BYTES] {
+fn encode(frame: u64) -> [u8; RECORD_BYTES] {
     let mut bytes = [0; RECORD_BYTES];
-    bytes[..4].copy_from_slice(&MAGIC);
-    bytes[4] = VERSION;
-    bytes[8..16].copy_from_slice(&number.to_le_bytes());
+    bytes[..8].copy_from_slice(&MAGIC_AND_VERSION);
+    bytes[8..16].copy_from_slice(&frame.to_le_bytes());
     let crc = crc32c::crc32c(&bytes[..16]);
     bytes[16..].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
 
 fn decode(slot: &[u8]) -> Option<u64> {
-    let bytes = slot.first_chunk::<RECORD_BYTES>()?;
-    let mut number = [0; 8];
-    number.copy_from_slice(&bytes[8..16]);
-    let number = u64::from_le_bytes(number);
-    (*bytes == encode(number)).then_some(number)
+    let frame = slot.get(8..16)?.get_u64_le();
+    slot.starts_with(&encode(frame)).then_some(frame)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::RealFs;
+    use crate::SimFs;
 
     #[test]
-    fn the_last_number_reads_back_even_with_the_other_slot_spoilt() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(MARK_NAME);
-        assert_eq!(read_mark(&RealFs, folder.path()).unwrap(), None);
-        let mark = SyncedMark::create(&RealFs, folder.path()).unwrap();
-        for number in 1..=5 {
-            mark.write(number).unwrap();
-            let read = read_mark(&RealFs, folder.path()).unwrap();
-            assert_eq!(read, Some(number));
+    fn the_higher_valid_slot_counts() {
+        let (fs, folder) = (SimFs::new(1), Path::new("/log"));
+        fs.create_folder(folder).unwrap();
+        let (path, read) = (folder.join(MARK_NAME), || SyncedMark::read(&fs, folder));
+        assert_eq!(read().unwrap(), None);
+        SyncedMark::create(&fs, folder).unwrap();
+        for frame in 1..=5 {
+            SyncedMark::open(&fs, folder, frame).unwrap();
+            assert_eq!(read().unwrap(), Some(frame));
         }
-        let mut bytes = std::fs::read(&path).unwrap();
-        bytes[SLOT + 9] ^= 1;
-        std::fs::write(&path, &bytes).unwrap();
-        assert_eq!(read_mark(&RealFs, folder.path()).unwrap(), Some(4));
-        bytes[9] ^= 1;
-        std::fs::write(&path, &bytes).unwrap();
-        let refused = read_mark(&RealFs, folder.path()).unwrap_err();
-        assert!(matches!(&refused, OpenError::Damaged { file, .. } if *file == path));
+        fs.overwrite(&path, SLOT_BYTES as u64 + 9, &[1]).unwrap();
+        assert_eq!(read().unwrap(), Some(4));
+        fs.overwrite(&path, 9, &[1]).unwrap();
+        assert!(matches!(read(), Err(OpenError::Damaged { file, .. }) if file == path));
     }
 }

@@ -1,6 +1,6 @@
-//! Records: what a frame's payload says. The layout is in [`super::format`].
+//! The records in a frame's payload. [`super::format`] describes their layout.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf as _, BufMut as _, Bytes};
 
 use super::{ENTRY_BYTES_MAX, OPAQUE_BYTES_MAX, Purged};
 
@@ -10,29 +10,27 @@ const TAG_TRUNCATE: u8 = 3;
 const TAG_PURGE: u8 = 4;
 const TAG_COMMITTED: u8 = 5;
 
-/// The bytes an entries record takes beside its entries.
+/// The size of an entries record without its entries.
 pub(super) const ENTRIES_HEAD_BYTES: usize = 13;
-/// The bytes an entry takes beside its payload.
+/// The size of an entry without its payload.
 pub(super) const ENTRY_HEAD_BYTES: usize = 4;
 
-/// One change of the log.
+/// One change of the log. Each entry comes with its offset in the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Record {
+pub(super) enum LogRecord {
     Vote(Bytes),
-    Entries { first: u64, entries: Vec<Placed> },
-    Truncate { from: u64 },
+    Entries {
+        first: u64,
+        entries: Vec<(u32, Bytes)>,
+    },
+    Truncate {
+        from: u64,
+    },
     Purge(Purged),
     Committed(Bytes),
 }
 
-/// An entry and where in the frame's payload it begins.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Placed {
-    pub(super) at: u32,
-    pub(super) payload: Bytes,
-}
-
-/// What a segment's first frame restates, so that older segments can go.
+/// What a segment's first frame restates, so that older segments can be removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHead {
     pub(super) segment: u64,
@@ -50,12 +48,12 @@ pub(super) fn put_vote(payload: &mut Vec<u8>, vote: &[u8]) {
 
 pub(super) fn put_truncate(payload: &mut Vec<u8>, from: u64) {
     payload.push(TAG_TRUNCATE);
-    payload.extend_from_slice(&from.to_le_bytes());
+    payload.put_u64_le(from);
 }
 
 pub(super) fn put_purge(payload: &mut Vec<u8>, purged: &Purged) {
     payload.push(TAG_PURGE);
-    payload.extend_from_slice(&purged.index.to_le_bytes());
+    payload.put_u64_le(purged.index);
     put_bytes(payload, &purged.log_id);
 }
 
@@ -64,21 +62,21 @@ pub(super) fn put_committed(payload: &mut Vec<u8>, committed: &[u8]) {
     put_bytes(payload, committed);
 }
 
-/// Returns where in the payload each entry begins.
+/// Returns each entry's offset in the payload.
 pub(super) fn put_entries(payload: &mut Vec<u8>, first: u64, entries: &[(u64, Bytes)]) -> Vec<u32> {
     payload.push(TAG_ENTRIES);
-    payload.extend_from_slice(&first.to_le_bytes());
-    payload.extend_from_slice(&length(entries.len()).to_le_bytes());
-    let mut places = Vec::with_capacity(entries.len());
+    payload.put_u64_le(first);
+    payload.put_u32_le(length(entries.len()));
+    let mut offsets = Vec::with_capacity(entries.len());
     for (_, entry) in entries {
-        places.push(length(payload.len() + ENTRY_HEAD_BYTES));
+        offsets.push(length(payload.len() + ENTRY_HEAD_BYTES));
         put_bytes(payload, entry);
     }
-    places
+    offsets
 }
 
 fn put_bytes(payload: &mut Vec<u8>, bytes: &[u8]) {
-    payload.extend_from_slice(&length(bytes.len()).to_le_bytes());
+    payload.put_u32_le(length(bytes.len()));
     payload.extend_from_slice(bytes);
 }
 
@@ -88,10 +86,21 @@ fn length(length: usize) -> u32 {
 }
 
 impl SegmentHead {
+    /// A head without records.
+    pub(super) fn empty(segment: u64, next_index: u64) -> Self {
+        Self {
+            segment,
+            next_index,
+            vote: None,
+            purged: None,
+            committed: None,
+        }
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut payload = Vec::new();
-        payload.extend_from_slice(&self.segment.to_le_bytes());
-        payload.extend_from_slice(&self.next_index.to_le_bytes());
+        payload.put_u64_le(self.segment);
+        payload.put_u64_le(self.next_index);
         if let Some(vote) = &self.vote {
             put_vote(&mut payload, vote);
         }
@@ -108,19 +117,13 @@ impl SegmentHead {
     pub(super) fn decode(mut payload: Bytes) -> Option<Self> {
         let segment = payload.try_get_u64_le().ok()?;
         let next_index = payload.try_get_u64_le().ok()?;
-        let mut head = Self {
-            segment,
-            next_index,
-            vote: None,
-            purged: None,
-            committed: None,
-        };
+        let mut head = Self::empty(segment, next_index);
         for record in decode_records(payload)? {
             let repeated = match record {
-                Record::Vote(vote) => head.vote.replace(vote).is_some(),
-                Record::Purge(purged) => head.purged.replace(purged).is_some(),
-                Record::Committed(committed) => head.committed.replace(committed).is_some(),
-                Record::Entries { .. } | Record::Truncate { .. } => true,
+                LogRecord::Vote(vote) => head.vote.replace(vote).is_some(),
+                LogRecord::Purge(purged) => head.purged.replace(purged).is_some(),
+                LogRecord::Committed(committed) => head.committed.replace(committed).is_some(),
+                LogRecord::Entries { .. } | LogRecord::Truncate { .. } => true,
             };
             if repeated {
                 return None;
@@ -131,33 +134,31 @@ impl SegmentHead {
 }
 
 /// `None` if the bytes are not a sequence of whole records.
-pub(super) fn decode_records(payload: Bytes) -> Option<Vec<Record>> {
-    let total = payload.len();
-    let mut rest = payload;
+pub(super) fn decode_records(mut rest: Bytes) -> Option<Vec<LogRecord>> {
+    let total = rest.len();
     let mut records = Vec::new();
     while rest.has_remaining() {
         records.push(match rest.get_u8() {
-            TAG_VOTE => Record::Vote(take_bytes(&mut rest, OPAQUE_BYTES_MAX)?),
+            TAG_VOTE => LogRecord::Vote(take_bytes(&mut rest, OPAQUE_BYTES_MAX)?),
             TAG_ENTRIES => {
                 let first = rest.try_get_u64_le().ok()?;
                 let count = rest.try_get_u32_le().ok()?;
                 let mut entries = Vec::new();
                 for _ in 0..count {
                     let at = length(total - rest.remaining() + ENTRY_HEAD_BYTES);
-                    let payload = take_bytes(&mut rest, ENTRY_BYTES_MAX)?;
-                    entries.push(Placed { at, payload });
+                    entries.push((at, take_bytes(&mut rest, ENTRY_BYTES_MAX)?));
                 }
-                Record::Entries { first, entries }
+                LogRecord::Entries { first, entries }
             }
-            TAG_TRUNCATE => Record::Truncate {
+            TAG_TRUNCATE => LogRecord::Truncate {
                 from: rest.try_get_u64_le().ok()?,
             },
             TAG_PURGE => {
                 let index = rest.try_get_u64_le().ok()?;
                 let log_id = take_bytes(&mut rest, OPAQUE_BYTES_MAX)?;
-                Record::Purge(Purged { index, log_id })
+                LogRecord::Purge(Purged { index, log_id })
             }
-            TAG_COMMITTED => Record::Committed(take_bytes(&mut rest, OPAQUE_BYTES_MAX)?),
+            TAG_COMMITTED => LogRecord::Committed(take_bytes(&mut rest, OPAQUE_BYTES_MAX)?),
             _ => return None,
         });
     }
@@ -176,82 +177,41 @@ mod tests {
 
     use super::*;
 
-    fn samples() -> (Vec<u8>, Vec<Record>) {
-        let purged = Purged {
-            index: 4,
-            log_id: Bytes::from_static(b"four"),
-        };
-        let entries = [(5, Bytes::from_static(b"five")), (6, Bytes::new())];
+    #[test]
+    fn records_read_back_and_a_payload_cut_inside_one_is_refused() {
+        let (five, log_id) = (Bytes::from("five"), Bytes::from("four"));
+        let purged = Purged { index: 4, log_id };
         let mut payload = Vec::new();
         put_vote(&mut payload, b"vote");
-        let places = put_entries(&mut payload, 5, &entries);
+        let offsets = put_entries(&mut payload, 5, &[(5, five.clone()), (6, Bytes::new())]);
         put_truncate(&mut payload, 6);
         put_purge(&mut payload, &purged);
         put_committed(&mut payload, b"");
-        let placed = entries.iter().zip(places);
-        let placed = placed.map(|((_, payload), at)| Placed {
-            at,
-            payload: payload.clone(),
-        });
-        let records = vec![
-            Record::Vote(Bytes::from_static(b"vote")),
-            Record::Entries {
-                first: 5,
-                entries: placed.collect(),
-            },
-            Record::Truncate { from: 6 },
-            Record::Purge(purged),
-            Record::Committed(Bytes::new()),
+        assert!(payload[offsets[0] as usize..].starts_with(b"five"));
+        let entries = offsets.into_iter().zip([five, Bytes::new()]).collect();
+        let records = [
+            LogRecord::Vote("vote".into()),
+            LogRecord::Entries { first: 5, entries },
+            LogRecord::Truncate { from: 6 },
+            LogRecord::Purge(purged),
+            LogRecord::Committed(Bytes::new()),
         ];
-        (payload, records)
+        let cuts = (0..=payload.len()).map(|cut| Bytes::copy_from_slice(&payload[..cut]));
+        let accepted: Vec<_> = cuts.filter_map(decode_records).collect();
+        let prefixes: Vec<_> = (0..=records.len()).map(|count| &records[..count]).collect();
+        assert_eq!(accepted, prefixes);
     }
 
     #[test]
-    fn records_read_back_with_the_place_of_each_entry() {
-        let (payload, records) = samples();
-        let read = decode_records(Bytes::from(payload.clone())).unwrap();
-        assert_eq!(read, records);
-        let Record::Entries { entries, .. } = &read[1] else {
-            panic!("no entries")
-        };
-        let at = entries[0].at as usize;
-        assert_eq!(payload[at..at + 4], *b"five");
-    }
-
-    #[test]
-    fn a_cut_payload_is_refused_unless_cut_between_records() {
-        let (payload, records) = samples();
-        let mut whole = 0;
-        for cut in 0..payload.len() {
-            let read = decode_records(Bytes::copy_from_slice(&payload[..cut]));
-            if let Some(read) = read {
-                assert_eq!(read, records[..whole]);
-                whole += 1;
-            }
-        }
-        assert_eq!(whole, records.len());
-    }
-
-    #[test]
-    fn a_head_holds_only_what_it_restates_and_once() {
-        let head = SegmentHead {
-            segment: 3,
-            next_index: 9,
-            vote: Some(Bytes::from_static(b"v")),
-            purged: Some(Purged {
-                index: 4,
-                log_id: Bytes::from_static(b"four"),
-            }),
-            committed: Some(Bytes::from_static(b"c")),
-        };
-        let good = head.encode();
-        assert_eq!(SegmentHead::decode(Bytes::from(good.clone())), Some(head));
-        let mut twice = good.clone();
-        put_vote(&mut twice, b"w");
-        assert_eq!(SegmentHead::decode(Bytes::from(twice)), None);
-        let mut foreign = good;
-        put_truncate(&mut foreign, 1);
-        assert_eq!(SegmentHead::decode(Bytes::from(foreign)), None);
+    fn a_head_refuses_repeated_records_and_other_kinds() {
+        let mut head = SegmentHead::empty(3, 9);
+        head.vote = Some("vote".into());
+        let (mut repeated, mut other_kind) = (head.encode(), head.encode());
+        assert_eq!(SegmentHead::decode(head.encode().into()), Some(head));
+        put_vote(&mut repeated, b"another");
+        assert_eq!(SegmentHead::decode(repeated.into()), None);
+        put_truncate(&mut other_kind, 1);
+        assert_eq!(SegmentHead::decode(other_kind.into()), None);
     }
 
     proptest! {

@@ -1,322 +1,224 @@
-//! Reads every segment in order and rebuilds the index, or says what is wrong and where. Changes
-//! nothing on the disk.
+//! Reads all segments in order and rebuilds the index, or reports what is wrong and where. Changes
+//! nothing on disk.
 
-mod tail;
-mod window;
-
-use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 
 use bytes::Bytes;
 
-use self::tail::{LastFrame, Rest};
-use self::window::{Frame, Window};
-use super::format::{FrameFault, FrameKind};
-use super::inspect::SegmentReport;
-use super::record::{Record, SegmentHead, decode_records};
-use super::segment::{ActiveSegment, DiskError, segment_path};
-use super::view::{SegmentFile, View};
-use super::{OpenError, Purged};
+use super::error::DiskContext as _;
+use super::format::FrameKind;
+use super::index::EntryIndex;
+use super::mark::{MARK_NAME, SyncedMark};
+use super::record::{LogRecord, SegmentHead, decode_records};
+use super::segment::{ActiveSegment, SegmentFile, segment_number, segment_path};
+use super::segment_reader::SegmentReader;
+use super::{LogReport, OpenError, SegmentReport, TornTail};
+use crate::durable_file::TEMP_SUFFIX;
 use crate::fs::FileSystem;
 
-/// What the segments say.
-#[derive(Debug)]
-pub(super) struct Scanned {
-    pub(super) view: View,
-    pub(super) vote: Option<Bytes>,
-    pub(super) committed: Option<Bytes>,
-    pub(super) active: ActiveSegment,
-    pub(super) end: SegmentEnd,
-    pub(super) segments: Vec<SegmentReport>,
+/// The contents of a log folder: the input of both opening and [`super::inspect`].
+pub(super) struct LogScan {
+    /// Complete except for the first index, last index and purge point, which `index` has.
+    pub(super) report: LogReport,
+    pub(super) index: EntryIndex,
+    /// The last segment read so far.
+    pub(super) last: Option<ScannedSegment>,
 }
 
-/// How a segment's file ends.
-#[derive(Clone, Debug)]
-pub(super) struct SegmentEnd {
-    /// Where the last good frame lies.
-    pub(super) last_frame: Range<u64>,
-    /// What a crash left of a write after it; empty if nothing. Only in the last segment.
-    pub(super) torn: Range<u64>,
-    /// The file's size.
-    pub(super) size: u64,
+pub(super) struct ScannedSegment {
+    /// Open for reading only.
+    pub(super) segment: ActiveSegment,
+    pub(super) last_frame_offset: u64,
 }
 
-/// Reads the segments `numbers`, which rise and are not empty. `synced` is the number of a frame
-/// known to have been synced.
-pub(super) fn scan(
-    fs: &dyn FileSystem,
-    folder: &Path,
-    numbers: &[u64],
-    synced: u64,
-    cache_bytes_max: u64,
-) -> Result<Scanned, OpenError> {
-    let mut scanner = Scanner {
-        view: View::new(cache_bytes_max),
-        vote: None,
-        committed: None,
-        last: None,
-        before: None,
-        segments: Vec::new(),
-    };
-    let mut scanned = None;
-    let mut expected = numbers.first().copied();
-    for (at, number) in numbers.iter().copied().enumerate() {
-        let path = segment_path(folder, number);
-        if let Some(expected) = expected.filter(|expected| *expected != number) {
-            return Err(OpenError::Missing {
-                file: segment_path(folder, expected),
+impl LogScan {
+    pub(super) fn of(
+        fs: &dyn FileSystem,
+        folder: &Path,
+        cache_bytes_max: u64,
+    ) -> Result<Self, OpenError> {
+        let names = fs.list(folder).during("list", folder)?;
+        let incomplete = names.iter().filter(|name| name.ends_with(TEMP_SUFFIX));
+        // The names are sorted and have a fixed width, so the numbers rise.
+        let numbers: Vec<u64> = names
+            .iter()
+            .filter_map(|name| segment_number(name))
+            .collect();
+        let mut scan = Self {
+            report: LogReport {
+                incomplete: incomplete.map(|name| folder.join(name)).collect(),
+                synced: SyncedMark::read(fs, folder)?,
+                ..LogReport::default()
+            },
+            index: EntryIndex::new(cache_bytes_max),
+            last: None,
+        };
+        let (synced, first) = match (scan.report.synced, numbers.first()) {
+            (Some(0) | None, None) => return Ok(scan),
+            (Some(1..), None) => return Err(OpenError::Missing(folder.join("log-*"))),
+            (None, Some(_)) => return Err(OpenError::Missing(folder.join(MARK_NAME))),
+            (Some(synced), Some(first)) => (synced, *first),
+        };
+        for (number, found) in (first..).zip(&numbers) {
+            let path = segment_path(folder, number);
+            if *found != number {
+                return Err(OpenError::Missing(path));
+            }
+            let handle = fs.open_to_read(&path).during("open", &path)?;
+            let is_last = numbers.last() == Some(found);
+            scan.read_segment(number, SegmentFile { path, handle }, is_last)?;
+        }
+        if let Some(ScannedSegment { segment, .. }) = &scan.last
+            && segment.last_frame.number < synced
+        {
+            return Err(OpenError::Short {
+                file: segment.file.path.clone(),
+                offset: segment.end,
+                last: segment.last_frame.number,
+                synced,
             });
         }
-        expected = number.checked_add(1);
-        let file = fs
-            .open_to_read(&path)
-            .map_err(|source| DiskError::new("open", &path, source))?;
-        let segment = SegmentFile { path, file };
-        scanner.view.add_segment(number, segment.clone());
-        scanned = Some(scanner.segment(number, segment, at + 1 == numbers.len())?);
+        if scan.index.first() > scan.index.after_purged() {
+            return Err(OpenError::FirstEntry {
+                file: segment_path(folder, first),
+                first: scan.index.first(),
+                expected: scan.index.after_purged(),
+            });
+        }
+        Ok(scan)
     }
-    let missing = || OpenError::Missing {
-        file: segment_path(folder, 1),
-    };
-    let (active, end) = scanned.ok_or_else(missing)?;
-    if active.last_frame < synced {
-        return Err(OpenError::Short {
-            file: active.path,
-            offset: active.end,
-            last: active.last_frame,
-            synced,
-        });
-    }
-    let next = after(scanner.view.purged());
-    if scanner.view.first() > next {
-        return Err(OpenError::FirstEntry {
-            file: segment_path(folder, numbers.first().copied().unwrap_or(1)),
-            first: scanner.view.first(),
-            expected: next,
-        });
-    }
-    let Scanner {
-        view,
-        vote,
-        committed,
-        segments,
-        ..
-    } = scanner;
-    Ok(Scanned {
-        view,
-        vote,
-        committed,
-        active,
-        end,
-        segments,
-    })
-}
 
-/// The index that follows a purge point.
-fn after(purged: Option<&Purged>) -> u64 {
-    purged.map_or(0, |purged| purged.index.saturating_add(1))
-}
-
-struct Scanner {
-    view: View,
-    vote: Option<Bytes>,
-    committed: Option<Bytes>,
-    last: Option<LastFrame>,
-    /// The segment before the one being read, and where its frames end.
-    before: Option<(PathBuf, u64)>,
-    segments: Vec<SegmentReport>,
-}
-
-impl Scanner {
-    fn segment(
+    fn read_segment(
         &mut self,
         number: u64,
-        segment: SegmentFile,
+        file: SegmentFile,
         is_last: bool,
-    ) -> Result<(ActiveSegment, SegmentEnd), OpenError> {
-        let SegmentFile { path, file } = segment;
-        let size = file
-            .size()
-            .map_err(|source| DiskError::new("read", &path, source))?;
-        self.segments.push(SegmentReport::new(number, &path, size));
-        let mut window = Window::new(file.as_ref(), &path);
-        let (mut end, mut head_end, mut last_frame) = (0, 0, 0..0);
-        let mut torn = 0..0;
-        while end < size {
-            let frame = match window.frame(end, number)? {
+    ) -> Result<(), OpenError> {
+        let mut reader = SegmentReader::new(number, &file)?;
+        let head = reader.frame(0)?;
+        let (header, payload) = head.map_err(|fault| reader.refuse(0, fault))?;
+        if let Some(previous) = self.last.as_ref().map(|last| &last.segment) {
+            // If the head's number is too high, the previous segment has lost frames.
+            let (next, found) = (previous.last_frame.number + 1, header.link.number);
+            if found > next {
+                let what =
+                    format!("frame {next}, since the next segment begins with frame {found}");
+                return Err(OpenError::damaged(&previous.file.path, previous.end, what));
+            }
+            reader.check_follows(0, &header, previous.last_frame)?;
+        }
+        self.apply_head(number, header.kind, payload)
+            .map_err(|expected| OpenError::damaged(&file.path, 0, expected))?;
+        let mut report = SegmentReport {
+            number,
+            file: file.path.clone(),
+            bytes: reader.size,
+            first_frame: header.link.number,
+            ..SegmentReport::default()
+        };
+        let (mut last_frame, mut last_frame_offset) = (header.link, 0);
+        let mut end = header.frame_bytes() as u64;
+        while end < reader.size {
+            let (header, payload) = match reader.frame(end)? {
                 Ok(frame) => frame,
                 Err(fault) => {
-                    let Some(last) = self.last.filter(|_| end > 0) else {
-                        return Err(refused(&path, 0, fault));
-                    };
-                    let rest = Rest {
-                        path: &path,
-                        segment: number,
-                        range: end..size,
-                        fault,
-                        last,
-                    };
-                    torn = rest.torn(&mut window)?;
-                    if !torn.is_empty() && !is_last {
-                        return Err(refused(&path, end, fault));
+                    let (offset, bytes) = (end, reader.torn_bytes(end, fault, last_frame)?);
+                    if bytes > 0 && !is_last {
+                        return Err(reader.refuse(offset, fault));
                     }
+                    let file = file.path.clone();
+                    self.report.torn_tail = (bytes > 0).then_some(TornTail {
+                        file,
+                        offset,
+                        bytes,
+                    });
                     break;
                 }
             };
-            let bytes = frame.header.frame_bytes() as u64;
-            self.chain(&path, end, &frame)?;
-            self.frame(number, end, frame)
-                .map_err(|expected| damaged(&path, end, expected))?;
-            last_frame = end..end + bytes;
-            end += bytes;
-            if head_end == 0 {
-                head_end = end;
-            }
+            reader.check_follows(end, &header, last_frame)?;
+            self.apply_records(&mut report, end, header.kind, payload)
+                .map_err(|expected| OpenError::damaged(&file.path, end, expected))?;
+            (last_frame, last_frame_offset) = (header.link, end);
+            end += header.frame_bytes() as u64;
         }
-        let Some(last) = self.last.filter(|_| head_end > 0) else {
-            return Err(damaged(&path, 0, "the segment's head"));
-        };
-        self.before = Some((path.clone(), end));
-        let active = ActiveSegment {
+        report.last_frame = last_frame.number;
+        report.frames = report.last_frame - report.first_frame + 1;
+        self.report.segments.push(report);
+        self.index.add_segment(number, file.clone());
+        let segment = ActiveSegment {
             number,
-            path: path.clone(),
-            file: Arc::clone(&file),
+            file,
             end,
-            head_end,
-            last_frame: last.number,
-            last_crc: last.crc,
-        };
-        let end = SegmentEnd {
+            has_records: last_frame_offset > 0,
             last_frame,
-            torn,
-            size,
         };
-        Ok((active, end))
-    }
-
-    /// Checks that a frame follows the last one.
-    fn chain(&mut self, path: &Path, offset: u64, frame: &Frame) -> Result<(), OpenError> {
-        let number = frame.header.number;
-        if let Some(last) = self.last
-            && let Err(expected) = last.check_next(number, frame.header.previous_crc)
-        {
-            // A head says what the segment before it must end with.
-            return Err(match &self.before {
-                Some((before, end)) if offset == 0 && number > last.next() => {
-                    let next = last.next();
-                    let expected =
-                        format!("frame {next}, since the next segment begins with frame {number}");
-                    damaged(before, *end, expected)
-                }
-                Some(_) | None => damaged(path, offset, expected),
-            });
-        }
-        self.last = Some(LastFrame {
-            number,
-            crc: frame.crc,
+        self.last = Some(ScannedSegment {
+            segment,
+            last_frame_offset,
         });
-        if let Some(report) = self.segments.last_mut() {
-            report.add_frame(number);
-        }
         Ok(())
     }
 
-    /// Takes in a good frame; the error says what was expected in its place.
-    fn frame(&mut self, segment: u64, offset: u64, frame: Frame) -> Result<(), String> {
-        let Frame {
-            header, payload, ..
-        } = frame;
-        match (header.kind, offset) {
-            (FrameKind::Head, 0) => self.head(segment, payload),
-            (FrameKind::Records, 1..) => {
-                let offset = u32::try_from(offset);
-                let offset = offset.map_err(|_too_far| String::from("the segment's end"))?;
-                let records = decode_records(payload);
-                let records = records.ok_or_else(|| String::from("a frame of whole records"))?;
-                records
-                    .into_iter()
-                    .try_for_each(|record| self.record(segment, offset, record))
+    /// The error says what was expected instead.
+    fn apply_head(&mut self, segment: u64, kind: FrameKind, payload: Bytes) -> Result<(), String> {
+        let head = SegmentHead::decode(payload)
+            .filter(|head| kind == FrameKind::Head && head.segment == segment)
+            .ok_or_else(|| format!("the head of segment {segment}"))?;
+        let (next, found) = (self.index.next(), head.next_index);
+        if self.last.is_none() {
+            self.index.begin_at(found, head.purged);
+            self.report.vote = head.vote;
+            if found < self.index.after_purged() {
+                return Err("a next entry after the purge point".into());
             }
-            (FrameKind::Head, _) => Err(String::from("a frame of records")),
-            (FrameKind::Records, 0) => Err(String::from("the segment's head")),
+        } else if found != next {
+            return Err(format!("a head with next entry {next}, not {found}"));
+        } else if head.vote != self.report.vote || head.purged.as_ref() != self.index.purged() {
+            return Err("a head that restates vote and purge point".into());
         }
-    }
-
-    fn head(&mut self, segment: u64, payload: Bytes) -> Result<(), String> {
-        let head = SegmentHead::decode(payload);
-        let head = head.filter(|head| head.segment == segment);
-        let head = head.ok_or_else(|| format!("the head of segment {segment}"))?;
-        if self.before.is_none() {
-            if head.next_index < after(head.purged.as_ref()) {
-                return Err(String::from("a next entry after the purge point"));
-            }
-            self.view.begin_at(head.next_index, head.purged);
-            self.vote = head.vote;
-        } else if head.next_index != self.view.next() {
-            let expected = self.view.next();
-            return Err(format!(
-                "a head with next entry {expected}, not {}",
-                head.next_index
-            ));
-        } else if head.vote != self.vote || head.purged.as_ref() != self.view.purged() {
-            return Err(String::from("a head that restates vote and purge point"));
-        }
-        self.committed = head.committed;
+        self.report.committed = head.committed;
         Ok(())
     }
 
-    fn record(&mut self, segment: u64, frame_offset: u32, record: Record) -> Result<(), String> {
-        let next = self.view.next();
-        match record {
-            Record::Vote(vote) => self.vote = Some(vote),
-            Record::Committed(committed) => self.committed = Some(committed),
-            Record::Entries { first, entries } => {
-                if first != next || first.checked_add(entries.len() as u64).is_none() {
-                    return Err(format!("entry {next}, not entry {first}"));
+    /// The error says what was expected instead.
+    fn apply_records(
+        &mut self,
+        segment: &mut SegmentReport,
+        offset: u64,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> Result<(), String> {
+        let offset = u32::try_from(offset).ok().ok_or("the segment's end")?;
+        let records = decode_records(payload).filter(|_| kind == FrameKind::Records);
+        for record in records.ok_or("a frame of whole records")? {
+            let (after_purged, next) = (self.index.after_purged(), self.index.next());
+            match record {
+                LogRecord::Vote(vote) => self.report.vote = Some(vote),
+                LogRecord::Committed(committed) => self.report.committed = Some(committed),
+                LogRecord::Entries { first, entries } => {
+                    if first != next || first.checked_add(entries.len() as u64).is_none() {
+                        return Err(format!("entry {next}, not entry {first}"));
+                    }
+                    for ((at, payload), index) in entries.into_iter().zip(first..) {
+                        segment.first_index = Some(segment.first_index.unwrap_or(index).min(index));
+                        segment.last_index = segment.last_index.max(Some(index));
+                        self.index.push(segment.number, offset, at, payload);
+                    }
                 }
-                if let Some(report) = self.segments.last_mut() {
-                    report.add_entries(first, entries.len() as u64);
+                LogRecord::Truncate { from } => {
+                    if !(after_purged..=next).contains(&from) {
+                        return Err(format!("a truncation within the log, not from {from}"));
+                    }
+                    self.index.truncate(from);
                 }
-                for entry in entries {
-                    self.view
-                        .push(segment, frame_offset, entry.at, entry.payload);
+                LogRecord::Purge(purged) => {
+                    if !(after_purged..u64::MAX).contains(&purged.index) {
+                        return Err(format!("a later purge point than {}", purged.index));
+                    }
+                    self.index.purge(purged);
                 }
-            }
-            Record::Truncate { from } => {
-                if from > next || from < after(self.view.purged()) {
-                    return Err(format!("a truncation of what there is, not from {from}"));
-                }
-                self.view.truncate(from);
-            }
-            Record::Purge(purged) => {
-                if purged.index < after(self.view.purged()) || purged.index == u64::MAX {
-                    return Err(format!("a later purge point than {}", purged.index));
-                }
-                self.view.purge(purged);
             }
         }
         Ok(())
-    }
-}
-
-/// The error for a fault that no crash explains.
-fn refused(file: &Path, offset: u64, fault: FrameFault) -> OpenError {
-    match fault {
-        FrameFault::Torn(what) => damaged(file, offset, format!("a whole frame, but {what}")),
-        FrameFault::Damaged(expected) => damaged(file, offset, expected),
-        FrameFault::Version(version) => OpenError::Version {
-            file: file.to_path_buf(),
-            offset,
-            version,
-        },
-    }
-}
-
-fn damaged(file: &Path, offset: u64, expected: impl Into<String>) -> OpenError {
-    OpenError::Damaged {
-        file: file.to_path_buf(),
-        offset,
-        expected: expected.into(),
     }
 }

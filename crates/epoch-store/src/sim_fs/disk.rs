@@ -1,39 +1,39 @@
-//! Folders and names, and the disk they are on.
+//! The simulated disk: its folders, and which of their names are durable.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::faults::{Faults, Verdict};
-use super::file::Contents;
+use super::faults::{FaultPlan, Injected};
+use super::file::FileContents;
 use super::random::SplitMix;
 
-/// A file, for its names and the handles on it. Its lock is taken after the disk's, never before.
+/// A file, shared by its names and open handles. Its lock is taken after the disk's, never before.
 #[derive(Clone, Debug)]
-pub(super) struct Shared(Arc<Mutex<Contents>>);
+pub(super) struct Inode(Arc<Mutex<FileContents>>);
 
-impl Shared {
-    fn new(contents: Contents) -> Self {
+impl Inode {
+    fn new(contents: FileContents) -> Self {
         Self(Arc::new(Mutex::new(contents)))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Contents> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, FileContents> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-type Names = BTreeMap<String, Shared>;
+type FolderEntries = BTreeMap<String, Inode>;
 
 #[derive(Clone, Debug)]
 enum NameChange {
-    Create(String, Shared),
+    Create(String, Inode),
     Rename(String, String),
     Remove(String),
 }
 
 impl NameChange {
-    fn apply(&self, names: &mut Names) -> io::Result<()> {
+    fn apply(&self, names: &mut FolderEntries) -> io::Result<()> {
         match self {
             Self::Create(name, file) => {
                 names.insert(name.clone(), file.clone());
@@ -49,15 +49,15 @@ impl NameChange {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Folder {
-    live: Names,
-    durable: Names,
-    /// Leads from `durable` to `live`.
+pub(super) struct SimFolder {
+    live: FolderEntries,
+    durable: FolderEntries,
+    /// The changes from `durable` to `live`.
     pending: Vec<NameChange>,
-    pub(super) is_held: bool,
+    pub(super) is_locked: bool,
 }
 
-impl Folder {
+impl SimFolder {
     pub(super) fn names(&self) -> Vec<String> {
         self.live.keys().cloned().collect()
     }
@@ -76,12 +76,12 @@ impl Folder {
     fn after_power_failure(&self, random: &mut SplitMix) -> Self {
         let mut names = self.durable.clone();
         for change in self.pending.iter().take(random.up_to(self.pending.len())) {
-            // The oldest changes in their order applied to `live` as well.
+            // Cannot fail: the same changes were applied to `live` in this order.
             drop(change.apply(&mut names));
         }
         for file in names.values_mut() {
             let contents = file.lock().after_power_failure(random);
-            *file = Shared::new(contents);
+            *file = Inode::new(contents);
         }
         Self {
             live: names.clone(),
@@ -92,27 +92,27 @@ impl Folder {
 }
 
 #[derive(Debug)]
-pub(super) struct Disk {
-    folders: BTreeMap<PathBuf, Folder>,
-    pub(super) faults: Faults,
+pub(super) struct SimDisk {
+    folders: BTreeMap<PathBuf, SimFolder>,
+    pub(super) faults: FaultPlan,
     pub(super) random: SplitMix,
 }
 
-impl Disk {
+impl SimDisk {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             folders: BTreeMap::new(),
-            faults: Faults::default(),
+            faults: FaultPlan::default(),
             random: SplitMix::new(seed),
         }
     }
 
-    /// Ends the process that has this disk and hands the disk to the next one.
+    /// Kills the process, and moves the files to a disk for the next one.
     pub(super) fn after_process_end(&mut self) -> Self {
         self.faults.is_dead = true;
         let mut folders = std::mem::take(&mut self.folders);
         for folder in folders.values_mut() {
-            folder.is_held = false;
+            folder.is_locked = false;
         }
         Self {
             folders,
@@ -121,7 +121,7 @@ impl Disk {
         }
     }
 
-    /// Ends the process that has this disk; returns what a power failure leaves.
+    /// Kills the process, and returns what a power failure leaves.
     pub(super) fn after_power_failure(&mut self, seed: u64) -> Self {
         self.faults.is_dead = true;
         let mut random = SplitMix::new(seed);
@@ -136,15 +136,15 @@ impl Disk {
         }
     }
 
-    /// An operation that happens whole or not at all.
+    /// Runs an atomic operation under the fault plan.
     pub(super) fn change<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> io::Result<T>,
     ) -> io::Result<T> {
         match self.faults.next()? {
-            Verdict::Go => change(self),
-            Verdict::Fail(error) => Err(error),
-            Verdict::Die(error) => {
+            Injected::Nothing => change(self),
+            Injected::Error(error) => Err(error),
+            Injected::Crash(error) => {
                 if self.random.coin() {
                     drop(change(self));
                 }
@@ -153,16 +153,8 @@ impl Disk {
         }
     }
 
-    pub(super) fn folder(&self, path: &Path) -> io::Result<&Folder> {
-        self.folders
-            .get(path)
-            .ok_or_else(|| io::ErrorKind::NotFound.into())
-    }
-
-    pub(super) fn folder_mut(&mut self, path: &Path) -> io::Result<&mut Folder> {
-        self.folders
-            .get_mut(path)
-            .ok_or_else(|| io::ErrorKind::NotFound.into())
+    pub(super) fn folder(&mut self, path: &Path) -> io::Result<&mut SimFolder> {
+        Ok(self.folders.get_mut(path).ok_or(io::ErrorKind::NotFound)?)
     }
 
     pub(super) fn create_folder(&mut self, path: &Path) {
@@ -172,25 +164,25 @@ impl Disk {
     }
 
     pub(super) fn paths(&self) -> Vec<PathBuf> {
-        let in_folder = |(path, folder): (&PathBuf, &Folder)| -> Vec<PathBuf> {
+        let in_folder = |(path, folder): (&PathBuf, &SimFolder)| -> Vec<PathBuf> {
             folder.live.keys().map(|name| path.join(name)).collect()
         };
         self.folders.iter().flat_map(in_folder).collect()
     }
 
-    pub(super) fn find(&self, path: &Path) -> io::Result<Shared> {
+    pub(super) fn find(&mut self, path: &Path) -> io::Result<Inode> {
         let (folder, name) = split(path)?;
         let file = self.folder(folder)?.live.get(&name).cloned();
         file.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    pub(super) fn create(&mut self, path: &Path) -> io::Result<Shared> {
+    pub(super) fn create(&mut self, path: &Path) -> io::Result<Inode> {
         let (folder, name) = split(path)?;
-        let folder = self.folder_mut(folder)?;
+        let folder = self.folder(folder)?;
         if folder.live.contains_key(&name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let file = Shared::new(Contents::default());
+        let file = Inode::new(FileContents::default());
         folder.change(NameChange::Create(name, file.clone()))?;
         Ok(file)
     }
@@ -200,36 +192,29 @@ impl Disk {
         if folder != to_folder {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        self.folder_mut(folder)?
-            .change(NameChange::Rename(from, to))
+        self.folder(folder)?.change(NameChange::Rename(from, to))
     }
 
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
         let (folder, name) = split(path)?;
-        self.folder_mut(folder)?.change(NameChange::Remove(name))
+        self.folder(folder)?.change(NameChange::Remove(name))
     }
 
-    /// Puts a file under a name, durably and behind the process's back.
-    pub(super) fn put(&mut self, path: &Path, contents: Contents) -> io::Result<()> {
+    /// Durably replaces or removes a file, outside the fault plan.
+    pub(super) fn replace(&mut self, path: &Path, with: Option<FileContents>) -> io::Result<()> {
         let (folder, name) = split(path)?;
-        let folder = self.folder_mut(folder)?;
-        folder.live.insert(name, Shared::new(contents));
+        let folder = self.folder(folder)?;
+        match with {
+            Some(contents) => folder.live.insert(name, Inode::new(contents)),
+            None => folder.live.remove(&name),
+        };
         folder.sync();
         Ok(())
-    }
-
-    /// Takes a file away, durably and behind the process's back.
-    pub(super) fn lose(&mut self, path: &Path) -> io::Result<()> {
-        let (folder, name) = split(path)?;
-        let folder = self.folder_mut(folder)?;
-        let lost = folder.live.remove(&name);
-        folder.sync();
-        lost.map(drop).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
 
 /// A file's folder and its name there.
-pub(super) fn split(path: &Path) -> io::Result<(&Path, String)> {
+fn split(path: &Path) -> io::Result<(&Path, String)> {
     let name = path.file_name().and_then(|name| name.to_str());
     match (path.parent(), name) {
         (Some(folder), Some(name)) => Ok((folder, name.to_string())),

@@ -1,13 +1,13 @@
-//! Which operations fail, and which one is the process's last.
+//! Which operations fail, and at which one the process crashes.
 
 use std::io;
 
-/// What a disk reports.
+/// An error that the simulated disk reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// It is full: `ENOSPC`.
+pub enum DiskFault {
+    /// `ENOSPC`
     Full,
-    /// It cannot be read or written: `EIO`.
+    /// `EIO`
     Broken,
 }
 
@@ -16,11 +16,11 @@ pub enum Fault {
 pub enum Repeat {
     /// One operation fails.
     Once,
-    /// So do all that follow it.
+    /// All later operations fail too.
     Forever,
 }
 
-impl Fault {
+impl DiskFault {
     fn to_error(self) -> io::Error {
         const ENOSPC: i32 = 28;
         const EIO: i32 = 5;
@@ -31,41 +31,28 @@ impl Fault {
     }
 }
 
-/// What becomes of an operation.
-pub(super) enum Verdict {
-    Go,
-    Fail(io::Error),
-    /// It may still be done, but nobody hears of it.
-    Die(io::Error),
+/// The fault injected into an operation.
+pub(super) enum Injected {
+    Nothing,
+    Error(io::Error),
+    /// The operation may still take effect.
+    Crash(io::Error),
 }
 
-/// The plan, and how far it has come.
+/// The planned faults, and the counters that trigger them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Faults {
+pub(super) struct FaultPlan {
     pub(super) operations: u64,
     pub(super) is_dead: bool,
     /// The number of the first operation to fail.
-    fail: Option<(u64, Fault, Repeat)>,
-    crash: Option<u64>,
-    skip_every: u64,
-    syncs: u64,
+    pub(super) fail: Option<(u64, DiskFault, Repeat)>,
+    pub(super) crash: Option<u64>,
+    pub(super) skip_every: u64,
+    pub(super) syncs: u64,
 }
 
-impl Faults {
-    pub(super) fn fail_at(&mut self, count: u64, fault: Fault, repeat: Repeat) {
-        self.fail = Some((self.operations.saturating_add(count), fault, repeat));
-    }
-
-    pub(super) fn crash_at(&mut self, count: u64) {
-        self.crash = Some(self.operations.saturating_add(count));
-    }
-
-    pub(super) fn skip_syncs(&mut self, every: u64) {
-        self.skip_every = every;
-        self.syncs = 0;
-    }
-
-    /// What the next process finds: an honest disk, or one that lies as before.
+impl FaultPlan {
+    /// Only the skipping of syncs carries over to the next process.
     pub(super) fn after_restart(&self) -> Self {
         Self {
             skip_every: self.skip_every,
@@ -79,26 +66,26 @@ impl Faults {
     }
 
     /// Counts one more operation.
-    pub(super) fn next(&mut self) -> io::Result<Verdict> {
+    pub(super) fn next(&mut self) -> io::Result<Injected> {
         self.check_alive()?;
         self.operations += 1;
         if self.crash.is_some_and(|number| number <= self.operations) {
             self.is_dead = true;
-            return Ok(Verdict::Die(dead()));
+            return Ok(Injected::Crash(dead()));
         }
         Ok(match self.fail {
             Some((number, fault, repeat)) if number <= self.operations => {
                 if repeat == Repeat::Once {
                     self.fail = None;
                 }
-                Verdict::Fail(fault.to_error())
+                Injected::Error(fault.to_error())
             }
-            Some(_) | None => Verdict::Go,
+            Some(_) | None => Injected::Nothing,
         })
     }
 
-    /// Counts one more sync; whether it is one that does nothing.
-    pub(super) fn lie(&mut self) -> bool {
+    /// Counts one more sync, and returns whether to skip it.
+    pub(super) fn skips_sync(&mut self) -> bool {
         self.syncs += 1;
         self.skip_every != 0 && self.syncs.is_multiple_of(self.skip_every)
     }

@@ -7,9 +7,9 @@ use super::random::SplitMix;
 const SECTOR: usize = 512;
 
 #[derive(Clone, Debug)]
-enum Change {
-    /// Whole sectors from `offset` as they were after a write, the last one perhaps cut short by
-    /// the file's end. Sectors, because the disk knows nothing smaller.
+enum UnsyncedChange {
+    /// The sectors from `offset` as they were after a write. The file's end may cut the last one
+    /// short. A disk writes nothing smaller than a sector.
     Sectors { offset: usize, bytes: Vec<u8> },
     /// A write made the file at least this long.
     Growth(usize),
@@ -17,24 +17,22 @@ enum Change {
 
 /// A file's contents.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Contents {
+pub(super) struct FileContents {
     live: Vec<u8>,
     durable: Vec<u8>,
-    /// Leads from `durable` to `live`, unless a sync has failed.
-    pending: Vec<Change>,
+    /// The changes from `durable` to `live`, unless a sync has failed.
+    pending: Vec<UnsyncedChange>,
 }
 
-impl Contents {
+impl FileContents {
     /// What a process reads.
     pub(super) fn live(&self) -> &[u8] {
         &self.live
     }
 
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> usize {
-        let rest = usize::try_from(offset)
-            .ok()
-            .and_then(|offset| self.live.get(offset..))
-            .unwrap_or_default();
+        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+        let rest = self.live.get(offset..).unwrap_or_default();
         let count = rest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&rest[..count]);
         count
@@ -45,23 +43,21 @@ impl Contents {
             return Ok(());
         }
         let offset = in_memory(offset)?;
-        let end = offset
-            .checked_add(bytes.len())
-            .ok_or(io::ErrorKind::FileTooLarge)?;
+        let end = offset + bytes.len();
         if end > self.live.len() {
-            self.pending.push(Change::Growth(end));
+            self.pending.push(UnsyncedChange::Growth(end));
         }
         put(&mut self.live, offset, bytes);
         let start = offset / SECTOR * SECTOR;
         let end = end.next_multiple_of(SECTOR).min(self.live.len());
-        self.pending.push(Change::Sectors {
+        self.pending.push(UnsyncedChange::Sectors {
             offset: start,
             bytes: self.live[start..end].to_vec(),
         });
         Ok(())
     }
 
-    /// Cuts the file or grows it with zeros, durably and behind the process's back.
+    /// Cuts the file or grows it with zeros, durably.
     pub(super) fn resize(&mut self, length: u64) -> io::Result<()> {
         let length = in_memory(length)?;
         self.sync();
@@ -72,28 +68,28 @@ impl Contents {
 
     /// Makes all changes durable.
     pub(super) fn sync(&mut self) {
-        self.settle_with(|| true);
+        self.persist(|| true);
     }
 
-    /// Makes some of the changes durable and forgets the others.
-    pub(super) fn settle(&mut self, random: &mut SplitMix) {
-        // Not always an even chance: otherwise a large write would never survive or go whole.
+    /// Makes some of the changes durable and drops the others.
+    pub(super) fn sync_partly(&mut self, random: &mut SplitMix) {
+        // The odds vary. At even odds, a large write would never survive whole or vanish whole.
         let chance = random.below(5);
-        self.settle_with(|| random.below(4) < chance);
+        self.persist(|| random.below(4) < chance);
     }
 
-    fn settle_with(&mut self, mut keeps: impl FnMut() -> bool) {
+    fn persist(&mut self, mut survives: impl FnMut() -> bool) {
         for change in self.pending.drain(..) {
             match change {
-                Change::Sectors { offset, bytes } => {
+                UnsyncedChange::Sectors { offset, bytes } => {
                     for (at, sector) in bytes.chunks(SECTOR).enumerate() {
-                        if keeps() {
+                        if survives() {
                             put(&mut self.durable, offset + at * SECTOR, sector);
                         }
                     }
                 }
-                Change::Growth(length) => {
-                    if keeps() {
+                UnsyncedChange::Growth(length) => {
+                    if survives() {
                         self.durable.resize(length.max(self.durable.len()), 0);
                     }
                 }
@@ -101,12 +97,12 @@ impl Contents {
         }
     }
 
-    /// As they are after a power failure.
+    /// The contents after a power failure.
     pub(super) fn after_power_failure(&self, random: &mut SplitMix) -> Self {
-        let mut settled = self.clone();
-        settled.settle(random);
-        settled.live.clone_from(&settled.durable);
-        settled
+        let mut after = self.clone();
+        after.sync_partly(random);
+        after.live.clone_from(&after.durable);
+        after
     }
 }
 

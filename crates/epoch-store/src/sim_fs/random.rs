@@ -1,11 +1,11 @@
-//! Random numbers that a seed decides.
+//! Seeded random numbers.
 
 /// The SplitMix64 generator: small, fast and good enough to choose faults. Not for secrets.
 #[derive(Clone, Debug)]
 pub struct SplitMix(u64);
 
 impl SplitMix {
-    /// The generator that `seed` stands for.
+    /// A generator with this seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
@@ -30,7 +30,7 @@ impl SplitMix {
         self.below(2) == 0
     }
 
-    /// A number from 0 up to and with `most`.
+    /// A number from 0 up to and including `most`.
     pub(super) fn up_to(&mut self, most: usize) -> usize {
         let chosen = self.below((most as u64).saturating_add(1));
         usize::try_from(chosen).unwrap_or(most)

@@ -6,7 +6,7 @@ use std::path::Path;
 use epoch_core::NodeId;
 use epoch_machine::State;
 use epoch_store::snapshot::{self, SnapshotMeta, WriteSnapshotError};
-use epoch_store::{Log, LogOptions, OpenError, RealFs, WriteError};
+use epoch_store::{Log, LogOptions, LogWriteError, OpenError, RealFs};
 use openraft::Membership;
 
 use super::owner::{OwnerCheck, OwnerError};
@@ -23,7 +23,7 @@ pub(crate) enum BeginError {
     #[error(transparent)]
     Log(#[from] OpenError),
     #[error(transparent)]
-    Purge(#[from] WriteError),
+    Purge(#[from] LogWriteError),
     #[error(transparent)]
     Snapshot(#[from] WriteSnapshotError),
     #[error("the log id or the membership does not encode")]

@@ -118,7 +118,7 @@ impl LogStore {
 
     async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Log) -> Result<T, epoch_store::WriteError> + Send + 'static,
+        work: impl FnOnce(&mut Log) -> Result<T, epoch_store::LogWriteError> + Send + 'static,
     ) -> Result<T, AnyError> {
         let (done, result) = oneshot::channel();
         let job: Job = Box::new(move |log| {

@@ -53,7 +53,7 @@ use epoch_machine::{
 };
 use epoch_proto::raft::Envelope;
 use epoch_proto::raft::peer_service_server::PeerServiceServer;
-use epoch_store::recovery::{self, Places, RecoverError, Recovered, Recovery};
+use epoch_store::recovery::{self, RecoverError, Recovered, Recovery, StorePaths};
 use epoch_store::{LogOptions, codec};
 use openraft::error::Fatal;
 use openraft::{ServerState, SnapshotPolicy};
@@ -620,15 +620,15 @@ async fn recovered(
     };
     loop {
         let fresh = State::new(seed.cluster_id, seed.incarnation, GROUP);
-        let places = Places::real(folder);
+        let places = StorePaths::real(folder);
         let recovering =
             tokio::task::spawn_blocking(move || recovery::recover(&places, options, fresh));
         let found = recovering
             .await
             .map_err(|error| StartError::Core(error.to_string()))??;
         let short = match found {
-            Recovery::Whole(recovered) => return Ok(*recovered),
-            Recovery::Short(short) => short,
+            Recovery::Complete(recovered) => return Ok(*recovered),
+            Recovery::Gap(short) => short,
         };
         if seed.nodes.len() == 1 {
             return Err(StartError::Alone {

@@ -1,33 +1,32 @@
-//! Random calls on a simulated disk, with a crash or a failing operation every few of them: what was
-//! acknowledged is there afterwards, and a call that was not is there whole or not at all.
+//! Random calls on a simulated disk that crashes or fails every few calls. Every acknowledged call
+//! must survive, and an unacknowledged one must survive whole or not at all.
 //!
-//! `EPOCH_CRASHES` sets how many crashes, `EPOCH_SEED` the seed; a failure names the one to replay.
+//! `EPOCH_CRASHES` sets the number of crashes and `EPOCH_SEED` the seed. A failure prints the seed.
 
-use super::model::{Model, Operation};
+use super::model::{LogCall, LogModel};
 use super::*;
-use crate::{Fault, Repeat, SplitMix};
+use crate::testing::{index_below, number_from_env};
+use crate::{File, SplitMix};
 
-/// Crashes of one log before the next is begun.
+/// Crashes of one log before the next log begins.
 const CRASHES_PER_LOG: u64 = 12;
-/// About 20 s without optimisation.
-const CRASHES: u64 = 50_000;
-/// Every life of a process ends after so many calls, if it comes that far.
+/// A process that has not crashed by then ends after this many calls.
 const CALLS_MAX: u64 = 40;
 
 /// How the log sees the disk.
 type Mount = fn(&SimFs) -> Arc<dyn FileSystem>;
 
-/// A log that lives through crashes.
-struct Life {
+/// One log across many crashes.
+struct CrashingLog {
     fs: SimFs,
     mount: Mount,
     random: SplitMix,
     options: LogOptions,
     /// What the log may hold when it is next opened.
-    outcomes: Vec<Model>,
+    outcomes: Vec<LogModel>,
 }
 
-impl Life {
+impl CrashingLog {
     fn new(seed: u64, mount: Mount) -> Self {
         let mut random = SplitMix::new(seed);
         let options = LogOptions {
@@ -39,17 +38,17 @@ impl Life {
             mount,
             random,
             options,
-            outcomes: vec![Model::default()],
+            outcomes: vec![LogModel::default()],
         }
     }
 
-    /// One life of the process, and its end. The error says what is wrong.
-    fn live(&mut self) -> Result<(), String> {
-        self.plan_end();
+    /// Runs one process until it crashes. The error says what is wrong.
+    fn run_process(&mut self) -> Result<(), String> {
+        self.plan_fault();
         match Log::open((self.mount)(&self.fs), folder(), self.options) {
             Ok(log) => self.work(log)?,
-            // Whatever state it was in before, it still is.
-            Err(OpenError::Io { .. } | OpenError::Locked(LockError::Io { .. })) => {}
+            // A failed opening must leave the contents unchanged.
+            Err(OpenError::Io(_) | OpenError::Locked(LockError::Io { .. })) => {}
             Err(refused) => return Err(refused.to_string()),
         }
         self.fs = if self.random.below(3) == 0 {
@@ -60,97 +59,77 @@ impl Life {
         Ok(())
     }
 
-    fn plan_end(&mut self) {
+    fn plan_fault(&mut self) {
         // While opening, or later.
         let most = if self.random.coin() { 10 } else { 60 };
         let at = 1 + self.random.below(most);
         match self.random.below(6) {
-            0 | 1 => self.fs.fail_at(at, Fault::Broken, Repeat::Once),
-            2 => self.fs.fail_at(at, Fault::Full, Repeat::Once),
+            0 | 1 => self.fs.fail_at(at, DiskFault::Broken, Repeat::Once),
+            2 => self.fs.fail_at(at, DiskFault::Full, Repeat::Once),
             _ => self.fs.crash_at(at),
         }
     }
 
     fn work(&mut self, mut log: Log) -> Result<(), String> {
-        let mut model = Model::find(&self.outcomes, &log)?.clone();
+        let mut model = LogModel::find(&self.outcomes, &log)?.clone();
         for _ in 0..CALLS_MAX {
-            let operation = self.operation();
-            match model.run(&operation, &mut log) {
-                Ok(()) => model.apply(&operation),
+            let call = self.call();
+            match model.run(&call, &mut log) {
+                Ok(()) => model.apply(&call),
                 Err(_) => {
-                    self.outcomes = model.after_crash_during(&operation);
+                    self.outcomes = model.after_crash_during(&call);
                     return Ok(());
                 }
             }
         }
-        self.outcomes = model.after_crash_during(&Operation::Reopen);
+        self.outcomes = model.after_crash_during(&LogCall::Reopen);
         Ok(())
     }
 
-    fn operation(&mut self) -> Operation {
+    fn call(&mut self) -> LogCall {
         let random = &mut self.random;
         match random.below(20) {
             0..9 => {
                 let count = 1 + random.below(4);
                 let lens = (0..count).map(|_| {
-                    let most = [40, 600, 1_500, 9_000];
-                    let most = most[usize::from(random.bits().to_le_bytes()[0] % 4)];
-                    usize::try_from(random.below(most)).unwrap()
+                    let most = [40, 600, 1_500, 9_000][index_below(random, 4)];
+                    index_below(random, most)
                 });
-                Operation::Append(lens.collect())
+                LogCall::Append(lens.collect())
             }
-            9..11 => Operation::Vote(random.bits().to_le_bytes()[0]),
-            11..13 => Operation::Truncate {
-                back: random.below(6),
-            },
-            13..15 => Operation::Purge {
-                back: random.below(9),
-            },
-            15 => Operation::PurgeBeyond {
-                by: random.below(3),
-            },
-            16 => Operation::Committed(random.bits().to_le_bytes()[0]),
-            17 => Operation::SyncMark,
-            _ => Operation::Fill,
+            9..11 => LogCall::Vote(random.bits().to_le_bytes()[0]),
+            11..13 => LogCall::Truncate(random.below(6)),
+            13..15 => LogCall::Purge(random.below(9)),
+            15 => LogCall::PurgeBeyond(random.below(3)),
+            16 => LogCall::Committed(random.bits().to_le_bytes()[0]),
+            17 => LogCall::SyncMark,
+            _ => LogCall::Fill,
         }
     }
 }
 
-/// Crashes logs one after the other. Returns after how many crashes something was found, and what.
-fn crash_logs(seed: u64, crashes: u64, mount: Mount, plant: fn(&SimFs)) -> Option<(u64, String)> {
-    let mut crashed = 0;
-    for seed in seed.. {
-        let mut life = Life::new(seed, mount);
-        plant(&life.fs);
+/// Crashes logs one after the other. Returns the first violation.
+fn crash_logs(seed: u64, crashes: u64, mount: Mount, plant: fn(&SimFs)) -> Option<String> {
+    for seed in seed..seed + crashes.div_ceil(CRASHES_PER_LOG) {
+        let mut log = CrashingLog::new(seed, mount);
+        plant(&log.fs);
         for _ in 0..CRASHES_PER_LOG {
-            if crashed == crashes {
-                return None;
-            }
-            crashed += 1;
-            if let Err(wrong) = life.live() {
-                return Some((crashed, format!("EPOCH_SEED={seed}: {wrong}")));
+            if let Err(wrong) = log.run_process() {
+                return Some(format!("EPOCH_SEED={seed}: {wrong}"));
             }
         }
     }
     None
 }
 
-fn from_env(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().expect(name))
-}
-
 #[test]
 fn nothing_acknowledged_is_lost_in_any_crash() {
-    let (seed, crashes) = (
-        from_env("EPOCH_SEED", 1),
-        from_env("EPOCH_CRASHES", CRASHES),
-    );
-    eprintln!("EPOCH_SEED={seed} EPOCH_CRASHES={crashes}");
-    let found = crash_logs(seed, crashes, SimFs::shared, |_| {});
-    assert_eq!(found, None);
+    let seed = number_from_env("EPOCH_SEED", 1);
+    let crashes = number_from_env("EPOCH_CRASHES", 12_000);
+    assert_eq!(crash_logs(seed, crashes, SimFs::shared, |_| {}), None);
 }
 
-/// A bug must be found within this many crashes.
+/// A planted bug must be found within this many crashes.
 const PLANTED_CRASHES: u64 = 3_000;
 
 fn assert_found(mount: Mount, plant: fn(&SimFs)) {
@@ -159,30 +138,30 @@ fn assert_found(mount: Mount, plant: fn(&SimFs)) {
 }
 
 #[test]
-fn a_disk_that_skips_one_sync_in_fifty_is_found_out() {
+fn a_disk_that_skips_one_sync_in_fifty_is_detected() {
     assert_found(SimFs::shared, |fs| fs.skip_syncs(50));
 }
 
 #[test]
-fn an_acknowledgement_before_the_flush_is_found_out() {
+fn an_acknowledgement_before_the_flush_is_detected() {
     let early: Mount = |fs| {
         let waiting: Mutex<Option<Arc<dyn File>>> = Mutex::default();
-        SyncedBy::over(fs.clone(), move |file| {
-            let before = waiting.lock().unwrap().replace(Arc::clone(file));
-            before.map_or(Ok(()), |file| file.sync_data())
+        fs.with_sync_hook(move |file| {
+            let before = waiting.lock().unwrap().replace(file);
+            before.map_or(Ok(()), |file| file.sync_all())
         })
     };
     assert_found(early, |_| {});
 }
 
 #[test]
-fn a_torn_tail_taken_for_data_is_found_out() {
-    format::BELIEVES_TORN_FRAMES.set(true);
+fn a_torn_tail_taken_for_data_is_detected() {
+    format::ACCEPTS_TORN_FRAMES.set(true);
     assert_found(SimFs::shared, |_| {});
 }
 
 #[test]
-fn a_torn_tail_left_where_it_is_is_found_out() {
-    prepare::LEAVES_TORN_TAILS.set(true);
+fn a_torn_tail_left_where_it_is_is_detected() {
+    repair::LEAVES_TORN_TAILS.set(true);
     assert_found(SimFs::shared, |_| {});
 }

@@ -1,293 +1,156 @@
-//! Damage to whole frames and files: refused by name.
+//! Damaged frames and files are refused, with the file and offset.
 
-use super::super::format::SECTOR;
-use super::sample::{
-    SAMPLE_LENS, Sample, append_samples, assert_damaged, frame_of, frame_starts, mark,
-};
+use super::sample::*;
 use super::*;
 
 #[test]
-fn a_changed_bit_anywhere_is_refused_by_file_and_frame() {
-    let sample = Sample::filled();
-    for (number, path) in (1_u64..).zip(segments(&sample.fs)) {
-        let whole = sample.read(&path);
-        let starts = frame_starts(&whole);
-        for at in 0..*starts.last().unwrap() {
-            // Each bit of an older frame and of the last one; one in each byte of the others.
-            let start = frame_of(&starts, at);
-            let is_last_frame = start + 1_024 > *starts.last().unwrap() as u64;
-            let all_bits = (number == 1 && start == 512) || is_last_frame;
-            for bit in (0..8).filter(|bit| all_bits || *bit == at % 8) {
-                let mut bytes = whole.clone();
-                bytes[at] ^= 1 << bit;
-                let refused = sample.open_with(&path, &bytes).unwrap_err();
-                assert_damaged(refused, &path, start);
+fn a_flipped_bit_is_reported_at_its_frame() {
+    let fs = filled_sample();
+    for path in segments(&fs) {
+        let valid = fs.read(&path).unwrap();
+        for frame in frames(&valid) {
+            for at in probes(frame.clone()) {
+                let mut bytes = valid.clone();
+                bytes[at] ^= 1 << (at % 8);
+                assert_eq!(damage_at(&fs, &path, &bytes), frame.start, "byte {at}");
             }
         }
-        sample.fs.put(&path, &whole).unwrap();
     }
-    open(&sample.fs).unwrap();
+    open(&fs).unwrap();
 }
 
 #[test]
-fn a_lost_sector_before_a_good_frame_is_refused() {
-    let sample = Sample::new();
-    let path = sample.last_segment();
-    let whole = sample.read(&path);
-    let starts = frame_starts(&whole);
-    for sector in 0..starts[starts.len() - 2] / SECTOR {
-        sample.forget_mark();
-        let mut bytes = whole.clone();
-        bytes[sector * SECTOR..(sector + 1) * SECTOR].fill(0);
-        let refused = sample.open_with(&path, &bytes).unwrap_err();
-        assert_damaged(refused, &path, frame_of(&starts, sector * SECTOR));
+fn a_lost_sector_before_a_valid_frame_is_refused() {
+    let fs = sample();
+    reset_mark(&fs);
+    let (path, valid) = last_segment(&fs);
+    for frame in frames(&valid).split_last().unwrap().1 {
+        for at in frame.clone().step_by(SECTOR) {
+            let bytes = zeroed(&valid, at..at + SECTOR);
+            assert_eq!(damage_at(&fs, &path, &bytes), frame.start);
+        }
     }
 }
 
 #[test]
 fn a_torn_or_missing_frame_in_an_earlier_segment_is_refused() {
-    for sample in [Sample::new(), Sample::filled()] {
-        for number in [1, 2] {
-            let path = sample.segment(number);
-            let whole = sample.read(&path);
-            let starts = frame_starts(&whole);
-            let last = starts[starts.len() - 2];
-            let mut torn = whole.clone();
-            torn.truncate(*starts.last().unwrap() - 1);
-            assert_damaged(
-                sample.open_with(&path, &torn).unwrap_err(),
-                &path,
-                last as u64,
-            );
-            // The trace of a write after the last frame: there was none, a segment follows.
-            let end = *starts.last().unwrap();
-            let trace = [&whole[..end], &[0; 2 * SECTOR - 1], &[0x5A]].concat();
-            let refused = sample.open_with(&path, &trace).unwrap_err();
-            assert_damaged(refused, &path, end as u64);
-            // Cut between two frames, or zero from there, the segment after it tells.
-            for frame in &starts[1..starts.len() - 1] {
-                let refused = sample.open_with(&path, &whole[..*frame]).unwrap_err();
-                assert_damaged(refused, &path, *frame as u64);
-                let mut zeroed = whole.clone();
-                zeroed[*frame..].fill(0);
-                let refused = sample.open_with(&path, &zeroed).unwrap_err();
-                assert_damaged(refused, &path, *frame as u64);
+    for fs in [sample(), filled_sample()] {
+        for path in [segment(1), segment(2)] {
+            let valid = fs.read(&path).unwrap();
+            let last = frames(&valid).pop().unwrap();
+            assert_eq!(damage_at(&fs, &path, &valid[..last.end - 1]), last.start);
+            // No write can be torn here, because another segment follows.
+            let torn = [&valid[..last.end], &[0; 2 * SECTOR - 1], &[0x5A]].concat();
+            assert_eq!(damage_at(&fs, &path, &torn), last.end);
+            // The next segment's head reveals whole frames that are missing.
+            for Range { start, .. } in frames(&valid) {
+                assert_eq!(damage_at(&fs, &path, &valid[..start]), start);
+                let bytes = zeroed(&valid, start..valid.len());
+                assert_eq!(damage_at(&fs, &path, &bytes), start);
             }
-            sample.fs.put(&path, &whole).unwrap();
         }
-        open(&sample.fs).unwrap();
     }
 }
 
 #[test]
-fn a_segment_that_is_zero_or_empty_is_refused_by_name() {
-    let sample = Sample::filled();
-    for path in segments(&sample.fs) {
-        let whole = sample.read(&path);
-        for bytes in [vec![0; whole.len()], vec![0; 100], Vec::new()] {
-            assert_damaged(sample.open_with(&path, &bytes).unwrap_err(), &path, 0);
+fn a_segment_that_is_zero_misnamed_or_from_another_log_is_refused() {
+    let fs = sample();
+    for path in segments(&fs) {
+        for len in [0, 100, 4 << 10] {
+            assert_eq!(damage_at(&fs, &path, &vec![0; len]), 0);
         }
-        sample.fs.put(&path, &whole).unwrap();
     }
-    open(&sample.fs).unwrap();
+    let misnamed = fs.read(&segment(1)).unwrap();
+    assert_eq!(damage_at(&fs, &segment(2), &misnamed), 0);
+    let foreign = sample_starting_with(9).read(&segment(2)).unwrap();
+    assert_eq!(damage_at(&fs, &segment(2), &foreign), 0);
 }
 
 #[test]
 fn a_missing_file_is_refused_by_name() {
-    let sample = Sample::new();
-    let refuse_without = |path: &Path| {
-        let bytes = sample.read(path);
-        sample.fs.lose(path).unwrap();
-        let refused = open(&sample.fs).unwrap_err();
-        sample.fs.put(path, &bytes).unwrap();
-        refused
+    let without = |paths: &[PathBuf]| {
+        let fs = sample();
+        paths.iter().for_each(|path| fs.lose(path).unwrap());
+        open(&fs).unwrap_err()
     };
-    let middle = sample.segment(2);
-    let refused = refuse_without(&middle);
-    assert!(
-        matches!(&refused, OpenError::Missing { file } if *file == middle),
-        "{refused}"
-    );
-    let refused = refuse_without(&mark());
-    assert!(
-        matches!(&refused, OpenError::Missing { file } if *file == mark()),
-        "{refused}"
-    );
-    let refused = refuse_without(&sample.segment(1));
-    assert!(
-        matches!(&refused, OpenError::FirstEntry { file, expected: 0, .. } if *file == middle),
-        "{refused}"
-    );
-    let refused = refuse_without(&sample.last_segment());
-    assert!(matches!(&refused, OpenError::Short { .. }), "{refused}");
-    open(&sample.fs).unwrap();
-    for path in segments(&sample.fs) {
-        sample.fs.lose(&path).unwrap();
+    for path in [segment(2), mark()] {
+        let refused = without(std::slice::from_ref(&path));
+        assert!(matches!(refused, OpenError::Missing(file) if file == path));
     }
-    let refused = open(&sample.fs).unwrap_err();
-    assert!(matches!(&refused, OpenError::Missing { .. }), "{refused}");
+    let all = segments(&sample());
+    assert!(matches!(without(&all), OpenError::Missing(_)));
+    let refused = without(&all[..1]);
+    assert!(matches!(refused, OpenError::FirstEntry { file, expected: 0, .. } if file == all[1]));
+    let refused = without(&all[all.len() - 1..]);
+    assert!(matches!(refused, OpenError::Short { .. }), "{refused}");
 }
 
-#[test]
-fn a_segment_under_another_name_is_refused() {
-    let sample = Sample::new();
-    let first = sample.read(&sample.segment(1));
-    let refused = sample.open_with(&sample.segment(2), &first).unwrap_err();
-    assert_damaged(refused, &sample.segment(2), 0);
-}
-
-#[test]
-fn frames_of_another_log_are_refused() {
-    let sample = Sample::new();
-    let other = SimFs::new(1);
-    let mut log = open(&other).unwrap();
-    // The same in all but the bytes of the first entry.
-    log.save_vote(log_id("vote")).unwrap();
-    log.append(&[(0, Bytes::from(vec![9; SAMPLE_LENS[0]]))])
-        .unwrap();
-    append_samples(&mut log, 1);
-    let foreign = other.read(&sample.segment(2)).unwrap();
-    let refused = sample.open_with(&sample.segment(2), &foreign).unwrap_err();
-    assert_damaged(refused, &sample.segment(2), 0);
-}
-
-/// Appends a good frame behind the log's back and opens it again.
-fn reopen_with_frame(write: impl Fn(&mut Vec<u8>)) -> Result<(), OpenError> {
-    let sample = Sample::new();
-    let mut log = open(&sample.fs).unwrap();
-    log.purge_to(3, log_id("three")).unwrap();
-    let end = log.active.end;
-    let mut payload = Vec::new();
-    write(&mut payload);
-    log.active.append(&payload).unwrap();
+/// Whether the sample, purged to entry 3, reopens after `tamper` has added a frame with valid
+/// checksums. If it does not, the error must name that frame.
+fn reopens_after(tamper: impl FnOnce(&SimFs, &mut ActiveSegment)) -> bool {
+    let fs = sample();
+    let mut log = open(&fs).unwrap();
+    log.purge_to(3, purged(3).log_id).unwrap();
+    tamper(&fs, &mut log.active);
     drop(log);
-    let result = open(&sample.fs);
-    if let Err(OpenError::Damaged { file, offset, .. }) = &result {
-        assert_eq!((file, *offset), (&sample.last_segment(), end));
-    }
-    result.map(drop)
+    let Err(refused) = open(&fs) else { return true };
+    let (path, bytes) = last_segment(&fs);
+    let added = frames(&bytes).pop().unwrap().start;
+    assert_eq!(damage_at(&fs, &path, &bytes), added, "{refused}");
+    false
 }
 
 #[test]
-fn good_frames_that_do_not_fit_the_log_are_refused() {
-    let purge = |index| Purged {
-        index,
-        log_id: log_id("later"),
+fn records_that_do_not_fit_the_log_are_refused() {
+    let accepts = |put: &dyn Fn(&mut Vec<u8>)| {
+        let mut payload = Vec::new();
+        put(&mut payload);
+        reopens_after(|_, active| active.append(&payload).unwrap())
     };
-    let add = |payload: &mut Vec<u8>, first| drop(put_entries(payload, first, &entries(0..1, 3)));
-    for good in [13, 14] {
-        reopen_with_frame(|payload| put_truncate(payload, good)).unwrap();
-        reopen_with_frame(|payload| put_purge(payload, &purge(good))).unwrap();
-    }
-    reopen_with_frame(|payload| add(payload, 14)).unwrap();
-    let refused = [
-        reopen_with_frame(|payload| add(payload, 13)),
-        reopen_with_frame(|payload| add(payload, 15)),
-        reopen_with_frame(|payload| put_truncate(payload, 3)),
-        reopen_with_frame(|payload| put_truncate(payload, 15)),
-        reopen_with_frame(|payload| put_purge(payload, &purge(3))),
-        reopen_with_frame(|payload| put_purge(payload, &purge(u64::MAX))),
-        reopen_with_frame(|payload| payload.push(9)),
-    ];
-    for result in refused {
-        assert!(
-            matches!(result, Err(OpenError::Damaged { .. })),
-            "{result:?}"
-        );
-    }
+    let append = |first| accepts(&|payload| drop(put_entries(payload, first, &[entry(0, 3)])));
+    assert_eq!([13, 14, 15].map(append), [false, true, false]);
+    let truncate = |from| accepts(&|payload| put_truncate(payload, from));
+    assert_eq!([3, 13, 14, 15].map(truncate), [false, true, true, false]);
+    let purge = |index| accepts(&|payload| put_purge(payload, &purged(index)));
+    assert_eq!([3, 13, 14, u64::MAX].map(purge), [false, true, true, false]);
+    assert!(!accepts(&|payload| payload.push(9)), "an unknown tag");
 }
 
 #[test]
 fn a_head_that_does_not_restate_the_log_is_refused() {
-    let good = SegmentHead {
-        segment: 0,
-        next_index: 14,
-        vote: Some(log_id("vote")),
-        purged: None,
-        committed: None,
+    let accepts = |change: fn(&mut SegmentHead)| {
+        reopens_after(|fs, active| {
+            let mut head = SegmentHead::empty(active.number + 1, 14);
+            (head.vote, head.purged) = (Some("vote".into()), Some(purged(3)));
+            change(&mut head);
+            ActiveSegment::create(fs, folder(), &head, active.last_frame).unwrap();
+        })
     };
-    let purged = Some(Purged {
-        index: 3,
-        log_id: log_id("three"),
-    });
-    let heads = [
-        (good.clone(), true),
-        (
-            SegmentHead {
-                next_index: 13,
-                ..good.clone()
-            },
-            false,
-        ),
-        (
-            SegmentHead {
-                next_index: 15,
-                ..good.clone()
-            },
-            false,
-        ),
-        (
-            SegmentHead {
-                vote: None,
-                ..good.clone()
-            },
-            false,
-        ),
-        (SegmentHead { purged, ..good }, false),
-    ];
-    for (mut head, accepted) in heads {
-        let sample = Sample::new();
-        let log = open(&sample.fs).unwrap();
-        head.segment = log.active.number + 1;
-        let (frame, crc) = (log.active.last_frame, log.active.last_crc);
-        drop(log);
-        let added = ActiveSegment::create(&sample.fs, folder(), &head, frame, crc).unwrap();
-        match open(&sample.fs) {
-            Ok(_) => assert!(accepted, "{head:?}"),
-            Err(refused) => {
-                assert!(!accepted, "{refused}");
-                assert_damaged(refused, &added.path, 0);
-            }
-        }
-    }
+    assert!(accepts(|_| {}));
+    assert!(!accepts(|head| head.next_index = 13));
+    assert!(!accepts(|head| head.next_index = 15));
+    assert!(!accepts(|head| head.vote = None));
+    assert!(!accepts(|head| head.purged = Some(purged(4))));
 }
 
 #[test]
-fn a_newer_format_is_refused_as_such() {
-    let sample = Sample::new();
-    let path = sample.segment(1);
-    let mut bytes = sample.read(&path);
+fn a_newer_format_is_not_reported_as_damage() {
+    let fs = sample();
+    let mut bytes = fs.read(&segment(1)).unwrap();
     bytes[4] = 2;
-    let seed = crc32c::crc32c(&1_u64.to_le_bytes());
-    let crc = crc32c::crc32c_append(seed, &bytes[..28]);
+    let crc = crc32c::crc32c(&[&1_u64.to_le_bytes(), &bytes[..28]].concat());
     bytes[28..32].copy_from_slice(&crc.to_le_bytes());
-    let refused = sample.open_with(&path, &bytes).unwrap_err();
-    assert!(
-        matches!(
-            refused,
-            OpenError::Version {
-                version: 2,
-                offset: 0,
-                ..
-            }
-        ),
-        "{refused}"
-    );
+    let refused = refusal(&fs, &segment(1), &bytes);
+    assert!(matches!(refused, OpenError::Version { version: 2, .. }));
 }
 
 #[test]
 fn an_entry_damaged_while_the_log_is_open_is_not_returned() {
-    let sample = Sample::new();
-    let log = open(&sample.fs).unwrap();
-    let path = sample.segment(1);
-    let mut bytes = sample.read(&path);
-    let first_entry = frame_starts(&bytes)[2];
-    bytes[first_entry + 100] ^= 4;
-    sample.fs.overwrite(&path, 0, &bytes).unwrap();
-    let refused = log.read(0..1, u64::MAX).unwrap_err();
-    assert!(
-        matches!(&refused, ReadError::Damaged { file, index: 0, .. } if *file == path),
-        "{refused}"
-    );
-    assert_eq!(log.read(1..3, u64::MAX).unwrap().len(), 2);
+    let (fs, path) = (sample(), segment(1));
+    let log = open(&fs).unwrap();
+    let first_entry = frames(&fs.read(&path).unwrap())[2].start as u64;
+    fs.overwrite(&path, first_entry + 100, &[5]).unwrap();
+    let refused = log.reader.read(0..1, u64::MAX).unwrap_err();
+    assert!(matches!(refused, ReadError::Damaged { file, index: 0, .. } if file == path));
+    assert_eq!(log.reader.read(1..3, u64::MAX).unwrap().len(), 2);
 }

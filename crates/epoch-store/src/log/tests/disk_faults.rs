@@ -1,92 +1,84 @@
-//! A disk that fails: nothing is acknowledged from then on, and nothing acknowledged is lost.
+//! After a disk error nothing more is acknowledged, and nothing acknowledged is lost.
 
-use super::model::{Model, Operation};
+use super::model::{LogCall, LogModel};
 use super::*;
-use crate::{Fault, Repeat};
 
-/// Rolls segments, truncates over their borders, and removes some.
-fn operations() -> Vec<Operation> {
+/// Rolls segments, truncates across them, and removes some.
+fn calls() -> Vec<LogCall> {
     vec![
-        Operation::Vote(3),
-        Operation::Append(vec![600, 600]),
-        Operation::Fill,
-        Operation::Committed(1),
-        Operation::Append(vec![1_500]),
-        Operation::Append(vec![900, 10]),
-        Operation::SyncMark,
-        Operation::Truncate { back: 2 },
-        Operation::Vote(200),
-        Operation::Fill,
-        Operation::Append(vec![1_100, 1_100]),
-        Operation::Purge { back: 1 },
-        Operation::Append(vec![1_400]),
-        Operation::PurgeBeyond { by: 2 },
-        Operation::Append(vec![5]),
+        LogCall::Vote(3),
+        LogCall::Append(vec![600, 600]),
+        LogCall::Fill,
+        LogCall::Committed(1),
+        LogCall::Append(vec![1_500]),
+        LogCall::Append(vec![900, 10]),
+        LogCall::SyncMark,
+        LogCall::Truncate(2),
+        LogCall::Vote(200),
+        LogCall::Fill,
+        LogCall::Append(vec![1_100, 1_100]),
+        LogCall::Purge(1),
+        LogCall::Append(vec![1_400]),
+        LogCall::PurgeBeyond(2),
+        LogCall::Append(vec![5]),
     ]
 }
 
-/// Runs until an operation fails. Returns what the log may hold then.
-fn run(fs: &SimFs) -> Vec<Model> {
-    let mut model = Model::default();
+/// Runs until a call fails. Returns what the log may hold then.
+fn run(fs: &SimFs) -> Vec<LogModel> {
+    let mut model = LogModel::default();
     let Ok(mut log) = open(fs) else {
         return vec![model];
     };
-    for operation in operations() {
+    for call in calls() {
         let reader = log.reader();
         let seen_before = (reader.first_index(), reader.last_index());
-        match model.run(&operation, &mut log) {
-            Ok(()) => model.apply(&operation),
-            // Poisons nothing: the log goes on with a mark that lags more.
-            Err(WriteError::Io { .. }) if matches!(operation, Operation::SyncMark) => {
-                return model.after_crash_during(&operation);
+        match model.run(&call, &mut log) {
+            Ok(()) => model.apply(&call),
+            // This does not poison the log: the file `synced` only lags more.
+            Err(LogWriteError::Io(_)) if matches!(call, LogCall::SyncMark) => {
+                return model.after_crash_during(&call);
             }
-            Err(WriteError::Io { .. }) => {
-                // A purge that failed to give back space is on the disk, and may be seen.
-                if !matches!(
-                    operation,
-                    Operation::Purge { .. } | Operation::PurgeBeyond { .. }
-                ) {
+            Err(LogWriteError::Io(_)) => {
+                // A purge that failed only in removing a segment is durable, and may be visible.
+                if !matches!(call, LogCall::Purge(_) | LogCall::PurgeBeyond(_)) {
                     assert_eq!((reader.first_index(), reader.last_index()), seen_before);
                 }
                 assert_poisoned(&mut log, model.next());
-                return model.after_crash_during(&operation);
+                return model.after_crash_during(&call);
             }
-            Err(other) => panic!("{operation:?}: {other}"),
+            Err(other) => panic!("{call:?}: {other}"),
         }
     }
-    model.after_crash_during(&Operation::Reopen)
+    model.after_crash_during(&LogCall::Reopen)
 }
 
 fn assert_poisoned(log: &mut Log, next: u64) {
     let results = [
         log.append(&entries(next..next + 1, 5)).map(drop),
-        log.save_vote(log_id("later")),
+        log.save_vote("later".into()),
         log.truncate_from(next),
         log.truncate_from(next.saturating_sub(1)),
-        log.purge_to(next + 9, log_id("later")),
-        log.save_committed(log_id("later")),
+        log.purge_to(next + 9, "later".into()),
+        log.save_committed("later".into()),
     ];
-    for result in results {
-        // An index may be out of order by now; what matters is that nothing is accepted.
-        assert!(result.is_err());
-    }
-    assert!(matches!(
-        log.save_vote(log_id("later")),
-        Err(WriteError::Poisoned)
-    ));
-    assert!(matches!(log.read(0..next, 1), Err(ReadError::Poisoned)));
+    // A call may also be refused for its index. What matters is that none is accepted.
+    assert!(results.iter().all(Result::is_err));
+    assert!(matches!(results[1], Err(LogWriteError::Poisoned)));
+    let read = log.reader.read(0..next, 1);
+    assert!(matches!(read, Err(ReadError::Poisoned)));
 }
 
 /// Opens the log and checks that it holds one of these; returns which.
-fn check(fs: &SimFs, allowed: &[Model], case: &str) -> Model {
+fn check(fs: &SimFs, allowed: &[LogModel], case: &str) -> LogModel {
     let log = open(fs).unwrap_or_else(|refused| panic!("{case}: {refused}"));
-    let found = Model::find(allowed, &log).unwrap_or_else(|wrong| panic!("{case}: {wrong}"));
+    let found = LogModel::find(allowed, &log).unwrap_or_else(|wrong| panic!("{case}: {wrong}"));
     found.clone()
 }
 
 #[test]
 fn a_failure_at_any_disk_operation_poisons_the_log_and_loses_nothing_acknowledged() {
-    for fault in [Fault::Full, Fault::Broken] {
+    for fault in [DiskFault::Full, DiskFault::Broken] {
         for repeat in [Repeat::Once, Repeat::Forever] {
             let mut count = 1;
             loop {
@@ -98,7 +90,7 @@ fn a_failure_at_any_disk_operation_poisons_the_log_and_loses_nothing_acknowledge
                     break;
                 }
                 check(&fs.restart(count), &allowed, &case);
-                // What the next process has seen is there after a power failure too.
+                // What the next process has read must also survive a power failure.
                 let fs = fs.restart_process();
                 let seen = check(&fs, &allowed, &case);
                 check(&fs.restart(count), &[seen], &case);
@@ -110,13 +102,12 @@ fn a_failure_at_any_disk_operation_poisons_the_log_and_loses_nothing_acknowledge
 }
 
 #[test]
-fn a_failure_while_opening_can_be_followed_by_a_good_opening() {
-    let fs = SimFs::new(1);
-    let mut log = open(&fs).unwrap();
+fn a_log_opens_again_after_a_disk_error_during_opening() {
+    let (fs, mut log) = new_log();
     log.append(&entries(0..6, 700)).unwrap();
     log.append(&entries(6..9, 700)).unwrap();
     drop(log);
-    // A torn tail to take back, and a file to remove.
+    // A torn tail to discard, and a file to remove.
     let torn = segments(&fs).pop().unwrap();
     let mut bytes = fs.read(&torn).unwrap();
     bytes.extend_from_slice(&[7; 100]);
@@ -124,10 +115,10 @@ fn a_failure_while_opening_can_be_followed_by_a_good_opening() {
     loop {
         fs.put(&torn, &bytes).unwrap();
         fs.put(&torn.with_extension("tmp"), b"").unwrap();
-        fs.fail_at(count, Fault::Broken, Repeat::Once);
+        fs.fail_at(count, DiskFault::Broken, Repeat::Once);
         match open(&fs) {
             Ok(_) => break,
-            Err(OpenError::Io { .. }) => count += 1,
+            Err(OpenError::Io(_)) => count += 1,
             Err(other) => panic!("{other}"),
         }
         assert_eq!(all(&open(&fs).unwrap()), entries(0..9, 700));
@@ -136,7 +127,7 @@ fn a_failure_while_opening_can_be_followed_by_a_good_opening() {
 }
 
 #[test]
-fn a_torn_write_taken_back_without_being_synced_does_not_come_back() {
+fn a_torn_write_does_not_return_after_its_zeroing_failed_to_sync() {
     for seed in 0..100 {
         let fs = SimFs::new(seed);
         let mut log = open(&fs).unwrap();
@@ -145,15 +136,15 @@ fn a_torn_write_taken_back_without_being_synced_does_not_come_back() {
         fs.crash_at(2);
         log.append(&entries(1..2, 2_000)).unwrap_err();
         let fs = fs.restart(seed);
-        if inspect(&fs, folder()).unwrap().0.torn_tail.is_none() {
+        if torn_tail(&fs).is_none() {
             continue;
         }
-        // Rewriting the last frame, taking back the torn one in two writes, and syncing both.
-        fs.fail_at(4, Fault::Broken, Repeat::Once);
+        // Opening rewrites the last frame, zeroes the torn one in two writes, then syncs.
+        fs.fail_at(4, DiskFault::Broken, Repeat::Once);
         open(&fs).unwrap_err();
         // The next process reads zeros there.
         let fs = fs.restart_process();
-        assert_eq!(inspect(&fs, folder()).unwrap().0.torn_tail, None);
+        assert_eq!(torn_tail(&fs), None);
         let mut log = open(&fs).unwrap();
         log.append(&entries(1..2, 5)).unwrap();
         let log = open(&fs.restart(seed)).unwrap();

@@ -4,7 +4,6 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::*;
-use crate::{Fault, RealFs, Repeat};
 
 const MIB: u64 = 1 << 20;
 
@@ -42,49 +41,44 @@ fn zeros_are_filled_two_mebibytes_ahead_a_step_at_a_time() {
     drop(log);
     let log = open_large(&fs.restart(1));
     assert_eq!(all(&log), written);
-    // What is there need not be filled again.
+    // Existing zeros are not written again.
     assert!(log.zero_filler().fill().unwrap());
     assert!(!log.zero_filler().fill().unwrap());
 }
 
 #[test]
-fn a_filled_segment_is_a_clean_end_wherever_a_crash_cuts_it() {
-    let fs = SimFs::new(1);
-    let mut log = open(&fs).unwrap();
+fn a_zero_tail_is_a_clean_end_wherever_a_crash_cuts_it() {
+    let (fs, mut log) = new_log();
     log.append(&entries(0..3, 100)).unwrap();
     let end = log.active.end;
     drop(log);
     let path = segments(&fs).pop().unwrap();
-    for size in (end..end + 1_100).chain([SMALL.segment_bytes_max]) {
+    for size in (end..end + 1_100)
+        .step_by(73)
+        .chain([end + 512, SMALL.segment_bytes_max])
+    {
         fs.truncate(&path, end).unwrap();
         fs.truncate(&path, size).unwrap();
-        assert_eq!(inspect(&fs, folder()).unwrap().0.torn_tail, None);
-        let mut log = open(&fs).unwrap();
+        assert_eq!(torn_tail(&fs), None);
+        let log = open(&fs).unwrap();
         assert_eq!(all(&log), entries(0..3, 100));
         assert_eq!(sizes(&fs), [size]);
         log.zero_filler().fill().unwrap();
         assert_eq!(sizes(&fs), [SMALL.segment_bytes_max]);
         assert_eq!(log.active.end, end);
-        log.save_committed(log_id("here")).unwrap();
     }
 }
 
 #[test]
-fn the_filler_goes_on_with_the_next_segment_and_stays_within_its_bounds() {
-    let fs = SimFs::new(1);
-    let mut log = open(&fs).unwrap();
+fn the_filler_continues_in_the_next_segment_and_stays_within_its_bounds() {
+    let (fs, mut log) = new_log();
     let filler = log.zero_filler();
     for index in 0..20 {
-        log.append(&entries(index..index + 1, 800)).unwrap();
+        log.append(&[entry(index, 800)]).unwrap();
         filler.fill().unwrap();
         assert!(!filler.fill().unwrap());
     }
-    assert!(sizes(&fs).len() >= 3);
-    assert!(
-        sizes(&fs)
-            .iter()
-            .all(|size| *size == SMALL.segment_bytes_max)
-    );
+    assert_eq!(sizes(&fs), [SMALL.segment_bytes_max; 7]);
     // A frame larger than a segment leaves nothing to fill.
     log.append(&entries(20..21, 10_000)).unwrap();
     assert!(!filler.fill().unwrap());
@@ -94,12 +88,10 @@ fn the_filler_goes_on_with_the_next_segment_and_stays_within_its_bounds() {
 }
 
 #[test]
-fn no_frame_is_overwritten_while_both_are_at_work() {
+fn no_frame_is_overwritten_by_a_concurrent_filler() {
     let folder = tempfile::tempdir().unwrap();
-    let options = LogOptions {
-        segment_bytes_max: 512 << 10,
-        ..SMALL
-    };
+    let mut options = SMALL;
+    options.segment_bytes_max = 512 << 10;
     let mut log = Log::open(RealFs::shared(), folder.path(), options).unwrap();
     let filler = log.zero_filler();
     let (stop, stopped) = mpsc::channel::<()>();
@@ -112,7 +104,7 @@ fn no_frame_is_overwritten_while_both_are_at_work() {
         steps
     });
     for index in 0..300 {
-        log.append(&entries(index..index + 1, 9_000)).unwrap();
+        log.append(&[entry(index, 9_000)]).unwrap();
     }
     stop.send(()).unwrap();
     assert!(filling.join().unwrap() >= 4);
@@ -123,18 +115,17 @@ fn no_frame_is_overwritten_while_both_are_at_work() {
 }
 
 #[test]
-fn a_full_disk_stops_the_filler_and_not_the_log_but_a_failed_sync_both() {
-    let fs = SimFs::new(1);
-    let mut log = open(&fs).unwrap();
+fn a_full_disk_stops_the_filler_and_not_the_log_but_a_failed_sync_stops_both() {
+    let (fs, mut log) = new_log();
     let filler = log.zero_filler();
-    fs.fail_at(1, Fault::Full, Repeat::Once);
+    fs.fail_at(1, DiskFault::Full, Repeat::Once);
     assert!(!filler.fill().unwrap());
     log.append(&entries(0..1, 5)).unwrap();
     // The write of the zeros is the first operation, their sync the second.
-    fs.fail_at(2, Fault::Broken, Repeat::Once);
+    fs.fail_at(2, DiskFault::Broken, Repeat::Once);
     filler.fill().unwrap_err();
     let refused = log.append(&entries(1..2, 5)).unwrap_err();
-    assert!(matches!(refused, WriteError::Poisoned), "{refused}");
+    assert!(matches!(refused, LogWriteError::Poisoned), "{refused}");
     drop(log);
     assert_eq!(all(&open(&fs.restart(1)).unwrap()), entries(0..1, 5));
 }

@@ -1,4 +1,4 @@
-//! The log against a model that is a plain vector.
+//! Compares the log with a model that keeps its entries in a vector.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -6,38 +6,33 @@ use proptest::prelude::*;
 use super::*;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Model {
+pub(super) struct LogModel {
     pub(super) entries: Vec<(u64, Bytes)>,
     pub(super) purged: Option<Purged>,
     pub(super) vote: Option<Bytes>,
     pub(super) committed: Option<Bytes>,
-    /// What is left on reopening of `committed`.
+    /// The value of `committed` after reopening.
     committed_on_disk: Option<Bytes>,
 }
 
-/// One call. Indices are relative to the log's end, so that most calls have work to do.
+/// One call. Indices count back, or forward, from the log's end, so that most calls have an effect.
 #[derive(Clone, Debug)]
-pub(super) enum Operation {
+pub(super) enum LogCall {
+    /// Entries of these lengths.
     Append(Vec<usize>),
     Vote(u8),
-    Truncate {
-        back: u64,
-    },
-    Purge {
-        back: u64,
-    },
-    PurgeBeyond {
-        by: u64,
-    },
+    Truncate(u64),
+    Purge(u64),
+    PurgeBeyond(u64),
     Committed(u8),
-    /// A step of the filler.
+    /// A step of the zero filler.
     Fill,
-    /// Making the side file `synced` durable.
+    /// A sync of the file `synced`.
     SyncMark,
     Reopen,
 }
 
-impl Model {
+impl LogModel {
     pub(super) fn next(&self) -> u64 {
         let after_purge = self.purged.as_ref().map_or(0, |purged| purged.index + 1);
         self.entries
@@ -51,49 +46,42 @@ impl Model {
             .map_or(self.next(), |(index, _)| *index)
     }
 
-    /// What the log should hold after `operation`; a flush takes the committed mark along.
-    pub(super) fn apply(&mut self, operation: &Operation) {
+    /// What the log should hold after `call`; a flush also writes the committed mark.
+    pub(super) fn apply(&mut self, call: &LogCall) {
         let next = self.next();
-        match operation {
-            Operation::Append(lens) => {
+        match call {
+            LogCall::Append(lens) => {
                 let added = (next..).zip(lens).map(|(index, len)| entry(index, *len));
                 self.entries.extend(added);
                 self.flushed(!lens.is_empty());
             }
-            Operation::Vote(vote) => {
+            LogCall::Vote(vote) => {
                 self.vote = Some(Bytes::from(vec![*vote; usize::from(*vote)]));
                 self.flushed(true);
             }
-            Operation::Truncate { back } => {
+            LogCall::Truncate(back) => {
                 let from = next.saturating_sub(*back).max(self.first());
                 self.entries.retain(|(index, _)| *index < from);
                 self.flushed(from < next);
             }
-            Operation::Purge { back } => {
+            LogCall::Purge(back) => {
                 if let Some(index) = next.checked_sub(back + 1) {
                     self.purge(index);
                 }
             }
-            Operation::PurgeBeyond { by } => self.purge(next + by),
-            Operation::Committed(committed) => {
+            LogCall::PurgeBeyond(by) => self.purge(next + by),
+            LogCall::Committed(committed) => {
                 self.committed = Some(Bytes::from(vec![*committed]));
             }
-            Operation::Fill | Operation::SyncMark => {}
-            Operation::Reopen => self.committed = self.committed_on_disk.clone(),
+            LogCall::Fill | LogCall::SyncMark => {}
+            LogCall::Reopen => self.committed = self.committed_on_disk.clone(),
         }
     }
 
     fn purge(&mut self, index: u64) {
-        if self
-            .purged
-            .as_ref()
-            .is_none_or(|purged| index > purged.index)
-        {
+        if self.purged.as_ref().map(|purged| purged.index) < Some(index) {
             self.entries.retain(|(at, _)| *at > index);
-            self.purged = Some(Purged {
-                index,
-                log_id: purge_id(index),
-            });
+            self.purged = Some(purged(index));
             self.flushed(true);
         }
     }
@@ -104,16 +92,16 @@ impl Model {
         }
     }
 
-    /// What a crash during `operation` may leave: nothing of it, all of it, or nothing but a new
-    /// segment's head, which takes the committed mark along.
-    pub(super) fn after_crash_during(&self, operation: &Operation) -> Vec<Self> {
+    /// What a crash during `call` may leave: nothing of it, all of it, or only a new segment's
+    /// head, which includes the committed mark.
+    pub(super) fn after_crash_during(&self, call: &LogCall) -> Vec<Self> {
         let mut after = self.clone();
-        after.apply(operation);
+        after.apply(call);
         let mut rolled = self.clone();
         rolled.flushed(true);
         let mut outcomes = vec![self.clone(), rolled, after];
         for outcome in &mut outcomes {
-            outcome.apply(&Operation::Reopen);
+            outcome.apply(&LogCall::Reopen);
         }
         outcomes.dedup();
         outcomes
@@ -130,57 +118,56 @@ impl Model {
         })
     }
 
-    /// Runs `operation` on the log; `self` is the state before it.
-    pub(super) fn run(&self, operation: &Operation, log: &mut Log) -> Result<(), WriteError> {
+    /// Runs `call` on the log; `self` is the state before it.
+    pub(super) fn run(&self, call: &LogCall, log: &mut Log) -> Result<(), LogWriteError> {
         let next = self.next();
-        match operation {
-            Operation::Append(lens) => {
+        match call {
+            LogCall::Append(lens) => {
                 let added = (next..).zip(lens).map(|(index, len)| entry(index, *len));
                 log.append(&added.collect::<Vec<_>>()).map(drop)
             }
-            Operation::Vote(vote) => log.save_vote(Bytes::from(vec![*vote; usize::from(*vote)])),
-            Operation::Truncate { back } => {
+            LogCall::Vote(vote) => log.save_vote(Bytes::from(vec![*vote; usize::from(*vote)])),
+            LogCall::Truncate(back) => {
                 log.truncate_from(next.saturating_sub(*back).max(self.first()))
             }
-            Operation::Purge { back } => match next.checked_sub(back + 1) {
-                Some(index) => log.purge_to(index, purge_id(index)),
+            LogCall::Purge(back) => match next.checked_sub(back + 1) {
+                Some(index) => log.purge_to(index, purged(index).log_id),
                 None => Ok(()),
             },
-            Operation::PurgeBeyond { by } => log.purge_to(next + by, purge_id(next + by)),
-            Operation::Committed(committed) => log.save_committed(Bytes::from(vec![*committed])),
-            Operation::Fill => log.zero_filler().fill().map(drop).map_err(io_error),
-            Operation::SyncMark => log.mark_syncer().sync().map_err(io_error),
-            Operation::Reopen => Ok(()),
+            LogCall::PurgeBeyond(by) => log.purge_to(next + by, purged(next + by).log_id),
+            LogCall::Committed(committed) => log.save_committed(Bytes::from(vec![*committed])),
+            LogCall::Fill => Ok(log.filler.fill().map(drop).during("fill", folder())?),
+            LogCall::SyncMark => Ok(log.mark_syncer().sync().during("sync", folder())?),
+            LogCall::Reopen => Ok(()),
         }
     }
 
-    /// In what the log differs from the model, if it does.
+    /// How the log differs from the model, if it does.
     pub(super) fn difference(&self, log: &Log) -> Option<&'static str> {
         let first = self.entries.first().map(|(index, _)| *index);
         let last = self.entries.last().map(|(index, _)| *index);
-        let bytes_since = |from: u64| {
+        let probes = [
+            0,
+            self.first(),
+            self.first().midpoint(self.next()),
+            self.next(),
+        ];
+        let counts_bytes_since = |from: u64| {
             let since = self.entries.iter().filter(|(index, _)| *index >= from);
-            since.map(|(_, payload)| payload.len() as u64).sum::<u64>()
+            log.reader.bytes_since(from)
+                == since.map(|(_, payload)| payload.len() as u64).sum::<u64>()
         };
-        if log.read(0..u64::MAX, u64::MAX).ok().as_ref() != Some(&self.entries) {
+        if log.reader.read(0..u64::MAX, u64::MAX).ok().as_ref() != Some(&self.entries) {
             Some("entries")
-        } else if (log.first_index(), log.last_index()) != (first, last) {
+        } else if (log.reader.first_index(), log.last_index()) != (first, last) {
             Some("first or last index")
         } else if log.purged() != self.purged {
             Some("purge point")
         } else if log.vote() != self.vote {
             Some("vote")
         } else if log.committed() != self.committed {
-            Some("committed mark")
-        } else if [
-            0,
-            self.first(),
-            (self.first() + self.next()) / 2,
-            self.next(),
-        ]
-        .into_iter()
-        .any(|from| log.bytes_since(from) != bytes_since(from))
-        {
+            Some("committed")
+        } else if !probes.into_iter().all(counts_bytes_since) {
             Some("bytes since an index")
         } else {
             None
@@ -188,79 +175,59 @@ impl Model {
     }
 }
 
-fn io_error(source: std::io::Error) -> WriteError {
-    WriteError::Io {
-        step: "sync",
-        path: PathBuf::new(),
-        source,
-    }
-}
-
-fn purge_id(index: u64) -> Bytes {
-    Bytes::copy_from_slice(&index.to_be_bytes())
-}
-
-fn operation() -> impl Strategy<Value = Operation> {
+fn call() -> impl Strategy<Value = LogCall> {
     prop_oneof![
-        6 => vec(prop_oneof![0..40_usize, 300..1_500_usize], 0..5).prop_map(Operation::Append),
-        1 => any::<u8>().prop_map(Operation::Vote),
-        1 => (0..6_u64).prop_map(|back| Operation::Truncate { back }),
-        1 => (0..12_u64).prop_map(|back| Operation::Purge { back }),
-        1 => (0..3_u64).prop_map(|by| Operation::PurgeBeyond { by }),
-        1 => any::<u8>().prop_map(Operation::Committed),
-        1 => Just(Operation::Fill),
-        1 => Just(Operation::Reopen),
+        6 => vec(prop_oneof![0..40_usize, 300..1_500_usize], 0..5).prop_map(LogCall::Append),
+        1 => any::<u8>().prop_map(LogCall::Vote),
+        1 => (0..6_u64).prop_map(LogCall::Truncate),
+        1 => (0..12_u64).prop_map(LogCall::Purge),
+        1 => (0..3_u64).prop_map(LogCall::PurgeBeyond),
+        1 => any::<u8>().prop_map(LogCall::Committed),
+        1 => Just(LogCall::Fill),
+        1 => Just(LogCall::Reopen),
     ]
 }
 
 proptest! {
     #[test]
-    fn any_sequence_of_calls_leaves_what_the_model_says(operations in vec(operation(), 1..60)) {
-        let fs = SimFs::new(1);
-        let mut log = open(&fs).unwrap();
-        let mut model = Model::default();
-        for operation in &operations {
-            model.run(operation, &mut log).unwrap();
-            model.apply(operation);
-            if matches!(operation, Operation::Reopen) {
+    fn any_sequence_of_calls_matches_the_model(calls in vec(call(), 1..60)) {
+        let (fs, mut log) = new_log();
+        let mut model = LogModel::default();
+        for call in &calls {
+            model.run(call, &mut log).unwrap();
+            model.apply(call);
+            if matches!(call, LogCall::Reopen) {
                 drop(log);
                 log = open(&fs).unwrap();
             }
-            prop_assert_eq!(model.difference(&log), None, "after {:?}", operation);
+            prop_assert_eq!(model.difference(&log), None, "after {:?}", call);
         }
     }
 }
 
+/// Runs `calls` on a new log and on the model.
+pub(super) fn run_all(calls: &[LogCall]) -> (SimFs, Log, LogModel) {
+    let ((fs, mut log), mut model) = (new_log(), LogModel::default());
+    for call in calls {
+        model.run(call, &mut log).unwrap();
+        model.apply(call);
+    }
+    (fs, log, model)
+}
+
 #[test]
 fn the_model_finds_each_kind_of_difference() {
-    let fs = SimFs::new(1);
-    let mut log = open(&fs).unwrap();
-    let mut model = Model::default();
-    let operations = [
-        Operation::Append(vec![5; 4]),
-        Operation::Purge { back: 2 },
-        Operation::Vote(1),
-        Operation::Committed(1),
-    ];
-    for operation in &operations {
-        model.run(operation, &mut log).unwrap();
-        model.apply(operation);
-    }
+    use LogCall::{Append, Committed, Purge, Vote};
+    let (_, log, model) = run_all(&[Append(vec![5; 4]), Purge(2), Vote(1), Committed(1)]);
     assert_eq!(model.difference(&log), None);
-    let plant = |change: fn(&mut Model)| {
+    let plant = |change: fn(&mut LogModel)| {
         let mut wrong = model.clone();
         change(&mut wrong);
         wrong.difference(&log)
     };
     assert_eq!(plant(|model| drop(model.entries.pop())), Some("entries"));
-    assert_eq!(
-        plant(|model| model.entries[0].1 = Bytes::new()),
-        Some("entries")
-    );
+    assert_eq!(plant(|model| model.entries[0].1.clear()), Some("entries"));
     assert_eq!(plant(|model| model.purged = None), Some("purge point"));
     assert_eq!(plant(|model| model.vote = None), Some("vote"));
-    assert_eq!(
-        plant(|model| model.committed = None),
-        Some("committed mark")
-    );
+    assert_eq!(plant(|model| model.committed = None), Some("committed"));
 }

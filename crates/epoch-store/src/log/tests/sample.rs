@@ -1,98 +1,96 @@
-//! A log with several segments, to be damaged.
+//! A log of several segments, for tests that damage it.
 
 use super::super::mark::MARK_NAME;
 use super::*;
 
-/// A log of several segments, and how its files look.
-pub(super) struct Sample {
-    pub(super) fs: SimFs,
+/// Entries of these lengths alternate, which gives frames of two sectors and of one.
+const SAMPLE_LENS: [usize; 2] = [860, 50];
+
+/// A vote and entries 0 to 13, in at least three segments.
+pub(super) fn sample() -> SimFs {
+    sample_starting_with(1)
 }
 
-impl Sample {
-    /// Frames of one and of several sectors, in at least three segments.
-    pub(super) fn new() -> Self {
-        let fs = SimFs::new(1);
-        let mut log = open(&fs).unwrap();
-        log.save_vote(log_id("vote")).unwrap();
-        append_samples(&mut log, 0);
-        assert!(segments(&fs).len() >= 3);
-        Self { fs }
+/// The sample, with a first entry made of `byte`.
+pub(super) fn sample_starting_with(byte: u8) -> SimFs {
+    let (fs, mut log) = new_log();
+    log.save_vote("vote".into()).unwrap();
+    log.append(&[(0, vec![byte; SAMPLE_LENS[0]].into())])
+        .unwrap();
+    for index in 1..14 {
+        let len = SAMPLE_LENS[usize::from(index % 2 == 1)];
+        log.append(&[entry(index, len)]).unwrap();
     }
+    assert!(segments(&fs).len() >= 3);
+    fs
+}
 
-    /// The same with every segment filled with zeros to its end.
-    pub(super) fn filled() -> Self {
-        let sample = Self::new();
-        for path in segments(&sample.fs) {
-            sample.fs.truncate(&path, SMALL.segment_bytes_max).unwrap();
-        }
-        sample
+/// The sample, with every segment filled with zeros to its full size.
+pub(super) fn filled_sample() -> SimFs {
+    let fs = sample();
+    for path in segments(&fs) {
+        fs.truncate(&path, SMALL.segment_bytes_max).unwrap();
     }
+    fs
+}
 
-    pub(super) fn segment(&self, number: u64) -> PathBuf {
-        segment::segment_path(folder(), number)
-    }
-
-    pub(super) fn last_segment(&self) -> PathBuf {
-        segments(&self.fs).pop().unwrap()
-    }
-
-    pub(super) fn read(&self, path: &Path) -> Vec<u8> {
-        self.fs.read(path).unwrap()
-    }
-
-    /// Opens the log with these bytes in place of a file. Inspecting it says the same first.
-    pub(super) fn open_with(&self, path: &Path, bytes: &[u8]) -> Result<Log, OpenError> {
-        self.fs.put(path, bytes).unwrap();
-        let inspected = inspect(&self.fs, folder()).map(drop);
-        let opened = open(&self.fs);
-        let message = |refused: &OpenError| refused.to_string();
-        let refused = opened.as_ref().err().map(message);
-        assert_eq!(inspected.as_ref().err().map(message), refused);
-        opened
-    }
-
-    /// As if nothing had been synced, so that only the segments tell.
-    pub(super) fn forget_mark(&self) {
-        let _forgotten = self.fs.lose(&mark());
-        drop(SyncedMark::create(&self.fs, folder()).unwrap());
-    }
+/// The last segment's path and bytes.
+pub(super) fn last_segment(fs: &SimFs) -> (PathBuf, Vec<u8>) {
+    let path = segments(fs).pop().unwrap();
+    let bytes = fs.read(&path).unwrap();
+    (path, bytes)
 }
 
 pub(super) fn mark() -> PathBuf {
     folder().join(MARK_NAME)
 }
 
-/// Frames of two sectors and of one, by turns.
-pub(super) const SAMPLE_LENS: [usize; 2] = [860, 50];
+/// Resets the file `synced`, so that only the segments can reveal damage.
+pub(super) fn reset_mark(fs: &SimFs) {
+    SyncedMark::create(fs, folder()).unwrap();
+}
 
-/// Appends entries from `from` to 13, each in a frame of its own.
-pub(super) fn append_samples(log: &mut Log, from: u64) {
-    for index in from..14 {
-        let len = SAMPLE_LENS[usize::from(index % 2 == 1)];
-        log.append(&entries(index..index + 1, len)).unwrap();
+/// Why the log is refused while `path` holds `bytes`. Checks that `inspect` gives the same error and
+/// that the file stays unchanged, then restores the file.
+pub(super) fn refusal(fs: &SimFs, path: &Path, bytes: &[u8]) -> OpenError {
+    let original = fs.read(path).unwrap();
+    fs.put(path, bytes).unwrap();
+    let inspected = inspect(fs, folder()).unwrap_err();
+    let refused = open(fs).unwrap_err();
+    assert_eq!(inspected.to_string(), refused.to_string());
+    assert!(fs.read(path).unwrap() == bytes, "the file was changed");
+    fs.put(path, &original).unwrap();
+    refused
+}
+
+/// The offset at which the log is reported as damaged while `path` holds `bytes`.
+pub(super) fn damage_at(fs: &SimFs, path: &Path, bytes: &[u8]) -> usize {
+    match refusal(fs, path, bytes) {
+        OpenError::Damaged { file, offset, .. } if file == path => offset.try_into().unwrap(),
+        other => panic!("not reported as damage of {}: {other}", path.display()),
     }
 }
 
-pub(super) fn assert_damaged(refused: OpenError, path: &Path, at: u64) {
-    match refused {
-        OpenError::Damaged { file, offset, .. } => assert_eq!((file.as_path(), offset), (path, at)),
-        other => panic!("not named as damage: {other}"),
-    }
-}
-
-/// Where the frames of a segment begin, and their end, from the lengths in their headers.
-pub(super) fn frame_starts(bytes: &[u8]) -> Vec<usize> {
-    let mut starts = vec![0];
-    let mut at = 0;
+/// The byte ranges of a segment's frames, from the lengths in their headers.
+pub(super) fn frames(bytes: &[u8]) -> Vec<Range<usize>> {
+    let (mut frames, mut at) = (Vec::new(), 0);
     while bytes.get(at).is_some_and(|byte| *byte != 0) {
         let len = u32::from_le_bytes(bytes[at + 16..at + 20].try_into().unwrap());
-        at += format::frame_bytes(len.try_into().unwrap());
-        starts.push(at);
+        let end = at + format::frame_bytes(len as usize);
+        frames.push(at..end);
+        at = end;
     }
-    starts
+    frames
 }
 
-/// The frame that a byte lies in.
-pub(super) fn frame_of(starts: &[usize], at: usize) -> u64 {
-    *starts.iter().rev().find(|start| **start <= at).unwrap() as u64
+/// Offsets in `range` worth testing: the header fields and the end byte of each sector, and a sample
+/// of the rest. The tests of `format` flip every bit of a frame.
+pub(super) fn probes(range: Range<usize>) -> impl Iterator<Item = usize> {
+    range.filter(|at| matches!(at % SECTOR, 0..=33 | 510..) || at % 37 == 0)
+}
+
+pub(super) fn zeroed(bytes: &[u8], range: Range<usize>) -> Vec<u8> {
+    let mut bytes = bytes.to_vec();
+    bytes[range].fill(0);
+    bytes
 }

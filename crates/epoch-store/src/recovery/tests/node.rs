@@ -1,377 +1,307 @@
-//! A node that runs until its disk dies, over and over.
+//! One node's storage through many crashes, with the checks that each start must pass.
 
+use std::fmt::Debug;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use epoch_machine::{Changes, State};
 
-use super::LOG_OPTIONS;
-use super::model::{Model, meta};
+use super::model::{CommittedLog, meta};
+use super::{LOG_OPTIONS, complete, paths};
 use crate::checkpoint::{Base, Saved};
-use crate::codec::decode_batch;
-use crate::recovery::{Places, Recovered, Recovery, Source, recover};
-use crate::testing::{apply_batch, copy_folder, damage_folder, fresh_state, memory_folder};
+use crate::recovery::{Recovered, StateSource, recover};
+use crate::testing::{copy_folder, damage_folder, fresh_state, memory_folder};
 use crate::{SimFs, SplitMix};
 
-/// Why a promise was broken.
-type Broken = String;
-
-/// A bug put in on purpose, to see that the checks find it.
+/// A planted bug, which proves that the checks work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bug {
-    None,
-    /// The log is purged below the newer snapshot.
-    PurgeBelowNewest,
-    /// A save that goes on with a chain leaves the position in the head where it was.
+pub(super) enum StorageBug {
+    /// The log is purged up to the newer snapshot instead of the older.
+    PurgeToNewest,
+    /// A save that extends a chain does not advance the position in its head.
     StaleHead,
-    /// What has changed between a snapshot and the first save after it is not in the chain that
-    /// begins there.
+    /// A new chain lacks the changes between its snapshot and the first save.
     LostChanges,
+    /// The disk skips one sync in fifty.
+    SkippedSyncs,
 }
 
-/// What the world does to the disk besides crashing.
+/// What happens to the disk between processes, besides the crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Harm {
+pub(super) enum ExtraDamage {
     None,
-    /// The checkpoint's folder is damaged or lost between processes.
+    /// The checkpoint's folder is damaged or lost.
     Checkpoint,
-    /// The newest snapshot is damaged, and the checkpoint often lost. Nothing is installed then:
-    /// a node whose log begins with what a peer sent has nothing else to fall back on.
+    /// The newest snapshot is damaged, and the checkpoint often lost. No peer's snapshot is installed
+    /// then: a node whose log begins at one has nothing to fall back on.
     NewestSnapshot,
 }
 
-/// One node with its disks, through many processes.
-pub(super) struct Life {
+/// The cases that a run has reached. A run that misses one proves nothing about it.
+#[derive(Debug, Default)]
+pub(super) struct RunCoverage {
+    pub(super) from_checkpoint: bool,
+    pub(super) from_snapshot: bool,
+    pub(super) crashed_start: bool,
+    pub(super) damaged_snapshot: bool,
+    pub(super) chain_begun: bool,
+    pub(super) chain_extended: bool,
+}
+
+pub(super) struct CrashingNode<'a> {
     random: SplitMix,
-    model: Model,
+    model: CommittedLog,
     fs: SimFs,
     root: tempfile::TempDir,
-    /// Number of the checkpoint's folder: each process has another one.
+    /// Numbers the checkpoint's folder: each process gets a new one.
     folder: u64,
-    /// Up to where a checkpoint was saved that is still there, if it is known to be.
+    /// The index of a checkpoint that is known to have survived.
     saved: Option<u64>,
-    /// Highest index that was acknowledged.
+    /// The highest acknowledged index.
     acknowledged: Option<u64>,
-    bug: Bug,
-    harm: Harm,
-    pub(super) starts: Starts,
+    bug: Option<StorageBug>,
+    damage: ExtraDamage,
+    coverage: &'a mut RunCoverage,
 }
 
-/// How the starts went: a run that never came to what it is to test proves nothing.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Starts {
-    pub(super) fresh: u64,
-    pub(super) checkpoint: u64,
-    pub(super) snapshot: u64,
-    /// Crashed before the start was done.
-    pub(super) died: u64,
-    /// With a damaged snapshot.
-    pub(super) damaged: u64,
-    /// Saves that began a chain.
-    pub(super) begun: u64,
-    /// Saves that went on with one.
-    pub(super) appended: u64,
-}
-
-impl Starts {
-    pub(super) fn add(&mut self, other: Self) {
-        self.fresh += other.fresh;
-        self.checkpoint += other.checkpoint;
-        self.snapshot += other.snapshot;
-        self.died += other.died;
-        self.damaged += other.damaged;
-        self.begun += other.begun;
-        self.appended += other.appended;
-    }
-}
-
-/// One process.
-struct Process {
-    found: Recovered,
-    state: State,
+struct NodeProcess {
+    store: Recovered,
     applied: Option<u64>,
-    /// Where `changes` begin.
+    /// The index after which the state's tracked changes begin.
     since: Option<u64>,
-    changes: Changes,
 }
 
-impl Life {
-    pub(super) fn new(seed: u64, bug: Bug, harm: Harm, skipped_syncs: u64) -> Self {
+/// Why a process stopped.
+enum ProcessEnd {
+    Crash,
+    Violation(String),
+}
+
+fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Result<(), ProcessEnd> {
+    let violation = || ProcessEnd::Violation(violation());
+    holds.then_some(()).ok_or_else(violation)
+}
+
+impl<'a> CrashingNode<'a> {
+    pub(super) fn new(
+        seed: u64,
+        bug: Option<StorageBug>,
+        damage: ExtraDamage,
+        coverage: &'a mut RunCoverage,
+    ) -> Self {
         let fs = SimFs::new(seed);
-        fs.skip_syncs(skipped_syncs);
+        if bug == Some(StorageBug::SkippedSyncs) {
+            fs.skip_syncs(50);
+        }
         Self {
             random: SplitMix::new(seed),
-            model: Model::new(seed),
+            model: CommittedLog::new(seed),
             fs,
             root: memory_folder(),
             folder: 0,
             saved: None,
             acknowledged: None,
             bug,
-            harm,
-            starts: Starts::default(),
+            damage,
+            coverage,
         }
     }
 
-    /// Starts, works, and dies at a random operation of the disk.
-    pub(super) fn live_and_die(&mut self) -> Result<(), Broken> {
-        // Often while it starts, which takes some ten operations.
+    /// Starts, works, and crashes at a random disk operation. The error is a violated promise.
+    pub(super) fn run_process(&mut self) -> Result<(), String> {
+        // Often crash during the start, which takes about ten operations.
         let operations = if self.random.below(4) == 0 { 12 } else { 250 };
         self.fs.crash_at(1 + self.random.below(operations));
-        let process = match recover(&self.places(), LOG_OPTIONS, fresh_state()) {
-            Err(_) if self.fs.is_dead() => {
-                self.starts.died += 1;
-                // A disk that cannot be read takes the checkpoint with it.
-                self.saved = None;
-                None
+        let mut process = None;
+        let end = self.start().and_then(|started| {
+            let process = process.insert(started);
+            loop {
+                self.work(process)?;
             }
-            Err(error) => return Err(format!("start refused: {error:?}")),
-            Ok(Recovery::Short(short)) => {
-                return Err(format!("{} entries short", short.missing()));
-            }
-            Ok(Recovery::Whole(found)) => self.begin(*found)?,
-        };
-        let process = match process {
-            None => None,
-            Some(mut process) => {
-                while self.work(&mut process)? {}
-                Some(process)
-            }
-        };
+        });
+        if let Err::<(), _>(ProcessEnd::Violation(violation)) = end {
+            return Err(violation);
+        }
         self.power_off(process);
         Ok(())
-    }
-
-    fn places(&self) -> Places {
-        Places {
-            fs: self.fs.shared(),
-            folder: PathBuf::from("/data"),
-            checkpoint: self.checkpoint(),
-        }
     }
 
     fn checkpoint(&self) -> PathBuf {
         self.root.path().join(format!("checkpoint-{}", self.folder))
     }
 
-    /// As the checkpoint's folder was when last synced.
+    /// A copy of the checkpoint's folder as of its last sync.
     fn synced(&self) -> PathBuf {
         self.root.path().join("synced")
     }
 
-    /// Checks what was found, and applies the log. `None` if the disk dies meanwhile.
-    fn begin(&mut self, mut found: Recovered) -> Result<Option<Process>, Broken> {
-        *match found.source {
-            Source::Fresh => &mut self.starts.fresh,
-            Source::Checkpoint => &mut self.starts.checkpoint,
-            Source::Snapshot => &mut self.starts.snapshot,
-        } += 1;
-        self.starts.damaged += u64::from(!found.snapshots.damaged().is_empty());
-        let applied = found.meta.as_ref().map(|meta| meta.index);
-        if let Some(index) = applied {
-            if found.meta != Some(meta(index)) {
-                return Err(format!("{:?} was never given", found.meta));
-            }
-            self.check_hash(&found.state, index)?;
+    /// Recovers, checks the result, and applies the log.
+    fn start(&mut self) -> Result<NodeProcess, ProcessEnd> {
+        let recovery = recover(
+            &paths(&self.fs, self.checkpoint()),
+            LOG_OPTIONS,
+            fresh_state(),
+        );
+        if recovery.is_err() {
+            self.coverage.crashed_start = true;
+            // Recovery discards a checkpoint whose snapshot it cannot read.
+            self.saved = None;
         }
-        if applied < self.saved {
-            return Err(format!(
-                "a checkpoint of {:?} was saved, {applied:?} is there",
-                self.saved
-            ));
-        }
-        let last = found.log.last_index().max(applied);
-        if last < self.acknowledged {
-            return Err(format!(
-                "{:?} was acknowledged, {last:?} is there",
-                self.acknowledged
-            ));
-        }
-        // What a node has when it starts, it tells the leader.
+        let mut store = complete(self.alive(recovery)?).map_err(ProcessEnd::Violation)?;
+        self.coverage.from_checkpoint |= store.source == StateSource::Checkpoint;
+        self.coverage.from_snapshot |= store.source == StateSource::Snapshot;
+        self.coverage.damaged_snapshot |= !store.snapshots.damaged().is_empty();
+        let applied = store.meta.as_ref().map(|meta| meta.index);
+        let last = store.log.last_index().max(applied);
+        let (saved, acknowledged) = (self.saved, self.acknowledged);
+        ensure(applied >= saved, || {
+            format!("{saved:?} was checkpointed, {applied:?} is left")
+        })?;
+        ensure(last >= acknowledged, || {
+            format!("{acknowledged:?} was acknowledged, {last:?} is left")
+        })?;
+        // A node reports to the leader what it has at its start.
         self.acknowledged = last;
-        if found.log.last_index() < applied
-            && let Some(index) = applied
-            && !self.purge(&mut found, index)?
-        {
-            return Ok(None);
-        }
-        let mut process = Process {
-            state: found.state.clone(),
-            found,
-            applied,
-            since: applied,
-            changes: Changes::default(),
-        };
-        process.state.track_changes();
-        let next = applied.map_or(0, |index| index + 1);
-        let read = process.found.log.read(next..u64::MAX, u64::MAX);
-        let Some(entries) = self.alive(read)? else {
-            return Ok(None);
-        };
-        for (expected, (index, entry)) in (next..).zip(&entries) {
-            if *index != expected || *entry != self.model.entry(expected) {
-                return Err(format!("entry {expected} is missing or another"));
+        if let Some(index) = applied {
+            ensure(store.meta == Some(meta(index)), || "wrong metadata".into())?;
+            self.check_hash(&store.state, index)?;
+            if store.log.last_index() < applied {
+                self.purge(&mut store, index)?;
             }
-            self.apply(&mut process, *index)?;
         }
-        if process.applied != last {
-            return Err(format!("entries up to {last:?} are not in the log"));
+        store.state.track_changes();
+        let next = applied.map_or(0, |index| index + 1);
+        let entries = self.alive(store.log.reader().read(next..u64::MAX, u64::MAX))?;
+        let expected = last.map_or(Vec::new(), |last| self.model.entries(next..=last));
+        ensure(entries == expected, || format!("wrong entries from {next}"))?;
+        let since = applied;
+        let mut process = NodeProcess {
+            store,
+            applied,
+            since,
+        };
+        for (index, _) in entries {
+            self.apply(&mut process, index)?;
         }
-        Ok(Some(process))
+        Ok(process)
     }
 
-    /// One piece of work; `false` when the disk has died.
-    fn work(&mut self, process: &mut Process) -> Result<bool, Broken> {
+    fn work(&mut self, process: &mut NodeProcess) -> Result<(), ProcessEnd> {
         match self.random.below(100) {
             0..70 => self.append(process),
-            70..80 => self.save_checkpoint(process).map(|()| true),
+            70..80 => self.save_checkpoint(process),
             80..87 => self.write_snapshot(process),
             87..95 => {
-                let snapshots = &process.found.snapshots;
+                let snapshots = &process.store.snapshots;
                 let index = match self.bug {
-                    Bug::PurgeBelowNewest => snapshots.newest().map(|file| file.meta.index),
-                    Bug::None | Bug::StaleHead | Bug::LostChanges => snapshots.purgeable(),
+                    Some(StorageBug::PurgeToNewest) => snapshots.newest().map(|it| it.meta.index),
+                    _ => snapshots.purgeable(),
                 };
-                match index {
-                    Some(index) => self.purge(&mut process.found, index),
-                    None => Ok(true),
-                }
+                index.map_or(Ok(()), |index| self.purge(&mut process.store, index))
             }
-            _ if self.harm == Harm::NewestSnapshot => self.append(process),
+            _ if self.damage == ExtraDamage::NewestSnapshot => self.append(process),
             _ => self.install(process),
         }
     }
 
-    fn append(&mut self, process: &mut Process) -> Result<bool, Broken> {
+    fn append(&mut self, process: &mut NodeProcess) -> Result<(), ProcessEnd> {
         let first = process.applied.map_or(0, |index| index + 1);
         let last = first + self.random.below(4);
         self.model.extend_to(last);
-        let entries = self.model.entries(first..=last);
-        let appended = process.found.log.append(&entries);
-        if self.alive(appended)?.is_none() {
-            return Ok(false);
-        }
+        self.alive(process.store.log.append(&self.model.entries(first..=last)))?;
         self.acknowledged = Some(last);
-        for index in first..=last {
-            self.apply(process, index)?;
-        }
-        Ok(true)
+        (first..=last).try_for_each(|index| self.apply(process, index))
     }
 
-    fn apply(&self, process: &mut Process, index: u64) -> Result<(), Broken> {
-        let batch = decode_batch(&self.model.entry(index)).unwrap();
-        apply_batch(&mut process.state, index, &batch);
+    fn apply(&self, process: &mut NodeProcess, index: u64) -> Result<(), ProcessEnd> {
+        self.model.apply(&mut process.store.state, index);
         process.applied = Some(index);
-        self.check_hash(&process.state, index)
+        self.check_hash(&process.store.state, index)
     }
 
-    fn save_checkpoint(&mut self, process: &mut Process) -> Result<(), Broken> {
-        let Some(applied) = process.applied else {
+    fn save_checkpoint(&mut self, process: &mut NodeProcess) -> Result<(), ProcessEnd> {
+        let (Some(mut head), since) = (process.applied, process.since) else {
             return Ok(());
         };
-        process.changes.merge(process.state.take_changes());
-        let newest = process.found.snapshots.newest();
-        let base = newest.map(|file| Base::from(&file.meta));
-        let begins = base.map(|base| base.index) == process.since;
-        let head = match (self.bug, process.since) {
-            (Bug::StaleHead, Some(since)) if !begins => since,
-            _ => applied,
-        };
-        if self.bug == Bug::LostChanges && begins {
-            process.changes = Changes::default();
+        let Recovered {
+            state,
+            snapshots,
+            checkpoint,
+            ..
+        } = &mut process.store;
+        let mut changes = state.take_changes();
+        let base = snapshots.newest().map(|file| Base::from(&file.meta));
+        let begins_chain = base.map(|base| base.index) == since;
+        match self.bug {
+            Some(StorageBug::StaleHead) if !begins_chain => head = since.unwrap_or(head),
+            Some(StorageBug::LostChanges) if begins_chain => changes = Changes::default(),
+            _ => {}
         }
-        let saved = process.found.checkpoint.save(
-            &process.state,
-            &meta(head),
-            process.since,
-            &process.changes,
-            base,
-            &mut || (),
-        );
-        self.saved = Some(applied);
-        match saved.map_err(|error| format!("no checkpoint: {error:?}"))? {
+        let saved = checkpoint.save(state, &meta(head), since, &changes, base, &mut || ());
+        (self.saved, process.since) = (process.applied, process.applied);
+        match saved.map_err(|error| ProcessEnd::Violation(format!("{error:?}")))? {
             Saved::Nothing => self.saved = None,
-            Saved::Appended { .. } => self.starts.appended += 1,
-            Saved::Begun { .. } => self.starts.begun += 1,
+            Saved::Appended { .. } => self.coverage.chain_extended = true,
+            Saved::Begun { .. } => self.coverage.chain_begun = true,
         }
-        process.since = Some(applied);
-        process.changes = Changes::default();
         replace_folder(&self.checkpoint(), &self.synced());
         Ok(())
     }
 
-    fn write_snapshot(&mut self, process: &mut Process) -> Result<bool, Broken> {
-        let Some(applied) = process.applied else {
-            return Ok(true);
-        };
+    fn write_snapshot(&mut self, process: &mut NodeProcess) -> Result<(), ProcessEnd> {
         self.save_checkpoint(process)?;
-        let snapshots = &process.found.snapshots;
-        let written = snapshots.write(&process.state, &meta(applied), &mut || ());
-        Ok(self.alive(written)?.is_some())
+        if let Some(meta) = process.applied.map(meta) {
+            let store = &process.store;
+            self.alive(store.snapshots.write(&store.state, &meta, &mut || ()))?;
+        }
+        Ok(())
     }
 
-    /// Takes in a snapshot of a peer that is ahead.
-    fn install(&mut self, process: &mut Process) -> Result<bool, Broken> {
+    /// Installs the snapshot of a peer that is ahead.
+    fn install(&mut self, process: &mut NodeProcess) -> Result<(), ProcessEnd> {
         let index = process.applied.unwrap_or(0) + 1 + self.random.below(40);
         self.model.extend_to(index);
-        let sent = self.model.snapshot_bytes(index);
-        let received = process.found.snapshots.receive().and_then(|mut incoming| {
-            for chunk in sent.chunks(1_000) {
-                incoming.append(chunk)?;
-            }
-            incoming.finish(|found, _| *found == meta(index))
-        });
-        let Some((_, state)) = self.alive(received)? else {
-            return Ok(false);
-        };
+        let mut incoming = self.alive(process.store.snapshots.receive())?;
+        for chunk in self.model.snapshot_bytes(index).chunks(1_000) {
+            self.alive(incoming.append(chunk))?;
+        }
+        let (_, mut state) = self.alive(incoming.finish(|found, _| *found == meta(index)))?;
         self.check_hash(&state, index)?;
-        if !self.purge(&mut process.found, index)? {
-            return Ok(false);
-        }
+        self.purge(&mut process.store, index)?;
         self.acknowledged = Some(index);
-        process.state = state;
-        process.state.track_changes();
-        process.applied = Some(index);
-        process.since = Some(index);
-        process.changes = Changes::default();
-        Ok(true)
+        state.track_changes();
+        process.store.state = state;
+        (process.applied, process.since) = (Some(index), Some(index));
+        Ok(())
     }
 
-    fn purge(&self, found: &mut Recovered, index: u64) -> Result<bool, Broken> {
-        let purged = found.log.purge_to(index, Bytes::from_static(b"log id"));
-        Ok(self.alive(purged)?.is_some())
+    fn purge(&self, store: &mut Recovered, index: u64) -> Result<(), ProcessEnd> {
+        self.alive(store.log.purge_to(index, "log id".into()))
     }
 
-    /// `None` for an error of a disk that has died.
-    fn alive<T, E: std::fmt::Debug>(&self, result: Result<T, E>) -> Result<Option<T>, Broken> {
-        match result {
-            Ok(value) => Ok(Some(value)),
-            Err(_) if self.fs.is_dead() => Ok(None),
-            Err(error) => Err(format!("{error:?}")),
-        }
+    /// An error is a violation unless the process has crashed.
+    fn alive<T>(&self, result: Result<T, impl Debug>) -> Result<T, ProcessEnd> {
+        result.map_err(|error| match self.fs.is_dead() {
+            true => ProcessEnd::Crash,
+            false => ProcessEnd::Violation(format!("{error:?}")),
+        })
     }
 
-    fn check_hash(&self, state: &State, index: u64) -> Result<(), Broken> {
-        if state.hash() == self.model.hash_at(index) {
-            Ok(())
-        } else {
-            Err(format!("another state at index {index}"))
-        }
+    fn check_hash(&self, state: &State, index: u64) -> Result<(), ProcessEnd> {
+        let matches = state.hash() == self.model.hash_at(index);
+        ensure(matches, || format!("wrong state at index {index}"))
     }
 
-    fn power_off(&mut self, process: Option<Process>) {
-        if let Some(mut process) = process {
-            if self.random.coin() {
-                // Dies in a save: some of it is on the disk.
-                let synced = self.root.path().join("synced-before");
-                let saved = self.saved;
-                replace_folder(&self.synced(), &synced);
-                self.save_checkpoint(&mut process).unwrap_or_default();
-                replace_folder(&synced, &self.synced());
-                self.saved = saved;
-            }
-            drop(process);
+    fn power_off(&mut self, process: Option<NodeProcess>) {
+        if let Some(mut process) = process
+            && self.random.coin()
+        {
+            // Crash during a save: part of it reaches the disk, but it does not count as synced.
+            let (synced, saved) = (self.root.path().join("synced-before"), self.saved);
+            replace_folder(&self.synced(), &synced);
+            self.save_checkpoint(&mut process).unwrap_or_default();
+            replace_folder(&synced, &self.synced());
+            self.saved = saved;
         }
         let seed = self.random.bits();
         self.fs = if self.random.below(3) == 0 {
@@ -380,7 +310,7 @@ impl Life {
             self.fs.restart(seed)
         };
         self.power_off_checkpoint();
-        if self.harm == Harm::NewestSnapshot {
+        if self.damage == ExtraDamage::NewestSnapshot {
             self.damage_newest_snapshot();
         }
     }
@@ -390,24 +320,27 @@ impl Life {
         self.folder += 1;
         let next = self.checkpoint();
         match self.random.below(3) {
-            0 => copy_if_there(&synced, &next),
-            1 => copy_if_there(&current, &next),
+            0 => replace_folder(&synced, &next),
+            1 => replace_folder(&current, &next),
             _ => {
                 mix_folders(&synced, &current, &next, &mut self.random);
                 self.saved = None;
             }
         }
-        let lost = match self.harm {
-            Harm::None => false,
-            Harm::Checkpoint => self.random.below(8) == 0,
-            Harm::NewestSnapshot => self.random.coin(),
+        let lost = match self.damage {
+            ExtraDamage::None => false,
+            ExtraDamage::Checkpoint => self.random.below(8) == 0,
+            ExtraDamage::NewestSnapshot => self.random.coin(),
         };
-        if self.harm != Harm::None {
+        if self.damage != ExtraDamage::None {
             self.saved = None;
         }
         if lost {
             remove_folder(&next);
-        } else if self.harm == Harm::Checkpoint && self.random.below(4) == 0 && next.exists() {
+        } else if self.damage == ExtraDamage::Checkpoint
+            && self.random.below(4) == 0
+            && next.exists()
+        {
             damage_folder(&next, &mut self.random);
         }
         remove_folder(&current);
@@ -428,12 +361,6 @@ impl Life {
     }
 }
 
-fn copy_if_there(from: &Path, to: &Path) {
-    if from.exists() {
-        copy_folder(from, to);
-    }
-}
-
 fn remove_folder(folder: &Path) {
     if folder.exists() {
         fs::remove_dir_all(folder).unwrap();
@@ -442,25 +369,23 @@ fn remove_folder(folder: &Path) {
 
 fn replace_folder(from: &Path, to: &Path) {
     remove_folder(to);
-    copy_if_there(from, to);
+    if from.exists() {
+        copy_folder(from, to);
+    }
 }
 
-/// Of each file, each sector as it is in one folder or the other.
+/// Copies `new` to `to`, with each sector of each file taken at random from `old` or `new`.
 fn mix_folders(old: &Path, new: &Path, to: &Path, random: &mut SplitMix) {
     if !new.exists() {
-        return copy_if_there(old, to);
+        return replace_folder(old, to);
     }
     copy_folder(new, to);
     for entry in fs::read_dir(new).unwrap() {
         let path = entry.unwrap().path();
-        if !path.is_file() {
-            continue;
-        }
         let name = path.file_name().unwrap();
-        let Ok(before) = fs::read(old.join(name)) else {
+        let (Ok(before), Ok(mut bytes)) = (fs::read(old.join(name)), fs::read(&path)) else {
             continue;
         };
-        let mut bytes = fs::read(&path).unwrap();
         for (sector, before) in bytes.chunks_mut(512).zip(before.chunks(512)) {
             if random.coin() && before.len() == sector.len() {
                 sector.copy_from_slice(before);

@@ -6,7 +6,7 @@ use epoch_core::{ClusterId, Holder, Incarnation, OpenId};
 use epoch_machine::{Batch, Command, Leadership, State, Ttl};
 use epoch_store::LogOptions;
 use epoch_store::checkpoint::{Base, Chain};
-use epoch_store::recovery::{Places, Recovery, Source, recover};
+use epoch_store::recovery::{Recovery, StateSource, StorePaths, recover};
 use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::RaftStateMachine as _;
 use uuid::Uuid;
@@ -27,7 +27,7 @@ struct Node {
     snapshots: Snapshots,
     upkeep: Upkeep,
     machine: Machine,
-    source: Source,
+    source: StateSource,
 }
 
 fn fresh() -> State {
@@ -40,8 +40,8 @@ fn fresh() -> State {
 
 impl Node {
     fn start(folder: &Path) -> Self {
-        let Recovery::Whole(found) =
-            recover(&Places::real(folder), LogOptions::default(), fresh()).unwrap()
+        let Recovery::Complete(found) =
+            recover(&StorePaths::real(folder), LogOptions::default(), fresh()).unwrap()
         else {
             panic!("the log reaches further than every state")
         };
@@ -128,7 +128,7 @@ impl Node {
     }
 
     /// Starts again, and finds the same state.
-    fn restart(self, folder: &Path, source: Source, index: u64) -> Self {
+    fn restart(self, folder: &Path, source: StateSource, index: u64) -> Self {
         let hash = self.state.read().hash();
         drop(self);
         let node = Self::start(folder);
@@ -155,7 +155,7 @@ async fn chains_go_on_over_starts_and_begin_at_each_snapshot() {
     node.apply_to(20);
     node.assert_goes_on(None, 20).await;
 
-    let mut node = node.restart(folder.path(), Source::Checkpoint, 20);
+    let mut node = node.restart(folder.path(), StateSource::Checkpoint, 20);
     node.apply_to(30);
     // Saves what came before it, too.
     node.snapshot().await;
@@ -164,13 +164,13 @@ async fn chains_go_on_over_starts_and_begin_at_each_snapshot() {
     node.apply_to(50);
     node.snapshot().await;
 
-    let node = node.restart(folder.path(), Source::Snapshot, 50);
+    let node = node.restart(folder.path(), StateSource::Snapshot, 50);
     node.apply_to(60);
     node.assert_begins(Some(50), 60).await;
-    let node = node.restart(folder.path(), Source::Checkpoint, 60);
+    let node = node.restart(folder.path(), StateSource::Checkpoint, 60);
     node.apply_to(70);
     node.assert_goes_on(Some(50), 70).await;
-    node.restart(folder.path(), Source::Checkpoint, 70);
+    node.restart(folder.path(), StateSource::Checkpoint, 70);
 }
 
 #[tokio::test]
@@ -179,15 +179,15 @@ async fn a_start_from_a_snapshot_alone_begins_a_chain_on_it() {
     let mut node = Node::start(folder.path());
     node.apply_to(10);
     node.snapshot().await;
-    let node = node.restart(folder.path(), Source::Snapshot, 10);
+    let node = node.restart(folder.path(), StateSource::Snapshot, 10);
     drop(node.save().await);
     drop(node);
     std::fs::remove_dir_all(folder.path().join("checkpoint")).unwrap();
     let node = Node::start(folder.path());
-    assert_eq!(node.source, Source::Snapshot);
+    assert_eq!(node.source, StateSource::Snapshot);
     node.apply_to(20);
     node.assert_begins(Some(10), 20).await;
-    node.restart(folder.path(), Source::Checkpoint, 20);
+    node.restart(folder.path(), StateSource::Checkpoint, 20);
 }
 
 #[tokio::test]
@@ -204,7 +204,7 @@ async fn a_snapshot_that_fails_leaves_a_chain_that_goes_on() {
     std::fs::remove_file(&snapshots).unwrap();
     node.apply_to(30);
     node.assert_goes_on(None, 30).await;
-    node.restart(folder.path(), Source::Checkpoint, 30);
+    node.restart(folder.path(), StateSource::Checkpoint, 30);
 }
 
 #[tokio::test]
@@ -231,7 +231,7 @@ async fn a_snapshot_from_the_leader_begins_another_chain_once_it_is_installed() 
     installed.await.unwrap();
     node.apply_to(110);
     node.assert_begins(Some(100), 110).await;
-    node.restart(folder.path(), Source::Checkpoint, 110);
+    node.restart(folder.path(), StateSource::Checkpoint, 110);
 }
 
 #[tokio::test]
@@ -256,5 +256,5 @@ async fn states_are_saved_in_the_order_in_which_they_were_frozen() {
     assert_chain(first.await.unwrap().1, None, 20);
     builder.build_snapshot().await.unwrap();
     assert_chain(second.await.unwrap().1, Some(30), 40);
-    node.restart(folder.path(), Source::Checkpoint, 40);
+    node.restart(folder.path(), StateSource::Checkpoint, 40);
 }
