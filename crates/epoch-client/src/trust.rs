@@ -120,7 +120,7 @@ impl TrustFollower {
     /// As for [`Verifier::verify`](epoch_core::Verifier::verify).
     pub async fn verify(&self, token: &str, now_ms: u64) -> Result<Arc<Certificate>, VerifyError> {
         match self.verifier().verify(token, now_ms) {
-            Err(error) if error.is_for_want_of_keys() => {}
+            Err(error) if error.needs_newer_keys() => {}
             verified => return verified,
         }
         let number = self.followed.demand.fetch();

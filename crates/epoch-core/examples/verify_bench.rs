@@ -1,4 +1,5 @@
-//! What a certificate costs beyond its signature: the median of interleaved rounds, and ratios.
+//! Measures what signing and verifying a certificate cost beyond the bare Ed25519 operation. Prints
+//! the medians of interleaved rounds, and their ratios.
 //!
 //! `cargo run --release -p epoch-core --features sign --example verify_bench`
 #![expect(
@@ -15,8 +16,8 @@ use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_core::{
-    CachedVerifier, Claims, ClusterId, Epoch, Fence, Grant, GrantHash, Holder, Incarnation, KeySet,
-    Position, Scope, SigningKey, Validity, Verifier,
+    CachedVerifier, Claims, ClusterId, Epoch, Fence, Grant, GrantHash, Holder, KeySet, Position,
+    Scope, SigningKey, Validity, Verifier,
 };
 
 const ROUNDS: usize = 400;
@@ -25,9 +26,7 @@ const SEED: [u8; 32] = [1; 32];
 
 fn claims(now_s: u64) -> Claims {
     let fence = Fence {
-        incarnation: "018f4d1c-0000-7000-8000-000000000001"
-            .parse::<Incarnation>()
-            .unwrap(),
+        incarnation: "018f4d1c-0000-7000-8000-000000000001".parse().unwrap(),
         epoch: Epoch::new((now_s * 1_000) << 10).unwrap(),
         position: Position {
             group: 0,
@@ -51,8 +50,8 @@ fn claims(now_s: u64) -> Claims {
     Claims::new(cluster, scope, fence, validity).unwrap()
 }
 
-/// Nanoseconds a call, of one round.
-fn round(mut call: impl FnMut()) -> u128 {
+/// The nanoseconds per call in one round.
+fn round(call: &dyn Fn()) -> u128 {
     let start = Instant::now();
     for _ in 0..CALLS_PER_ROUND {
         call();
@@ -83,40 +82,22 @@ fn main() {
     let bare_key = UnparsedPublicKey::new(&ED25519, key.verifying_key().as_bytes());
     let bare_pair = Ed25519KeyPair::from_seed_unchecked(&SEED).unwrap();
 
-    let mut times: [Vec<u128>; 5] = Default::default();
-    for _ in 0..ROUNDS {
-        let [
-            bare_verify,
-            full_verify,
-            cached_verify,
-            bare_sign,
-            full_sign,
-        ] = &mut times;
-        bare_verify.push(round(|| {
-            bare_key
-                .verify(black_box(signed.as_bytes()), &signature)
-                .unwrap();
-        }));
-        full_verify.push(round(|| {
-            black_box(verifier.verify(black_box(&token), now_ms).unwrap());
-        }));
-        cached_verify.push(round(|| {
-            black_box(cached.verify(black_box(&token), now_ms).unwrap());
-        }));
-        bare_sign.push(round(|| {
-            black_box(bare_pair.sign(black_box(signed.as_bytes())));
-        }));
-        full_sign.push(round(|| {
-            black_box(key.sign(black_box(&claims)).unwrap());
-        }));
-    }
-    let [
-        bare_verify,
-        full_verify,
-        cached_verify,
-        bare_sign,
-        full_sign,
-    ] = times.map(median);
+    let signed = signed.as_bytes();
+    let calls: [&dyn Fn(); 5] = [
+        &|| bare_key.verify(black_box(signed), &signature).unwrap(),
+        &|| {
+            drop(black_box(
+                verifier.verify(black_box(&token), now_ms).unwrap(),
+            ))
+        },
+        &|| drop(black_box(cached.verify(black_box(&token), now_ms).unwrap())),
+        &|| _ = black_box(bare_pair.sign(black_box(signed))),
+        &|| drop(black_box(key.sign(black_box(&claims)).unwrap())),
+    ];
+    let rounds: Vec<_> = (0..ROUNDS).map(|_| calls.map(round)).collect();
+    let times = |call: usize| rounds.iter().map(|round| round[call]).collect();
+    let [bare_verify, full_verify, cached_verify] = [0, 1, 2].map(times).map(median);
+    let [bare_sign, full_sign] = [3, 4].map(times).map(median);
     println!("certificate of {} bytes; ns a call, median", token.len());
     println!(
         "verify: bare {bare_verify:.0}, full {full_verify:.0}, ratio {:.2} (at most 1.30)",

@@ -1,4 +1,4 @@
-//! What a resource offers so that a new holder can shut the door before its first write.
+//! Barriers: a new holder raises a resource's fence before its first write.
 
 use crate::id::{Epoch, Incarnation};
 use crate::name::Scope;
@@ -6,55 +6,55 @@ use crate::reason::Reason;
 
 /// A resource's fence that can be raised without a write.
 ///
-/// Until the new epoch has reached a resource, an old holder can still write there. Raising every
-/// resource's fence right after the acquire ends that, one resource at a time: barriers over
-/// several resources are not one atomic switch.
+/// An old holder can write to a resource until the new epoch reaches it. To end that, raise every
+/// resource's fence right after the acquire. Barriers on several resources take effect one at a
+/// time, not atomically.
 pub trait Barrier: Send + Sync {
     /// The resource's name, for receipts and messages.
     fn resource(&self) -> &str;
 
-    /// Raises the fence to the certificate's epoch. Blocks until that is durable. Calling it again
-    /// with the same grant is harmless.
+    /// Raises the fence to the certificate's epoch, and blocks until that is durable. Idempotent
+    /// for one grant.
     ///
     /// # Errors
-    /// Refused by the fence or the certificate's check, or the resource could not be reached.
+    /// The certificate is invalid or below the fence, or the resource is unreachable.
     fn advance(&self, certificate: &str, now_ms: u64) -> Result<Receipt, BarrierError>;
 }
 
-/// What a resource confirms after a barrier: nothing below this is admitted there any more.
+/// A resource's confirmation that it no longer admits anything below this epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Receipt {
     /// The resource's name.
     pub resource: String,
-    /// The scope whose fence it is.
+    /// The fence's scope.
     pub scope: Scope,
     /// The fence's incarnation.
     pub incarnation: Incarnation,
     /// The fence's epoch.
     pub epoch: Epoch,
-    /// False when the fence stood there already.
+    /// False if the fence was already at this epoch.
     pub raised: bool,
 }
 
-/// Why a barrier gave no receipt.
+/// Why a barrier failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BarrierError {
-    /// The resource refused; the same certificate will not fare better.
+    /// The resource refused. A retry with the same certificate will be refused too.
     #[error("{resource} refused the barrier ({reason}): {message}; {}", reason.next_step())]
     Refused {
         /// The resource's name.
         resource: String,
-        /// Why.
+        /// The stable reason.
         reason: Reason,
-        /// In words.
+        /// A message for people.
         message: String,
     },
-    /// The resource was not reached, or its answer was lost: the fence may or may not be raised.
+    /// The resource was unreachable, or its reply was lost. The fence may or may not be raised.
     #[error("{resource} did not confirm the barrier: {message}; try again")]
     Unavailable {
         /// The resource's name.
         resource: String,
-        /// In words.
+        /// A message for people.
         message: String,
     },
 }

@@ -1,17 +1,15 @@
 //! A trust bundle: the keys that may sign for a cluster, and until when.
 
+mod payload;
+mod terms;
+
 use std::collections::BTreeSet;
 
-use serde::Serialize;
-use serde_json::{Map, Value};
-
-use crate::bundle_error::BundleError;
-use crate::bundle_terms::{BundleRank, BundleTerms, in_bounds};
-use crate::certificate::issuer;
-use crate::fields::{self, FieldError, number, only_members, text};
+pub(crate) use self::terms::in_bounds;
+pub use self::terms::{BUNDLE_AGE_S, BUNDLE_LIFETIME_S, BundleRank, BundleTerms};
+use crate::fields::FieldError;
 use crate::id::{EPOCH_EXCLUSIVE_MAX, NodeId};
-use crate::json;
-use crate::jws::PARTS_MAX;
+use crate::jws::{JwsError, PARTS_MAX};
 use crate::keys::{KeyId, VerifyingKey};
 
 /// Most keys of a bundle.
@@ -20,27 +18,20 @@ pub const BUNDLE_KEYS_MAX: usize = 32;
 pub const BUNDLE_NODES_MAX: usize = PARTS_MAX;
 /// Longest payload of a bundle, in bytes of JSON.
 pub const BUNDLE_BYTES_MAX: usize = 4 * 1024;
-/// A key that may sign, and whose.
+
+/// A node's signing key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleKey {
-    /// The node, from 1.
+    /// The node's id, from 1.
     pub node: NodeId,
     /// Its public key.
     pub key: VerifyingKey,
-    /// Since when it is in bundles, in seconds since 1970: it signs once the key set's maximum age
-    /// has passed since. 0: at once.
+    /// When the key first appeared in a bundle, in seconds since 1970. The node signs with it once
+    /// the bundle's maximum age has passed since then. 0 means at once.
     pub since_s: u64,
 }
 
-impl BundleKey {
-    /// The order of keys in a bundle.
-    fn order(&self) -> (NodeId, u64, &[u8; 32]) {
-        (self.node, self.since_s, self.key.as_bytes())
-    }
-}
-
-/// A trust bundle whose content is in bounds. Who signed it is told by
-/// [`SignedBundle`](crate::SignedBundle).
+/// A trust bundle with valid content. [`SignedBundle`](crate::SignedBundle) adds the signatures.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bundle {
     terms: BundleTerms,
@@ -48,18 +39,18 @@ pub struct Bundle {
 }
 
 impl Bundle {
-    /// A bundle of these keys, which are put in order.
+    /// Creates a bundle, and sorts its keys.
     ///
     /// # Errors
-    /// A number out of bounds, `exp` not after `iat`, no keys or too many, too many nodes, a key
-    /// given twice, or the root key among them.
+    /// A number is out of bounds; `exp` is not after `iat`; there are no keys, or too many keys or
+    /// nodes; or a key is repeated or is the root key.
     pub fn new(terms: BundleTerms, mut keys: Vec<BundleKey>) -> Result<Self, BundleError> {
         terms.check()?;
         if keys.is_empty() || keys.len() > BUNDLE_KEYS_MAX {
             let count = keys.len();
             return Err(BundleError::KeyCount { count });
         }
-        let mut names = BTreeSet::new();
+        let mut kids = BTreeSet::new();
         let mut nodes = BTreeSet::new();
         for BundleKey { node, key, since_s } in &keys {
             in_bounds("keys.node", *node, 1..=EPOCH_EXCLUSIVE_MAX - 1)?;
@@ -67,7 +58,7 @@ impl Bundle {
             if *key == terms.root {
                 return Err(BundleError::RootAmongKeys);
             }
-            if !names.insert(key.id()) {
+            if !kids.insert(key.id()) {
                 return Err(BundleError::KeyTwice { kid: key.id() });
             }
             nodes.insert(*node);
@@ -76,7 +67,7 @@ impl Bundle {
             let count = nodes.len();
             return Err(BundleError::TooManyNodes { count });
         }
-        keys.sort_by(|a, b| a.order().cmp(&b.order()));
+        keys.sort_by_key(|key| (key.node, key.since_s, *key.key.as_bytes()));
         let bundle = Self { terms, keys };
         let len = bundle.to_json().len();
         if len > BUNDLE_BYTES_MAX {
@@ -85,11 +76,11 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// The one that follows: the next number, the same root, lifetime, maximum age and incarnation;
-    /// it lives from `issued_at_s` for the lifetime.
+    /// Creates the successor. It has the next sequence number, is valid for one lifetime from
+    /// `issued_at_s`, and keeps all other terms.
     ///
     /// # Errors
-    /// Issued before this one, or as for [`new`](Self::new).
+    /// `issued_at_s` is before this bundle's, or [`new`](Self::new) refuses the result.
     pub fn next(&self, issued_at_s: u64, keys: Vec<BundleKey>) -> Result<Self, BundleError> {
         let earliest_s = self.terms.issued_at_s;
         if issued_at_s < earliest_s {
@@ -107,13 +98,13 @@ impl Bundle {
         Self::new(terms, keys)
     }
 
-    /// All that it says besides its keys.
+    /// Everything in the bundle except its keys.
     #[must_use]
     pub fn terms(&self) -> &BundleTerms {
         &self.terms
     }
 
-    /// How new it is.
+    /// The bundle's place in the order of all bundles.
     #[must_use]
     pub fn rank(&self) -> BundleRank {
         BundleRank {
@@ -122,7 +113,7 @@ impl Bundle {
         }
     }
 
-    /// The keys, ordered by node, then by since when, then by their bytes.
+    /// The keys, ordered by node, then by `since_s`, then by their bytes.
     #[must_use]
     pub fn keys(&self) -> &[BundleKey] {
         &self.keys
@@ -133,7 +124,7 @@ impl Bundle {
         self.keys.iter().filter(move |key| key.node == node)
     }
 
-    /// Finds a key, and with it its node, by name.
+    /// Finds a key and its node by key id.
     #[must_use]
     pub fn find(&self, id: KeyId) -> Option<&BundleKey> {
         self.keys.iter().find(|key| key.key.id() == id)
@@ -145,140 +136,108 @@ impl Bundle {
         self.keys.iter().map(|key| key.node).collect()
     }
 
-    /// How many of these key names' different nodes are in the bundle.
+    /// How many different nodes of the bundle own one of these keys.
     #[must_use]
     pub fn nodes_among(&self, keys: impl IntoIterator<Item = KeyId>) -> usize {
         let nodes = keys.into_iter().filter_map(|id| self.find(id));
         nodes.map(|key| key.node).collect::<BTreeSet<_>>().len()
     }
 
-    /// How many nodes are more than half of them.
+    /// The smallest majority of the bundle's nodes.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.nodes().len() / 2 + 1
     }
-
-    /// The payload: JSON, the same bytes whoever signs it.
-    #[must_use]
-    pub fn to_json(&self) -> String {
-        let BundleTerms {
-            cluster,
-            incarnation,
-            sequence,
-            root,
-            issued_at_s,
-            expires_at_s,
-            lifetime_s,
-            max_age_s,
-        } = &self.terms;
-        let key = |BundleKey { node, key, since_s }: &BundleKey| WireKey {
-            node: *node,
-            x: key.to_base64url(),
-            since: *since_s,
-        };
-        let wire = WireBundle {
-            iss: issuer(*cluster),
-            incarnation: incarnation.to_string(),
-            sequence: *sequence,
-            root: root.to_base64url(),
-            iat: *issued_at_s,
-            exp: *expires_at_s,
-            lifetime: *lifetime_s,
-            max_age: *max_age_s,
-            keys: self.keys.iter().map(key).collect(),
-        };
-        // Strings and numbers always serialise; the fallback parses nowhere.
-        serde_json::to_string(&wire).unwrap_or_default()
-    }
-
-    /// Reads a payload.
-    ///
-    /// # Errors
-    /// Too long, not strict JSON, a member that is missing, malformed or unknown, keys out of
-    /// order, or as for [`new`](Self::new).
-    pub fn from_json(payload: &[u8]) -> Result<Self, BundleError> {
-        if payload.len() > BUNDLE_BYTES_MAX {
-            let len = payload.len();
-            return Err(BundleError::TooLarge { len });
-        }
-        let map = json::object(payload).map_err(|detail| BundleError::Malformed { detail })?;
-        only_members(&map, "the bundle", &MEMBERS)?;
-        let terms = BundleTerms {
-            cluster: fields::cluster(&map)?,
-            incarnation: fields::incarnation(&map, "incarnation")?,
-            sequence: number(&map, "sequence")?,
-            root: key(&map, "root")?,
-            issued_at_s: number(&map, "iat")?,
-            expires_at_s: number(&map, "exp")?,
-            lifetime_s: number(&map, "lifetime")?,
-            max_age_s: number(&map, "max_age")?,
-        };
-        let list = fields::value(&map, "keys")?.as_array();
-        let list = list.ok_or(FieldError::Malformed {
-            claim: "keys",
-            expected: "a list",
-        })?;
-        let keys: Vec<_> = list.iter().map(bundle_key).collect::<Result<_, _>>()?;
-        let bundle = Self::new(terms, keys.clone())?;
-        if bundle.keys == keys {
-            Ok(bundle)
-        } else {
-            Err(BundleError::KeyOrder)
-        }
-    }
 }
 
-fn key(map: &Map<String, Value>, claim: &'static str) -> Result<VerifyingKey, FieldError> {
-    let malformed = FieldError::Malformed {
-        claim,
-        expected: "32 bytes as base64url without padding",
-    };
-    text(map, claim)?.parse().map_err(|_malformed| malformed)
-}
-
-fn bundle_key(item: &Value) -> Result<BundleKey, FieldError> {
-    let map = item.as_object().ok_or(FieldError::Malformed {
-        claim: "keys",
-        expected: "a list of objects",
-    })?;
-    only_members(map, "a key of the bundle", &["node", "x", "since"])?;
-    Ok(BundleKey {
-        node: number(map, "keys.node")?,
-        key: key(map, "keys.x")?,
-        since_s: number(map, "keys.since")?,
-    })
-}
-
-const MEMBERS: [&str; 9] = [
-    "iss",
-    "incarnation",
-    "sequence",
-    "root",
-    "iat",
-    "exp",
-    "lifetime",
-    "max_age",
-    "keys",
-];
-
-#[derive(Serialize)]
-struct WireBundle {
-    iss: String,
-    incarnation: String,
-    sequence: u64,
-    root: String,
-    iat: u64,
-    exp: u64,
-    lifetime: u64,
-    max_age: u64,
-    keys: Vec<WireKey>,
-}
-
-#[derive(Serialize)]
-struct WireKey {
-    node: NodeId,
-    x: String,
-    since: u64,
+/// Why a trust bundle is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BundleError {
+    /// The text is not a well-formed signed bundle.
+    #[error(transparent)]
+    Jws(#[from] JwsError),
+    /// A header is not canonical. Bundles are stored without headers, so its signature could not be
+    /// verified later.
+    #[error(
+        "a header of the bundle is not written as {{\"alg\",\"typ\",\"kid\"}} without spaces; \
+         sign it with epochd's own tools"
+    )]
+    HeaderUnusual,
+    /// The payload is not strict JSON.
+    #[error("the bundle is not a strict JSON object: {detail}; fetch it again")]
+    Malformed {
+        /// A description of the defect.
+        detail: String,
+    },
+    /// A member is missing, malformed or unknown.
+    #[error(transparent)]
+    Field(#[from] FieldError),
+    /// The payload exceeds [`BUNDLE_BYTES_MAX`].
+    #[error("the bundle has {len} bytes; at most {BUNDLE_BYTES_MAX} are accepted; drop old keys")]
+    TooLarge {
+        /// The actual length, in bytes.
+        len: usize,
+    },
+    /// A number is out of bounds.
+    #[error("{claim} of the bundle is {value}; it must be from {min} to {max}")]
+    OutOfBounds {
+        /// Which number.
+        claim: &'static str,
+        /// The actual value.
+        value: u64,
+        /// The lowest allowed.
+        min: u64,
+        /// The highest allowed.
+        max: u64,
+    },
+    /// `exp` is not after `iat`.
+    #[error("exp {expires_at_s} is not after iat {issued_at_s}; choose a longer lifetime")]
+    ValidityEmpty {
+        /// `iat`, in seconds.
+        issued_at_s: u64,
+        /// `exp`, in seconds.
+        expires_at_s: u64,
+    },
+    /// Resources might fetch again only after the bundle's end.
+    #[error("max_age {max_age_s} s is not below lifetime {lifetime_s} s; shorten it")]
+    AgeNotBelowLifetime {
+        /// `max_age`, in seconds.
+        max_age_s: u64,
+        /// `lifetime`, in seconds.
+        lifetime_s: u64,
+    },
+    /// There are no keys, or too many.
+    #[error("the bundle has {count} keys; it must have 1 to {BUNDLE_KEYS_MAX}; retire old ones")]
+    KeyCount {
+        /// The actual number.
+        count: usize,
+    },
+    /// The keys belong to too many nodes.
+    #[error("the bundle has keys of {count} nodes; at most {BUNDLE_NODES_MAX} are allowed")]
+    TooManyNodes {
+        /// The actual number.
+        count: usize,
+    },
+    /// A key appears twice.
+    #[error("the key {kid} appears twice in the bundle; list each key once")]
+    KeyTwice {
+        /// The key.
+        kid: KeyId,
+    },
+    /// The root key is listed as a node's key.
+    #[error("the root key is listed as a node's key; a node must have a key of its own")]
+    RootAmongKeys,
+    /// The keys are not in order.
+    #[error("the bundle's keys are not ordered by node, since and x; sort them")]
+    KeyOrder,
+    /// The successor is dated before its predecessor.
+    #[error("iat {issued_at_s} is before the last bundle's {earliest_s}; check the clock")]
+    IssuedBefore {
+        /// `iat`, in seconds.
+        issued_at_s: u64,
+        /// The last bundle's `iat`, in seconds.
+        earliest_s: u64,
+    },
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A verifier that remembers what it has verified, for the many writes under one certificate.
+//! A verifier with a cache, because one certificate usually accompanies many writes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,59 +11,53 @@ use crate::jws::TextKind;
 use crate::keys::KeySet;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::StatementError;
-use crate::trust::Trust;
-use crate::trust_error::TrustError;
-use crate::verify::Verifier;
-use crate::verify_error::VerifyError;
+use crate::trust::{Trust, TrustError};
+use crate::verify::{Verifier, VerifyError};
 
-/// Most certificates remembered.
+/// Most certificates in the cache.
 pub const CACHED_CERTIFICATES_MAX: usize = 16_384;
-/// Most bytes of certificates' text remembered; their claims take about twice that.
+/// Most bytes of tokens in the cache. Their parsed claims take about twice as much again.
 pub const CACHED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A [`Verifier`] that can be shared between threads and remembers what it has verified, found by a
-/// keyed hash and compared whole.
+/// A thread-safe [`Verifier`] that caches verified certificates. A lookup uses a keyed hash, and
+/// then compares the whole token.
 pub struct CachedVerifier {
     hasher: SipHasher13,
-    state: Mutex<State>,
+    cache: Mutex<VerifierCache>,
 }
 
-struct State {
+struct VerifierCache {
     verifier: Arc<Verifier>,
-    /// Half of what may be remembered; when it is full it becomes the old half, and what was not
-    /// asked for since the last time is forgotten.
-    young: Half,
-    old: Half,
+    /// Holds up to half of the limits. When it is full, it replaces `old`. That evicts every entry
+    /// that has not been used since the previous replacement.
+    young: CacheGeneration,
+    old: CacheGeneration,
 }
 
 #[derive(Default)]
-struct Half {
-    entries: BTreeMap<u64, Entry>,
+struct CacheGeneration {
+    entries: BTreeMap<u64, CachedCertificate>,
     bytes: usize,
 }
 
-struct Entry {
+struct CachedCertificate {
     token: Box<str>,
     certificate: Arc<Certificate>,
 }
 
 impl CachedVerifier {
-    /// A cache before `verifier`. `hash_key` is 16 secret random bytes, which the caller draws: who
-    /// knew them could make certificates that push each other out.
+    /// Wraps `verifier`. `hash_key` must be 16 secret random bytes: anyone who knows them can craft
+    /// certificates that evict each other.
     #[must_use]
     pub fn new(verifier: Verifier, hash_key: &[u8; 16]) -> Self {
         Self {
             hasher: SipHasher13::new_with_key(hash_key),
-            state: Mutex::new(State {
-                verifier: Arc::new(verifier),
-                young: Half::default(),
-                old: Half::default(),
-            }),
+            cache: Mutex::new(VerifierCache::new(verifier)),
         }
     }
 
-    /// As [`Verifier::verify`]; of a certificate that is remembered, only what time can change is
-    /// checked again.
+    /// Like [`Verifier::verify`]. For a cached certificate, only the checks that depend on the time
+    /// run again.
     ///
     /// # Errors
     /// As [`Verifier::verify`].
@@ -73,12 +67,12 @@ impl CachedVerifier {
         }
         let hash = self.hasher.hash(token.as_bytes());
         let verifier = {
-            let mut state = self.state();
-            if let Some(certificate) = state.find(hash, token) {
-                state.verifier.check_again(certificate.claims(), now_ms)?;
+            let mut cache = self.cache();
+            if let Some(certificate) = cache.find(hash, token) {
+                cache.verifier.check_again(certificate.claims(), now_ms)?;
                 return Ok(certificate);
             }
-            Arc::clone(&state.verifier)
+            Arc::clone(&cache.verifier)
         };
         let certificate = Arc::new(verifier.verify(token, now_ms)?);
         self.remember(&verifier, hash, token, &certificate);
@@ -92,20 +86,20 @@ impl CachedVerifier {
         token: &str,
         certificate: &Arc<Certificate>,
     ) {
-        let mut state = self.state();
-        // Not if keys were replaced meanwhile: it was verified under the old ones.
-        if Arc::ptr_eq(verifier, &state.verifier) {
-            state.insert(hash, token.into(), Arc::clone(certificate));
+        let mut cache = self.cache();
+        // If the keys have changed since the verification, its result no longer applies.
+        if Arc::ptr_eq(verifier, &cache.verifier) {
+            cache.insert(hash, token.into(), Arc::clone(certificate));
         }
     }
 
-    /// The verifier as it is now.
+    /// The current verifier.
     #[must_use]
     pub fn verifier(&self) -> Arc<Verifier> {
-        Arc::clone(&self.state().verifier)
+        Arc::clone(&self.cache().verifier)
     }
 
-    /// As [`Verifier::adopt`]; forgets all certificates if anything was adopted.
+    /// Like [`Verifier::adopt`]. Clears the cache if a bundle was adopted.
     ///
     /// # Errors
     /// As [`Verifier::adopt`].
@@ -113,7 +107,7 @@ impl CachedVerifier {
         self.change(|verifier| verifier.adopt(chain))
     }
 
-    /// As [`Verifier::adopt_statement`]; forgets all certificates if it was adopted.
+    /// Like [`Verifier::adopt_statement`]. Clears the cache if the statement was adopted.
     ///
     /// # Errors
     /// As [`Verifier::adopt_statement`].
@@ -121,7 +115,7 @@ impl CachedVerifier {
         self.change(|verifier| verifier.adopt_statement(text, now_ms))
     }
 
-    /// As [`Verifier::replace_keys`]; forgets all certificates.
+    /// Like [`Verifier::replace_keys`]. Clears the cache.
     ///
     /// # Errors
     /// As [`Verifier::replace_keys`].
@@ -130,42 +124,42 @@ impl CachedVerifier {
             .map(|_always| ())
     }
 
-    /// What is trusted under the pinned root, to be stored after each adoption.
+    /// The current trust, or `None` with a plain key set. Store it after each adoption.
     #[must_use]
     pub fn trust(&self) -> Option<Trust> {
         self.verifier().trust().cloned()
     }
 
     fn change<E>(&self, change: impl FnOnce(&mut Verifier) -> Result<bool, E>) -> Result<bool, E> {
-        let mut state = self.state();
-        let mut verifier = (*state.verifier).clone();
+        let mut cache = self.cache();
+        let mut verifier = (*cache.verifier).clone();
         let changed = change(&mut verifier)?;
         if changed {
-            state.verifier = Arc::new(verifier);
-            state.young = Half::default();
-            state.old = Half::default();
+            *cache = VerifierCache::new(verifier);
         }
         Ok(changed)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, VerifierCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl VerifierCache {
+    fn new(verifier: Verifier) -> Self {
+        Self {
+            verifier: Arc::new(verifier),
+            young: CacheGeneration::default(),
+            old: CacheGeneration::default(),
+        }
+    }
+
     fn find(&mut self, hash: u64, token: &str) -> Option<Arc<Certificate>> {
-        if let Some(entry) = self.young.entries.get(&hash)
-            && *entry.token == *token
-        {
-            return Some(Arc::clone(&entry.certificate));
+        if let Some(certificate) = self.young.find(hash, token) {
+            return Some(Arc::clone(certificate));
         }
-        let entry = self.old.entries.get(&hash)?;
-        if *entry.token != *token {
-            return None;
-        }
+        let certificate = Arc::clone(self.old.find(hash, token)?);
         let entry = self.old.take(hash)?;
-        let certificate = Arc::clone(&entry.certificate);
         self.insert(hash, entry.token, entry.certificate);
         Some(certificate)
     }
@@ -180,12 +174,17 @@ impl State {
         self.young.bytes = self.young.bytes.saturating_add(token.len());
         self.young
             .entries
-            .insert(hash, Entry { token, certificate });
+            .insert(hash, CachedCertificate { token, certificate });
     }
 }
 
-impl Half {
-    fn take(&mut self, hash: u64) -> Option<Entry> {
+impl CacheGeneration {
+    fn find(&self, hash: u64, token: &str) -> Option<&Arc<Certificate>> {
+        let entry = self.entries.get(&hash)?;
+        (*entry.token == *token).then_some(&entry.certificate)
+    }
+
+    fn take(&mut self, hash: u64) -> Option<CachedCertificate> {
         let entry = self.entries.remove(&hash)?;
         self.bytes = self.bytes.saturating_sub(entry.token.len());
         Some(entry)
@@ -194,8 +193,8 @@ impl Half {
 
 impl fmt::Debug for CachedVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = self.state();
-        let cached = state.young.entries.len() + state.old.entries.len();
+        let cache = self.cache();
+        let cached = cache.young.entries.len() + cache.old.entries.len();
         f.debug_struct("CachedVerifier")
             .field("cached", &cached)
             .finish_non_exhaustive()

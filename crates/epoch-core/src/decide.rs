@@ -1,41 +1,42 @@
-//! The one fencing decision. Adapters run it inside the resource's own atomic step.
+//! The fencing decision. A guard runs it inside the resource's own atomic step.
 
 use std::cmp::Ordering;
 
-use crate::certificate::{Certificate, Grant};
+use crate::certificate::Certificate;
+use crate::claims::Grant;
 use crate::id::{Epoch, Incarnation, Position};
 use crate::intent::{Intent, IntentRecord};
 use crate::name::Scope;
 use crate::refusal::Refusal;
 
-/// A resource's durable record, per scope, of the highest (incarnation, epoch) it has admitted,
-/// and whose it was.
+/// A resource's durable record of the highest (incarnation, epoch) that it has admitted in one
+/// scope, and of that epoch's grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
-    /// The cluster's life; compared before the epoch.
+    /// The cluster's incarnation. It is compared before the epoch.
     pub incarnation: Incarnation,
     /// The epoch.
     pub epoch: Epoch,
-    /// Where that grant stands in the log.
+    /// The grant's position in the log.
     pub position: Position,
-    /// Whose grant; none after the barrier of a holderless certificate.
+    /// The grant. `None` if a holderless certificate raised the fence.
     pub grant: Option<Grant>,
 }
 
 /// One write, as a guard sees it inside its atomic step.
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt<'a> {
-    /// The resource's scope: from the resource, never from the certificate.
+    /// The resource's scope. It must come from the resource, never from the certificate.
     pub scope: &'a Scope,
-    /// The fence found; none before the first certificate.
+    /// The stored fence. `None` before the scope's first certificate.
     pub fence: Option<&'a Fence>,
-    /// What the caller presented.
+    /// The caller's certificate.
     pub certificate: &'a Certificate,
-    /// The caller's action, if it names one.
+    /// The caller's intent, if it gave one.
     pub intent: Option<&'a Intent>,
-    /// What is recorded under that intent id.
+    /// The record stored under that intent id, if any.
     pub recorded: Option<&'a IntentRecord>,
-    /// The revision the caller's change is based on, if it says so.
+    /// The revision that the write is based on, if the caller gave one.
     pub expected_revision: Option<u64>,
     /// The content's revision.
     pub revision: u64,
@@ -44,102 +45,77 @@ pub struct Attempt<'a> {
 /// What to do with a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict<'a> {
-    /// Do it, and record the intent with its outcome.
+    /// Perform the write, and record the intent with its outcome.
     Admit,
-    /// It took effect before: answer as then, without a second effect.
+    /// The intent has already taken effect. Return the recorded outcome, and do not write.
     Replay(&'a IntentRecord),
-    /// Do not.
+    /// Do not write.
     Refuse(Refusal),
 }
 
-/// The verdict on a write, and what becomes of the fence.
+/// The verdict on a write, and the change to the fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision<'a> {
     /// What to do with the write.
     pub verdict: Verdict<'a>,
-    /// What to raise the fence to, in the same atomic step, whatever the verdict.
+    /// The new fence. Store it in the same atomic step, whatever the verdict.
     pub raise: Option<Fence>,
-}
-
-impl Decision<'_> {
-    fn refuse(refusal: Refusal) -> Self {
-        Self {
-            verdict: Verdict::Refuse(refusal),
-            raise: None,
-        }
-    }
 }
 
 /// What to do with a barrier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Advance {
-    /// Raise the fence to this.
+    /// Store this fence.
     Raise(Fence),
-    /// It stands there already, by the same grant.
+    /// The same grant has already raised the fence.
     Unchanged,
-    /// Leave it.
+    /// Do not change the fence.
     Refuse(Refusal),
 }
 
-/// Judges one write.
+/// Decides whether to admit a write.
 ///
-/// The order matters. Scope and fence come first: who is below the fence learns nothing of the
-/// content but whether its own intent took effect. A replay comes before the revision check, since
-/// the first try has moved the revision on. The fence is raised also when the write is then a
-/// replay or refused for its intent, its revision or for want of a holder: the higher epoch has
-/// been seen, and an older holder's write admitted after that would be a late write.
+/// The order of the checks matters. Scope and fence come first, so a superseded caller learns only
+/// whether its own intent took effect. The replay check comes before the revision check, because
+/// the first attempt has advanced the revision. A higher epoch raises the fence even if the write
+/// is a replay, or is refused for its intent, its revision or a missing holder. Otherwise an older
+/// holder could still write after the resource has seen the higher epoch.
 #[must_use]
 pub fn decide<'a>(attempt: &Attempt<'a>) -> Decision<'a> {
-    let Attempt {
-        scope,
-        fence,
-        certificate,
-        intent,
-        recorded,
-        expected_revision,
-        revision,
-    } = *attempt;
-    // A record counts only for the intent asked about.
-    let recorded = intent.and(recorded);
-    let same_payload = |record: &&IntentRecord| intent.is_some_and(|i| i.payload == record.payload);
-    let raise = match decide_advance(scope, fence, certificate) {
+    let (certificate, intent, actual) = (attempt.certificate, attempt.intent, attempt.revision);
+    // Without an intent, the record is irrelevant.
+    let recorded = intent.and(attempt.recorded);
+    let same_payload = |record: &IntentRecord| intent.is_some_and(|i| i.payload == record.payload);
+    let raise = match decide_advance(attempt.scope, attempt.fence, certificate) {
         Advance::Raise(fence) => Some(fence),
         Advance::Unchanged => None,
-        Advance::Refuse(Refusal::Superseded {
-            presented,
-            fence,
-            intent_recorded: _,
-        }) => {
-            let intent_recorded = recorded.filter(same_payload).is_some();
-            return Decision::refuse(Refusal::Superseded {
-                presented,
-                fence,
-                intent_recorded,
-            });
+        Advance::Refuse(mut refusal) => {
+            if let Refusal::Superseded {
+                intent_recorded, ..
+            } = &mut refusal
+            {
+                *intent_recorded = recorded.is_some_and(same_payload);
+            }
+            let verdict = Verdict::Refuse(refusal);
+            return Decision {
+                verdict,
+                raise: None,
+            };
         }
-        Advance::Refuse(refusal) => return Decision::refuse(refusal),
     };
-    if certificate.grant().is_none() {
-        return Decision {
-            verdict: Verdict::Refuse(Refusal::Holderless),
-            raise,
-        };
-    }
-    let verdict = match (recorded, expected_revision) {
-        (Some(record), _) if same_payload(&record) => Verdict::Replay(record),
+    let verdict = match (recorded, attempt.expected_revision) {
+        _ if certificate.grant().is_none() => Verdict::Refuse(Refusal::Holderless),
+        (Some(record), _) if same_payload(record) => Verdict::Replay(record),
         (Some(_), _) => Verdict::Refuse(Refusal::IntentReused),
-        (None, Some(expected)) if expected != revision => {
-            Verdict::Refuse(Refusal::RevisionDiffers {
-                expected,
-                actual: revision,
-            })
+        (None, Some(expected)) if expected != actual => {
+            Verdict::Refuse(Refusal::RevisionDiffers { expected, actual })
         }
         (None, _) => Verdict::Admit,
     };
     Decision { verdict, raise }
 }
 
-/// Judges a barrier: raising the fence without a write. Good with a holderless certificate too.
+/// Decides whether a barrier raises the fence. Accepts a holderless certificate too.
 #[must_use]
 pub fn decide_advance(scope: &Scope, fence: Option<&Fence>, certificate: &Certificate) -> Advance {
     if certificate.scope() != scope {
@@ -169,7 +145,7 @@ pub fn decide_advance(scope: &Scope, fence: Option<&Fence>, certificate: &Certif
             fence: fence.epoch,
             intent_recorded: false,
         }),
-        // Position, holder and grant hash all have to be the same.
+        // Position, holder and grant hash must all match.
         Ordering::Equal if presented == fence => Advance::Unchanged,
         Ordering::Equal => Advance::Refuse(Refusal::Forked {
             epoch: presented.epoch,
@@ -180,286 +156,134 @@ pub fn decide_advance(scope: &Scope, fence: Option<&Fence>, certificate: &Certif
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{self, certificate, fence, incarnation};
+    use crate::testing::*;
     use crate::{Holder, IntentId, PayloadDigest, Reason};
 
-    #[derive(Debug, Clone, Copy, PartialEq)]
-    enum Standing {
-        /// No fence yet.
-        First,
-        LowerEpoch,
-        LowerIncarnationHigherEpoch,
-        Same,
-        SameNumberOtherPosition,
-        SameNumberOtherHolder,
-        SameNumberOtherHash,
-        /// The fence came from a holderless certificate with the presented number.
-        SameNumberBurned,
-        HigherEpoch,
-        HigherIncarnationLowerEpoch,
+    /// Fences that differ from `presented`, each with the reason for which it refuses `presented`.
+    /// Without a reason, the fence is lower.
+    fn fences(presented: &Fence) -> Vec<(Fence, Option<Reason>)> {
+        let changed = |change: fn(&mut Fence)| {
+            let mut fence = presented.clone();
+            change(&mut fence);
+            fence
+        };
+        let at = |number, epoch| Fence {
+            incarnation: incarnation(number),
+            ..fence(epoch, "other")
+        };
+        let forks: [fn(&mut Fence); 4] = [
+            |fence| fence.position.offset += 1,
+            |fence| fence.grant.as_mut().unwrap().holder = Holder::parse("other").unwrap(),
+            |fence| fence.grant.as_mut().unwrap().hash.0[0] ^= 1,
+            |fence| fence.grant = None,
+        ];
+        let mut fences = vec![
+            (at(1, 41), None),
+            (at(0, 43), None),
+            (at(1, 43), Some(Reason::EpochSuperseded)),
+            (at(2, 1), Some(Reason::IncarnationVoid)),
+        ];
+        fences.extend(forks.map(|fork| (changed(fork), Some(Reason::EpochForked))));
+        fences
     }
 
-    const STANDINGS: [Standing; 10] = [
-        Standing::First,
-        Standing::LowerEpoch,
-        Standing::LowerIncarnationHigherEpoch,
-        Standing::Same,
-        Standing::SameNumberOtherPosition,
-        Standing::SameNumberOtherHolder,
-        Standing::SameNumberOtherHash,
-        Standing::SameNumberBurned,
-        Standing::HigherEpoch,
-        Standing::HigherIncarnationLowerEpoch,
-    ];
-
-    /// The fence that the presented one (incarnation 2, epoch 42) meets in this standing.
-    fn met(standing: Standing, presented: &Fence) -> Option<Fence> {
-        let mut fence = presented.clone();
-        let epoch = |number| Epoch::new(number).unwrap();
-        match standing {
-            Standing::First => return None,
-            Standing::LowerEpoch => fence.epoch = epoch(43),
-            Standing::LowerIncarnationHigherEpoch => {
-                (fence.incarnation, fence.epoch) = (incarnation(3), epoch(1));
-            }
-            Standing::Same => {}
-            Standing::SameNumberOtherPosition => fence.position.offset += 1,
-            Standing::SameNumberOtherHolder => {
-                fence.grant.as_mut().unwrap().holder = Holder::parse("other").unwrap();
-            }
-            Standing::SameNumberOtherHash => fence.grant.as_mut().unwrap().hash.0[0] ^= 1,
-            Standing::SameNumberBurned => fence.grant = None,
-            Standing::HigherEpoch => fence.epoch = epoch(41),
-            Standing::HigherIncarnationLowerEpoch => {
-                (fence.incarnation, fence.epoch) = (incarnation(1), epoch(43));
-            }
+    /// Checks the barrier, and every combination of intent, record and revision, against one fence.
+    fn check(fence: Option<&Fence>, certificate: &Certificate, refusal: Option<Reason>) {
+        let (scope, presented) = (&scope(), certificate.fence());
+        let raise = (refusal.is_none() && fence != Some(presented)).then(|| presented.clone());
+        match decide_advance(scope, fence, certificate) {
+            Advance::Refuse(why) => assert_eq!(Some(why.reason()), refusal),
+            Advance::Raise(raised) => assert_eq!(Some(raised), raise),
+            Advance::Unchanged => assert_eq!(fence, Some(presented)),
         }
-        Some(fence)
-    }
-
-    fn presented() -> Fence {
-        Fence {
-            incarnation: incarnation(2),
-            ..fence(42, "writer-b")
-        }
-    }
-
-    fn intent() -> Intent {
-        Intent {
+        let record = IntentRecord {
+            payload: PayloadDigest::of(b"same"),
+            outcome: b"done".to_vec(),
+            revision: 7,
+        };
+        let [same, other] = ["same", "other"].map(|payload| Intent {
             id: IntentId::parse("i-1").unwrap(),
-            payload: PayloadDigest::of(b"payload"),
-        }
-    }
-
-    /// What is recorded: nothing, the same payload, or another.
-    fn records() -> [Option<IntentRecord>; 3] {
-        let record = |payload: &[u8]| {
-            let payload = PayloadDigest::of(payload);
-            Some(IntentRecord {
-                payload,
-                outcome: b"done".to_vec(),
-                revision: 7,
-            })
-        };
-        [None, record(b"payload"), record(b"other")]
-    }
-
-    /// Every combination of standing, record and revision, against the rules stated one by one.
-    #[test]
-    fn every_combination_is_decided_by_the_rules() {
-        let certificate = certificate(presented());
-        let intent = intent();
-        let mut cases = 0;
-        for standing in STANDINGS {
-            let fence = met(standing, &presented());
-            for (kind, recorded) in records().iter().enumerate() {
-                for expected_revision in [None, Some(8), Some(9)] {
-                    for named in [true, false] {
-                        let attempt = Attempt {
-                            scope: &testing::scope(),
-                            fence: fence.as_ref(),
-                            certificate: &certificate,
-                            intent: named.then_some(&intent),
-                            recorded: recorded.as_ref(),
-                            expected_revision,
-                            revision: 8,
-                        };
-                        let kind = if named { kind } else { 0 };
-                        let decision = decide(&attempt);
-                        assert_eq!(
-                            decision.raise,
-                            above(standing).then(presented),
-                            "{standing:?} {kind} {expected_revision:?}"
-                        );
-                        check_verdict(standing, kind, expected_revision, decision.verdict);
-                        cases += 1;
-                    }
-                }
-            }
-        }
-        assert_eq!(cases, 10 * 3 * 3 * 2);
-    }
-
-    fn above(standing: Standing) -> bool {
-        matches!(
-            standing,
-            Standing::First | Standing::HigherEpoch | Standing::HigherIncarnationLowerEpoch
-        )
-    }
-
-    fn check_verdict(standing: Standing, kind: usize, expected: Option<u64>, verdict: Verdict<'_>) {
-        let refusal = match verdict {
-            Verdict::Admit => {
-                assert!(above(standing) || standing == Standing::Same);
-                assert!(kind == 0 && expected != Some(9));
-                return;
-            }
-            Verdict::Replay(record) => {
-                assert!(above(standing) || standing == Standing::Same);
-                assert_eq!(kind, 1);
-                assert_eq!(record.outcome, b"done");
-                return;
-            }
-            Verdict::Refuse(refusal) => refusal,
-        };
-        let reason = match standing {
-            Standing::LowerEpoch => {
-                let Refusal::Superseded {
-                    intent_recorded, ..
-                } = refusal
-                else {
-                    panic!()
-                };
-                assert_eq!(intent_recorded, kind == 1);
-                Reason::EpochSuperseded
-            }
-            Standing::LowerIncarnationHigherEpoch => Reason::IncarnationVoid,
-            Standing::SameNumberOtherPosition
-            | Standing::SameNumberOtherHolder
-            | Standing::SameNumberOtherHash
-            | Standing::SameNumberBurned => Reason::EpochForked,
-            Standing::First
-            | Standing::Same
-            | Standing::HigherEpoch
-            | Standing::HigherIncarnationLowerEpoch => {
-                if kind == 2 {
-                    Reason::IntentReused
-                } else {
-                    assert_eq!((kind, expected), (0, Some(9)));
-                    Reason::RevisionMismatch
-                }
-            }
-        };
-        assert_eq!(refusal.reason(), reason, "{standing:?}");
-    }
-
-    #[test]
-    fn a_barrier_raises_only_what_is_above_and_confirms_the_same_grant() {
-        let certificate = certificate(presented());
-        for standing in STANDINGS {
-            let fence = met(standing, &presented());
-            let advance = decide_advance(&testing::scope(), fence.as_ref(), &certificate);
-            if above(standing) {
-                assert_eq!(advance, Advance::Raise(presented()), "{standing:?}");
-            } else if standing == Standing::Same {
-                assert_eq!(advance, Advance::Unchanged);
-            } else {
-                assert!(matches!(advance, Advance::Refuse(_)), "{standing:?}");
-            }
-        }
-    }
-
-    fn attempt<'a>(
-        scope: &'a Scope,
-        fence: Option<&'a Fence>,
-        certificate: &'a Certificate,
-    ) -> Attempt<'a> {
-        Attempt {
-            scope,
-            fence,
-            certificate,
-            intent: None,
-            recorded: None,
-            expected_revision: None,
-            revision: 0,
-        }
-    }
-
-    #[test]
-    fn a_certificate_of_another_scope_is_refused_whatever_its_epoch() {
-        let certificate = certificate(presented());
-        for other in [
-            "reports/Research-note",
-            "reports/",
-            "reports/research-note/",
-            "reports",
+            payload: PayloadDigest::of(payload.as_bytes()),
+        });
+        let (replay, reused) = (
+            Verdict::Replay(&record),
+            Verdict::Refuse(Refusal::IntentReused),
+        );
+        for (expected_revision, as_new) in [
+            (None, Verdict::Admit),
+            (Some(8), Verdict::Admit),
+            (
+                Some(9),
+                Verdict::Refuse(Refusal::RevisionDiffers {
+                    expected: 9,
+                    actual: 8,
+                }),
+            ),
         ] {
-            let other = Scope::parse(other).unwrap();
-            let decision = decide(&attempt(&other, None, &certificate));
-            let Verdict::Refuse(refusal) = decision.verdict else {
-                panic!("{other}")
-            };
-            assert_eq!(refusal.reason(), Reason::CertificateInvalid);
-            assert_eq!(decision.raise, None);
-            let advance = decide_advance(&other, None, &certificate);
-            assert!(matches!(
-                advance,
-                Advance::Refuse(Refusal::ScopeDiffers { .. })
-            ));
+            for (intent, recorded, if_not_fenced) in [
+                (None, None, &as_new),
+                (None, Some(&record), &as_new),
+                (Some(&same), None, &as_new),
+                (Some(&same), Some(&record), &replay),
+                (Some(&other), Some(&record), &reused),
+            ] {
+                let attempt = Attempt {
+                    scope,
+                    fence,
+                    certificate,
+                    intent,
+                    recorded,
+                    expected_revision,
+                    revision: 8,
+                };
+                let decision = decide(&attempt);
+                assert_eq!(decision.raise, raise, "{attempt:?}");
+                let Verdict::Refuse(why) = &decision.verdict else {
+                    assert_eq!((&decision.verdict, refusal), (if_not_fenced, None));
+                    assert!(presented.grant.is_some());
+                    continue;
+                };
+                match refusal {
+                    Some(reason) => assert_eq!(why.reason(), reason, "{attempt:?}"),
+                    None if presented.grant.is_none() => assert_eq!(why, &Refusal::Holderless),
+                    None => assert_eq!(&decision.verdict, if_not_fenced, "{attempt:?}"),
+                }
+                if let Refusal::Superseded {
+                    intent_recorded, ..
+                } = why
+                {
+                    assert_eq!(*intent_recorded, if_not_fenced == &replay, "{attempt:?}");
+                }
+            }
         }
     }
 
     #[test]
-    fn a_barrier_lets_its_own_grant_write_and_nobody_below() {
-        let scope = testing::scope();
-        let (old, new) = (certificate(fence(41, "a")), certificate(fence(42, "b")));
-        let Advance::Raise(raised) = decide_advance(&scope, Some(old.fence()), &new) else {
-            panic!("not raised");
-        };
-        assert_eq!(
-            decide(&attempt(&scope, Some(&raised), &new)).verdict,
-            Verdict::Admit
-        );
-        let late = decide(&attempt(&scope, Some(&raised), &old)).verdict;
-        assert!(matches!(late, Verdict::Refuse(Refusal::Superseded { .. })));
-    }
-
-    #[test]
-    fn after_a_holderless_barrier_nothing_at_its_epoch_writes() {
-        let scope = testing::scope();
-        let burned = Fence {
-            grant: None,
-            ..fence(42, "x")
-        };
-        let holderless = certificate(burned.clone());
-        let advance = decide_advance(&scope, Some(&fence(41, "a")), &holderless);
-        assert_eq!(advance, Advance::Raise(burned.clone()));
-        for holder in ["x", "a"] {
-            let same_number = certificate(fence(42, holder));
-            let verdict = decide(&attempt(&scope, Some(&burned), &same_number)).verdict;
-            assert!(matches!(verdict, Verdict::Refuse(Refusal::Forked { .. })));
+    fn every_combination_of_fence_intent_and_revision_follows_the_rules() {
+        let presented = fence(42, "writer-b");
+        let certificate = certificate(presented.clone());
+        check(None, &certificate, None);
+        check(Some(&presented), &certificate, None);
+        for (fence, refusal) in fences(&presented) {
+            check(Some(&fence), &certificate, refusal);
         }
-        let write = decide(&attempt(&scope, Some(&burned), &holderless));
-        assert_eq!(write.verdict, Verdict::Refuse(Refusal::Holderless));
-        let next = certificate(fence(43, "c"));
-        assert_eq!(
-            decide(&attempt(&scope, Some(&burned), &next)).verdict,
-            Verdict::Admit
-        );
     }
 
     #[test]
-    fn a_holderless_certificate_writes_nowhere_but_still_raises() {
-        let scope = testing::scope();
-        let burned = Fence {
-            grant: None,
-            ..fence(42, "x")
-        };
-        let holderless = certificate(burned.clone());
-        for fence in [None, Some(fence(41, "a"))] {
-            let decision = decide(&attempt(&scope, fence.as_ref(), &holderless));
-            assert_eq!(decision.verdict, Verdict::Refuse(Refusal::Holderless));
-            assert_eq!(decision.raise, Some(burned.clone()));
+    fn a_holderless_certificate_raises_the_fence_but_never_writes() {
+        let certificate = certificate(holderless(42));
+        for fence in [None, Some(fence(41, "a")), Some(holderless(42))] {
+            check(fence.as_ref(), &certificate, None);
+        }
+    }
+
+    #[test]
+    fn a_certificate_of_another_scope_is_refused() {
+        for suffix in ["/Research-note", "/", "/research-note/", ""] {
+            let other = Scope::parse(&format!("reports{suffix}")).unwrap();
+            let claims = crate::Claims::new(cluster(), other, fence(42, "b"), validity()).unwrap();
+            let certificate = Certificate::verified(claims, signing_key(1).id(), Vec::new());
+            check(None, &certificate, Some(Reason::CertificateInvalid));
         }
     }
 }

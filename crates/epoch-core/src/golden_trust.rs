@@ -1,16 +1,13 @@
-//! The fixed vectors of trust: bundles, statements, quorum certificates and proofs.
+//! Golden vectors for bundles, statements, quorum certificates and proofs.
 //!
-//! `trust.json` has, for each kind, texts that must be accepted, and texts that must not, each with
-//! what is wrong and this code's words for it. Seeds are no secrets: a key is 32 times its number;
-//! the root is 100, nodes 1 to 3 have keys 1 to 3, the holder has 50.
+//! For each kind, `trust.json` lists texts that must be accepted, and texts that must be refused,
+//! with their defects and this crate's messages. The seeds are public: a key's seed is its number,
+//! 32 times. The root has key 100, nodes 1 to 3 have keys 1 to 3, and the holder has key 50.
 
 use serde_json::{Value, json};
 
 use crate::golden::rewritten;
-use crate::testing::{
-    self, NOW_MS, NOW_S, ROOT, bound_certificate, bundle, bundle_keys, holder_key, max_future, pin,
-    signed_bundle, signed_by, statement, trust, validity,
-};
+use crate::testing::*;
 use crate::{
     Presented, ProofVerifier, SignedBundle, Statement, StatementKind, TextKind, Trust, Verifier,
 };
@@ -27,7 +24,7 @@ fn refused(name: &str, text: String, error: impl ToString) -> Value {
     json!({ "name": name, "text": text, "error": error.to_string() })
 }
 
-/// Bundle 1, which the root signed, and bundle 2, which nodes 1 and 3 did.
+/// Bundle 1, signed by the root, and bundle 2, signed by nodes 1 and 3.
 fn chain() -> [SignedBundle; 2] {
     let keys = bundle_keys(&[(1, 1), (2, 2), (2, 4), (3, 3)]);
     let next = bundle(1).next(NOW_S + 60, keys).unwrap();
@@ -44,6 +41,7 @@ fn adopt(text: &str) -> Result<bool, String> {
 
 fn bundles() -> Value {
     let [first, second] = chain();
+    assert_eq!(Trust::new(pin()).adopt(&chain()), Ok(true));
     let next = second.bundle().to_json();
     let by = |seeds: &[u8], payload: &str| signed_by(seeds, TextKind::Bundle, payload);
     let longer = next.replace(r#""lifetime":3600"#, r#""lifetime":3601"#);
@@ -86,24 +84,13 @@ fn statements() -> Value {
     let future = max_future(172_800);
     let late = clock_payload.replace("1767268800", "1767225600");
     let late = late.replace(r#""iat":1767225600"#, r#""iat":1767225599"#);
+    let by = |seeds: &[u8], payload: &str| signed_by(seeds, TextKind::Statement, payload);
+    let unknown = clock_payload.replace("clock", "all");
     let bad = [
-        (
-            "signed by a node",
-            signed_by(&[1], TextKind::Statement, &clock_payload),
-        ),
-        (
-            "root and a node",
-            signed_by(&[ROOT, 1], TextKind::Statement, &clock_payload),
-        ),
-        ("expired", signed_by(&[ROOT], TextKind::Statement, &late)),
-        (
-            "unknown kind",
-            signed_by(
-                &[ROOT],
-                TextKind::Statement,
-                &clock_payload.replace("clock", "all"),
-            ),
-        ),
+        ("signed by a node", by(&[1], &clock_payload)),
+        ("root and a node", by(&[ROOT, 1], &clock_payload)),
+        ("expired", by(&[ROOT], &late)),
+        ("unknown kind", by(&[ROOT], &unknown)),
     ];
     let bad = bad.map(|(name, text)| {
         let error = Statement::verify(&text, &pin(), NOW_MS).unwrap_err();
@@ -117,37 +104,31 @@ fn statements() -> Value {
     json!({ "valid": valid, "invalid": bad })
 }
 
-/// Under bundle 1, with signatures of two nodes demanded.
+/// Verified under bundle 1, with two nodes' signatures required.
 fn quorum_certificates() -> Value {
-    let payload = testing::claims(42, "writer-b").to_json();
-    let by = |seeds: &[u8]| signed_by(seeds, TextKind::Certificate, &payload);
+    let by = |seeds: &[u8]| token(seeds, 42);
     let one = by(&[1]);
     let bad = [
         ("one node", one.clone()),
         ("one part twice", format!("{one},{one}")),
         ("a stranger", by(&[1, 9])),
-        (
-            "two payloads",
-            format!("{one},{}", {
-                let other = testing::claims(43, "writer-b").to_json();
-                signed_by(&[2], TextKind::Certificate, &other)
-            }),
-        ),
+        ("two payloads", format!("{one},{}", token(&[2], 43))),
     ];
     let verifier = Verifier::pinned(trust()).with_signatures(2);
     let bad = bad.map(|(name, text)| {
         let error = verifier.verify(&text, NOW_MS).unwrap_err();
         refused(name, text, error)
     });
-    let valid = [
-        vector("two nodes", by(&[1, 3]), &payload),
-        vector("three nodes", by(&[3, 2, 1]), &payload),
-    ];
+    let valid =
+        [("two nodes", by(&[1, 3])), ("three nodes", by(&[3, 2, 1]))].map(|(name, text)| {
+            let claims = verifier.verify(&text, NOW_MS).unwrap().claims().to_json();
+            vector(name, text, &claims)
+        });
     json!({ "valid": valid, "invalid": bad })
 }
 
 fn prove(proof: &str, certificate: &str) -> Result<(), String> {
-    let verified = testing::verifier().verify(certificate, NOW_MS).unwrap();
+    let verified = verifier().verify(certificate, NOW_MS).unwrap();
     let presented = Presented {
         certificate: &verified,
         text: certificate,
@@ -163,6 +144,7 @@ fn proofs() -> Value {
     let key = holder_key(50);
     let (_, text) = bound_certificate(key.thumbprint());
     let proof = |method, url, certificate, at| key.proof(method, url, certificate, at, "jti-1");
+    assert_eq!(prove(&proof("PUT", URL, &text, NOW_S), &text), Ok(()));
     let bad = [
         (
             "another key",
@@ -206,55 +188,9 @@ fn document() -> Value {
 }
 
 #[test]
-fn golden_trust_is_what_this_code_signs() {
+fn golden_trust_is_what_this_code_signs_accepts_and_refuses() {
     let document = format!("{:#}\n", document());
     if !rewritten("trust.json", &document) {
         assert_eq!(TRUST, document);
-    }
-}
-
-#[test]
-fn golden_trust_is_accepted_or_refused_as_it_says() {
-    let document: Value = serde_json::from_str(TRUST).unwrap();
-    let now_ms = document["now_ms"].as_u64().unwrap();
-    let pin: crate::Pin = document["pin"].as_str().unwrap().parse().unwrap();
-    let list = |kind: &str, name: &str| document[kind][name].as_array().unwrap().clone();
-    let text = |vector: &Value| vector["text"].as_str().unwrap().to_owned();
-    let error = |vector: &Value| vector["error"].as_str().unwrap().to_owned();
-    let mut trust = Trust::new(pin.clone());
-    for vector in list("bundles", "valid_in_this_order") {
-        let signed = SignedBundle::parse(&text(&vector)).unwrap();
-        let payload: Value = serde_json::from_str(&signed.bundle().to_json()).unwrap();
-        assert_eq!(payload, vector["payload"]);
-        assert_eq!(trust.adopt(&[signed]), Ok(true), "{}", vector["name"]);
-    }
-    for vector in list("bundles", "invalid_after_the_first") {
-        assert_eq!(adopt(&text(&vector)), Err(error(&vector)));
-    }
-    for vector in list("statements", "valid") {
-        let statement = Statement::verify(&text(&vector), &pin, now_ms).unwrap();
-        let payload: Value = serde_json::from_str(&statement.to_json()).unwrap();
-        assert_eq!(payload, vector["payload"]);
-    }
-    for vector in list("statements", "invalid") {
-        let refused = Statement::verify(&text(&vector), &pin, now_ms).unwrap_err();
-        assert_eq!(refused.to_string(), error(&vector));
-    }
-    let verifier = Verifier::pinned(testing::trust()).with_signatures(2);
-    for vector in list("quorum_certificates", "valid") {
-        let certificate = verifier.verify(&text(&vector), now_ms).unwrap();
-        let claims: Value = serde_json::from_str(&certificate.claims().to_json()).unwrap();
-        assert_eq!(claims, vector["payload"]);
-    }
-    for vector in list("quorum_certificates", "invalid") {
-        let refused = verifier.verify(&text(&vector), now_ms).unwrap_err();
-        assert_eq!(refused.to_string(), error(&vector));
-    }
-    let certificate = document["proofs"]["certificate"].as_str().unwrap();
-    for vector in list("proofs", "valid") {
-        assert_eq!(prove(&text(&vector), certificate), Ok(()));
-    }
-    for vector in list("proofs", "invalid") {
-        assert_eq!(prove(&text(&vector), certificate), Err(error(&vector)));
     }
 }

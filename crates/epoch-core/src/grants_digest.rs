@@ -1,48 +1,41 @@
-//! A digest of all grants of a session, so that a keepalive can tell whether both sides believe in
-//! the same ones.
+//! A digest of a session's grants. A keepalive uses it to check that client and cluster agree on
+//! them.
 
 use std::fmt;
 use std::str::FromStr;
 
-use aws_lc_rs::digest::{Context, SHA256};
-
+use crate::encoding::sha256;
 use crate::id::{Epoch, IdError};
 use crate::name::Scope;
+use crate::text::canonical;
 
-/// The digest of a set of grants: for each, the first 8 bytes of SHA-256 over the scope, a zero
-/// byte and the epoch in decimal, as a big-endian number; their sum modulo 2^64, written in 16
-/// lower-case hexadecimal digits. A sum, so that it follows each change at a constant cost.
+/// The digest of a set of grants. Each grant is hashed with SHA-256: its scope, a zero byte, and
+/// its epoch in decimal. The first 8 bytes of each hash, read as big-endian numbers, are summed
+/// modulo 2^64. The text form has 16 lower-case hexadecimal digits. Because it is a sum, each
+/// update takes constant time.
 ///
-/// It finds differences that come about by themselves; who wants to can forge one for its own
-/// session, and gains nothing by it.
+/// It detects accidental differences only. A client can forge a collision for its own session, but
+/// gains nothing by it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GrantsDigest(u64);
 
 impl GrantsDigest {
-    /// With one grant more.
+    /// The digest after a grant is added.
     #[must_use]
     pub fn with(self, scope: &str, epoch: Epoch) -> Self {
-        Self(self.0.wrapping_add(one(scope, epoch)))
+        Self(self.0.wrapping_add(summand(scope, epoch)))
     }
 
-    /// With one grant less.
+    /// The digest after a grant is removed.
     #[must_use]
     pub fn without(self, scope: &str, epoch: Epoch) -> Self {
-        Self(self.0.wrapping_sub(one(scope, epoch)))
+        Self(self.0.wrapping_sub(summand(scope, epoch)))
     }
 }
 
-fn one(scope: &str, epoch: Epoch) -> u64 {
-    let mut context = Context::new(&SHA256);
-    context.update(scope.as_bytes());
-    context.update(&[0]);
-    context.update(epoch.to_string().as_bytes());
-    let digest = context.finish();
-    digest
-        .as_ref()
-        .iter()
-        .take(8)
-        .fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
+fn summand(scope: &str, epoch: Epoch) -> u64 {
+    let digest = sha256([scope, &epoch.to_string()].join("\0"));
+    u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
 
 impl<'a> FromIterator<(&'a Scope, Epoch)> for GrantsDigest {
@@ -63,11 +56,8 @@ impl fmt::Display for GrantsDigest {
 impl FromStr for GrantsDigest {
     type Err = IdError;
     fn from_str(text: &str) -> Result<Self, IdError> {
-        let digest = u64::from_str_radix(text, 16).map(Self);
-        // One digest has one spelling: no sign, no upper case, no fewer digits.
-        digest
-            .ok()
-            .filter(|digest| digest.to_string() == text)
+        let sum = u64::from_str_radix(text, 16).ok();
+        sum.and_then(|sum| canonical(Self(sum), text))
             .ok_or_else(|| IdError::malformed("grants", text, "16 lower-case hexadecimal digits"))
     }
 }
@@ -76,53 +66,26 @@ impl FromStr for GrantsDigest {
 mod tests {
     use super::*;
 
-    fn epoch(value: u64) -> Epoch {
-        Epoch::new(value).unwrap()
+    fn digest(grants: &[(&str, u64)]) -> GrantsDigest {
+        let add = |sum: GrantsDigest, &(scope, n)| sum.with(scope, Epoch::new(n).unwrap());
+        grants.iter().fold(GrantsDigest::default(), add)
     }
 
     #[test]
-    fn the_digest_is_the_documented_one() {
-        // The first 8 bytes of SHA-256 of "a\0" and "1", by another implementation.
-        let digest = GrantsDigest::default().with("a", epoch(1));
-        assert_eq!(digest.to_string(), "05a9c569a185ac60");
-        assert_eq!(GrantsDigest::default().to_string(), "0000000000000000");
-    }
-
-    #[test]
-    fn order_does_not_matter_and_what_is_taken_out_is_gone() {
-        let digest = GrantsDigest::default()
-            .with("a", epoch(1))
-            .with("b", epoch(2));
-        assert_eq!(
-            GrantsDigest::default()
-                .with("b", epoch(2))
-                .with("a", epoch(1)),
-            digest
-        );
-        assert_eq!(
-            digest.without("a", epoch(1)).without("b", epoch(2)),
-            GrantsDigest::default()
-        );
-        assert_ne!(
-            GrantsDigest::default()
-                .with("a", epoch(2))
-                .with("b", epoch(1)),
-            digest
-        );
-    }
-
-    #[test]
-    fn a_digest_has_one_spelling() {
-        let digest = GrantsDigest::default().with("a", epoch(1));
-        assert_eq!(digest.to_string().parse(), Ok(digest));
-        for text in [
-            "",
-            "0",
-            "+000000000000000",
-            "000000000000000G",
-            "ABCDEF0123456789",
-        ] {
+    fn the_digest_has_its_documented_value_and_one_spelling() {
+        // The first 8 bytes of the SHA-256 of "a\0" and "1", from another implementation.
+        assert_eq!("05a9c569a185ac60".parse(), Ok(digest(&[("a", 1)])));
+        assert_eq!(digest(&[]).to_string(), "0000000000000000");
+        for text in "|0|+000000000000000|000000000000000G|ABCDEF0123456789".split('|') {
             assert!(text.parse::<GrantsDigest>().is_err(), "{text:?}");
         }
+    }
+
+    #[test]
+    fn the_digest_depends_on_the_set_of_grants_alone() {
+        let both = digest(&[("a", 1), ("b", 2)]);
+        assert_eq!(both, digest(&[("b", 2), ("a", 1)]));
+        assert_ne!(both, digest(&[("a", 2), ("b", 1)]));
+        assert_eq!(both.without("a", Epoch::FIRST), digest(&[("b", 2)]));
     }
 }

@@ -1,15 +1,15 @@
 //! The holder's side of a proof of possession (DPoP, RFC 9449).
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::encoding::encode;
+use crate::json;
 use crate::proof::{PROOF_TYPE, certificate_hash, without_query};
 use crate::sign::{SigningKey, SigningKeyError};
 use crate::thumbprint::Thumbprint;
 
-/// A holder's own Ed25519 private key. Never shown, not even by `Debug`.
+/// A holder's Ed25519 private key. `Debug` does not reveal it.
 #[derive(Debug)]
 pub struct HolderKey {
     key: SigningKey,
@@ -18,10 +18,11 @@ pub struct HolderKey {
 }
 
 impl HolderKey {
-    /// The key made from 32 secret random bytes, which the caller draws (and erases).
+    /// Derives the key from 32 secret random bytes. The caller generates them, and erases them
+    /// afterwards.
     ///
     /// # Errors
-    /// The crypto library refuses the seed.
+    /// The crypto library rejects the seed.
     pub fn from_seed(seed: &[u8; 32]) -> Result<Self, SigningKeyError> {
         SigningKey::from_seed(seed).map(Self::new)
     }
@@ -29,12 +30,12 @@ impl HolderKey {
     /// Reads a PKCS#8 document: see [`SigningKey::from_pkcs8`].
     ///
     /// # Errors
-    /// Not such a document, or not an Ed25519 key.
+    /// The document is not PKCS#8, or does not contain an Ed25519 key.
     pub fn from_pkcs8(document: &[u8]) -> Result<Self, SigningKeyError> {
         SigningKey::from_pkcs8(document).map(Self::new)
     }
 
-    /// The key as a PKCS#8 document: secret.
+    /// The private key as a PKCS#8 document. Keep it secret.
     ///
     /// # Errors
     /// The crypto library fails.
@@ -47,25 +48,25 @@ impl HolderKey {
         let header = format!(
             r#"{{"typ":"{PROOF_TYPE}","alg":"EdDSA","jwk":{{"kty":"OKP","crv":"Ed25519","x":"{x}"}}}}"#
         );
-        let header = format!("{}.", URL_SAFE_NO_PAD.encode(header));
+        let header = format!("{}.", encode(header));
         Self { key, header }
     }
 
-    /// The public half as a JWK: what a session is opened with.
+    /// The public key as a JWK.
     #[must_use]
     pub fn public_jwk(&self) -> Value {
         let x = self.key.verifying_key().to_base64url();
         json!({ "kty": "OKP", "crv": "Ed25519", "x": x })
     }
 
-    /// The public half's name, as it stands in certificates.
+    /// The public key's thumbprint. A session is opened with it, and certificates carry it.
     #[must_use]
     pub fn thumbprint(&self) -> Thumbprint {
         Thumbprint::from_bytes(*self.key.id().as_bytes())
     }
 
-    /// The proof that goes with one request: a JWT. `certificate` is the certificate's text as
-    /// sent, `issued_at_s` the time in seconds since 1970, `jti` never used before with this key.
+    /// Signs the proof for one request, as a JWT. `certificate` is the token exactly as it is sent,
+    /// and `issued_at_s` is in seconds since 1970. Never use a `jti` twice with one key.
     #[must_use]
     pub fn proof(
         &self,
@@ -82,9 +83,7 @@ impl HolderKey {
             iat: issued_at_s,
             ath: certificate_hash(certificate),
         };
-        // Strings and numbers always serialise; the fallback verifies nowhere.
-        let payload = serde_json::to_string(&wire).unwrap_or_default();
-        self.key.sign_under(&self.header, &payload)
+        self.key.sign_under(&self.header, &json::to_text(&wire))
     }
 }
 

@@ -4,11 +4,10 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 
-use aws_lc_rs::digest::{SHA256, digest};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+
+use crate::text::canonical;
 
 /// Epochs and request ids are below 2^53, so that they are exact in JSON and Lua.
 pub const EPOCH_EXCLUSIVE_MAX: u64 = 1 << 53;
@@ -21,20 +20,20 @@ pub enum IdError {
     OutOfRange {
         /// Which number.
         what: &'static str,
-        /// What was given.
+        /// The actual value.
         value: u64,
     },
-    /// The text is not of the identifier's form.
+    /// The text has the wrong format.
     #[error("{what} {text:?} is not of the form {form}")]
     Malformed {
         /// Which identifier.
         what: &'static str,
-        /// What was given, cut to 128 characters.
+        /// The input, cut to 128 characters.
         text: String,
         /// The form expected.
         form: &'static str,
     },
-    /// The text is not of the identifier's form, and is not repeated: it may be a bearer secret.
+    /// The text has the wrong format. The error omits it, because it may be a bearer secret.
     #[error("{what} is not of the form {form}")]
     MalformedSecret {
         /// Which identifier.
@@ -65,7 +64,7 @@ macro_rules! number {
             /// Checks the range.
             ///
             /// # Errors
-            /// Zero, or not below 2^53.
+            /// The value is zero, or not below 2^53.
             pub fn new(value: u64) -> Result<Self, IdError> {
                 match NonZeroU64::new(value) {
                     Some(number) if value < EPOCH_EXCLUSIVE_MAX => Ok(Self(number)),
@@ -73,7 +72,7 @@ macro_rules! number {
                 }
             }
 
-            /// The lowest one.
+            /// The lowest valid value.
             pub const FIRST: Self = Self(NonZeroU64::MIN);
 
             /// The number.
@@ -116,24 +115,24 @@ macro_rules! number {
 }
 
 number!(
-    /// The fencing token: strictly greater for each new grant in a scope, from 1 to 2^53 - 1.
-    /// `epoch >> 10` is the time of the grant in milliseconds since 1970, while clocks were sane;
-    /// nothing else may be concluded from the number.
+    /// The fencing token, from 1 to 2^53 - 1. Each new grant in a scope has a strictly greater one.
+    /// If the clocks were correct, `epoch >> 10` is the time of the grant in milliseconds since
+    /// 1970. Do not infer anything else from the number.
     Epoch,
     "epoch"
 );
 number!(
-    /// What the client calls one acquire, from 1 to 2^53 - 1, unique in its session. The same id
-    /// again is the same acquire, however often and wherever it is sent.
+    /// The client's id for one acquire, from 1 to 2^53 - 1 and unique in its session. Requests with
+    /// the same id are the same acquire, on whichever node and however often they arrive.
     RequestId,
     "request_id"
 );
 
-/// A voter or learner, from 1; never reused.
+/// The id of a voter or learner, from 1. Ids are never reused.
 pub type NodeId = u64;
 
-/// Only the hyphenated form, so that one identifier has one spelling.
-fn hyphenated(text: &str) -> Option<Uuid> {
+/// Accepts only the hyphenated form of a UUID.
+pub(crate) fn hyphenated(text: &str) -> Option<Uuid> {
     Uuid::try_parse(text).ok().filter(|_| text.len() == 36)
 }
 
@@ -169,19 +168,21 @@ macro_rules! uuid {
 }
 
 uuid!(
-    /// The cluster, for good: it outlives every incarnation.
+    /// The cluster's permanent id. It is the same in every incarnation.
     ClusterId,
     "cluster_id"
 );
 uuid!(
-    /// One continuous life of the cluster's state: a UUIDv7, so that a later one is higher. A
-    /// restore from backup begins a new one. Fences compare (incarnation, epoch), in that order.
+    /// Identifies one continuous history of the cluster's state. A restore from backup starts a new
+    /// incarnation. It is a UUIDv7, so a later one is higher. Fences compare (incarnation, epoch),
+    /// in that order.
     Incarnation,
     "incarnation"
 );
 uuid!(
-    /// What the client calls one Open: a retry with it is idempotent while that session lives.
-    /// Text is refused where it is a [placeholder](is_placeholder): two programs would share a session.
+    /// The client's id for one Open call. While the session lives, a retry with the same id returns
+    /// it. Parsing refuses a [placeholder](is_placeholder), because two programs would share a
+    /// session.
     OpenId
 );
 
@@ -200,18 +201,18 @@ impl FromStr for OpenId {
     }
 }
 
-/// Where a command stands in the log; `offset` is its place within the batch that is one entry.
+/// A command's position in the log. Each log entry is a batch of commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// The Raft group; 0 today.
+    /// The Raft group. Always 0.
     pub group: u32,
-    /// The Raft term. Terms can have several leaders: a term is never an epoch.
+    /// The Raft term. A term can have several leaders, so it cannot serve as an epoch.
     pub term: u64,
-    /// The node that led.
+    /// The leader that appended the entry.
     pub leader: NodeId,
     /// The log index, from 0.
     pub index: u64,
-    /// The command's place in the entry's batch, from 0.
+    /// The command's offset in the batch, from 0.
     pub offset: u32,
 }
 
@@ -228,13 +229,12 @@ impl fmt::Display for Position {
     }
 }
 
-/// Where an event stands in the log, for a watch to go on after: the entry's index, and which of
-/// the entry's events.
+/// An event's position in the log. A watch resumes after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Cursor {
     /// The log index.
     pub index: u64,
-    /// Which of the entry's events, from 1; 0 is before the first.
+    /// The event's number within the entry, from 1. 0 means before the first.
     pub offset: u32,
 }
 
@@ -247,190 +247,31 @@ impl fmt::Display for Cursor {
 impl FromStr for Cursor {
     type Err = IdError;
     fn from_str(text: &str) -> Result<Self, IdError> {
-        let malformed = || IdError::malformed("cursor", text, "<index>.<offset>");
-        let (index, offset) = text.split_once('.').ok_or_else(malformed)?;
-        let cursor = Self {
-            index: index.parse().map_err(|_not_a_number| malformed())?,
-            offset: offset.parse().map_err(|_not_a_number| malformed())?,
+        let parse = || {
+            let (index, offset) = text.split_once('.')?;
+            let (index, offset) = (index.parse().ok()?, offset.parse().ok()?);
+            canonical(Self { index, offset }, text)
         };
-        (cursor.to_string() == text)
-            .then_some(cursor)
-            .ok_or_else(malformed)
-    }
-}
-
-/// A session: its open id, and the position of its Open, so that a late copy of an Open never
-/// revives an old session's request ids. A bearer secret: others are shown its [`SessionHash`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SessionId {
-    /// Chosen by the client.
-    pub open_id: OpenId,
-    /// Log index of the Open.
-    pub index: u64,
-    /// Its offset in the batch.
-    pub offset: u32,
-}
-
-impl SessionId {
-    /// What others are shown in place of the id.
-    #[must_use]
-    pub fn hash(&self) -> SessionHash {
-        SessionHash(sha256(&["epochd session", &self.to_string()]))
-    }
-}
-
-impl FromStr for SessionId {
-    type Err = IdError;
-    fn from_str(text: &str) -> Result<Self, IdError> {
-        let malformed = || IdError::MalformedSecret {
-            what: "session_id",
-            form: "<open id>.<index>.<offset>",
-        };
-        let mut parts = text.split('.');
-        let (Some(open_id), Some(index), Some(offset), None) =
-            (parts.next(), parts.next(), parts.next(), parts.next())
-        else {
-            return Err(malformed());
-        };
-        let id = Self {
-            // Also one that is refused for new sessions: an old one may have it.
-            open_id: hyphenated(open_id).map(OpenId).ok_or_else(malformed)?,
-            index: index.parse().map_err(|_not_a_number| malformed())?,
-            offset: offset.parse().map_err(|_not_a_number| malformed())?,
-        };
-        // One session has one spelling: no leading zeros, signs or upper-case digits.
-        if id.to_string() == text {
-            Ok(id)
-        } else {
-            Err(malformed())
-        }
-    }
-}
-
-impl fmt::Display for SessionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.open_id, self.index, self.offset)
-    }
-}
-
-pub(crate) fn sha256(parts: &[&str]) -> [u8; 32] {
-    // NUL separates: no part can contain it, so no two lists of parts run together.
-    let mut out = [0; 32];
-    out.copy_from_slice(digest(&SHA256, parts.join("\0").as_bytes()).as_ref());
-    out
-}
-
-macro_rules! hash {
-    ($(#[$doc:meta])* $name:ident, $what:literal) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        #[serde(try_from = "String", into = "String")]
-        pub struct $name(pub [u8; 32]);
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&URL_SAFE_NO_PAD.encode(self.0))
-            }
-        }
-
-        impl fmt::Debug for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Display::fmt(self, f)
-            }
-        }
-
-        impl FromStr for $name {
-            type Err = IdError;
-            fn from_str(text: &str) -> Result<Self, IdError> {
-                // A session's id is easily mistaken for its hash, and is a secret.
-                let malformed = || IdError::MalformedSecret {
-                    what: $what,
-                    form: "32 bytes as base64url without padding",
-                };
-                let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_not_base64| malformed())?;
-                <[u8; 32]>::try_from(bytes).map(Self).map_err(|_wrong_length| malformed())
-            }
-        }
-
-        impl TryFrom<String> for $name {
-            type Error = IdError;
-            fn try_from(text: String) -> Result<Self, IdError> {
-                text.parse()
-            }
-        }
-
-        impl From<$name> for String {
-            fn from(hash: $name) -> Self {
-                hash.to_string()
-            }
-        }
-    };
-}
-
-hash!(
-    /// SHA-256 of a session id: names a session to those who may not act in it.
-    SessionHash,
-    "session"
-);
-hash!(
-    /// SHA-256 of session id and request id: tells two grants with one number apart, and is not
-    /// changed by a fresh certificate.
-    GrantHash,
-    "grant"
-);
-
-impl GrantHash {
-    /// The hash of one grant; of a transferred one, which no request of the session asked for, with
-    /// 0 in place of the request id.
-    #[must_use]
-    pub fn of(session: &SessionId, request: Option<RequestId>) -> Self {
-        let request = request.map_or(0, RequestId::get);
-        Self(sha256(&[
-            "epochd grant",
-            &session.to_string(),
-            &request.to_string(),
-        ]))
+        parse().ok_or_else(|| IdError::malformed("cursor", text, "<index>.<offset>"))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::SessionId;
 
     #[test]
     fn epochs_are_from_1_to_2_pow_53_minus_1() {
-        assert!(Epoch::new(0).is_err());
-        assert!(Epoch::new(1).is_ok());
-        assert!(Epoch::new(EPOCH_EXCLUSIVE_MAX - 1).is_ok());
-        assert!(Epoch::new(EPOCH_EXCLUSIVE_MAX).is_err());
+        let numbers = [0, 1, EPOCH_EXCLUSIVE_MAX - 1, EPOCH_EXCLUSIVE_MAX];
+        let valid = numbers.map(|number| Epoch::new(number).is_ok());
+        assert_eq!(valid, [false, true, true, false]);
     }
 
     #[test]
-    fn a_session_id_has_one_spelling() {
-        let text = "018f4d1c-0000-7000-8000-00000000000a.17.3";
-        let id: SessionId = text.parse().unwrap();
-        assert_eq!(id.to_string(), text);
-        for bad in [
-            "",
-            "x.1.2",
-            "018f4d1c-0000-7000-8000-00000000000a.17",
-            "018f4d1c-0000-7000-8000-00000000000a.17.3.4",
-            "018f4d1c-0000-7000-8000-00000000000a.017.3",
-            "018f4d1c-0000-7000-8000-00000000000a.+17.3",
-            "018F4D1C-0000-7000-8000-00000000000A.17.3",
-            "018f4d1c000070008000-00000000000a.17.3",
-        ] {
-            assert!(bad.parse::<SessionId>().is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn an_open_id_that_nobody_drew_is_refused_and_an_old_session_may_have_one() {
-        for placeholder in [
-            "00000000-0000-0000-0000-000000000000",
-            "11111111-1111-1111-1111-111111111111",
-            "ffffffff-ffff-ffff-ffff-ffffffffffff",
-        ] {
+    fn a_placeholder_open_id_is_refused_except_in_an_existing_session_id() {
+        for digit in ["0", "1", "f"] {
+            let placeholder = Uuid::nil().to_string().replace('0', digit);
             let refused = placeholder.parse::<OpenId>().unwrap_err().to_string();
             assert!(refused.contains("uuidgen"), "{refused}");
             let session: SessionId = format!("{placeholder}.17.3").parse().unwrap();
@@ -438,29 +279,5 @@ mod tests {
         }
         let counted = "00000000-0000-0000-0000-000000000001";
         assert_eq!(counted.parse::<OpenId>().unwrap().to_string(), counted);
-    }
-
-    #[test]
-    fn what_may_be_a_secret_is_not_repeated_where_it_does_not_parse() {
-        let open_id = "018f4d1c-0000-7000-8000-00000000000a";
-        let id = format!("{open_id}.17.3");
-        let refused = [
-            format!("{id}.4").parse::<SessionId>().unwrap_err(),
-            format!("x{id}").parse::<SessionId>().unwrap_err(),
-            id.parse::<SessionHash>().unwrap_err(),
-        ];
-        for error in refused {
-            let said = format!("{error} {error:?}");
-            assert!(!said.contains(open_id), "{said}");
-        }
-    }
-
-    #[test]
-    fn hashes_round_trip_as_text() {
-        let id: SessionId = "018f4d1c-0000-7000-8000-00000000000a.17.3".parse().unwrap();
-        let hash = id.hash();
-        assert_eq!(hash.to_string().parse::<SessionHash>(), Ok(hash));
-        let request = RequestId::new(7).unwrap();
-        assert_ne!(GrantHash::of(&id, Some(request)).0, hash.0);
     }
 }

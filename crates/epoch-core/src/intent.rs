@@ -1,57 +1,10 @@
-//! The caller's name for one business action, and what a resource keeps of it.
+//! Intents: the caller's business actions, and a resource's record of them.
 
-use std::fmt;
-use std::str::FromStr;
-use std::sync::Arc;
+use crate::encoding::sha256;
+use crate::name::IntentId;
 
-use aws_lc_rs::digest::{SHA256, digest};
-
-use crate::name::{NameError, checked};
-
-/// Longest intent id, in bytes of UTF-8.
-pub const INTENT_ID_BYTES_MAX: usize = 256;
-
-/// The caller's name for one business action: UTF-8, 1 to 256 bytes, no control characters. A
-/// retry of the same action carries the same id.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct IntentId(Arc<str>);
-
-impl IntentId {
-    /// Parses and checks `text`.
-    ///
-    /// # Errors
-    /// Empty, longer than the bound, or with a control character.
-    pub fn parse(text: &str) -> Result<Self, NameError> {
-        checked("intent id", INTENT_ID_BYTES_MAX, text).map(Self)
-    }
-
-    /// The id as it was given.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl FromStr for IntentId {
-    type Err = NameError;
-    fn from_str(text: &str) -> Result<Self, NameError> {
-        Self::parse(text)
-    }
-}
-
-impl fmt::Display for IntentId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for IntentId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&*self.0, f)
-    }
-}
-
-/// SHA-256 of what the action writes: tells a retry from another action under the same id.
+/// The SHA-256 of an action's payload. It distinguishes a retry from another action with the same
+/// id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PayloadDigest(pub [u8; 32]);
 
@@ -59,28 +12,26 @@ impl PayloadDigest {
     /// The digest of `payload`.
     #[must_use]
     pub fn of(payload: &[u8]) -> Self {
-        let mut out = [0; 32];
-        out.copy_from_slice(digest(&SHA256, payload).as_ref());
-        Self(out)
+        Self(sha256(payload))
     }
 }
 
-/// One business action, as the caller names it.
+/// One business action of the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Intent {
-    /// Its name.
+    /// The caller's id for the action.
     pub id: IntentId,
-    /// What it writes.
+    /// The digest of the data that it writes.
     pub payload: PayloadDigest,
 }
 
-/// What a resource keeps of an action that took effect.
+/// A resource's record of an action that took effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IntentRecord {
-    /// What it wrote.
+    /// The digest of the data that it wrote.
     pub payload: PayloadDigest,
-    /// What the caller was told.
+    /// The result that the caller received. A replay returns it again.
     pub outcome: Vec<u8>,
-    /// The content's revision after it.
+    /// The content's revision after the action.
     pub revision: u64,
 }

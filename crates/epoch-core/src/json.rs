@@ -1,35 +1,44 @@
-//! JSON read strictly: a key given twice is refused at every depth.
+//! Strict JSON parsing: a duplicate key is refused at any depth.
 //!
-//! `serde_json` keeps the last of two equal keys and other libraries the first, so a document with
-//! both says one thing to its signer's checks and another to its reader.
+//! `serde_json` keeps the last duplicate, and other libraries keep the first. The signer and the
+//! reader of such a document could see different values.
 
 use std::fmt;
 
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
 /// A JSON value without duplicate keys. Nesting is bounded by `serde_json` (128 levels).
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct StrictValue(pub(crate) Value);
+struct StrictValue(Value);
+
+pub(crate) type JsonObject = Map<String, Value>;
 
 /// Parses a document that must be one object.
-pub(crate) fn object(bytes: &[u8]) -> Result<Map<String, Value>, String> {
-    let StrictValue(value) = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-    match value {
-        Value::Object(map) => Ok(map),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-            Err("not an object".to_owned())
-        }
+pub(crate) fn object(bytes: &[u8]) -> Result<JsonObject, String> {
+    match serde_json::from_slice(bytes).map_err(|error| error.to_string())? {
+        StrictValue(Value::Object(map)) => Ok(map),
+        StrictValue(_) => Err("not an object".to_owned()),
     }
 }
 
-/// Text from outside, cut so that it cannot flood a message or a log.
+/// Serializes a struct of strings and numbers, which cannot fail. No parser accepts the fallback.
+pub(crate) fn to_text(value: &impl Serialize) -> String {
+    serde_json::to_string(value).unwrap_or_default()
+}
+
+/// An excerpt of the first member name that is not in `allowed`.
+pub(crate) fn unknown_member(map: &JsonObject, allowed: &[&str]) -> Option<String> {
+    let mut names = map.keys().map(String::as_str);
+    names.find(|name| !allowed.contains(name)).map(excerpt)
+}
+
+/// Truncates untrusted text, so that it cannot flood a message or a log.
 pub(crate) fn excerpt(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// A JSON value for a message, cut so that it cannot flood it.
+/// An excerpt of a JSON value, for a message.
 pub(crate) fn shown(value: Option<&Value>) -> String {
     value.map_or_else(|| "missing".to_owned(), |value| excerpt(&value.to_string()))
 }
@@ -73,10 +82,6 @@ impl<'de> Visitor<'de> for StrictVisitor {
         Ok(Value::from(value))
     }
 
-    fn visit_string<E: Error>(self, value: String) -> Result<Value, E> {
-        Ok(Value::String(value))
-    }
-
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
         while let Some(StrictValue(item)) = seq.next_element()? {
@@ -89,10 +94,8 @@ impl<'de> Visitor<'de> for StrictVisitor {
         let mut map = Map::new();
         while let Some(key) = entries.next_key::<String>()? {
             if map.contains_key(&key) {
-                return Err(Error::custom(format!(
-                    "the key {:?} is given twice",
-                    excerpt(&key)
-                )));
+                let message = format!("the key {:?} is given twice", excerpt(&key));
+                return Err(Error::custom(message));
             }
             let StrictValue(value) = entries.next_value()?;
             map.insert(key, value);

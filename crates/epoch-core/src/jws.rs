@@ -1,17 +1,15 @@
 //! Signed texts: one payload, signed by one key or by several (RFC 7515, compact form).
 //!
-//! A text is one compact JWS for each key, joined by commas; all have the same payload, byte for
-//! byte. One parser reads all kinds: certificates, trust bundles and statements differ in the
-//! header's `typ` alone, so that none can be taken for another.
+//! A signed text has one part for each key, joined by commas. Each part is a compact JWS, and all
+//! have the same payload bytes. One parser reads every kind of text. The header's `typ` names the
+//! kind, so that one kind cannot be mistaken for another.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::crypto::{CryptoProvider, aws_lc};
 use jsonwebtoken::{Algorithm, DecodingKey};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use crate::json;
-use crate::jws_error::JwsError;
+use crate::encoding::{self, encode};
+use crate::json::{self, JsonObject};
 use crate::keys::{KeyId, VerifyingKey};
 
 /// Most keys that may sign one payload: one for each node of the largest cluster.
@@ -19,7 +17,7 @@ pub const PARTS_MAX: usize = 9;
 /// A raw Ed25519 signature.
 pub type Signature = [u8; 64];
 
-/// What a signed text is, told by its header's `typ`.
+/// The kind of a signed text, which its header's `typ` names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TextKind {
     /// A certificate: `epoch+jwt`.
@@ -61,38 +59,45 @@ impl TextKind {
         PARTS_MAX * (self.part_bytes_max() + 1) - 1
     }
 
-    /// What stands in the usual header before the key's name.
-    fn header_start(self) -> &'static str {
-        match self {
-            Self::Certificate => r#"{"alg":"EdDSA","typ":"epoch+jwt","kid":""#,
-            Self::Bundle => r#"{"alg":"EdDSA","typ":"epoch-bundle+jwt","kid":""#,
-            Self::Statement => r#"{"alg":"EdDSA","typ":"epoch-statement+jwt","kid":""#,
-            Self::KeyOffer => r#"{"alg":"EdDSA","typ":"epoch-key+jwt","kid":""#,
-        }
+    /// The canonical header for a key, encoded. This crate writes no other.
+    pub(crate) fn header(self, kid: KeyId) -> String {
+        let typ = self.typ();
+        encode(format!(r#"{{"alg":"EdDSA","typ":"{typ}","kid":"{kid}"}}"#))
     }
 
-    /// The usual header of one key, encoded.
-    pub(crate) fn header(self, kid: KeyId) -> String {
-        URL_SAFE_NO_PAD.encode(format!("{}{kid}\"}}", self.header_start()))
+    /// The key id in a decoded header, if the header is canonical. No JSON parser is needed: a key
+    /// id has no character with a meaning in JSON, so it cannot hide another member.
+    fn canonical_key_id(self, header: &[u8]) -> Option<KeyId> {
+        let header = std::str::from_utf8(header).ok()?;
+        let rest = header.strip_prefix(r#"{"alg":"EdDSA","typ":""#)?;
+        let rest = rest
+            .strip_prefix(self.typ())?
+            .strip_prefix(r#"","kid":""#)?;
+        rest.strip_suffix(r#""}"#)?.parse().ok()
+    }
+
+    /// What a key signs: its canonical header and the payload, both encoded.
+    pub(crate) fn signing_input(self, kid: KeyId, payload: &str) -> String {
+        format!("{}.{}", self.header(kid), encode(payload))
     }
 }
 
-/// A text taken apart. Nothing in it is verified yet.
+/// A parsed text whose signatures have not been verified.
 #[derive(Debug)]
 pub(crate) struct SignedText<'a> {
     payload: &'a str,
-    parts: Vec<Part<'a>>,
+    pub(crate) parts: Vec<JwsPart<'a>>,
 }
 
 /// One key's compact JWS.
 #[derive(Debug)]
-pub(crate) struct Part<'a> {
+pub(crate) struct JwsPart<'a> {
     pub(crate) kid: KeyId,
     /// Header and payload, as signed.
     signed: &'a str,
     signature: &'a str,
-    /// Whether the header is the one this code writes, so that it need not be kept.
-    pub(crate) usual_header: bool,
+    /// Whether the header is canonical, and so can be rebuilt from the key id.
+    pub(crate) canonical_header: bool,
 }
 
 impl<'a> SignedText<'a> {
@@ -102,7 +107,7 @@ impl<'a> SignedText<'a> {
             return too_large(text.len(), kind.bytes_max());
         }
         let mut payload = None;
-        let mut parts: Vec<Part<'a>> = Vec::with_capacity(1);
+        let mut parts: Vec<JwsPart<'a>> = Vec::with_capacity(1);
         for part in text.split(',') {
             if parts.len() == PARTS_MAX {
                 return Err(JwsError::TooManyParts);
@@ -118,15 +123,15 @@ impl<'a> SignedText<'a> {
             if *payload.get_or_insert(body) != body {
                 return Err(JwsError::PayloadsDiffer);
             }
-            let (kid, usual_header) = key_id(kind, header)?;
+            let (kid, canonical_header) = key_id(kind, header)?;
             if parts.iter().any(|part| part.kid == kid) {
                 return Err(JwsError::KeyTwice { kid });
             }
-            parts.push(Part {
+            parts.push(JwsPart {
                 kid,
                 signed,
                 signature,
-                usual_header,
+                canonical_header,
             });
         }
         Ok(Self {
@@ -135,41 +140,26 @@ impl<'a> SignedText<'a> {
         })
     }
 
-    pub(crate) fn parts(&self) -> &[Part<'a>] {
-        &self.parts
-    }
-
-    /// The payload's bytes.
     pub(crate) fn payload(&self) -> Result<Vec<u8>, JwsError> {
-        URL_SAFE_NO_PAD
-            .decode(self.payload)
-            .map_err(|_not_base64| JwsError::NotCompact)
+        decode(self.payload)
     }
 }
 
-impl Part<'_> {
-    /// Checks the signature.
+impl JwsPart<'_> {
     pub(crate) fn check(&self, key: &VerifyingKey) -> Result<(), JwsError> {
-        check(
-            key.decoding(),
-            Algorithm::EdDSA,
-            self.signed,
-            self.signature,
-        )?
-        .then_some(())
-        .ok_or(JwsError::Signature { kid: self.kid })
+        let valid = check(&key.decoding, Algorithm::EdDSA, self.signed, self.signature)?;
+        valid
+            .then_some(())
+            .ok_or(JwsError::Signature { kid: self.kid })
     }
 
-    /// The raw signature.
     pub(crate) fn signature(&self) -> Result<Signature, JwsError> {
-        let bytes = URL_SAFE_NO_PAD
-            .decode(self.signature)
-            .map_err(|_not_base64| JwsError::NotCompact)?;
+        let bytes = decode(self.signature)?;
         Signature::try_from(bytes).map_err(|_wrong_length| JwsError::Signature { kid: self.kid })
     }
 }
 
-/// Whether `signature` (base64url) is by `key` over `signed`.
+/// Whether `signature` (base64url) is `key`'s signature of `signed`.
 pub(crate) fn check(
     key: &DecodingKey,
     algorithm: Algorithm,
@@ -177,53 +167,44 @@ pub(crate) fn check(
     signature: &str,
 ) -> Result<bool, JwsError> {
     if CryptoProvider::try_get_default().is_none() {
-        // Where another crate has switched on a second provider, the library panics at the first
-        // token unless one was chosen. A choice made meanwhile by another is as good.
+        // If another crate enables a second provider, the library panics unless a default is
+        // installed. If another thread installs one first, that one works too.
         let _chosen = aws_lc::DEFAULT_PROVIDER.install_default();
     }
-    // The library checks the signature alone. All else is checked here: its own time checks read
-    // the clock, round floats and let claims of a wrong type pass.
+    // Only the signature check uses the library. Its claim checks read the clock, round floats and
+    // accept wrong types.
     jsonwebtoken::crypto::verify(signature, signed.as_bytes(), key, algorithm)
         .map_err(|_not_base64| JwsError::NotCompact)
 }
 
 impl VerifyingKey {
-    /// Whether a signature is by this key over a payload of a kind, under the usual header.
+    /// Whether `signature` is this key's signature of `payload` under the canonical header of
+    /// `kind`.
     #[must_use]
     pub fn has_signed(&self, kind: TextKind, payload: &str, signature: &Signature) -> bool {
-        let signed = format!(
-            "{}.{}",
-            kind.header(self.id()),
-            URL_SAFE_NO_PAD.encode(payload)
-        );
-        let signature = URL_SAFE_NO_PAD.encode(signature);
-        check(self.decoding(), Algorithm::EdDSA, &signed, &signature) == Ok(true)
+        let signed = kind.signing_input(self.id(), payload);
+        check(
+            &self.decoding,
+            Algorithm::EdDSA,
+            &signed,
+            &encode(signature),
+        ) == Ok(true)
     }
 }
 
-/// The key that a header names, once the header holds nothing but what it must; and whether it is
-/// the header that this code writes.
+/// Validates a header. Returns its key id, and whether it is canonical.
 fn key_id(kind: TextKind, encoded: &str) -> Result<(KeyId, bool), JwsError> {
-    let bytes = URL_SAFE_NO_PAD
-        .decode(encoded)
-        .map_err(|_not_base64| JwsError::NotCompact)?;
-    // The usual header is told by its bytes: a name between them that reads as a thumbprint has
-    // no character that JSON could take for anything else.
-    let usual = bytes
-        .strip_prefix(kind.header_start().as_bytes())
-        .and_then(|rest| rest.strip_suffix(b"\"}"))
-        .and_then(|kid| std::str::from_utf8(kid).ok()?.parse().ok());
-    if let Some(kid) = usual {
+    let bytes = decode(encoded)?;
+    if let Some(kid) = kind.canonical_key_id(&bytes) {
         return Ok((kid, true));
     }
-    let header = json::object(&bytes).map_err(|detail| JwsError::HeaderMalformed { detail })?;
-    only_members(&header, &["alg", "typ", "kid"])?;
+    let header = parse_header(&bytes, &["alg", "typ", "kid"])?;
     let alg = header.get("alg");
     if alg.and_then(Value::as_str) != Some("EdDSA") {
         let alg = json::shown(alg);
         return Err(JwsError::Algorithm { alg });
     }
-    demand_type(&header, kind.typ())?;
+    check_type(&header, kind.typ())?;
     let kid = header.get("kid");
     kid.and_then(Value::as_str)
         .and_then(|kid| kid.parse().ok())
@@ -233,21 +214,21 @@ fn key_id(kind: TextKind, encoded: &str) -> Result<(KeyId, bool), JwsError> {
         })
 }
 
-/// Refuses a header with other members than these.
-pub(crate) fn only_members(header: &Map<String, Value>, allowed: &[&str]) -> Result<(), JwsError> {
-    match header.keys().find(|name| !allowed.contains(&name.as_str())) {
-        Some(name) => Err(JwsError::HeaderMember {
-            name: json::excerpt(name),
-        }),
-        None => Ok(()),
+pub(crate) fn decode(encoded: &str) -> Result<Vec<u8>, JwsError> {
+    encoding::decode(encoded).ok_or(JwsError::NotCompact)
+}
+
+/// Parses a decoded header, and refuses members that are not in `allowed`.
+pub(crate) fn parse_header(bytes: &[u8], allowed: &[&str]) -> Result<JsonObject, JwsError> {
+    let header = json::object(bytes).map_err(|detail| JwsError::HeaderMalformed { detail })?;
+    match json::unknown_member(&header, allowed) {
+        Some(name) => Err(JwsError::HeaderMember { name }),
+        None => Ok(header),
     }
 }
 
-/// Refuses a header of another type.
-pub(crate) fn demand_type(
-    header: &Map<String, Value>,
-    expected: &'static str,
-) -> Result<(), JwsError> {
+/// Refuses a header whose `typ` is not `expected`.
+pub(crate) fn check_type(header: &JsonObject, expected: &'static str) -> Result<(), JwsError> {
     let typ = header.get("typ");
     if typ.and_then(Value::as_str) == Some(expected) {
         return Ok(());
@@ -256,7 +237,7 @@ pub(crate) fn demand_type(
     Err(JwsError::Type { typ, expected })
 }
 
-/// Checks that these keys may sign a payload of this length together.
+/// Checks that these signatures and a payload of this length make a text that can be parsed.
 pub(crate) fn check_signers(
     kind: TextKind,
     payload_len: usize,
@@ -272,7 +253,7 @@ pub(crate) fn check_signers(
     if let Some(kid) = kids().find(|kid| kids().filter(|other| other == kid).count() > 1) {
         return Err(JwsError::KeyTwice { kid });
     }
-    // Header, payload and signature with their two dots; all names have one length.
+    // Header, payload, signature and two dots. All key ids have the same length.
     let header_len = kids().next().map_or(0, |kid| kind.header(kid).len());
     let len = header_len + encoded_len(payload_len) + encoded_len(64) + 2;
     let max = kind.part_bytes_max();
@@ -282,104 +263,201 @@ pub(crate) fn check_signers(
     Ok(())
 }
 
-/// The length of so many bytes as base64url without padding.
+/// The length of `len` bytes in base64url without padding.
 fn encoded_len(len: usize) -> usize {
     len.saturating_mul(4).div_ceil(3)
 }
 
-/// The text of `payload` with these signatures, in their order.
+/// Joins `payload` and its signatures into a signed text, in the given order.
 ///
 /// # Errors
-/// No signature, more than [`PARTS_MAX`], two of one key, or a part longer than is read.
+/// There is no signature or more than [`PARTS_MAX`], a key signs twice, or a part would be too
+/// long.
 pub fn compose(
     kind: TextKind,
     payload: &str,
     signatures: &[(KeyId, Signature)],
 ) -> Result<String, JwsError> {
     check_signers(kind, payload.len(), signatures)?;
-    Ok(compose_checked(kind, payload, signatures))
+    Ok(compose_unchecked(kind, payload, signatures))
 }
 
-pub(crate) fn compose_checked(
+pub(crate) fn compose_unchecked(
     kind: TextKind,
     payload: &str,
     signatures: &[(KeyId, Signature)],
 ) -> String {
-    let payload = URL_SAFE_NO_PAD.encode(payload);
+    let payload = encode(payload);
     let part = |(kid, signature): &(KeyId, Signature)| {
-        let signature = URL_SAFE_NO_PAD.encode(signature);
+        let signature = encode(signature);
         format!("{}.{payload}.{signature}", kind.header(*kid))
     };
     signatures.iter().map(part).collect::<Vec<_>>().join(",")
 }
 
+/// Why a signed text is malformed, or its signature invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JwsError {
+    /// The text, or one of its parts, exceeds the size limit.
+    #[error("the token has {len} bytes; at most {max} are accepted")]
+    TooLarge {
+        /// The actual length, in bytes.
+        len: usize,
+        /// The limit, in bytes.
+        max: usize,
+    },
+    /// The text has more than [`PARTS_MAX`] parts.
+    #[error("the token has more than {PARTS_MAX} parts; ask for fewer signatures")]
+    TooManyParts,
+    /// There is no signature.
+    #[error("there is no signature; collect at least one")]
+    NoSignature,
+    /// A part is not three segments of base64url without padding.
+    #[error("the token is not a compact JWT: three parts of base64url without padding")]
+    NotCompact,
+    /// Two parts sign different payloads.
+    #[error("the token's parts have different payloads; all must sign the same bytes")]
+    PayloadsDiffer,
+    /// One key signs twice.
+    #[error("the key {kid} signs twice; give each key's part once")]
+    KeyTwice {
+        /// The key.
+        kid: KeyId,
+    },
+    /// The header is not strict JSON.
+    #[error("the token's header is not a strict JSON object: {detail}")]
+    HeaderMalformed {
+        /// A description of the defect.
+        detail: String,
+    },
+    /// The header has an unexpected member. Such a member could select a key or change how the
+    /// token is read (`jwk`, `jku`, `x5c`, `crit`, `zip`, ...).
+    #[error("the token's header has the member {name:?}, which is not allowed there")]
+    HeaderMember {
+        /// Which member, cut to 64 characters.
+        name: String,
+    },
+    /// The algorithm is not `EdDSA`.
+    #[error("the token's alg is {alg}; it must be \"EdDSA\"")]
+    Algorithm {
+        /// The actual value as JSON, cut to 64 characters.
+        alg: String,
+    },
+    /// The `typ` is not the expected one.
+    #[error("the token's typ is {typ}; it must be {expected:?}")]
+    Type {
+        /// The actual value as JSON, cut to 64 characters.
+        typ: String,
+        /// The type expected.
+        expected: &'static str,
+    },
+    /// There is no `kid`, or it is not the thumbprint of a key.
+    #[error("the token's kid is {kid}; it must be a key's thumbprint as base64url")]
+    KeyId {
+        /// The actual value as JSON, cut to 64 characters.
+        kid: String,
+    },
+    /// The signature does not match the key and the signed bytes.
+    #[error("the signature of the key {kid} does not verify; do not accept it")]
+    Signature {
+        /// The key.
+        kid: KeyId,
+    },
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{self, NOW_MS, forge, payload, signed_by, signing_key, verifier};
+    use crate::testing::*;
 
-    #[test]
-    fn a_text_of_one_signature_is_what_one_key_signs() {
-        let claims = testing::claims(42, "h");
-        let text = signed_by(&[1], TextKind::Certificate, &claims.to_json());
-        assert_eq!(signing_key(1).sign(&claims), Ok(text));
+    fn parse(text: &str) -> Result<SignedText<'_>, JwsError> {
+        SignedText::parse(TextKind::Certificate, text)
+    }
+
+    /// The key id in `header`, and whether the header is canonical.
+    fn read(header: &str) -> Result<(KeyId, bool), JwsError> {
+        key_id(TextKind::Certificate, &encode(header))
     }
 
     #[test]
-    fn a_header_may_be_written_in_any_order_and_with_spaces() {
+    fn composing_one_signature_gives_the_token_that_the_key_signs() {
+        let signed = signing_key(1).sign(&claims(42, "writer-b"));
+        assert_eq!(signed, Ok(token(&[1], 42)));
+    }
+
+    #[test]
+    fn a_header_may_have_any_order_spaces_and_escapes() {
         let kid = signing_key(1).id();
-        for header in [
-            format!(r#"{{"kid":"{kid}","typ":"epoch+jwt","alg":"EdDSA"}}"#),
-            format!(r#"{{ "alg":"EdDSA", "typ":"epoch+jwt", "kid":"{kid}" }}"#),
-            format!(r#"{{"alg":"EdDSA","typ":"epoch\u002bjwt","kid":"{kid}"}}"#),
-        ] {
-            let token = forge(&header, &payload().to_string());
+        assert_eq!(read(&header()), Ok((kid, true)));
+        let reordered = format!(r#"{{"kid":"{kid}","typ":"epoch+jwt","alg":"EdDSA"}}"#);
+        let (spaced, escaped) = (
+            header().replace(',', ", "),
+            header().replace('+', r"\u002b"),
+        );
+        for header in [reordered, spaced, escaped] {
+            assert_eq!(read(&header), Ok((kid, false)));
+            let token = forge(1, &header, &payload());
             assert!(verifier().verify(&token, NOW_MS).is_ok(), "{header}");
-            let text = SignedText::parse(TextKind::Certificate, &token).unwrap();
-            assert!(!text.parts()[0].usual_header, "{header}");
         }
-        let token = forge(&testing::header(), &payload().to_string());
-        let text = SignedText::parse(TextKind::Certificate, &token).unwrap();
-        assert!(text.parts()[0].usual_header);
-        assert_eq!(text.parts()[0].kid, kid);
     }
 
-    /// What stands between the usual header's bytes is a name or it is read as JSON, strictly.
+    /// HS256 is the classic confusion: the public key, which everyone has, as an HMAC secret.
     #[test]
-    fn a_usual_header_hides_no_other_member() {
+    fn a_header_must_name_the_algorithm_the_type_and_a_key() {
+        let headers = |name, values| {
+            let changed = each(values)
+                .into_iter()
+                .map(move |bad| with(&header(), name, bad));
+            changed.chain([without(&header(), name)])
+        };
+        let algs = r#"["none", "None", "HS256", "ES256", "Ed25519", "eddsa", "", null, ["EdDSA"]]"#;
+        for bad in headers("alg", algs) {
+            assert_err!(read(&bad), JwsError::Algorithm { .. });
+        }
+        for bad in headers("typ", r#"["JWT", "EPOCH+JWT", "application/epoch+jwt"]"#) {
+            assert_err!(read(&bad), JwsError::Type { .. });
+        }
+        for bad in headers("kid", r#"[1, null, "", "../../key"]"#) {
+            assert_err!(read(&bad), JwsError::KeyId { .. });
+        }
+    }
+
+    #[test]
+    fn a_header_may_have_no_other_member() {
+        for name in "jwk jku x5c x5u x5t x5t#S256 zip enc crit b64 cty anything".split(' ') {
+            let refused = read(&with(&header(), name, "x"));
+            assert_eq!(refused, Err(JwsError::HeaderMember { name: name.into() }));
+        }
+        let twice = header().replace('{', r#"{"alg":"none","#);
+        assert_err!(read(&twice), JwsError::HeaderMalformed { .. });
+        // These begin and end like the canonical header, which is not parsed as JSON.
+        let kid = signing_key(1).id().to_string();
+        for hidden in r#"K","crit":"x|K","kid":"K|K |K=|","jku":"K"#.split('|') {
+            let header = header().replace(&kid, &hidden.replace('K', &kid));
+            assert!(read(&header).is_err(), "{header}");
+        }
+    }
+
+    #[test]
+    fn parts_must_be_few_share_one_payload_and_have_different_keys() {
+        let join = |seed, epoch| format!("{},{}", token(&[1], 42), token(&[seed], epoch));
+        assert_err!(parse(&join(2, 43)), JwsError::PayloadsDiffer);
+        assert_err!(parse(&join(1, 42)), JwsError::KeyTwice { .. });
+        let ten: Vec<_> = (1..=10).map(|seed| token(&[seed], 42)).collect();
+        assert_err!(parse(&ten.join(",")), JwsError::TooManyParts);
+        let commas = ",".repeat(TextKind::Certificate.bytes_max() + 1);
+        assert_err!(parse(&commas), JwsError::TooLarge { .. });
+    }
+
+    #[test]
+    fn compose_refuses_exactly_the_payloads_that_are_too_long_to_parse() {
         let kid = signing_key(1).id();
-        for hidden in [
-            format!(r#"{kid}","crit":"x"#),
-            format!(r#"{kid}","kid":"{kid}"#),
-            format!("{kid} "),
-            format!("{kid}="),
-            format!(r#"","jku":"{kid}"#),
-        ] {
-            let header = format!(r#"{{"alg":"EdDSA","typ":"epoch+jwt","kid":"{hidden}"}}"#);
-            let token = forge(&header, &payload().to_string());
-            let refused = SignedText::parse(TextKind::Certificate, &token);
-            assert!(refused.is_err(), "{header}");
-        }
-    }
-
-    #[test]
-    fn a_payload_too_long_to_be_read_is_not_put_together() {
         for kind in [TextKind::Certificate, TextKind::Bundle, TextKind::Statement] {
-            let signed = |len: usize| {
-                let payload = "p".repeat(len);
-                let key = signing_key(1);
-                let signature = key.signature(kind, &payload);
-                compose(kind, &payload, &[(key.id(), signature)])
-            };
-            let around = kind.header(signing_key(1).id()).len() + 2 + 86;
+            let signed = |len| compose(kind, &"p".repeat(len), &[(kid, [0; 64])]);
+            let around = kind.header(kid).len() + 2 + 86;
             let longest = (kind.part_bytes_max() - around) * 3 / 4;
-            let text = signed(longest).unwrap();
-            assert!(SignedText::parse(kind, &text).is_ok());
-            let refused = signed(longest + 1);
-            let Err(JwsError::TooLarge { len, max }) = refused else {
-                panic!("{refused:?}");
-            };
-            assert!(len > max && len < max + 3, "{len} {max}");
+            assert!(SignedText::parse(kind, &signed(longest).unwrap()).is_ok());
+            assert_err!(signed(longest + 1), JwsError::TooLarge { .. });
         }
     }
 }

@@ -1,62 +1,59 @@
-//! A node's new signing key, before it is in a bundle: signed by the key itself, so that nobody offers
-//! one that he does not have, and by a key of the same node that the bundle of now has, so that
-//! nobody else puts a key in its place.
+//! A node's request to add a new signing key to the trust bundle. The new key signs it, which
+//! proves possession. One of the node's current keys endorses it, so that nobody else can replace
+//! the node's key.
 
 use serde_json::json;
 
-use crate::bundle::Bundle;
-use crate::bundle_error::BundleError;
-use crate::bundle_terms::in_bounds;
-use crate::certificate::issuer;
-use crate::fields::{self, number, only_members, text};
+use crate::bundle::{Bundle, BundleError, in_bounds};
+use crate::claims::issuer;
+use crate::fields::{self, bytes32, number, only_members};
 use crate::id::{ClusterId, EPOCH_EXCLUSIVE_MAX, Incarnation, NodeId};
 use crate::json;
-use crate::jws::{SignedText, TextKind};
-use crate::jws_error::JwsError;
+use crate::jws::{JwsError, SignedText, TextKind};
 use crate::keys::{KeyId, VerifyingKey};
 
-/// Why an offer does not count under a bundle. Each variant is one check.
+/// Why an offer is invalid under a bundle.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OfferError {
     /// A signature does not verify.
     #[error("a signature of the offer: {0}")]
     Jws(#[from] JwsError),
-    /// Another cluster's.
+    /// The offer is for another cluster.
     #[error("the key is offered to cluster {found}, not to {expected}; make the offer again")]
     OtherCluster {
-        /// What was given.
+        /// The actual value.
         found: ClusterId,
         /// The cluster of the bundle.
         expected: ClusterId,
     },
-    /// Another life's of the cluster.
+    /// The offer is for another incarnation.
     #[error("the key is offered to incarnation {found}, not to {expected}; make the offer again")]
     OtherIncarnation {
-        /// What was given.
+        /// The actual value.
         found: Incarnation,
         /// The incarnation of the bundle.
         expected: Incarnation,
     },
-    /// The key itself must sign, so that nobody offers one that he does not have.
+    /// The offered key has not signed, so its possession is unproven.
     #[error("the offered key {kid} has not signed its offer; sign it with that key, too")]
     NotPossessed {
         /// The key.
         kid: KeyId,
     },
-    /// Nobody else may sign than the key itself and keys of its node.
+    /// A signer is neither the offered key nor a key of the same node.
     #[error(
-        "the offer is signed by the key {kid}, which is none of node {node} in the bundle; offer \
-         the key under one that is, or alone"
+        "the offer is signed by the key {kid}, which is not one of node {node}'s keys in the \
+         bundle; endorse it with one of those, or with none"
     )]
     UnknownSigner {
-        /// Who signed.
+        /// The signer's key.
         kid: KeyId,
-        /// Whose key is offered.
+        /// The node that the offer is for.
         node: NodeId,
     },
 }
 
-/// An offer, well-formed; whether its signatures hold is for [`check`](KeyOffer::check) to say.
+/// A well-formed offer. [`check`](KeyOffer::check) verifies its signatures.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyOffer {
     text: String,
@@ -67,27 +64,23 @@ pub struct KeyOffer {
 }
 
 impl KeyOffer {
-    /// Reads a signed text.
+    /// Parses a signed text, without verifying its signatures.
     ///
     /// # Errors
-    /// Not a text of this kind, not an offer, or of a node that cannot be.
-    pub fn parse(text_of_offer: &str) -> Result<Self, BundleError> {
-        let signed = SignedText::parse(TextKind::KeyOffer, text_of_offer)?;
+    /// The text is not a well-formed offer, or its node id is out of range.
+    pub fn parse(text: &str) -> Result<Self, BundleError> {
+        let signed = SignedText::parse(TextKind::KeyOffer, text)?;
         let payload = signed.payload()?;
         let map = json::object(&payload).map_err(|detail| BundleError::Malformed { detail })?;
         only_members(&map, "the offer", &["iss", "incarnation", "node", "x"])?;
-        let malformed = fields::FieldError::Malformed {
-            claim: "x",
-            expected: "32 bytes as base64url without padding",
-        };
         let node = number(&map, "node")?;
         in_bounds("node", node, 1..=EPOCH_EXCLUSIVE_MAX - 1)?;
         Ok(Self {
-            text: text_of_offer.to_owned(),
+            text: text.to_owned(),
             cluster: fields::cluster(&map)?,
-            incarnation: fields::incarnation(&map, "incarnation")?,
+            incarnation: fields::uuid(&map, "incarnation")?,
             node,
-            key: text(&map, "x")?.parse().map_err(|_malformed| malformed)?,
+            key: VerifyingKey::new(bytes32(&map, "x")?),
         })
     }
 
@@ -108,13 +101,13 @@ impl KeyOffer {
         .to_string()
     }
 
-    /// The signed text.
+    /// The signed text, as it is sent and stored.
     #[must_use]
     pub fn to_text(&self) -> &str {
         &self.text
     }
 
-    /// Whose key.
+    /// The node that the offer is for.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.node
@@ -126,11 +119,11 @@ impl KeyOffer {
         &self.key
     }
 
-    /// Verifies it under the bundle of now: whether a key of the same node endorses it, one that
-    /// `trusted` takes.
+    /// Verifies the offer under the current bundle. Returns whether it is endorsed by a key of the
+    /// same node that `trusted` accepts.
     ///
     /// # Errors
-    /// One variant for each check.
+    /// One variant for each check that can fail.
     pub fn check(
         &self,
         current: &Bundle,
@@ -147,7 +140,7 @@ impl KeyOffer {
         }
         let mut possessed = false;
         let mut endorsed = false;
-        for part in SignedText::parse(TextKind::KeyOffer, &self.text)?.parts() {
+        for part in SignedText::parse(TextKind::KeyOffer, &self.text)?.parts {
             if part.kid == self.key.id() {
                 part.check(&self.key)?;
                 possessed = true;

@@ -1,16 +1,14 @@
-//! Public keys: named by their thumbprint, read from and written as a JWKS document (RFC 7517).
+//! Public keys, their ids, and key sets as JWKS documents (RFC 7517).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::DecodingKey;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use crate::id::sha256;
-use crate::json;
+use crate::encoding::{decode32, digest, encode, sha256};
+use crate::json::{self, JsonObject};
 use crate::text::without_bom;
 
 /// Longest JWKS document, in bytes; a longer one is refused before it is parsed.
@@ -18,68 +16,34 @@ pub const JWKS_BYTES_MAX: usize = 64 * 1024;
 /// Most keys in a JWKS document, those of other kinds included.
 pub const JWKS_KEYS_MAX: usize = 128;
 
-/// A key's name (`kid`): the SHA-256 thumbprint of the public key (RFC 7638), in base64url.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct KeyId([u8; 32]);
+digest!(
+    /// A key id (`kid`): the SHA-256 thumbprint of a public key (RFC 7638), shown as base64url.
+    KeyId([u8; 32]),
+    VerifyingKeyError,
+    malformed
+);
 
 impl KeyId {
     /// The thumbprint of an Ed25519 public key.
     #[must_use]
     pub fn of(public_key: &[u8; 32]) -> Self {
         // The required members in lexicographic order, without spaces: RFC 7638, section 3.
-        let x = URL_SAFE_NO_PAD.encode(public_key);
-        Self(sha256(&[&format!(
-            r#"{{"crv":"Ed25519","kty":"OKP","x":"{x}"}}"#
-        )]))
-    }
-
-    /// The hash itself.
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8; 32] {
-        &self.0
-    }
-
-    /// A name as it is stored.
-    #[must_use]
-    pub fn from_bytes(bytes: [u8; 32]) -> Self {
-        Self(bytes)
+        let x = encode(public_key);
+        let jwk = format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{x}"}}"#);
+        Self(sha256(jwk))
     }
 }
 
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&URL_SAFE_NO_PAD.encode(self.0))
-    }
-}
-
-impl fmt::Debug for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl FromStr for KeyId {
-    type Err = VerifyingKeyError;
-    fn from_str(text: &str) -> Result<Self, VerifyingKeyError> {
-        bytes32(text).map(Self)
-    }
-}
-
-fn bytes32(text: &str) -> Result<[u8; 32], VerifyingKeyError> {
-    let malformed = || VerifyingKeyError {
-        text: json::excerpt(text),
-    };
-    let bytes = URL_SAFE_NO_PAD
-        .decode(text)
-        .map_err(|_not_base64| malformed())?;
-    <[u8; 32]>::try_from(bytes).map_err(|_wrong_length| malformed())
+fn malformed(text: &str) -> VerifyingKeyError {
+    let text = json::excerpt(text);
+    VerifyingKeyError { text }
 }
 
 /// Text that is not a key or a key id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not 32 bytes as base64url without padding")]
 pub struct VerifyingKeyError {
-    /// What was given, cut to 64 characters.
+    /// The input, cut to 64 characters.
     pub text: String,
 }
 
@@ -88,15 +52,15 @@ pub struct VerifyingKeyError {
 pub struct VerifyingKey {
     bytes: [u8; 32],
     id: KeyId,
-    decoding: DecodingKey,
+    pub(crate) decoding: DecodingKey,
 }
 
 impl VerifyingKey {
-    /// The key with these bytes (RFC 8032). Any 32 bytes pass: bytes that are no curve point
-    /// verify no signature.
+    /// Wraps a raw public key (RFC 8032). Any 32 bytes are accepted: if they are not a curve point,
+    /// no signature verifies.
     #[must_use]
     pub fn new(bytes: [u8; 32]) -> Self {
-        // The library's "DER" is the raw key here: its verifier takes it to the crypto as it is.
+        // Despite its name, `from_ed_der` takes the raw key.
         Self {
             bytes,
             id: KeyId::of(&bytes),
@@ -104,7 +68,7 @@ impl VerifyingKey {
         }
     }
 
-    /// The key's name.
+    /// The key id.
     #[must_use]
     pub fn id(&self) -> KeyId {
         self.id
@@ -119,7 +83,7 @@ impl VerifyingKey {
     /// The raw public key as base64url without padding, as in a JWK's `x`.
     #[must_use]
     pub fn to_base64url(&self) -> String {
-        URL_SAFE_NO_PAD.encode(self.bytes)
+        encode(self.bytes)
     }
 
     /// The key as a JWK.
@@ -134,17 +98,13 @@ impl VerifyingKey {
             "use": "sig",
         })
     }
-
-    pub(crate) fn decoding(&self) -> &DecodingKey {
-        &self.decoding
-    }
 }
 
 impl FromStr for VerifyingKey {
     type Err = VerifyingKeyError;
     /// Reads the raw key as base64url without padding, as in a JWK's `x`.
     fn from_str(text: &str) -> Result<Self, VerifyingKeyError> {
-        bytes32(text).map(Self::new)
+        decode32(text).map(Self::new).ok_or_else(|| malformed(text))
     }
 }
 
@@ -166,49 +126,49 @@ impl fmt::Debug for VerifyingKey {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeySetError {
     /// The document is too long.
-    #[error("the key set has {len} bytes; at most {JWKS_BYTES_MAX} are read")]
+    #[error("the key set has {len} bytes; at most {JWKS_BYTES_MAX} are accepted")]
     TooLarge {
-        /// What was given, in bytes.
+        /// The actual length, in bytes.
         len: usize,
     },
     /// The document is not JSON, or has a key twice.
     #[error("the key set is not strict JSON: {detail}; fetch it again")]
     Malformed {
-        /// What is wrong.
+        /// A description of the defect.
         detail: String,
     },
     /// There is no list of keys.
     #[error("the key set has no list \"keys\" of objects; check the address it came from")]
     NoKeys,
     /// The list is too long.
-    #[error("the key set has {count} keys; at most {JWKS_KEYS_MAX} are read")]
+    #[error("the key set has {count} keys; at most {JWKS_KEYS_MAX} are accepted")]
     TooManyKeys {
-        /// How many.
+        /// The actual number.
         count: usize,
     },
-    /// Two keys carry one name.
+    /// Two keys have the same id.
     #[error("the key set has two keys with the kid {kid:?}; fetch it again")]
     DuplicateKeyId {
-        /// The name.
+        /// The key id.
         kid: String,
     },
     /// An Ed25519 key's `x` is missing or malformed.
     #[error("a key of the set has no valid x: 32 bytes as base64url without padding")]
     InvalidKey,
-    /// A key's name is not its thumbprint.
-    #[error("the key {expected} is named {kid:?} in the key set; fetch it again")]
+    /// A key's `kid` is not its thumbprint.
+    #[error("the key {expected} has the kid {kid:?} in the key set; fetch it again")]
     KeyIdMismatch {
-        /// What the document says.
+        /// The `kid` in the document.
         kid: String,
         /// The key's thumbprint.
         expected: KeyId,
     },
-    /// A private key stands in a public document.
+    /// The document contains a private key.
     #[error("the key set contains a private key; replace that key at once")]
     PrivateKey,
 }
 
-/// The keys a verifier trusts, by name.
+/// The keys that a verifier trusts, by id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeySet {
     keys: BTreeMap<KeyId, VerifyingKey>,
@@ -218,8 +178,8 @@ impl KeySet {
     /// Reads a JWKS document. Keys other than Ed25519 signing keys are skipped.
     ///
     /// # Errors
-    /// Too long, not strict JSON, a `kid` given twice or not the key's thumbprint, or a private
-    /// key.
+    /// The document is too long or not strict JSON, a `kid` is repeated or is not its key's
+    /// thumbprint, or a key is private.
     pub fn from_jwks(document: &[u8]) -> Result<Self, KeySetError> {
         if document.len() > JWKS_BYTES_MAX {
             return Err(KeySetError::TooLarge {
@@ -246,7 +206,7 @@ impl KeySet {
                     kid: json::excerpt(kid),
                 });
             }
-            if let Some(key) = signing_key(jwk)?
+            if let Some(key) = read_jwk(jwk)?
                 && let Some(twice) = keys.keys.insert(key.id, key)
             {
                 return Err(KeySetError::DuplicateKeyId {
@@ -257,24 +217,24 @@ impl KeySet {
         Ok(keys)
     }
 
-    /// The set as a JWKS document, ordered by name.
+    /// The set as a JWKS document, ordered by key id.
     #[must_use]
     pub fn to_jwks(&self) -> Value {
         json!({ "keys": self.iter().map(VerifyingKey::to_jwk).collect::<Vec<_>>() })
     }
 
-    /// Adds a key; true if it was not there.
+    /// Adds a key. Returns whether it is new.
     pub fn insert(&mut self, key: VerifyingKey) -> bool {
         self.keys.insert(key.id, key).is_none()
     }
 
-    /// Finds a key by its name.
+    /// Finds a key by its id.
     #[must_use]
     pub fn find(&self, id: KeyId) -> Option<&VerifyingKey> {
         self.keys.get(&id)
     }
 
-    /// The keys, ordered by name.
+    /// The keys, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = &VerifyingKey> {
         self.keys.values()
     }
@@ -285,7 +245,7 @@ impl KeySet {
         self.keys.len()
     }
 
-    /// Whether no certificate can verify.
+    /// Whether the set has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
@@ -300,17 +260,17 @@ impl FromIterator<VerifyingKey> for KeySet {
     }
 }
 
-/// The key of one JWK, or none when it is of another kind.
-fn signing_key(jwk: &Map<String, Value>) -> Result<Option<VerifyingKey>, KeySetError> {
+/// Reads one JWK. Returns `None` if it is not an Ed25519 signing key.
+fn read_jwk(jwk: &JsonObject) -> Result<Option<VerifyingKey>, KeySetError> {
     let text = |name| jwk.get(name).and_then(Value::as_str);
-    let says = |name, allowed| !jwk.contains_key(name) || text(name) == Some(allowed);
+    let absent_or = |name, allowed| !jwk.contains_key(name) || text(name) == Some(allowed);
     if text("kty") != Some("OKP") || text("crv") != Some("Ed25519") {
         return Ok(None);
     }
     if jwk.contains_key("d") {
         return Err(KeySetError::PrivateKey);
     }
-    if !says("alg", "EdDSA") || !says("use", "sig") {
+    if !absent_or("alg", "EdDSA") || !absent_or("use", "sig") {
         return Ok(None);
     }
     let x = text("x").ok_or(KeySetError::InvalidKey)?;
@@ -330,28 +290,15 @@ fn signing_key(jwk: &Map<String, Value>) -> Result<Option<VerifyingKey>, KeySetE
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing;
+    use crate::testing::*;
 
-    fn read(document: &Value) -> Result<KeySet, KeySetError> {
-        KeySet::from_jwks(document.to_string().as_bytes())
-    }
-
-    /// The key and thumbprint of RFC 8037, appendix A.3.
-    #[test]
-    fn the_thumbprint_is_that_of_the_standard() {
-        let key: VerifyingKey = "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"
-            .parse()
-            .unwrap();
-        assert_eq!(
-            key.id().to_string(),
-            "kPrK_qmxVWaYVA9wwBF6Iuo3vVzz7TxHCTwXBygrS4k"
-        );
-        assert_eq!(key.id().to_string().parse(), Ok(key.id()));
+    fn read(keys: &str) -> Result<KeySet, KeySetError> {
+        KeySet::from_jwks(format!(r#"{{"keys":[{keys}]}}"#).as_bytes())
     }
 
     #[test]
     fn a_key_set_round_trips_and_skips_other_kinds() {
-        let keys = testing::key_set(&[1, 2]);
+        let keys = key_set(&[1, 2]);
         let mut document = keys.to_jwks();
         let others = [
             json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "r" }),
@@ -362,67 +309,39 @@ mod tests {
             json!({ "kty": "OKP", "crv": "Ed25519", "x": "AA", "alg": "ES256" }),
         ];
         document["keys"].as_array_mut().unwrap().extend(others);
-        assert_eq!(read(&document), Ok(keys));
+        assert_eq!(KeySet::from_jwks(document.to_string().as_bytes()), Ok(keys));
     }
 
     #[test]
-    fn a_kid_given_twice_is_refused() {
-        let jwk = testing::signing_key(1).verifying_key().to_jwk();
-        let twice = json!({ "keys": [jwk, jwk] });
-        assert!(matches!(
-            read(&twice),
-            Err(KeySetError::DuplicateKeyId { .. })
-        ));
-        let mut nameless = jwk.clone();
-        nameless.as_object_mut().unwrap().remove("kid");
-        assert!(read(&json!({ "keys": [nameless] })).is_ok());
-        let twice = json!({ "keys": [nameless, jwk] });
-        assert!(matches!(
-            read(&twice),
-            Err(KeySetError::DuplicateKeyId { .. })
-        ));
-        let others = json!({ "keys": [{ "kty": "RSA", "kid": "r" }, { "kty": "EC", "kid": "r" }] });
-        assert!(matches!(
-            read(&others),
-            Err(KeySetError::DuplicateKeyId { .. })
-        ));
+    fn a_key_or_a_kid_given_twice_is_refused() {
+        let jwk = &public_key(1).to_jwk().to_string();
+        let nameless = &without(jwk, "kid");
+        assert!(read(nameless).is_ok());
+        let others = r#"{"kty":"RSA","kid":"r"},{"kty":"EC","kid":"r"}"#;
+        for twice in [
+            &format!("{jwk},{jwk}"),
+            &format!("{nameless},{jwk}"),
+            others,
+        ] {
+            assert_err!(read(twice), KeySetError::DuplicateKeyId { .. });
+        }
     }
 
     #[test]
-    fn documents_that_cannot_be_trusted_are_refused() {
-        let jwk = testing::signing_key(1).verifying_key().to_jwk();
-        let with = |name: &str, value: Value| {
-            let mut jwk = jwk.clone();
-            jwk[name] = value;
-            read(&json!({ "keys": [jwk] }))
-        };
-        assert!(matches!(
-            with("kid", json!("other")),
-            Err(KeySetError::KeyIdMismatch { .. })
-        ));
-        assert!(matches!(
-            with("kid", json!(1)),
-            Err(KeySetError::KeyIdMismatch { .. })
-        ));
-        assert_eq!(with("x", json!("AA")), Err(KeySetError::InvalidKey));
-        assert_eq!(with("x", json!(1)), Err(KeySetError::InvalidKey));
-        assert_eq!(with("d", json!("AA")), Err(KeySetError::PrivateKey));
-        assert_eq!(read(&json!({})), Err(KeySetError::NoKeys));
-        assert_eq!(read(&json!({ "keys": [1] })), Err(KeySetError::NoKeys));
-        let many = vec![json!({ "kty": "RSA" }); JWKS_KEYS_MAX + 1];
-        assert!(matches!(
-            read(&json!({ "keys": many })),
-            Err(KeySetError::TooManyKeys { .. })
-        ));
-        let long = " ".repeat(JWKS_BYTES_MAX + 1);
-        assert!(matches!(
-            KeySet::from_jwks(long.as_bytes()),
-            Err(KeySetError::TooLarge { .. })
-        ));
-        let twice = br#"{"keys":[],"keys":[]}"#;
-        assert!(matches!(
-            KeySet::from_jwks(twice),
-            Err(KeySetError::Malformed { .. })
-        ));
+    fn malformed_and_unsafe_documents_are_refused() {
+        let jwk = &public_key(1).to_jwk().to_string();
+        for bad in each(r#"["AA", 1]"#) {
+            assert_err!(read(&with(jwk, "x", bad.clone())), KeySetError::InvalidKey);
+            let misnamed = read(&with(jwk, "kid", bad));
+            assert_err!(misnamed, KeySetError::KeyIdMismatch { .. });
+        }
+        assert_err!(read(&with(jwk, "d", "AA")), KeySetError::PrivateKey);
+        assert_err!(KeySet::from_jwks(b"{}"), KeySetError::NoKeys);
+        assert_err!(read("1"), KeySetError::NoKeys);
+        let many = ["{}"; JWKS_KEYS_MAX + 1].join(",");
+        assert_err!(read(&many), KeySetError::TooManyKeys { .. });
+        let long = " ".repeat(JWKS_BYTES_MAX);
+        assert_err!(read(&long), KeySetError::TooLarge { .. });
+        assert_err!(read(r#"],"keys":["#), KeySetError::Malformed { .. });
     }
 }

@@ -1,29 +1,26 @@
-//! What is hostile never panics, and never verifies: valid texts with bytes changed, put in, taken
-//! out and moved, for each kind of text that comes from outside.
+//! Mutation tests for each kind of untrusted text. With bytes changed, inserted or removed, a valid
+//! text must not verify, and must not cause a panic.
 
 use proptest::prelude::*;
 
-use crate::testing::{
-    NOW_MS, NOW_S, ROOT, bound_certificate, bundle, claims, holder_key, max_future, pin, signed_by,
-    trust,
-};
+use crate::testing::*;
 use crate::{
     CachedVerifier, Presented, ProofVerifier, SignedBundle, Statement, TextKind, Thumbprint, Trust,
     Verifier,
 };
 
-/// One change to a text: where, and the bytes put in place of how many.
-type Change = (prop::sample::Index, usize, Vec<u8>);
+/// A position, how many bytes to remove there, and the bytes to insert.
+type Splice = (prop::sample::Index, usize, Vec<u8>);
 
-fn changes() -> impl Strategy<Value = Vec<Change>> {
-    // Mostly what the formats themselves are made of, so that changes get past the first check.
+fn changes() -> impl Strategy<Value = Vec<Splice>> {
+    // Mostly the formats' own characters, so that a mutation gets past the first check.
     let byte = prop::sample::select(b"aAzZ09-_.,={}[]\":\\ \x00\xff".to_vec());
     let bytes = prop::collection::vec(byte, 0..4);
     prop::collection::vec((any::<prop::sample::Index>(), 0..4_usize, bytes), 0..4)
 }
 
-/// The text with these changes; what is not UTF-8 afterwards is replaced.
-fn mutated(text: &str, changes: &[Change]) -> String {
+/// Applies the changes. Invalid UTF-8 is replaced.
+fn mutated(text: &str, changes: &[Splice]) -> String {
     let mut bytes = text.as_bytes().to_vec();
     for (at, taken, put) in changes {
         let at = at.index(bytes.len() + 1);
@@ -33,10 +30,10 @@ fn mutated(text: &str, changes: &[Change]) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// The payload's JSON changed, and signed again: what one with a good key could send.
-fn resigned(kind: TextKind, seeds: &[u8], payload: &str, changes: &[Change]) -> String {
+/// Mutates the payload and signs it again, as an attacker with a valid key could.
+fn resigned(kind: TextKind, seeds: &[u8], payload: &str, changes: &[Splice]) -> String {
     let payload = mutated(payload, changes);
-    // Where the payload has become too long to be signed, the empty one is tried.
+    // A payload that has become too long to sign is replaced by the empty one.
     let fits = payload.len() < 1_500;
     signed_by(seeds, kind, if fits { &payload } else { "" })
 }
@@ -44,13 +41,12 @@ fn resigned(kind: TextKind, seeds: &[u8], payload: &str, changes: &[Change]) -> 
 proptest! {
     #[test]
     fn changed_certificates_never_verify(changes in changes()) {
-        let payload = claims(42, "writer-b").to_json();
-        let text = signed_by(&[1, 2], TextKind::Certificate, &payload);
+        let (payload, text) = (payload(), token(&[1, 2], 42));
         let verifier = Verifier::pinned(trust());
         let cached = CachedVerifier::new(verifier.clone(), &[1; 16]);
         let changed = mutated(&text, &changes);
         let verdict = verifier.verify(&changed, NOW_MS);
-        // Either one of the two parts fell away whole, or nothing passes.
+        // Only the original text and each of its two parts are valid.
         let whole = text.split(',').chain([text.as_str()]).any(|valid| valid == changed);
         prop_assert_eq!(verdict.is_ok(), whole);
         prop_assert_eq!(cached.verify(&changed, NOW_MS).is_ok(), whole);

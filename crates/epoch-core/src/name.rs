@@ -1,4 +1,4 @@
-//! The names people choose: scope, holder and principal.
+//! Names that users choose: scope, holder, principal and intent id.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,6 +11,8 @@ pub const SCOPE_BYTES_MAX: usize = 512;
 pub const HOLDER_BYTES_MAX: usize = 256;
 /// Longest principal, in bytes of UTF-8.
 pub const PRINCIPAL_BYTES_MAX: usize = 256;
+/// Longest intent id, in bytes of UTF-8.
+pub const INTENT_ID_BYTES_MAX: usize = 256;
 
 /// Why a name was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -20,17 +22,17 @@ pub enum NameError {
     Empty {
         /// Which name.
         what: &'static str,
-        /// The bound, in bytes.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// The name is longer than the bound.
+    /// The name exceeds the limit.
     #[error("{what} has {len} bytes; at most {max} are allowed")]
     TooLong {
         /// Which name.
         what: &'static str,
-        /// What was given, in bytes.
+        /// The actual length, in bytes.
         len: usize,
-        /// The bound, in bytes.
+        /// The limit, in bytes.
         max: usize,
     },
     /// The name has a control character, which would be unreadable in logs and headers.
@@ -45,7 +47,7 @@ pub enum NameError {
     },
 }
 
-pub(crate) fn checked(what: &'static str, max: usize, text: &str) -> Result<Arc<str>, NameError> {
+fn checked(what: &'static str, max: usize, text: &str) -> Result<Arc<str>, NameError> {
     if text.is_empty() {
         return Err(NameError::Empty { what, max });
     }
@@ -77,7 +79,7 @@ macro_rules! name {
             /// Parses and checks `text`.
             ///
             /// # Errors
-            /// Empty, longer than the bound, or with a control character.
+            /// The text is empty or too long, or has a control character.
             pub fn parse(text: &str) -> Result<Self, NameError> {
                 checked($what, $max, text).map(Self)
             }
@@ -88,7 +90,7 @@ macro_rules! name {
                 &self.0
             }
 
-            /// The shared text, to be kept without a copy.
+            /// The text, shared without a copy.
             #[must_use]
             pub fn shared(&self) -> Arc<str> {
                 Arc::clone(&self.0)
@@ -136,9 +138,9 @@ macro_rules! name {
 }
 
 name!(
-    /// The name of what is protected: UTF-8, 1 to 512 bytes, no control characters, `/`-separated
-    /// by custom. Compared byte by byte: case and Unicode form make different scopes, and `a/`
-    /// does not cover `a/b`.
+    /// The name of what is protected: UTF-8, 1 to 512 bytes, no control characters, and by
+    /// convention separated by `/`. Scopes are compared byte by byte: case and Unicode
+    /// normalization matter, and `a/` does not cover `a/b`.
     Scope,
     "scope",
     SCOPE_BYTES_MAX
@@ -150,14 +152,21 @@ name!(
     HOLDER_BYTES_MAX
 );
 name!(
-    /// Whom permissions are given to: UTF-8, 1 to 256 bytes, no control characters.
+    /// An identity that has permissions: UTF-8, 1 to 256 bytes, no control characters.
     Principal,
     "principal",
     PRINCIPAL_BYTES_MAX
 );
+name!(
+    /// The caller's name for one business action: UTF-8, 1 to 256 bytes, no control characters. A
+    /// retry of the action carries the same id.
+    IntentId,
+    "intent id",
+    INTENT_ID_BYTES_MAX
+);
 
 impl Principal {
-    /// Whether a holder is one of its own: named as the principal is, or by its name, `/` and more.
+    /// Whether the holder's name is the principal's, or begins with it and a `/`.
     #[must_use]
     pub fn owns(&self, holder: &Holder) -> bool {
         let rest = holder.as_str().strip_prefix(self.as_str());
@@ -168,49 +177,29 @@ impl Principal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::assert_err;
 
     #[test]
-    fn a_scope_of_512_bytes_passes_and_513_do_not() {
-        assert!(Scope::parse(&"a".repeat(512)).is_ok());
-        assert_eq!(
-            Scope::parse(&"a".repeat(513)),
-            Err(NameError::TooLong {
-                what: "scope",
-                len: 513,
-                max: 512
-            })
-        );
-    }
-
-    #[test]
-    fn empty_nul_and_newline_are_refused() {
-        assert!(matches!(Scope::parse(""), Err(NameError::Empty { .. })));
+    fn a_scope_has_1_to_512_bytes_and_no_control_character() {
+        let of_len = |len| Scope::parse(&"a".repeat(len));
+        assert!(of_len(512).is_ok());
+        let (what, len, max) = ("scope", 513, 512);
+        assert_eq!(of_len(len), Err(NameError::TooLong { what, len, max }));
+        assert_eq!(of_len(0), Err(NameError::Empty { what, max }));
         for bad in ["a\0", "a\nb", "\u{7f}", "\u{85}"] {
-            assert!(
-                matches!(Scope::parse(bad), Err(NameError::ControlCharacter { .. })),
-                "{bad:?}"
-            );
+            assert_err!(Scope::parse(bad), NameError::ControlCharacter { .. });
         }
     }
 
     #[test]
     fn a_principal_owns_the_holders_that_are_named_after_it() {
         let principal = Principal::parse("team/a").unwrap();
-        for (holder, owned) in [
-            ("team/a", true),
-            ("team/a/", true),
-            ("team/a/worker-7", true),
-            ("team/ab", false),
-            ("team/a-7", false),
-            ("team", false),
-            ("TEAM/a", false),
-            ("x/team/a", false),
-        ] {
-            assert_eq!(
-                principal.owns(&Holder::parse(holder).unwrap()),
-                owned,
-                "{holder}"
-            );
+        let owns = |holder| principal.owns(&Holder::parse(holder).unwrap());
+        for holder in ["team/a", "team/a/", "team/a/worker-7"] {
+            assert!(owns(holder), "{holder}");
+        }
+        for holder in ["team/ab", "team/a-7", "team", "TEAM/a", "x/team/a"] {
+            assert!(!owns(holder), "{holder}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! What an operator gives to a resource: which cluster, and its root key.
+//! The pin: a resource's trust anchor.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,12 +6,12 @@ use std::str::FromStr;
 use crate::id::ClusterId;
 use crate::json;
 use crate::keys::VerifyingKey;
-use crate::text::trimmed;
+use crate::text::{canonical, trimmed};
 
-const START: &str = "epochd-root:";
+const PREFIX: &str = "epochd-root:";
 
-/// The cluster that a resource trusts, and its root key: where its trust begins. As text,
-/// `epochd-root:<cluster id>:<root key as base64url>`; no secret, but it must come from the
+/// The cluster that a resource trusts, and that cluster's root key. The text form is
+/// `epochd-root:<cluster id>:<root key as base64url>`. It is not secret, but it must come from the
 /// operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
@@ -25,16 +25,16 @@ pub struct Pin {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} is not of the form epochd-root:<cluster id>:<root key as base64url>; \
-     take it from who made the cluster"
+     ask the cluster's operator for it"
 )]
 pub struct PinError {
-    /// What was given, cut to 64 characters.
+    /// The input, cut to 64 characters.
     pub text: String,
 }
 
 impl fmt::Display for Pin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{START}{}:{}", self.cluster, self.root.to_base64url())
+        write!(f, "{PREFIX}{}:{}", self.cluster, self.root.to_base64url())
     }
 }
 
@@ -43,13 +43,9 @@ impl FromStr for Pin {
     fn from_str(text: &str) -> Result<Self, PinError> {
         let text = trimmed(text);
         let parse = || {
-            let (cluster, root) = text.strip_prefix(START)?.split_once(':')?;
-            let pin = Self {
-                cluster: cluster.parse().ok()?,
-                root: root.parse().ok()?,
-            };
-            // One pin has one spelling.
-            (pin.to_string() == text).then_some(pin)
+            let (cluster, root) = text.strip_prefix(PREFIX)?.split_once(':')?;
+            let (cluster, root) = (cluster.parse().ok()?, root.parse().ok()?);
+            canonical(Self { cluster, root }, text)
         };
         parse().ok_or_else(|| PinError {
             text: json::excerpt(text),
@@ -67,12 +63,8 @@ mod tests {
         let pin = testing::pin();
         let text = pin.to_string();
         assert!(text.starts_with("epochd-root:018f4d1c-0000-7000-8000-00000000000a:"));
-        for read in [
-            text.clone(),
-            format!("{text}\n"),
-            format!("\u{feff}{text}\r\n"),
-        ] {
-            assert_eq!(read.parse(), Ok(pin.clone()));
+        for read in ["T", "T\n", "\u{feff}T\r\n"] {
+            assert_eq!(read.replace('T', &text).parse(), Ok(pin.clone()));
         }
         for bad in [
             String::new(),

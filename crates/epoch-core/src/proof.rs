@@ -1,26 +1,22 @@
-//! Proof of possession (DPoP, RFC 9449): that who presents a certificate has the holder's key.
+//! Proof of possession (DPoP, RFC 9449): the caller proves that it has the holder's private key.
 //!
-//! A certificate with `cnf` is of no use to who merely saw it pass: each request carries a proof,
-//! a JWT signed with that key, for this method, URL and certificate, used once.
+//! This makes an intercepted certificate with `cnf` useless. Each request carries a single-use JWT
+//! that the holder's key has signed for this method, URL and certificate.
 
 mod replay;
 
 use std::sync::{Mutex, PoisonError};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::Algorithm;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use self::replay::Replays;
+use self::replay::ReplayCache;
 use crate::certificate::Certificate;
-use crate::fields::{number, object, text};
-use crate::id::sha256;
-use crate::json;
-use crate::jws::{demand_type, only_members};
-use crate::jws_error::JwsError;
-use crate::proof_error::ProofError;
-use crate::thumbprint::HolderJwk;
+use crate::encoding::{encode, sha256};
+use crate::fields::{FieldError, number, object, text};
+use crate::json::{self, JsonObject};
+use crate::jws::{self, JwsError};
+use crate::thumbprint::{HolderJwk, HolderJwkError, Thumbprint};
 
 /// The `typ` of a proof's header.
 pub const PROOF_TYPE: &str = "dpop+jwt";
@@ -28,30 +24,31 @@ pub const PROOF_TYPE: &str = "dpop+jwt";
 pub const PROOF_BYTES_MAX: usize = 4 * 1024;
 /// Longest `jti` of a proof, in bytes.
 pub const PROOF_JTI_BYTES_MAX: usize = 128;
-/// How far a proof's time and the verifier's may lie apart by default, in milliseconds.
+/// The default limit on the difference between a proof's time and the verifier's, in milliseconds.
 pub const PROOF_WINDOW_MS_DEFAULT: u64 = 60_000;
-/// How many proofs are remembered by default, each for twice the window at most. An entry takes
-/// about 200 bytes.
+/// The default capacity of the replay cache. An entry takes about 200 bytes, and stays for at most
+/// twice the window.
 pub const PROOFS_REMEMBERED_DEFAULT: usize = 65_536;
 
-/// A request as it arrived: what its proof must be for.
+/// The request that a proof must match.
 #[derive(Debug, Clone, Copy)]
 pub struct Presented<'a> {
     /// The certificate, verified.
     pub certificate: &'a Certificate,
-    /// The certificate's text, as it arrived.
+    /// The certificate's token, exactly as it arrived.
     pub text: &'a str,
     /// The request's method.
     pub method: &'a str,
-    /// The request's URL as the client named it: scheme, host and path; a query is passed over.
+    /// The request's URL as the client wrote it: scheme, host and path. A query is ignored.
     pub url: &'a str,
 }
 
-/// Checks proofs, and remembers them so that none is used twice.
+/// Verifies proofs, and refuses replays.
 #[derive(Debug)]
 pub struct ProofVerifier {
     window_ms: u64,
-    replays: Mutex<Replays>,
+    remembered_max: usize,
+    replays: Mutex<ReplayCache>,
 }
 
 impl Default for ProofVerifier {
@@ -61,22 +58,23 @@ impl Default for ProofVerifier {
 }
 
 impl ProofVerifier {
-    /// A verifier of proofs whose time is within `window_ms` milliseconds of now, either way, and
-    /// that remembers so many.
+    /// Creates a verifier that accepts proofs dated up to `window_ms` milliseconds before or after
+    /// now. Its replay cache holds `remembered` proofs.
     #[must_use]
     pub fn new(window_ms: u64, remembered: usize) -> Self {
         Self {
             window_ms,
-            replays: Mutex::new(Replays::new(remembered)),
+            remembered_max: remembered,
+            replays: Mutex::default(),
         }
     }
 
-    /// Checks that `proof` was made with the key that the certificate names, for this request,
-    /// about `now_ms` (milliseconds since 1970), and was not used before.
+    /// Checks that `proof` is signed by the key that the certificate names, matches this request,
+    /// is dated close to `now_ms` (milliseconds since 1970), and has not been used before.
     ///
     /// # Errors
-    /// One variant for each check. When no more proofs can be remembered, a fresh one is refused
-    /// too.
+    /// One variant for each check that can fail. While the replay cache is full, valid proofs are
+    /// refused too.
     pub fn verify(
         &self,
         proof: &str,
@@ -95,26 +93,26 @@ impl ProofVerifier {
         if found != expected {
             return Err(ProofError::OtherKey { found, expected });
         }
-        if !key.check(signed, signature)? {
+        if !jws::check(&key.key, key.algorithm, signed, signature)? {
             return Err(ProofError::Signature);
         }
-        let payload = decode(payload)?;
+        let payload = jws::decode(payload)?;
         let claims = json::object(&payload).map_err(|detail| ProofError::Malformed { detail })?;
         let issued_at_s = self.check_claims(&claims, presented, now_ms)?;
         let jti = text(&claims, "jti")?;
-        // A thumbprint has one length, so no two pairs run together.
-        let used = sha256(&[&found.to_string(), jti]);
+        // Thumbprints have a fixed length, so the concatenation is unambiguous.
+        let used = sha256(format!("{found}{jti}"));
         let until_ms = issued_at_s
             .saturating_mul(1_000)
             .saturating_add(self.window_ms);
         let mut replays = self.replays.lock().unwrap_or_else(PoisonError::into_inner);
-        replays.add(used, until_ms, now_ms)
+        replays.add(used, until_ms, now_ms, self.remembered_max)
     }
 
-    /// Checks all but whether it was used before; its time in seconds since 1970.
+    /// Checks every claim, but not for a replay. Returns `iat`, in seconds since 1970.
     fn check_claims(
         &self,
-        claims: &Map<String, Value>,
+        claims: &JsonObject,
         presented: Presented<'_>,
         now_ms: u64,
     ) -> Result<u64, ProofError> {
@@ -153,12 +151,10 @@ impl ProofVerifier {
     }
 }
 
-/// The key in a header that holds nothing but what it must.
+/// Validates a proof's header, and returns the key in it.
 fn signer(encoded: &str) -> Result<HolderJwk, ProofError> {
-    let header =
-        json::object(&decode(encoded)?).map_err(|detail| JwsError::HeaderMalformed { detail })?;
-    only_members(&header, &["typ", "alg", "jwk"])?;
-    demand_type(&header, PROOF_TYPE)?;
+    let header = jws::parse_header(&jws::decode(encoded)?, &["typ", "alg", "jwk"])?;
+    jws::check_type(&header, PROOF_TYPE)?;
     let key = HolderJwk::read(object(&header, "jwk")?)?;
     let expected = if key.algorithm == Algorithm::ES256 {
         "ES256"
@@ -173,44 +169,133 @@ fn signer(encoded: &str) -> Result<HolderJwk, ProofError> {
     Ok(key)
 }
 
-fn decode(encoded: &str) -> Result<Vec<u8>, JwsError> {
-    URL_SAFE_NO_PAD
-        .decode(encoded)
-        .map_err(|_not_base64| JwsError::NotCompact)
-}
-
-/// What a proof says of its certificate (`ath`): SHA-256 of its text, in base64url.
+/// A proof's `ath` claim: the SHA-256 of the certificate's token, in base64url.
 pub(crate) fn certificate_hash(text: &str) -> String {
-    URL_SAFE_NO_PAD.encode(sha256(&[text]))
+    encode(sha256(text))
 }
 
-/// A URL up to its query and fragment.
+/// The URL without its query and fragment.
 pub(crate) fn without_query(url: &str) -> &str {
     url.split(['?', '#']).next().unwrap_or(url)
 }
 
-/// Scheme, authority and path of a URL, with what may be written in two ways written in one: case
-/// of scheme and host, the default port, an empty path. Escapes in the path are compared as they
-/// are. None where there is no scheme and host, or a user.
+/// A URL's scheme, authority and path, normalized for comparison: scheme and host in lower case, no
+/// default port, and `/` for an empty path. Escapes in the path are not decoded. `None` unless the
+/// URL is HTTP or HTTPS, has a host, and has no user.
 fn target(url: &str) -> Option<(String, String, &str)> {
     let (scheme, rest) = without_query(url).split_once("://")?;
     let at = rest.find('/').unwrap_or(rest.len());
     let (authority, path) = rest.split_at_checked(at)?;
     let scheme = scheme.to_ascii_lowercase();
-    let mut authority = authority.to_ascii_lowercase();
+    let authority = authority.to_ascii_lowercase();
     let default_port = match scheme.as_str() {
         "https" => ":443",
         "http" => ":80",
         _ => return None,
     };
-    if let Some(host) = authority.strip_suffix(default_port) {
-        authority = host.to_owned();
-    }
+    let authority = authority.strip_suffix(default_port).unwrap_or(&authority);
     if authority.is_empty() || authority.contains('@') {
         return None;
     }
     let path = if path.is_empty() { "/" } else { path };
-    Some((scheme, authority, path))
+    Some((scheme, authority.to_owned(), path))
+}
+
+/// Why a proof of possession is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProofError {
+    /// The certificate is not bound to a holder's key.
+    #[error("the certificate is bound to no key; open the session with one")]
+    NotBound,
+    /// The proof exceeds [`PROOF_BYTES_MAX`].
+    #[error("the proof has {len} bytes; at most {PROOF_BYTES_MAX} are accepted")]
+    TooLarge {
+        /// The actual length, in bytes.
+        len: usize,
+    },
+    /// Not a compact JWT, or a header member is wrong.
+    #[error("the proof: {0}")]
+    Jws(#[from] JwsError),
+    /// The algorithm does not match the key.
+    #[error("the proof's alg is {alg}; it must be {expected:?}, to match its key")]
+    Algorithm {
+        /// The actual value as JSON, cut to 64 characters.
+        alg: String,
+        /// The key's algorithm.
+        expected: &'static str,
+    },
+    /// The header's `jwk` is not a supported public key.
+    #[error("the proof's jwk: {0}")]
+    Jwk(#[from] HolderJwkError),
+    /// The proof's key is not the one that the certificate names.
+    #[error(
+        "the proof is by the key {found}, the certificate is bound to {expected}; use that key"
+    )]
+    OtherKey {
+        /// The proof's key.
+        found: Thumbprint,
+        /// The key that the certificate names.
+        expected: Thumbprint,
+    },
+    /// The signature does not match the key and the signed bytes.
+    #[error("the proof's signature does not verify; sign it with the key in its jwk")]
+    Signature,
+    /// The claims are not strict JSON.
+    #[error("the proof's claims are not a strict JSON object: {detail}")]
+    Malformed {
+        /// A description of the defect.
+        detail: String,
+    },
+    /// A claim is missing or malformed.
+    #[error("the proof: {0}")]
+    Field(#[from] FieldError),
+    /// `jti` is empty or too long.
+    #[error("the proof's jti has {len} bytes; give it 1 to {PROOF_JTI_BYTES_MAX}")]
+    JtiLength {
+        /// The actual length, in bytes.
+        len: usize,
+    },
+    /// The proof is for another method.
+    #[error("the proof is for the method {found:?}, not {expected:?}; make one for this request")]
+    Method {
+        /// The input, cut to 64 characters.
+        found: String,
+        /// The request's method.
+        expected: String,
+    },
+    /// The proof is for another URL.
+    #[error("the proof is for {found:?}, not {expected:?}; make one for this request")]
+    Url {
+        /// The input, cut to 64 characters.
+        found: String,
+        /// The request's URL, cut to 64 characters.
+        expected: String,
+    },
+    /// The proof is for another certificate.
+    #[error("the proof is for another certificate (ath); make one for this request")]
+    OtherCertificate,
+    /// The proof is too old, or dated in the future.
+    #[error(
+        "the proof is of {issued_at_s} s, now is {now_ms} ms; it must be within {window_ms} ms: \
+         make a fresh one, and check the clocks"
+    )]
+    OutOfWindow {
+        /// `iat`, in seconds.
+        issued_at_s: u64,
+        /// The verifier's time, in milliseconds.
+        now_ms: u64,
+        /// The allowed difference, in milliseconds.
+        window_ms: u64,
+    },
+    /// The proof has been used before.
+    #[error("the proof was used before; make a fresh one, with a new jti, for every request")]
+    Replayed,
+    /// The replay cache is full, so a replay of this proof could not be detected.
+    #[error("{entries} proofs fill the replay cache; try again within a minute")]
+    ReplayCacheFull {
+        /// The actual number.
+        entries: usize,
+    },
 }
 
 #[cfg(test)]

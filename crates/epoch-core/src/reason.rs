@@ -1,10 +1,10 @@
-//! The one list of reasons: every refusal anywhere carries one of these.
+//! The reasons for refusals. Every refusal in the system carries one.
 
 use std::fmt;
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident = $text:literal, $next:literal;)*) => {
-        /// Why something was refused. The text is stable and public; [`Reason::next_step`] says
+        /// Why a request was refused. The names are public and stable. [`Reason::next_step`] says
         /// what the caller should do.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Reason { $($(#[$doc])* $name,)* }
@@ -43,7 +43,7 @@ reasons! {
     AlreadyHeld = "ALREADY_HELD", "use the grant you have, release it first, or ask for a reissue";
     /// This session waits for the scope already, under another request id.
     AlreadyWaiting = "ALREADY_WAITING", "wait under the request id you have, or cancel that wait first";
-    /// The scope was lost by expiry and is kept from all for its lock delay.
+    /// The scope's last grant expired, and its lock delay has not ended.
     LockDelayed = "LOCK_DELAYED", "try again later, or wait";
     /// The wait ended before the scope was free.
     WaitExpired = "WAIT_EXPIRED", "use a new request id to wait again";
@@ -51,19 +51,19 @@ reasons! {
     WaitCancelled = "WAIT_CANCELLED", "use a new request id to wait again";
     /// A request id (or open id) was used again with another payload.
     RequestIdReused = "REQUEST_ID_REUSED", "use a new id for a new request";
-    /// The request id is at or below the highest one forgotten: it cannot be told apart from a
-    /// late copy.
-    RequestIdTooOld = "REQUEST_ID_TOO_OLD", "use ids that rise";
-    /// The session does not exist: it expired, was closed, or never was.
+    /// The request id is at or below the highest one that the session has forgotten, so it may be a
+    /// delayed duplicate.
+    RequestIdTooOld = "REQUEST_ID_TOO_OLD", "use increasing request ids";
+    /// The session has expired, was closed, or never existed.
     SessionExpired = "SESSION_EXPIRED", "stop work under this session's grants; open a new session";
-    /// The progress mark has not moved within the session's stall limit.
-    SessionStalled = "SESSION_STALLED", "get the work on, or let the session expire";
-    /// The session that a grant was to be transferred to is not there.
-    TargetExpired = "TARGET_EXPIRED", "ask the other side for its session, or keep the grant";
+    /// The progress mark has not changed within the session's stall limit.
+    SessionStalled = "SESSION_STALLED", "make progress, or let the session expire";
+    /// The target session of a transfer does not exist.
+    TargetExpired = "TARGET_EXPIRED", "ask the new holder for its current session, or keep the grant";
     /// The certificate or proof does not verify.
     CertificateInvalid = "CERTIFICATE_INVALID", "ask the cluster for a fresh certificate";
-    /// The call names nobody, or its token or client certificate is not known (any more).
-    Unauthenticated = "UNAUTHENTICATED", "give a token or a client certificate that an operator has made known";
+    /// The call has no credentials, or its token or client certificate is unknown.
+    Unauthenticated = "UNAUTHENTICATED", "give a token or a client certificate that an operator has registered";
     /// The caller may not do this.
     PermissionDenied = "PERMISSION_DENIED", "act on your own grants only, or ask an operator";
     /// Too many sessions.
@@ -71,7 +71,7 @@ reasons! {
     /// Too many grants.
     GrantLimit = "GRANT_LIMIT", "release scopes that are not needed, or try again later";
     /// Too many signing keys, or nodes that have one.
-    KeyLimit = "KEY_LIMIT", "wait until new keys sign and old ones have gone, or retire some";
+    KeyLimit = "KEY_LIMIT", "wait until new keys sign and old ones are removed, or retire some";
     /// The scope's queue is full.
     QueueFull = "QUEUE_FULL", "try again later";
     /// Too many waits in all queues together.
@@ -80,13 +80,13 @@ reasons! {
     RecordLimit = "RECORD_LIMIT", "delete records that are not needed";
     /// Too many permissions or tokens.
     PermissionLimit = "PERMISSION_LIMIT", "remove permissions or tokens that are not needed";
-    /// The node serves no more watches.
+    /// The node has reached its limit of watches.
     WatchLimit = "WATCH_LIMIT", "watch on another node, or watch a prefix in place of many scopes";
-    /// The events after the cursor are gone.
+    /// The events after the cursor are no longer retained.
     WatchCompacted = "WATCH_COMPACTED", "list the scopes, and watch after that answer's cursor";
-    /// The node has more requests waiting than it keeps.
+    /// The node's queue of pending requests is full.
     Overloaded = "OVERLOADED", "try again later, with the same ids";
-    /// The caller sends more requests a second than it may.
+    /// The caller has exceeded its rate limit.
     RateLimited = "RATE_LIMITED", "send less, and try again later, with the same ids";
     /// The message is larger than allowed.
     TooLarge = "TOO_LARGE", "send less";
@@ -94,7 +94,7 @@ reasons! {
     NoLeader = "NO_LEADER", "try again with the same ids";
     /// The leader cannot reach a quorum, or the outcome is unknown.
     NoQuorum = "NO_QUORUM", "the outcome is unknown; try again with the same ids";
-    /// A node is not as far as the change of the members, or of the format, needs it to be.
+    /// A node is not ready for the membership change or the format change.
     NotReady = "NOT_READY", "see `epochctl member list` and `epochctl version`, and try again";
     /// Clocks are out of bounds.
     ClockUntrusted = "CLOCK_UNTRUSTED", "have an operator check the clocks";
@@ -106,9 +106,9 @@ reasons! {
     RevisionMismatch = "REVISION_MISMATCH", "read again and redo the change on what is there";
     /// The intent id was used before with another payload.
     IntentReused = "INTENT_REUSED", "use a new intent id for a new action";
-    /// Two grants carry one (incarnation, epoch).
+    /// Two different grants have the same (incarnation, epoch).
     EpochForked = "EPOCH_FORKED", "stop and call an operator: disks or machines were rolled back";
-    /// The certificate is of an earlier incarnation than the resource has seen.
+    /// The certificate is from an earlier incarnation than the resource has seen.
     IncarnationVoid = "INCARNATION_VOID", "stop and save your work; the cluster was restored since";
     /// The scope has no epochs left below 2^53.
     EpochExhausted = "EPOCH_EXHAUSTED", "use another scope, and have an operator check the clocks";

@@ -1,14 +1,14 @@
-//! Why a guard refuses, and the one mapping to the public reasons.
+//! A guard's refusals, and their mapping to the public reasons.
 
 use crate::id::{Epoch, Incarnation};
 use crate::name::Scope;
 use crate::reason::Reason;
-use crate::verify_error::VerifyError;
+use crate::verify::VerifyError;
 
 /// Why a guard refused a write or a barrier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// No certificate came with the write: guards deny by default.
+    /// The write has no certificate. Guards deny by default.
     #[error("no certificate came with the write; acquire the scope and attach its certificate")]
     NoCertificate,
     /// The certificate does not verify.
@@ -24,12 +24,12 @@ pub enum Refusal {
         /// The certificate's scope.
         certificate: Scope,
     },
-    /// Nobody holds this epoch: a revoke burned it.
+    /// The certificate comes from a revoke, so its epoch has no holder.
     #[error(
-        "the certificate has no holder and is good for barriers only; a write needs the certificate of a grant"
+        "the certificate has no holder and is valid only for barriers; a write needs the certificate of a grant"
     )]
     Holderless,
-    /// The fence is higher.
+    /// The fence has a higher epoch.
     #[error("epoch {presented} is below the fence at {fence}; {}, {}", recorded(*intent_recorded), Reason::EpochSuperseded.next_step())]
     Superseded {
         /// The certificate's epoch.
@@ -39,7 +39,7 @@ pub enum Refusal {
         /// Whether this intent, with this payload, had taken effect before.
         intent_recorded: bool,
     },
-    /// The fence is of a higher incarnation.
+    /// The fence has a higher incarnation.
     #[error("incarnation {presented} is below the fence's {fence}; {}", Reason::IncarnationVoid.next_step())]
     IncarnationVoid {
         /// The certificate's incarnation.
@@ -47,10 +47,10 @@ pub enum Refusal {
         /// The fence's incarnation.
         fence: Incarnation,
     },
-    /// Two grants carry one (incarnation, epoch).
+    /// Two different grants have the same (incarnation, epoch).
     #[error("epoch {epoch} was admitted here for another grant; {}", Reason::EpochForked.next_step())]
     Forked {
-        /// The epoch given twice.
+        /// The epoch that was issued twice.
         epoch: Epoch,
     },
     /// The intent id was used before with another payload.
@@ -63,9 +63,9 @@ pub enum Refusal {
         "the content is at revision {actual}, not {expected}; read again and redo the change on what is there"
     )]
     RevisionDiffers {
-        /// What the caller expected.
+        /// The revision that the caller expected.
         expected: u64,
-        /// What is there.
+        /// The current revision.
         actual: u64,
     },
 }
@@ -79,7 +79,7 @@ fn recorded(intent_recorded: bool) -> &'static str {
 }
 
 impl Refusal {
-    /// The public reason.
+    /// The stable reason that the API reports for this error.
     #[must_use]
     pub fn reason(&self) -> Reason {
         match self {

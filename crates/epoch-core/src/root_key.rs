@@ -1,92 +1,91 @@
-//! The operator's root key, as it is kept offline.
+//! The operator's offline root key, and its file.
 
 use std::fmt;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 
-use crate::bundle::{Bundle, BundleKey};
-use crate::bundle_error::BundleError;
-use crate::bundle_terms::BundleTerms;
-use crate::certificate::Validity;
+use crate::bundle::{Bundle, BundleError, BundleKey, BundleTerms};
+use crate::claims::Validity;
+use crate::encoding::{decode, encode};
 use crate::fields::{self, FieldError, number, only_members, text};
 use crate::id::{ClusterId, Incarnation};
 use crate::json;
-use crate::jws::TextKind;
-use crate::jws_error::JwsError;
+use crate::jws::{JwsError, TextKind};
 use crate::pin::Pin;
 use crate::sign::{SigningKey, SigningKeyError};
 use crate::signed_bundle::SignedBundle;
 use crate::statement::{Statement, StatementError, StatementKind};
 use crate::text::without_bom;
 
-/// Longest content of a root key's file, in bytes; a longer one is refused before it is parsed.
+/// Longest root key file, in bytes. A longer one is refused before it is parsed.
 pub const ROOT_KEY_BYTES_MAX: usize = 1024;
-/// The only format there is yet.
+/// The file's format version.
 const FORMAT: u64 = 1;
 const MEMBERS: [&str; 4] = ["format", "cluster_id", "incarnation", "private_key"];
 
-/// Why something is not a root key's file. No text repeats what was given: it may be the key.
+/// Why a root key file is invalid. No message quotes the input, which may contain the key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RootKeyFileError {
-    /// Too long.
-    #[error("the file has {len} bytes; a root key's has {ROOT_KEY_BYTES_MAX} at most")]
+    /// The input exceeds the size limit.
+    #[error("the file has {len} bytes; a root key file has at most {ROOT_KEY_BYTES_MAX}")]
     TooLarge {
-        /// What was given, in bytes.
+        /// The actual length, in bytes.
         len: usize,
     },
-    /// Not strict JSON.
-    #[error("the file is not a strict JSON object; give the root key's file as it was made")]
+    /// The input is not strict JSON.
+    #[error("the file is not a strict JSON object; use an unmodified root key file")]
     Malformed,
-    /// Of a later version.
+    /// The file has an unknown format version.
     #[error("the file is of the format {found}, not {FORMAT}; use a version that knows it")]
     Format {
-        /// What was given.
+        /// The actual value.
         found: u64,
     },
-    /// A member cannot be read.
-    #[error("{0}; give the root key's file as it was made")]
+    /// A member is missing, malformed or unknown.
+    #[error("{0}; use an unmodified root key file")]
     Field(#[from] FieldError),
-    /// The key in it is none.
+    /// The private key is invalid.
     #[error(transparent)]
     Key(#[from] SigningKeyError),
 }
 
-/// Why the root key does not sign something.
+/// Why the root key refuses to sign.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RootKeyError {
-    /// Another cluster's, or another root's.
-    #[error("the bundle is of {found}, the root key of {expected}; give the other key, or chain")]
+    /// The bundle belongs to another cluster or another root key.
+    #[error(
+        "the bundle is of {found}, the root key of {expected}; check the root key file and the chain"
+    )]
     OtherPin {
-        /// The bundle's, as text.
+        /// The bundle's pin.
         found: String,
-        /// The key's, as text.
+        /// The root key's pin.
         expected: String,
     },
-    /// A life that is over: a bundle for it would not outrank those of the later one.
+    /// The bundle is from an earlier incarnation. Its successor could not outrank the current
+    /// bundles.
     #[error(
         "the bundle is of incarnation {found}, and the root key has signed for {known} since; \
-         fetch the chain from the cluster as restored"
+         fetch the chain from the restored cluster"
     )]
     IncarnationVoid {
-        /// The bundle's.
+        /// The bundle's incarnation.
         found: Incarnation,
-        /// The last one that the key has signed for.
+        /// The latest incarnation that the key has signed for.
         known: Incarnation,
     },
-    /// A new life must be a higher one.
+    /// A new incarnation must be higher than the last.
     #[error("incarnation {found} is not above {known}, for which the root key has signed already")]
     IncarnationNotNew {
-        /// The new one.
+        /// The proposed incarnation.
         found: Incarnation,
-        /// The last one that the key has signed for.
+        /// The latest incarnation that the key has signed for.
         known: Incarnation,
     },
-    /// The bundle cannot be.
+    /// The bundle would be invalid.
     #[error(transparent)]
     Bundle(#[from] BundleError),
-    /// The statement cannot be.
+    /// The statement would be invalid.
     #[error(transparent)]
     Statement(#[from] StatementError),
     /// The text would be too long.
@@ -94,21 +93,21 @@ pub enum RootKeyError {
     Jws(#[from] JwsError),
 }
 
-/// What a cluster's first bundle, or the first one of a new life, says besides its keys.
+/// The terms that the operator chooses for an incarnation's first bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FirstTerms {
     /// `iat`: seconds since 1970.
     pub issued_at_s: u64,
-    /// How long it, and each renewed one, lives, in seconds
+    /// How long the bundle and each renewal are valid, in seconds
     /// ([`BUNDLE_LIFETIME_S`](crate::BUNDLE_LIFETIME_S)).
     pub lifetime_s: u64,
-    /// How long a resource may go without fetching again, in seconds
-    /// ([`BUNDLE_AGE_S`](crate::BUNDLE_AGE_S)); below `lifetime_s`.
+    /// How long a resource may cache the bundle, in seconds
+    /// ([`BUNDLE_AGE_S`](crate::BUNDLE_AGE_S)). Must be below `lifetime_s`.
     pub max_age_s: u64,
 }
 
-/// A cluster's root key, and the last incarnation it has signed a bundle for. Never shown, not even
-/// by `Debug`.
+/// A cluster's root key, and the latest incarnation that it has signed a bundle for. `Debug` does
+/// not reveal the key.
 pub struct RootKey {
     cluster: ClusterId,
     incarnation: Incarnation,
@@ -116,11 +115,11 @@ pub struct RootKey {
 }
 
 impl RootKey {
-    /// The key of a new cluster, made from 32 secret random bytes, which the caller draws (and
-    /// erases).
+    /// Derives a new cluster's key from 32 secret random bytes. The caller generates them, and
+    /// erases them afterwards.
     ///
     /// # Errors
-    /// The crypto library refuses the seed.
+    /// The crypto library rejects the seed.
     pub fn from_seed(
         cluster: ClusterId,
         incarnation: Incarnation,
@@ -133,11 +132,11 @@ impl RootKey {
         })
     }
 
-    /// Reads the content of its file.
+    /// Parses a root key file.
     ///
     /// # Errors
-    /// Too long, not strict JSON, another format, a member that is missing, malformed or unknown,
-    /// or no Ed25519 key.
+    /// The file is too long, not strict JSON or of an unknown format; a member is missing,
+    /// malformed or unknown; or the key is not an Ed25519 key.
     pub fn from_json(content: &[u8]) -> Result<Self, RootKeyFileError> {
         if content.len() > ROOT_KEY_BYTES_MAX {
             let len = content.len();
@@ -150,23 +149,16 @@ impl RootKey {
             found => return Err(RootKeyFileError::Format { found }),
         }
         only_members(&map, "the root key's file", &MEMBERS)?;
-        let malformed = |claim, expected| FieldError::Malformed { claim, expected };
-        let id = text(&map, "cluster_id")?;
-        let cluster: Option<ClusterId> = id.parse().ok();
-        // One cluster has one spelling.
-        let cluster = cluster.filter(|cluster| cluster.to_string() == id);
-        let document = URL_SAFE_NO_PAD
-            .decode(text(&map, "private_key")?)
-            .map_err(|_not_base64| malformed("private_key", "PKCS#8 as base64url"))?;
+        let document = decode(text(&map, "private_key")?);
+        let document = document.ok_or(fields::malformed("private_key", "PKCS#8 as base64url"))?;
         Ok(Self {
-            cluster: cluster
-                .ok_or_else(|| malformed("cluster_id", "a hyphenated lower-case UUID"))?,
-            incarnation: fields::incarnation(&map, "incarnation")?,
+            cluster: fields::uuid(&map, "cluster_id")?,
+            incarnation: fields::uuid(&map, "incarnation")?,
             key: SigningKey::from_pkcs8(&document)?,
         })
     }
 
-    /// The content of its file: secret. One line of JSON, with its end.
+    /// The file's content: one line of JSON, with a newline. Keep it secret.
     ///
     /// # Errors
     /// The crypto library fails.
@@ -175,14 +167,12 @@ impl RootKey {
             format: FORMAT,
             cluster_id: self.cluster.to_string(),
             incarnation: self.incarnation.to_string(),
-            private_key: URL_SAFE_NO_PAD.encode(self.key.to_pkcs8()?),
+            private_key: encode(self.key.to_pkcs8()?),
         };
-        // Strings and numbers always serialise; the fallback is read by nobody.
-        let content = serde_json::to_string(&wire).unwrap_or_default();
-        Ok(content + "\n")
+        Ok(json::to_text(&wire) + "\n")
     }
 
-    /// What is given to resources: no secret.
+    /// The pin to give to resources. It is not secret.
     #[must_use]
     pub fn pin(&self) -> Pin {
         Pin {
@@ -191,78 +181,73 @@ impl RootKey {
         }
     }
 
-    /// The last incarnation it has signed a bundle for.
+    /// The latest incarnation that the key has signed a bundle for.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// The key for a new life of the cluster. Its file is to be replaced before anything that it
-    /// signs is given away, so that no incarnation is begun twice.
+    /// Moves the key to a new incarnation. Replace the key's file before you publish anything that
+    /// it signs, so that no incarnation is started twice.
     ///
     /// # Errors
-    /// The incarnation is not a higher one.
-    pub fn for_new_life(self, incarnation: Incarnation) -> Result<Self, RootKeyError> {
-        if incarnation <= self.incarnation {
-            return Err(RootKeyError::IncarnationNotNew {
-                found: incarnation,
-                known: self.incarnation,
-            });
+    /// The incarnation is not higher than the current one.
+    pub fn for_new_incarnation(mut self, incarnation: Incarnation) -> Result<Self, RootKeyError> {
+        let (found, known) = (incarnation, self.incarnation);
+        if found <= known {
+            return Err(RootKeyError::IncarnationNotNew { found, known });
         }
-        Ok(Self {
-            incarnation,
-            ..self
-        })
+        self.incarnation = incarnation;
+        Ok(self)
     }
 
-    /// The first bundle of the incarnation: the number 1, with these keys.
+    /// The former name of [`for_new_incarnation`](Self::for_new_incarnation).
+    #[deprecated = "renamed to `for_new_incarnation`"]
+    pub fn for_new_life(self, incarnation: Incarnation) -> Result<Self, RootKeyError> {
+        self.for_new_incarnation(incarnation)
+    }
+
+    /// Signs the incarnation's first bundle, which has sequence number 1.
     ///
     /// # Errors
-    /// Terms or keys out of bounds.
+    /// The terms or the keys are out of bounds.
     pub fn sign_first(
         &self,
         terms: FirstTerms,
         keys: Vec<BundleKey>,
     ) -> Result<SignedBundle, RootKeyError> {
-        let FirstTerms {
-            issued_at_s,
-            lifetime_s,
-            max_age_s,
-        } = terms;
         let terms = BundleTerms {
             cluster: self.cluster,
             incarnation: self.incarnation,
             sequence: 1,
             root: self.key.verifying_key().clone(),
-            issued_at_s,
-            expires_at_s: issued_at_s.saturating_add(lifetime_s),
-            lifetime_s,
-            max_age_s,
+            issued_at_s: terms.issued_at_s,
+            expires_at_s: terms.issued_at_s.saturating_add(terms.lifetime_s),
+            lifetime_s: terms.lifetime_s,
+            max_age_s: terms.max_age_s,
         };
         self.sign(&Bundle::new(terms, keys)?)
     }
 
-    /// The bundle that follows `current`: the next number, the same terms, these keys, signed by
-    /// the root alone.
+    /// Signs the successor of `current` with the root key alone. It has the same terms and these
+    /// keys.
     ///
     /// # Errors
-    /// `current` is of another pin or of a life that is over; issued before it; keys out of bounds.
+    /// `current` has another pin or an earlier incarnation, `issued_at_s` is before it, or the keys
+    /// are out of bounds.
     pub fn sign_next(
         &self,
         current: &Bundle,
         issued_at_s: u64,
         keys: Vec<BundleKey>,
     ) -> Result<SignedBundle, RootKeyError> {
-        let of = Pin {
+        let pin = Pin {
             cluster: current.terms().cluster,
             root: current.terms().root.clone(),
         };
-        let pin = self.pin();
-        if of != pin {
-            return Err(RootKeyError::OtherPin {
-                found: of.to_string(),
-                expected: pin.to_string(),
-            });
+        if pin != self.pin() {
+            let (found, expected) = (pin.to_string(), self.pin().to_string());
+            return Err(RootKeyError::OtherPin { found, expected });
         }
         let found = current.terms().incarnation;
         if found < self.incarnation {
@@ -272,10 +257,10 @@ impl RootKey {
         self.sign(&current.next(issued_at_s, keys)?)
     }
 
-    /// An operator's statement: its text.
+    /// Signs an operator's statement, and returns its text.
     ///
     /// # Errors
-    /// Validity or content out of bounds.
+    /// The validity or the content is out of bounds.
     pub fn sign_statement(
         &self,
         validity: Validity,

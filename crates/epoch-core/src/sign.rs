@@ -1,4 +1,4 @@
-//! Signing certificates: for the node. A resource needs only the public keys.
+//! Signing keys. Nodes and operators need them; a resource needs only public keys.
 
 use std::fmt;
 
@@ -7,11 +7,10 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use crate::bundle_error::BundleError;
-use crate::certificate::{Claims, ClaimsError};
+use crate::bundle::BundleError;
+use crate::claims::{Claims, ClaimsError};
 use crate::id::{ClusterId, Incarnation, NodeId};
-use crate::jws::{Signature, TextKind, compose};
-use crate::jws_error::JwsError;
+use crate::jws::{JwsError, Signature, TextKind, compose};
 use crate::key_offer::KeyOffer;
 use crate::keys::{KeyId, VerifyingKey};
 use crate::statement::Statement;
@@ -19,21 +18,21 @@ use crate::statement::Statement;
 /// Why a private key cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SigningKeyError {
-    /// The bytes are no Ed25519 private key.
+    /// The bytes are not an Ed25519 private key.
     #[error("the bytes are not an Ed25519 private key: {detail}; restore or replace the key file")]
     Invalid {
-        /// What the crypto library says.
+        /// The crypto library's message.
         detail: String,
     },
-    /// The crypto library could not do it.
+    /// The crypto library failed.
     #[error("the crypto library could not {step}; report it")]
     Crypto {
-        /// What was tried.
+        /// The operation that failed.
         step: &'static str,
     },
 }
 
-/// An Ed25519 private key. Never shown, not even by `Debug`.
+/// An Ed25519 private key. `Debug` does not reveal it.
 pub struct SigningKey {
     pair: Ed25519KeyPair,
     verifying: VerifyingKey,
@@ -42,20 +41,22 @@ pub struct SigningKey {
 }
 
 impl SigningKey {
-    /// The key made from 32 secret random bytes, which the caller draws (and erases).
+    /// Derives the key from 32 secret random bytes. The caller generates them, and erases them
+    /// afterwards.
     ///
     /// # Errors
-    /// The crypto library refuses the seed.
+    /// The crypto library rejects the seed.
     pub fn from_seed(seed: &[u8; 32]) -> Result<Self, SigningKeyError> {
         Ed25519KeyPair::from_seed_unchecked(seed)
             .map_err(invalid)
             .and_then(Self::from_pair)
     }
 
-    /// Reads a PKCS#8 document (version 1 or 2), as [`to_pkcs8`](Self::to_pkcs8) and OpenSSL make.
+    /// Reads a PKCS#8 document of version 1 or 2, as written by [`to_pkcs8`](Self::to_pkcs8) or
+    /// OpenSSL.
     ///
     /// # Errors
-    /// Not such a document, or not an Ed25519 key.
+    /// The document is not PKCS#8, or does not contain an Ed25519 key.
     pub fn from_pkcs8(document: &[u8]) -> Result<Self, SigningKeyError> {
         Ed25519KeyPair::from_pkcs8_maybe_unchecked(document)
             .map_err(invalid)
@@ -63,11 +64,8 @@ impl SigningKey {
     }
 
     fn from_pair(pair: Ed25519KeyPair) -> Result<Self, SigningKeyError> {
-        let public = <[u8; 32]>::try_from(pair.public_key().as_ref()).map_err(|_wrong_length| {
-            SigningKeyError::Crypto {
-                step: "give the public key",
-            }
-        })?;
+        let public = pair.public_key().as_ref().try_into();
+        let public = public.map_err(failed("export the public key"))?;
         let verifying = VerifyingKey::new(public);
         let header = format!("{}.", TextKind::Certificate.header(verifying.id()));
         Ok(Self {
@@ -77,66 +75,70 @@ impl SigningKey {
         })
     }
 
-    /// The key as a PKCS#8 version 2 document: secret. It has the public key too, so that damage to
-    /// either is found when it is read.
+    /// The private key as a PKCS#8 version 2 document. Keep it secret. It includes the public key,
+    /// so that reading it detects damage to either.
     ///
     /// # Errors
     /// The crypto library fails.
     pub fn to_pkcs8(&self) -> Result<Vec<u8>, SigningKeyError> {
-        let document = self
-            .pair
-            .to_pkcs8()
-            .map_err(|_unspecified| SigningKeyError::Crypto {
-                step: "encode the key",
-            })?;
+        let document = self.pair.to_pkcs8().map_err(failed("encode the key"))?;
         Ok(document.as_ref().to_vec())
     }
 
-    /// The key's 32 seed bytes: secret.
+    /// The key's 32-byte seed. Keep it secret.
     ///
     /// # Errors
     /// The crypto library fails.
     pub fn to_seed(&self) -> Result<[u8; 32], SigningKeyError> {
-        let failed = || SigningKeyError::Crypto {
-            step: "give the key's seed",
-        };
-        let seed = self.pair.seed().map_err(|_unspecified| failed())?;
-        let bytes = seed.as_be_bytes().map_err(|_unspecified| failed())?;
-        <[u8; 32]>::try_from(bytes.as_ref()).map_err(|_wrong_length| failed())
+        let step = "export the key's seed";
+        let seed = self.pair.seed().map_err(failed(step))?;
+        let bytes = seed.as_be_bytes().map_err(failed(step))?;
+        bytes.as_ref().try_into().map_err(failed(step))
     }
 
-    /// The public half.
+    /// The public key.
     #[must_use]
     pub fn verifying_key(&self) -> &VerifyingKey {
         &self.verifying
     }
 
-    /// The key's name.
+    /// The key id.
     #[must_use]
     pub fn id(&self) -> KeyId {
         self.verifying.id()
     }
 
-    /// Signs `claims`: the certificate's token. The same claims give the same token.
+    /// Signs `claims`, and returns the certificate's token. Equal claims give equal tokens.
     ///
     /// # Errors
-    /// The token would be longer than a verifier reads.
+    /// The token would exceed the size that verifiers accept.
     pub fn sign(&self, claims: &Claims) -> Result<String, ClaimsError> {
-        Ok(self.sign_checked(TextKind::Certificate, &claims.to_json())?)
+        let token = self.sign_under(&self.header, &claims.to_json());
+        let (len, max) = (token.len(), TextKind::Certificate.part_bytes_max());
+        if len > max {
+            return Err(JwsError::TooLarge { len, max }.into());
+        }
+        Ok(token)
     }
 
-    /// Signs a statement, as the root key alone may: its text.
+    /// Signs a statement, and returns its text. Only the root key's statements verify.
     ///
     /// # Errors
-    /// The text would be longer than is read.
+    /// The text would exceed the size that verifiers accept.
     pub fn sign_statement(&self, statement: &Statement) -> Result<String, JwsError> {
-        self.sign_checked(TextKind::Statement, &statement.to_json())
+        let (kind, payload) = (TextKind::Statement, statement.to_json());
+        compose(
+            kind,
+            &payload,
+            &[(self.id(), self.signature(kind, &payload))],
+        )
     }
 
-    /// Offers this key as a node's next one, endorsed by one of that node's that is in the bundle.
+    /// Offers this key as a node's next signing key. `endorser` is a key of that node in the
+    /// current bundle.
     ///
     /// # Errors
-    /// Not reached: such a payload is short.
+    /// The node id is out of range.
     pub fn offer(
         &self,
         cluster: ClusterId,
@@ -152,42 +154,22 @@ impl SigningKey {
         KeyOffer::parse(&compose(TextKind::KeyOffer, &payload, &signatures)?)
     }
 
-    fn sign_checked(&self, kind: TextKind, payload: &str) -> Result<String, JwsError> {
-        let token = match kind {
-            TextKind::Certificate => self.sign_under(&self.header, payload),
-            TextKind::Bundle | TextKind::Statement | TextKind::KeyOffer => {
-                self.sign_under(&format!("{}.", kind.header(self.id())), payload)
-            }
-        };
-        let (len, max) = (token.len(), kind.part_bytes_max());
-        if len > max {
-            return Err(JwsError::TooLarge { len, max });
-        }
-        Ok(token)
-    }
-
-    /// Signs a payload that others sign too: what [`compose`](crate::compose) makes a text of.
+    /// Signs a payload that other keys may sign too. [`compose`] joins the signatures into a text.
     #[must_use]
     pub fn signature(&self, kind: TextKind, payload: &str) -> Signature {
-        let mut signed = kind.header(self.id());
-        signed.push('.');
-        URL_SAFE_NO_PAD.encode_string(payload, &mut signed);
-        self.sign_bytes(signed.as_bytes())
+        self.sign_bytes(kind.signing_input(self.id(), payload).as_bytes())
     }
 
-    /// The raw Ed25519 signature of `message`, for what is no text of a [`TextKind`]. The message
-    /// must begin with its own magic, so that it can never be read as one.
+    /// Signs a message that is not of any [`TextKind`]. The message must begin with its own magic,
+    /// so that it cannot be mistaken for one.
     #[must_use]
     pub fn sign_bytes(&self, message: &[u8]) -> Signature {
         let mut signature = [0; 64];
-        // An Ed25519 signature has 64 bytes.
-        for (to, from) in signature.iter_mut().zip(self.pair.sign(message).as_ref()) {
-            *to = *from;
-        }
+        signature.copy_from_slice(self.pair.sign(message).as_ref());
         signature
     }
 
-    /// A compact JWS under an encoded header that ends with its dot.
+    /// Signs a compact JWS. `header` is encoded, and ends with its dot.
     pub(crate) fn sign_under(&self, header: &str, payload: &str) -> String {
         // Header, payload and signature in base64, and the dot between.
         let len = header.len() + payload.len().div_ceil(3) * 4 + 1 + 88;
@@ -199,6 +181,11 @@ impl SigningKey {
         URL_SAFE_NO_PAD.encode_string(signature, &mut token);
         token
     }
+}
+
+/// Drops the library's error, which has no details.
+fn failed<E>(step: &'static str) -> impl FnOnce(E) -> SigningKeyError {
+    move |_unspecified| SigningKeyError::Crypto { step }
 }
 
 fn invalid(rejected: aws_lc_rs::error::KeyRejected) -> SigningKeyError {
@@ -233,10 +220,9 @@ mod tests {
         for bit in 0..document.len() * 8 {
             let mut damaged = document.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            let same = SigningKey::from_pkcs8(&damaged)
-                .is_ok_and(|read| read.verifying_key() == key.verifying_key());
-            let refused = SigningKey::from_pkcs8(&damaged).is_err();
-            assert!(same || refused, "bit {bit} makes another key");
+            if let Ok(read) = SigningKey::from_pkcs8(&damaged) {
+                assert_eq!(read.id(), key.id(), "bit {bit} makes another key");
+            }
         }
         assert!(SigningKey::from_pkcs8(b"").is_err());
     }
@@ -253,9 +239,6 @@ mod tests {
         let audiences = vec!["\"".repeat(256); 16];
         let claims = testing::claims(42, "h").with_audiences(audiences).unwrap();
         let refused = testing::signing_key(1).sign(&claims);
-        assert!(matches!(
-            refused,
-            Err(ClaimsError::Jws(JwsError::TooLarge { .. }))
-        ));
+        testing::assert_err!(refused, ClaimsError::Jws(JwsError::TooLarge { .. }));
     }
 }

@@ -1,12 +1,11 @@
-//! A trust bundle with its signatures, and whom they make it valid for.
+//! A signed trust bundle, and the rules for who must sign it.
 
-use crate::bundle::Bundle;
-use crate::bundle_error::BundleError;
-use crate::jws::{Signature, SignedText, TextKind, check_signers, compose_checked};
+use crate::bundle::{Bundle, BundleError, BundleKey};
+use crate::jws::{JwsError, Signature, SignedText, TextKind, check_signers, compose_unchecked};
 use crate::keys::{KeyId, VerifyingKey};
-use crate::trust_error::TrustError;
+use crate::trust::TrustError;
 
-/// A bundle with its signatures, none of which is verified yet.
+/// A bundle with its signatures, which have not been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignedBundle {
     payload: String,
@@ -15,15 +14,15 @@ pub struct SignedBundle {
 }
 
 impl SignedBundle {
-    /// Reads a signed text.
+    /// Parses a signed text, without verifying its signatures.
     ///
     /// # Errors
-    /// Not a text of this kind, or not a bundle.
+    /// The text is not a well-formed signed bundle.
     pub fn parse(text: &str) -> Result<Self, BundleError> {
         let text = SignedText::parse(TextKind::Bundle, text)?;
-        let mut signatures = Vec::with_capacity(text.parts().len());
-        for part in text.parts() {
-            if !part.usual_header {
+        let mut signatures = Vec::with_capacity(text.parts.len());
+        for part in &text.parts {
+            if !part.canonical_header {
                 return Err(BundleError::HeaderUnusual);
             }
             signatures.push((part.kid, part.signature()?));
@@ -35,10 +34,11 @@ impl SignedBundle {
         Self::from_parts(payload, signatures)
     }
 
-    /// Puts a stored bundle together again: its payload, once, and the signatures.
+    /// Rebuilds a signed bundle from its stored form: the payload and the signatures.
     ///
     /// # Errors
-    /// Not a bundle; no signature, too many, or two of one key.
+    /// The payload is not a valid bundle, there are no signatures or too many, or a key signs
+    /// twice.
     pub fn from_parts(
         payload: String,
         signatures: Vec<(KeyId, Signature)>,
@@ -52,13 +52,13 @@ impl SignedBundle {
         })
     }
 
-    /// The signed text.
+    /// The signed text, as it is sent and stored.
     #[must_use]
     pub fn to_text(&self) -> String {
-        compose_checked(TextKind::Bundle, &self.payload, &self.signatures)
+        compose_unchecked(TextKind::Bundle, &self.payload, &self.signatures)
     }
 
-    /// What it says.
+    /// The parsed payload.
     #[must_use]
     pub fn bundle(&self) -> &Bundle {
         &self.bundle
@@ -76,52 +76,43 @@ impl SignedBundle {
         &self.signatures
     }
 
-    /// Whether one of the signatures, verified or not, is by this key.
+    /// Whether a signature names this key. It does not verify the signature.
     #[must_use]
     pub fn names_signer(&self, id: KeyId) -> bool {
         self.signatures.iter().any(|(kid, _)| *kid == id)
     }
 
-    /// Checks that a chain may begin with it: the root key signed it, and nobody else, and it names
-    /// that root.
+    /// Checks that this bundle may begin a chain: it names `root`, and only `root` has signed it.
     ///
     /// # Errors
-    /// Another root, not signed by it, or a signature that does not verify.
+    /// The bundle names another root, has other signers, or has an invalid signature.
     pub fn check_first(&self, root: &VerifyingKey) -> Result<(), TrustError> {
         self.check_root(root)?;
         if !self.names_signer(root.id()) {
             let rank = self.bundle.rank();
             return Err(TrustError::NotRootSigned { rank });
         }
-        self.check_signatures(|kid| (kid == root.id()).then_some(root))
+        self.check_signatures(root, &[])
     }
 
-    /// Checks that it may follow `current`: the root key signed it and it is newer; or more than
-    /// half of the nodes in `current` signed it, and it is the next one under the same terms.
-    /// Reads no clock.
+    /// Checks that this bundle may follow `current`. Either the root has signed it and it is newer,
+    /// or a majority of `current`'s nodes has signed it and it is the direct successor with the
+    /// same terms. Expiry is not checked.
     ///
     /// # Errors
-    /// One variant for each check. A signature that does not verify, or is by a key that is neither
-    /// the root nor in `current`, is never passed over.
+    /// One variant for each check that can fail. An invalid or unknown signature is an error even
+    /// if the others would suffice.
     pub fn check_successor(&self, current: &Bundle, root: &VerifyingKey) -> Result<(), TrustError> {
         self.check_root(root)?;
         let (found, expected) = (self.bundle.terms().cluster, current.terms().cluster);
         if found != expected {
             return Err(TrustError::OtherCluster { found, expected });
         }
-        self.check_signatures(|kid| {
-            if kid == root.id() {
-                return Some(root);
-            }
-            current.find(kid).map(|key| &key.key)
-        })?;
+        self.check_signatures(root, current.keys())?;
         let (rank, last) = (self.bundle.rank(), current.rank());
         if self.names_signer(root.id()) {
-            return if rank > last {
-                Ok(())
-            } else {
-                Err(TrustError::NotNewer { rank, last })
-            };
+            let not_newer = TrustError::NotNewer { rank, last };
+            return (rank > last).then_some(()).ok_or(not_newer);
         }
         if rank.incarnation != last.incarnation {
             return Err(TrustError::NotRootSigned { rank });
@@ -134,31 +125,22 @@ impl SignedBundle {
         if found < needed {
             return Err(TrustError::TooFewNodes { found, needed });
         }
-        // What the root laid down (lifetimes, ages) a majority of nodes cannot change.
+        // Only the root may change the lifetime and the maximum age.
         let same_terms = current
             .next(self.bundle.terms().issued_at_s, self.bundle.keys().to_vec())
             .is_ok_and(|next| next == self.bundle);
-        if same_terms {
-            Ok(())
-        } else {
-            Err(TrustError::TermsChanged { rank })
-        }
+        same_terms
+            .then_some(())
+            .ok_or(TrustError::TermsChanged { rank })
     }
 
-    /// Verifies the signatures by the root or by keys that the bundle has itself: all that can be,
-    /// where the bundle before it is not known.
+    /// Verifies the signatures by the root and by the bundle's own keys. The others cannot be
+    /// verified without its predecessor.
     pub(crate) fn check_known(&self, root: &VerifyingKey) -> Result<(), TrustError> {
         self.check_root(root)?;
-        let text = self.to_text();
-        for part in SignedText::parse(TextKind::Bundle, &text)?.parts() {
-            let own = self.bundle.find(part.kid).map(|key| &key.key);
-            let known = if part.kid == root.id() {
-                Some(root)
-            } else {
-                own
-            };
-            if let Some(key) = known {
-                part.check(key)?;
+        for (kid, signature) in &self.signatures {
+            if let Some(key) = find_signer(*kid, root, self.bundle.keys()) {
+                self.check_signature(key, signature)?;
             }
         }
         Ok(())
@@ -175,17 +157,30 @@ impl SignedBundle {
         })
     }
 
-    fn check_signatures<'k>(
-        &self,
-        key: impl Fn(KeyId) -> Option<&'k VerifyingKey>,
-    ) -> Result<(), TrustError> {
-        let text = self.to_text();
-        for part in SignedText::parse(TextKind::Bundle, &text)?.parts() {
-            let key = key(part.kid).ok_or(TrustError::UnknownSigner { kid: part.kid })?;
-            part.check(key)?;
+    /// Verifies every signature. Each must be by the root or by one of `keys`.
+    fn check_signatures(&self, root: &VerifyingKey, keys: &[BundleKey]) -> Result<(), TrustError> {
+        for &(kid, signature) in &self.signatures {
+            let key = find_signer(kid, root, keys).ok_or(TrustError::UnknownSigner { kid })?;
+            self.check_signature(key, &signature)?;
         }
         Ok(())
     }
+
+    fn check_signature(&self, key: &VerifyingKey, signature: &Signature) -> Result<(), JwsError> {
+        let valid = key.has_signed(TextKind::Bundle, &self.payload, signature);
+        valid
+            .then_some(())
+            .ok_or(JwsError::Signature { kid: key.id() })
+    }
+}
+
+fn find_signer<'k>(
+    kid: KeyId,
+    root: &'k VerifyingKey,
+    keys: &'k [BundleKey],
+) -> Option<&'k VerifyingKey> {
+    let keys = keys.iter().map(|key| &key.key);
+    keys.chain([root]).find(|key| key.id() == kid)
 }
 
 #[cfg(test)]

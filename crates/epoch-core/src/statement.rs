@@ -1,86 +1,86 @@
-//! An operator's statement, signed with the root key: what is allowed for a time.
+//! An operator's statement: a temporary exception, signed with the root key.
 
 use serde::Serialize;
-use serde_json::{Map, Value};
 
-use crate::certificate::{JTI_BYTES_MAX, Validity, issuer};
+use crate::claims::{JTI_BYTES_MAX, Validity, issuer};
 use crate::fields::{self, FieldError, number, object, only_members, text};
 use crate::id::{ClusterId, EPOCH_EXCLUSIVE_MAX};
-use crate::json;
-use crate::jws::{SignedText, TextKind};
-use crate::jws_error::JwsError;
+use crate::json::{self, JsonObject};
+use crate::jws::{JwsError, SignedText, TextKind};
 use crate::keys::KeyId;
 use crate::pin::Pin;
 
-/// How far a statement's clock and the reader's may differ, in milliseconds.
+/// How far in the future a statement may be dated, in milliseconds.
 const SKEW_MS: u64 = 30_000;
-/// How far guards may be told to accept epochs ahead, in seconds: 366 days.
+/// The largest future bound that a statement can set for guards, in seconds: 366 days.
 pub const MAX_FUTURE_S_MAX: u64 = 366 * 86_400;
 
 /// What a statement allows until it expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatementKind {
-    /// Grants go on while the cluster's time is ahead of real time.
+    /// The cluster keeps granting although its time is ahead of real time.
     Clock,
-    /// Guards accept epochs whose time is up to so many seconds ahead.
+    /// Guards accept epochs whose time is up to `seconds` ahead.
     MaxFuture {
         /// From 1 to [`MAX_FUTURE_S_MAX`].
         seconds: u64,
     },
 }
 
-/// Why something is not a statement, or not a valid one now. Each variant is one check.
+/// Why a statement is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StatementError {
-    /// The signed text is not one, or the signature does not verify.
+    /// The text is malformed, or its signature does not verify.
     #[error(transparent)]
     Jws(#[from] JwsError),
     /// The payload is not strict JSON.
-    #[error("the statement is not a strict JSON object: {detail}; have it made again")]
+    #[error(
+        "the statement is not a strict JSON object: {detail}; have the operator sign a new one"
+    )]
     Malformed {
-        /// What is wrong.
+        /// A description of the defect.
         detail: String,
     },
-    /// A member cannot be read.
+    /// A member is missing, malformed or unknown.
     #[error(transparent)]
     Field(#[from] FieldError),
-    /// This version does not know what it allows.
+    /// This version does not know the statement's kind.
     #[error("the statement is of the unknown kind {kind:?}; use a version that knows it")]
     Kind {
-        /// What was given, cut to 64 characters.
+        /// The input, cut to 64 characters.
         kind: String,
     },
-    /// The bound is out of bounds.
+    /// `seconds` is out of range.
     #[error("max_future is {seconds} s; it must be from 1 to {MAX_FUTURE_S_MAX}")]
     Seconds {
-        /// What was given.
+        /// The actual value.
         seconds: u64,
     },
     /// `iat`, `exp` or `jti` is out of bounds.
     #[error(
         "iat and exp must be below 2^53 and in this order, jti of 1 to {JTI_BYTES_MAX} bytes; \
-         have the statement made again"
+         have the operator sign a new statement"
     )]
     Validity,
-    /// Another cluster's.
+    /// The statement is for another cluster.
     #[error("the statement is for cluster {found}, expected {expected}; check which one it is for")]
     OtherCluster {
-        /// What was given.
+        /// The actual value.
         found: ClusterId,
         /// The cluster expected.
         expected: ClusterId,
     },
-    /// The root key must sign it, alone.
+    /// A key other than the root key has signed.
     #[error(
         "the statement is signed by the key {kid}; only the root key {root} may sign it, alone"
     )]
     NotRootSigned {
-        /// Who signed.
+        /// The signer's key.
         kid: KeyId,
-        /// Who must.
+        /// The root key.
         root: KeyId,
     },
-    /// It has expired.
+    /// The statement has expired.
     #[error("the statement expired at {expires_at_s} s, now is {now_ms} ms; make another one")]
     Expired {
         /// `exp`, in seconds.
@@ -88,7 +88,7 @@ pub enum StatementError {
         /// The reader's time, in milliseconds.
         now_ms: u64,
     },
-    /// It is issued in the future.
+    /// The statement is dated in the future.
     #[error(
         "the statement is issued at {issued_at_s} s, after now ({now_ms} ms); check the clocks"
     )]
@@ -98,15 +98,15 @@ pub enum StatementError {
         /// The reader's time, in milliseconds.
         now_ms: u64,
     },
-    /// It is meant for the cluster, not for resources.
-    #[error("a statement about the cluster's clock is for the cluster's nodes; give it to one")]
+    /// A clock statement was given to a resource. It applies only to the cluster.
+    #[error("a statement about the cluster's clock applies only to the cluster; send it to a node")]
     ForTheCluster,
-    /// The verifier has a plain key set.
+    /// The verifier has a plain key set instead of a pinned root.
     #[error("this verifier has a plain key set, no pinned root; give it the pin")]
     NotPinned,
 }
 
-/// A statement whose content is in bounds.
+/// A statement with valid content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Statement {
     cluster: ClusterId,
@@ -115,22 +115,18 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// A statement about a cluster.
+    /// Creates a statement for a cluster.
     ///
     /// # Errors
-    /// Validity or seconds out of bounds.
+    /// The validity or `seconds` is out of bounds.
     pub fn new(
         cluster: ClusterId,
         validity: Validity,
         kind: StatementKind,
     ) -> Result<Self, StatementError> {
-        let Validity {
-            issued_at_s,
-            expires_at_s,
-            ref jti,
-        } = validity;
-        let in_order = issued_at_s < expires_at_s && expires_at_s < EPOCH_EXCLUSIVE_MAX;
-        if !in_order || !(1..=JTI_BYTES_MAX).contains(&jti.len()) {
+        let in_order = validity.issued_at_s < validity.expires_at_s
+            && validity.expires_at_s < EPOCH_EXCLUSIVE_MAX;
+        if !in_order || !(1..=JTI_BYTES_MAX).contains(&validity.jti.len()) {
             return Err(StatementError::Validity);
         }
         match kind {
@@ -148,14 +144,11 @@ impl Statement {
     /// Reads and verifies a signed text at the time `now_ms` (milliseconds since 1970).
     ///
     /// # Errors
-    /// One variant for each check.
+    /// One variant for each check that can fail.
     pub fn verify(text: &str, pin: &Pin, now_ms: u64) -> Result<Self, StatementError> {
         let statement = Self::verify_signature(text, pin)?;
-        let Validity {
-            issued_at_s,
-            expires_at_s,
-            jti: _,
-        } = statement.validity;
+        let validity = &statement.validity;
+        let (issued_at_s, expires_at_s) = (validity.issued_at_s, validity.expires_at_s);
         if !statement.holds_at(now_ms) {
             return Err(StatementError::Expired {
                 expires_at_s,
@@ -171,15 +164,14 @@ impl Statement {
         Ok(statement)
     }
 
-    /// All of [`verify`](Self::verify) but the dates: for a statement that was verified before.
+    /// Like [`verify`](Self::verify), but ignores the dates. For a statement that was adopted
+    /// earlier.
     pub(crate) fn verify_signature(text: &str, pin: &Pin) -> Result<Self, StatementError> {
         let text = SignedText::parse(TextKind::Statement, text)?;
-        for part in text.parts() {
-            if part.kid != pin.root.id() {
-                return Err(StatementError::NotRootSigned {
-                    kid: part.kid,
-                    root: pin.root.id(),
-                });
+        for part in &text.parts {
+            let (kid, root) = (part.kid, pin.root.id());
+            if kid != root {
+                return Err(StatementError::NotRootSigned { kid, root });
             }
             part.check(&pin.root)?;
         }
@@ -193,14 +185,10 @@ impl Statement {
         Ok(statement)
     }
 
-    fn read(map: &Map<String, Value>) -> Result<Self, StatementError> {
+    fn read(map: &JsonObject) -> Result<Self, StatementError> {
         const MEMBERS: [&str; 5] = ["iss", "iat", "exp", "jti", "statement"];
         only_members(map, "the statement", &MEMBERS)?;
-        let validity = Validity {
-            issued_at_s: number(map, "iat")?,
-            expires_at_s: number(map, "exp")?,
-            jti: text(map, "jti")?.to_owned(),
-        };
+        let validity = fields::validity(map)?;
         let content = object(map, "statement")?;
         let kind = match text(content, "statement.kind")? {
             "clock" => {
@@ -221,20 +209,20 @@ impl Statement {
         Self::new(fields::cluster(map)?, validity, kind)
     }
 
-    /// Whether it has not expired at `now_ms`. No skew is given: it is an exception, and its end
-    /// is what the operator said.
+    /// Whether the statement is still valid at `now_ms`. No skew is allowed: an exception ends when
+    /// the operator said it would.
     #[must_use]
     pub fn holds_at(&self, now_ms: u64) -> bool {
         self.validity.expires_at_s.saturating_mul(1_000) > now_ms
     }
 
-    /// The cluster it is about.
+    /// The cluster that the statement is for.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// When it is valid, and its number.
+    /// The validity period and the unique id.
     #[must_use]
     pub fn validity(&self) -> &Validity {
         &self.validity
@@ -246,7 +234,7 @@ impl Statement {
         self.kind
     }
 
-    /// The payload: JSON, the same bytes for the same statement.
+    /// The JSON payload. Equal statements give equal bytes.
     #[must_use]
     pub fn to_json(&self) -> String {
         let (kind, seconds) = match self.kind {
@@ -260,8 +248,7 @@ impl Statement {
             jti: &self.validity.jti,
             statement: WireContent { kind, seconds },
         };
-        // Strings and numbers always serialise; the fallback verifies nowhere.
-        serde_json::to_string(&wire).unwrap_or_default()
+        json::to_text(&wire)
     }
 }
 

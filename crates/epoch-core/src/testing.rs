@@ -1,18 +1,60 @@
-//! What the tests of this crate share: fixed keys, claims and times.
+//! Fixtures for this crate's tests. A key is named by the byte that fills its seed.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
+use crate::encoding::encode;
 use crate::{
     Bundle, BundleKey, BundleTerms, Certificate, Claims, ClusterId, Epoch, Fence, Grant, GrantHash,
     Holder, HolderKey, Incarnation, KeySet, Pin, Position, Scope, SignedBundle, SigningKey,
-    Statement, StatementKind, TextKind, Thumbprint, Trust, Validity, Verifier, compose,
+    Statement, StatementKind, TextKind, Thumbprint, Trust, Validity, Verifier, VerifyingKey,
+    compose,
 };
 
 /// 2026-01-01T00:00:00Z.
 pub(crate) const NOW_S: u64 = 1_767_225_600;
 pub(crate) const NOW_MS: u64 = NOW_S * 1000;
+
+/// Asserts that a result is an error of the given pattern.
+macro_rules! assert_err {
+    ($result:expr, $pattern:pat) => {
+        match $result {
+            Err($pattern) => {}
+            other => panic!("expected {}, found {other:?}", stringify!($pattern)),
+        }
+    };
+}
+pub(crate) use assert_err;
+
+/// The items of a JSON list.
+pub(crate) fn each(list: &str) -> Vec<Value> {
+    serde_json::from_str(list).unwrap()
+}
+
+/// The JSON text with the member at a dotted `path` set to `value`.
+pub(crate) fn with(json: &str, path: &str, value: impl Into<Value>) -> String {
+    edit(json, path, Some(value.into()))
+}
+
+/// The JSON text without the member at a dotted `path`.
+pub(crate) fn without(json: &str, path: &str) -> String {
+    edit(json, path, None)
+}
+
+fn edit(json: &str, path: &str, value: Option<Value>) -> String {
+    let mut root: Value = serde_json::from_str(json).unwrap();
+    let pointer = format!("/{}", path.replace('.', "/"));
+    let (parent, name) = pointer.rsplit_once('/').unwrap();
+    let object = root.pointer_mut(parent).unwrap().as_object_mut().unwrap();
+    match value {
+        Some(value) => object.insert(name.to_owned(), value),
+        None => object.remove(name),
+    };
+    root.to_string()
+}
+
+pub(crate) fn other_cluster() -> ClusterId {
+    "018f4d1c-0000-7000-8000-00000000000b".parse().unwrap()
+}
 
 pub(crate) fn cluster() -> ClusterId {
     "018f4d1c-0000-7000-8000-00000000000a".parse().unwrap()
@@ -30,7 +72,7 @@ pub(crate) const ROOT: u8 = 100;
 pub(crate) fn pin() -> Pin {
     Pin {
         cluster: cluster(),
-        root: signing_key(ROOT).verifying_key().clone(),
+        root: public_key(ROOT),
     }
 }
 
@@ -47,23 +89,23 @@ pub(crate) fn bundle_terms(sequence: u64) -> BundleTerms {
     }
 }
 
-/// Keys in force at once, as (node, seed).
+/// Keys that may sign at once, from (node, seed) pairs.
 pub(crate) fn bundle_keys(keys: &[(u64, u8)]) -> Vec<BundleKey> {
     let key = |(node, seed): &(u64, u8)| BundleKey {
         node: *node,
-        key: signing_key(*seed).verifying_key().clone(),
+        key: public_key(*seed),
         since_s: 0,
     };
     keys.iter().map(key).collect()
 }
 
-/// A bundle of nodes 1 to 3 with the keys of these seeds.
+/// A bundle in which nodes 1 to 3 have keys 1 to 3.
 pub(crate) fn bundle(sequence: u64) -> Bundle {
     let keys = bundle_keys(&[(1, 1), (2, 2), (3, 3)]);
     Bundle::new(bundle_terms(sequence), keys).unwrap()
 }
 
-/// What these seeds' keys sign together.
+/// The payload, signed by these seeds' keys.
 pub(crate) fn signed_by(seeds: &[u8], kind: TextKind, payload: &str) -> String {
     let sign = |seed: &u8| {
         let key = signing_key(*seed);
@@ -76,11 +118,46 @@ pub(crate) fn signed_bundle(seeds: &[u8], bundle: &Bundle) -> SignedBundle {
     SignedBundle::parse(&signed_by(seeds, TextKind::Bundle, &bundle.to_json())).unwrap()
 }
 
-/// Trust in the root-signed bundle 1.
-pub(crate) fn trust() -> Trust {
+/// A copy with one bit of its first signature flipped.
+pub(crate) fn damaged(signed: &SignedBundle) -> SignedBundle {
+    let mut signatures = signed.signatures().to_vec();
+    signatures[0].1[5] ^= 1;
+    SignedBundle::from_parts(signed.payload().to_owned(), signatures).unwrap()
+}
+
+/// The bundle with changed terms.
+pub(crate) fn with_terms(bundle: &Bundle, change: impl FnOnce(&mut BundleTerms)) -> Bundle {
+    let mut terms = bundle.terms().clone();
+    change(&mut terms);
+    Bundle::new(terms, bundle.keys().to_vec()).unwrap()
+}
+
+/// A first bundle with these keys, as (node, seed).
+pub(crate) fn bundle_of(keys: &[(u64, u8)]) -> Bundle {
+    Bundle::new(bundle_terms(1), bundle_keys(keys)).unwrap()
+}
+
+/// Trust in a root-signed bundle.
+pub(crate) fn trust_in(bundle: &Bundle) -> Trust {
     let mut trust = Trust::new(pin());
-    trust.adopt(&[signed_bundle(&[ROOT], &bundle(1))]).unwrap();
+    trust.adopt(&[signed_bundle(&[ROOT], bundle)]).unwrap();
     trust
+}
+
+pub(crate) fn trust() -> Trust {
+    trust_in(&bundle(1))
+}
+
+/// A certificate of `epoch`, signed by these seeds' keys.
+pub(crate) fn token(seeds: &[u8], epoch: u64) -> String {
+    let payload = claims(epoch, "writer-b").to_json();
+    signed_by(seeds, TextKind::Certificate, &payload)
+}
+
+/// `text` with its last signature replaced by that of `donor`.
+pub(crate) fn with_signature_of(text: &str, donor: &str) -> String {
+    let (signed, _) = text.rsplit_once('.').unwrap();
+    format!("{signed}.{}", donor.rsplit_once('.').unwrap().1)
 }
 
 pub(crate) fn statement(kind: StatementKind, validity: Validity) -> String {
@@ -99,7 +176,7 @@ pub(crate) fn bound_certificate(key: Thumbprint) -> (Certificate, String) {
     (verifier().verify(&text, NOW_MS).unwrap(), text)
 }
 
-/// A statement about the future bound, issued now, that holds for an hour.
+/// A `MaxFuture` statement that is valid for an hour from now.
 pub(crate) fn max_future(seconds: u64) -> String {
     let validity = Validity {
         expires_at_s: NOW_S + 3600,
@@ -130,6 +207,12 @@ pub(crate) fn fence(epoch: u64, holder: &str) -> Fence {
     }
 }
 
+pub(crate) fn holderless(epoch: u64) -> Fence {
+    let mut fence = fence(epoch, "nobody");
+    fence.grant = None;
+    fence
+}
+
 pub(crate) fn validity() -> Validity {
     Validity {
         issued_at_s: NOW_S,
@@ -138,17 +221,17 @@ pub(crate) fn validity() -> Validity {
     }
 }
 
-pub(crate) fn claims_in(scope: Scope, fence: Fence) -> Claims {
-    Claims::new(cluster(), scope, fence, validity()).unwrap()
+pub(crate) fn claims_of(fence: Fence) -> Claims {
+    Claims::new(cluster(), scope(), fence, validity()).unwrap()
 }
 
 pub(crate) fn claims(epoch: u64, holder: &str) -> Claims {
-    claims_in(scope(), fence(epoch, holder))
+    claims_of(fence(epoch, holder))
 }
 
 /// The certificate of a fence, really signed and verified.
 pub(crate) fn certificate(fence: Fence) -> Certificate {
-    let token = signing_key(1).sign(&claims_in(scope(), fence)).unwrap();
+    let token = signing_key(1).sign(&claims_of(fence)).unwrap();
     verifier().verify(&token, NOW_MS).unwrap()
 }
 
@@ -156,36 +239,30 @@ pub(crate) fn signing_key(seed: u8) -> SigningKey {
     SigningKey::from_seed(&[seed; 32]).unwrap()
 }
 
+pub(crate) fn public_key(seed: u8) -> VerifyingKey {
+    signing_key(seed).verifying_key().clone()
+}
+
 pub(crate) fn key_set(seeds: &[u8]) -> KeySet {
-    seeds
-        .iter()
-        .map(|seed| signing_key(*seed).verifying_key().clone())
-        .collect()
+    seeds.iter().copied().map(public_key).collect()
 }
 
 pub(crate) fn verifier() -> Verifier {
     Verifier::new(cluster(), key_set(&[1]))
 }
 
-/// A token over any header and payload text, signed by key 1: what a hostile or broken issuer
-/// with a good key could make.
-pub(crate) fn forge(header: &str, payload: &str) -> String {
-    let signed = format!(
-        "{}.{}",
-        URL_SAFE_NO_PAD.encode(header),
-        URL_SAFE_NO_PAD.encode(payload)
-    );
-    let signature = signing_key(1).sign_bytes(signed.as_bytes());
-    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+/// A JWS over any header and payload, validly signed: what a broken or hostile issuer could make.
+pub(crate) fn forge(seed: u8, header: &str, payload: &str) -> String {
+    let signed = format!("{}.{}", encode(header), encode(payload));
+    let signature = signing_key(seed).sign_bytes(signed.as_bytes());
+    format!("{signed}.{}", encode(signature))
 }
 
 pub(crate) fn header() -> String {
-    format!(
-        r#"{{"alg":"EdDSA","typ":"epoch+jwt","kid":"{}"}}"#,
-        signing_key(1).id()
-    )
+    let kid = signing_key(1).id();
+    format!(r#"{{"alg":"EdDSA","typ":"epoch+jwt","kid":"{kid}"}}"#)
 }
 
-pub(crate) fn payload() -> Value {
-    serde_json::from_str(&claims(42, "writer-b").to_json()).unwrap()
+pub(crate) fn payload() -> String {
+    claims(42, "writer-b").to_json()
 }

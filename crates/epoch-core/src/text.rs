@@ -1,4 +1,6 @@
-//! Text files as editors save them.
+//! Helpers for reading text input and for formatting errors.
+
+use std::error::Error;
 
 /// `bytes` without the UTF-8 byte-order mark that some editors put first.
 #[must_use]
@@ -10,4 +12,38 @@ pub fn without_bom(bytes: &[u8]) -> &[u8] {
 #[must_use]
 pub fn trimmed(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text).trim()
+}
+
+/// Returns `value`, which was parsed from `text`, only if it prints as `text` again. This refuses
+/// other spellings: signs, leading zeros, upper-case digits and trailing input.
+pub(crate) fn canonical<T: ToString>(value: T, text: &str) -> Option<T> {
+    (value.to_string() == text).then_some(value)
+}
+
+/// An error and its sources on one line. `Display` and JSON log lines show only the outermost
+/// error.
+#[must_use]
+pub fn error_chain(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        text = format!("{text}: {cause}");
+        source = cause.source();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("it cannot be read")]
+    struct Outer(#[source] std::io::Error);
+
+    #[test]
+    fn an_error_is_followed_by_its_cause() {
+        let error = Outer(std::io::Error::other("the disk is gone"));
+        assert_eq!(error_chain(&error), "it cannot be read: the disk is gone");
+    }
 }

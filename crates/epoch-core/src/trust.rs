@@ -1,19 +1,15 @@
-//! What a resource that pinned a root trusts: the newest bundle that leads back to it.
+//! A resource's trust: the newest bundle that chains back to its pinned root.
 
-use serde_json::{Map, Value, json};
+mod stored;
 
-use crate::bundle::Bundle;
-use crate::bundle_error::BundleError;
-use crate::fields::{self, FieldError, only_members, text};
-use crate::json;
+pub use self::stored::{StoredTrustError, TRUST_BYTES_MAX};
+use crate::bundle::{Bundle, BundleRank};
+use crate::id::ClusterId;
+use crate::jws::JwsError;
+use crate::keys::KeyId;
 use crate::pin::Pin;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::{Statement, StatementError, StatementKind};
-use crate::trust_error::TrustError;
-
-const FORMAT: &str = "epochd-trust-1";
-/// Longest stored form, in bytes: nine parts of a bundle, a statement, and what is around them.
-pub const TRUST_BYTES_MAX: usize = 64 * 1024;
 
 /// A pin, the newest bundle adopted under it, and the operator's statement for guards, if any.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,50 +27,12 @@ struct SignedStatement {
 }
 
 impl SignedStatement {
-    /// Of two statements the later one counts; within one second, the one of the higher number, so
-    /// that all guards that have both agree.
+    /// The later statement wins. Within one second the higher `jti` wins, so that all guards choose
+    /// the same one.
     fn order(&self) -> (u64, &str) {
         let validity = self.statement.validity();
         (validity.issued_at_s, &validity.jti)
     }
-}
-
-/// Why stored trust cannot be used. It is made anew from the pin: at worst, a bundle that was
-/// rolled back meanwhile is then not noticed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StoredTrustError {
-    /// Too long.
-    #[error("the stored trust has {len} bytes; at most {TRUST_BYTES_MAX} are read; restore it")]
-    TooLarge {
-        /// What was given, in bytes.
-        len: usize,
-    },
-    /// Not strict JSON, or not of this format.
-    #[error("the stored trust is not of the format {FORMAT}: {detail}; restore it, or remove it")]
-    Malformed {
-        /// What is wrong.
-        detail: String,
-    },
-    /// A member cannot be read.
-    #[error("the stored trust: {0}; restore it, or remove it")]
-    Field(#[from] FieldError),
-    /// It was stored under another pin.
-    #[error("the stored trust is of the pin {found}, not {expected}; check the pin")]
-    OtherPin {
-        /// What was stored.
-        found: String,
-        /// The pin given.
-        expected: String,
-    },
-    /// The bundle in it is none.
-    #[error("the stored bundle: {0}; restore the file, or remove it")]
-    Bundle(#[from] BundleError),
-    /// The bundle in it does not belong to the pin.
-    #[error("the stored bundle: {0}; restore the file, or remove it")]
-    Trust(#[from] TrustError),
-    /// The statement in it does not verify.
-    #[error("the stored statement: {0}; restore the file, or remove it")]
-    Statement(#[from] StatementError),
 }
 
 impl Trust {
@@ -88,7 +46,7 @@ impl Trust {
         }
     }
 
-    /// Where it begins.
+    /// The trust anchor.
     #[must_use]
     pub fn pin(&self) -> &Pin {
         &self.pin
@@ -100,7 +58,8 @@ impl Trust {
         self.bundle.as_ref().map(SignedBundle::bundle)
     }
 
-    /// How far ahead the operator lets guards accept epochs at `now_ms`, in milliseconds.
+    /// The future bound that the operator's statement sets at `now_ms`, in milliseconds. `None` if
+    /// there is no valid statement.
     #[must_use]
     pub fn max_future_ms(&self, now_ms: u64) -> Option<u64> {
         let statement = &self.statement.as_ref()?.statement;
@@ -112,14 +71,14 @@ impl Trust {
         }
     }
 
-    /// Adopts the newest bundle of a chain (oldest first), if all that lead to it from what is
-    /// trusted already check out. Those at or below what is trusted are passed over. Returns
-    /// whether anything newer was adopted: all of it, or nothing.
+    /// Verifies a chain, oldest bundle first, and adopts its newest bundle. Skips bundles that are
+    /// not newer than the current one. Returns whether it adopted a bundle. After an error, nothing
+    /// has changed.
     ///
     /// # Errors
-    /// No bundles; [`TrustError::Rollback`] if the newest is older than what is trusted;
-    /// [`TrustError::Fork`] if there is another one of the same rank; or what is wrong with the
-    /// first bundle that may not follow.
+    /// The chain is empty or has an invalid link. [`TrustError::Rollback`] if its newest bundle is
+    /// older than the current one. [`TrustError::Fork`] if it has a different bundle of the current
+    /// rank.
     pub fn adopt(&mut self, chain: &[SignedBundle]) -> Result<bool, TrustError> {
         let newest = chain.last().ok_or(TrustError::EmptyChain)?.bundle();
         if let Some(current) = self.bundle() {
@@ -137,7 +96,8 @@ impl Trust {
                 Some(last) if !adopted && signed.bundle().rank() <= last.rank() => {
                     let rank = last.rank();
                     if signed.bundle().rank() == rank && signed.bundle() != last {
-                        // An alarm takes more than a text that anybody could make up.
+                        // Verify the signatures first, so that a made-up text cannot raise the
+                        // alarm.
                         signed.check_known(&self.pin.root)?;
                         return Err(TrustError::Fork { rank });
                     }
@@ -181,72 +141,109 @@ impl Trust {
         self.statement = Some(new);
         Ok(true)
     }
-
-    /// The stored form: no secret, but who can change it can roll trust back, or forge it where the
-    /// bundle is signed by nodes; keep it like the fence itself.
-    #[must_use]
-    pub fn to_json(&self) -> String {
-        json!({
-            "format": FORMAT,
-            "pin": self.pin.to_string(),
-            "bundle": self.bundle.as_ref().map(SignedBundle::to_text),
-            "statement": self.statement.as_ref().map(|signed| &signed.text),
-        })
-        .to_string()
-    }
-
-    /// Reads the stored form. All that can be is verified again; a bundle signed by nodes of the
-    /// one before, which is not stored, is taken as it stands.
-    ///
-    /// # Errors
-    /// One variant for each part that is not as it was stored.
-    pub fn from_json(pin: Pin, bytes: &[u8]) -> Result<Self, StoredTrustError> {
-        if bytes.len() > TRUST_BYTES_MAX {
-            let len = bytes.len();
-            return Err(StoredTrustError::TooLarge { len });
-        }
-        let map = json::object(bytes).map_err(|detail| StoredTrustError::Malformed { detail })?;
-        if text(&map, "format")? != FORMAT {
-            let detail = json::shown(map.get("format"));
-            return Err(StoredTrustError::Malformed { detail });
-        }
-        let members = ["format", "pin", "bundle", "statement"];
-        only_members(&map, "the stored trust", &members)?;
-        let found = text(&map, "pin")?;
-        let expected = pin.to_string();
-        if found != expected {
-            let found = json::excerpt(found);
-            return Err(StoredTrustError::OtherPin { found, expected });
-        }
-        let mut trust = Self::new(pin);
-        if let Some(text) = optional(&map, "bundle")? {
-            let signed = SignedBundle::parse(text)?;
-            trust.check_cluster(signed.bundle())?;
-            signed.check_known(&trust.pin.root)?;
-            trust.bundle = Some(signed);
-        }
-        if let Some(text) = optional(&map, "statement")? {
-            let statement = Statement::verify_signature(text, &trust.pin)?;
-            let text = text.to_owned();
-            trust.statement = Some(SignedStatement { text, statement });
-        }
-        Ok(trust)
-    }
 }
 
-/// A member that is text or null.
-fn optional<'a>(
-    map: &'a Map<String, Value>,
-    claim: &'static str,
-) -> Result<Option<&'a str>, FieldError> {
-    match fields::value(map, claim)? {
-        Value::Null => Ok(None),
-        Value::Bool(_)
-        | Value::Number(_)
-        | Value::String(_)
-        | Value::Array(_)
-        | Value::Object(_) => text(map, claim).map(Some),
-    }
+/// Why a bundle is not trusted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TrustError {
+    /// A signature does not verify.
+    #[error("a signature of the bundle: {0}")]
+    Jws(#[from] JwsError),
+    /// There is no bundle in the chain.
+    #[error("the chain has no bundle; fetch it again")]
+    EmptyChain,
+    /// The bundle belongs to another cluster.
+    #[error("the bundle is of cluster {found}, expected {expected}; check the address and the pin")]
+    OtherCluster {
+        /// The actual value.
+        found: ClusterId,
+        /// The pinned cluster.
+        expected: ClusterId,
+    },
+    /// The bundle names another root key.
+    #[error("the bundle names the root key {found}, expected {expected}; check the pin")]
+    OtherRoot {
+        /// The actual value.
+        found: KeyId,
+        /// The pinned root key.
+        expected: KeyId,
+    },
+    /// The bundle needs the root key's signature.
+    #[error(
+        "bundle {rank} must be signed by the root key: no trusted bundle precedes it; \
+         fetch the chain from the last root-signed bundle"
+    )]
+    NotRootSigned {
+        /// The refused bundle.
+        rank: BundleRank,
+    },
+    /// A signer is neither the root nor in the previous bundle.
+    #[error("the bundle is signed by the key {kid}, which may not sign it; fetch the chain again")]
+    UnknownSigner {
+        /// The key.
+        kid: KeyId,
+    },
+    /// A root-signed bundle is not newer than its predecessor.
+    #[error("bundle {rank} is not newer than {last}, which it follows; fetch the chain again")]
+    NotNewer {
+        /// The refused bundle.
+        rank: BundleRank,
+        /// The previous bundle.
+        last: BundleRank,
+    },
+    /// The chain has a gap.
+    #[error(
+        "bundle {rank} is not the next after {last}; fetch the chain from the last root-signed"
+    )]
+    NotNext {
+        /// The refused bundle.
+        rank: BundleRank,
+        /// The previous bundle.
+        last: BundleRank,
+    },
+    /// Too few nodes signed it.
+    #[error("signatures by different nodes: {found}, needed: {needed}; do not accept the bundle")]
+    TooFewNodes {
+        /// How many nodes signed.
+        found: usize,
+        /// How many nodes must sign.
+        needed: usize,
+    },
+    /// Nodes changed more than the keys and the dates. That needs the root key.
+    #[error(
+        "bundle {rank} changes more than its keys and dates, or was issued before the last; \
+         only the root key may do that"
+    )]
+    TermsChanged {
+        /// The refused bundle.
+        rank: BundleRank,
+    },
+    /// The chain's newest bundle is older than the trusted one.
+    #[error(
+        "the newest bundle offered is {offered}, {current} is trusted already; the node was \
+         rolled back or lags: ask another one"
+    )]
+    Rollback {
+        /// The chain's newest bundle.
+        offered: BundleRank,
+        /// The trusted bundle.
+        current: BundleRank,
+    },
+    /// Two different bundles have the same rank.
+    #[error(
+        "there are two different bundles {rank}; stop and call an operator: \
+         keys were stolen or disks rolled back"
+    )]
+    Fork {
+        /// Their rank.
+        rank: BundleRank,
+    },
+    /// The verifier has a plain key set instead of a pinned root.
+    #[error("this verifier has a plain key set, no pinned root; give it the pin")]
+    NotPinned,
+    /// The verifier takes its keys from bundles.
+    #[error("this verifier has a pinned root; give it bundles, not a plain key set")]
+    Pinned,
 }
 
 #[cfg(test)]

@@ -1,23 +1,24 @@
-//! From a token to a certificate. Every byte is hostile until the last check has passed.
+//! Certificate verification. The whole token is untrusted until the last check has passed.
 
 mod claims;
 
 use crate::bundle::Bundle;
-use crate::certificate::{Certificate, Claims, issuer};
-use crate::id::{ClusterId, Incarnation};
+use crate::certificate::Certificate;
+use crate::claims::{Claims, ClaimsError, issuer};
+use crate::fields::{self, FieldError};
+use crate::id::{ClusterId, Epoch, Incarnation};
 use crate::json;
-use crate::jws::{SignedText, TextKind};
-use crate::jws_error::JwsError;
+use crate::jws::{JwsError, SignedText, TextKind};
 use crate::keys::{KeyId, KeySet, VerifyingKey};
+use crate::name::NameError;
+use crate::reason::Reason;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::StatementError;
-use crate::trust::Trust;
-use crate::trust_error::TrustError;
-use crate::verify_error::VerifyError;
+use crate::trust::{Trust, TrustError};
 
-/// How far the issuer's clock and the verifier's may differ by default, in milliseconds.
+/// The default allowance for clock skew between issuer and verifier, in milliseconds.
 pub const SKEW_MS_DEFAULT: u64 = 30_000;
-/// How far an epoch's time may lie ahead by default, in milliseconds: 24 hours.
+/// The default limit on how far an epoch's time may be in the future, in milliseconds: 24 hours.
 pub const MAX_FUTURE_MS_DEFAULT: u64 = 24 * 3_600_000;
 
 /// Checks certificates of one cluster, offline.
@@ -25,7 +26,7 @@ pub const MAX_FUTURE_MS_DEFAULT: u64 = 24 * 3_600_000;
 pub struct Verifier {
     cluster: ClusterId,
     issuer: String,
-    source: Source,
+    source: KeySource,
     signatures: usize,
     audience: Option<String>,
     any_audience: bool,
@@ -33,31 +34,30 @@ pub struct Verifier {
     max_future_ms: u64,
 }
 
-/// Where keys come from.
 #[derive(Debug, Clone)]
-enum Source {
-    /// A plain key set: whoever served it is trusted.
+enum KeySource {
+    /// A plain key set, which is only as trustworthy as its source.
     Plain(KeySet),
-    /// Bundles that lead back to a pinned root.
+    /// Bundles that chain back to a pinned root.
     Pinned(Box<Trust>),
 }
 
 impl Verifier {
-    /// A verifier for certificates of `cluster` signed by one of `keys`, with the default skew and
-    /// future bound, and no audience: certificates restricted to an audience are refused.
+    /// Creates a verifier for certificates of `cluster` that one of `keys` has signed. It has the
+    /// default skew and future bound. It has no audience, so it refuses certificates that name one.
     #[must_use]
     pub fn new(cluster: ClusterId, keys: KeySet) -> Self {
-        Self::with_source(cluster, Source::Plain(keys))
+        Self::with_source(cluster, KeySource::Plain(keys))
     }
 
-    /// A verifier that takes keys, nodes, incarnation and expiry from trust bundles, otherwise like
-    /// [`new`](Self::new). Without an adopted bundle it refuses everything.
+    /// Like [`new`](Self::new), but takes its keys, nodes, incarnation and expiry from trust
+    /// bundles. It refuses every certificate until a bundle is adopted.
     #[must_use]
     pub fn pinned(trust: Trust) -> Self {
-        Self::with_source(trust.pin().cluster, Source::Pinned(Box::new(trust)))
+        Self::with_source(trust.pin().cluster, KeySource::Pinned(Box::new(trust)))
     }
 
-    fn with_source(cluster: ClusterId, source: Source) -> Self {
+    fn with_source(cluster: ClusterId, source: KeySource) -> Self {
         Self {
             cluster,
             issuer: issuer(cluster),
@@ -70,7 +70,7 @@ impl Verifier {
         }
     }
 
-    /// Demands that certificates name `audience`.
+    /// Requires certificates to name `audience`.
     #[must_use]
     pub fn with_audience(mut self, audience: impl Into<String>) -> Self {
         self.audience = Some(audience.into());
@@ -78,8 +78,8 @@ impl Verifier {
         self
     }
 
-    /// Accepts whatever audience a certificate names: for the issuer and for tools that show a
-    /// certificate, never for a resource.
+    /// Accepts any audience. This is for the issuer and for tools that display certificates, never
+    /// for a resource.
     #[must_use]
     pub fn with_any_audience(mut self) -> Self {
         self.audience = None;
@@ -87,23 +87,24 @@ impl Verifier {
         self
     }
 
-    /// Demands that at least so many different nodes have signed, so that one stolen key forges
-    /// nothing. More than one needs a pinned root: a plain key set does not tell nodes apart.
+    /// Requires signatures from this many different nodes, so that one stolen key cannot forge a
+    /// certificate. More than one needs a pinned root, because a plain key set does not say which
+    /// node owns a key.
     #[must_use]
     pub fn with_signatures(mut self, nodes: usize) -> Self {
         self.signatures = nodes;
         self
     }
 
-    /// How far the issuer's clock and this one may differ, in milliseconds.
+    /// Sets the allowance for clock skew between issuer and verifier, in milliseconds.
     #[must_use]
     pub fn with_skew_ms(mut self, skew_ms: u64) -> Self {
         self.skew_ms = skew_ms;
         self
     }
 
-    /// How far an epoch's time may lie ahead, in milliseconds. An operator's statement can raise
-    /// it for a time.
+    /// Sets how far an epoch's time may be in the future, in milliseconds. An operator's statement
+    /// can raise this bound temporarily.
     #[must_use]
     pub fn with_max_future_ms(mut self, max_future_ms: u64) -> Self {
         self.max_future_ms = max_future_ms;
@@ -116,8 +117,8 @@ impl Verifier {
     /// This verifier takes its keys from bundles.
     pub fn replace_keys(&mut self, keys: KeySet) -> Result<(), TrustError> {
         match &mut self.source {
-            Source::Plain(old) => *old = keys,
-            Source::Pinned(_) => return Err(TrustError::Pinned),
+            KeySource::Plain(old) => *old = keys,
+            KeySource::Pinned(_) => return Err(TrustError::Pinned),
         }
         Ok(())
     }
@@ -128,8 +129,8 @@ impl Verifier {
     /// This verifier has a plain key set, or as [`Trust::adopt`].
     pub fn adopt(&mut self, chain: &[SignedBundle]) -> Result<bool, TrustError> {
         match &mut self.source {
-            Source::Plain(_) => Err(TrustError::NotPinned),
-            Source::Pinned(trust) => trust.adopt(chain),
+            KeySource::Plain(_) => Err(TrustError::NotPinned),
+            KeySource::Pinned(trust) => trust.adopt(chain),
         }
     }
 
@@ -139,17 +140,17 @@ impl Verifier {
     /// This verifier has a plain key set, or as [`Trust::adopt_statement`].
     pub fn adopt_statement(&mut self, text: &str, now_ms: u64) -> Result<bool, StatementError> {
         match &mut self.source {
-            Source::Plain(_) => Err(StatementError::NotPinned),
-            Source::Pinned(trust) => trust.adopt_statement(text, now_ms),
+            KeySource::Plain(_) => Err(StatementError::NotPinned),
+            KeySource::Pinned(trust) => trust.adopt_statement(text, now_ms),
         }
     }
 
-    /// What is trusted under the pinned root, to be stored after each adoption.
+    /// The current trust, or `None` with a plain key set. Store it after each adoption.
     #[must_use]
     pub fn trust(&self) -> Option<&Trust> {
         match &self.source {
-            Source::Plain(_) => None,
-            Source::Pinned(trust) => Some(trust),
+            KeySource::Plain(_) => None,
+            KeySource::Pinned(trust) => Some(trust),
         }
     }
 
@@ -162,20 +163,20 @@ impl Verifier {
     /// Checks `token` at the time `now_ms` (milliseconds since 1970). All its parts must verify.
     ///
     /// # Errors
-    /// One variant for each check. Where [`VerifyError::is_for_want_of_keys`], the key set or the
-    /// chain of bundles is to be fetched again; [`VerifyError::Expired`] asks for a fresh
-    /// certificate.
+    /// One variant for each check that can fail. If [`VerifyError::needs_newer_keys`], fetch the
+    /// key set or the chain of bundles again. After [`VerifyError::Expired`], the holder needs a
+    /// fresh certificate.
     pub fn verify(&self, token: &str, now_ms: u64) -> Result<Certificate, VerifyError> {
         let bundle = self.bundle(now_ms)?;
         let text = SignedText::parse(TextKind::Certificate, token)?;
-        for part in text.parts() {
+        for part in &text.parts {
             let Some(key) = self.key(part.kid) else {
                 return Err(unknown_key(&text, part.kid, bundle));
             };
             part.check(key)?;
         }
         if let Some(bundle) = bundle {
-            let found = bundle.nodes_among(text.parts().iter().map(|part| part.kid));
+            let found = bundle.nodes_among(text.parts.iter().map(|part| part.kid));
             if found < self.signatures {
                 let needed = self.signatures;
                 return Err(VerifyError::TooFewSignatures { found, needed });
@@ -188,27 +189,27 @@ impl Verifier {
         if let Some(bundle) = bundle {
             check_incarnation(claims.incarnation(), bundle)?;
         }
-        let mut kids = text.parts().iter().map(|part| part.kid);
+        let mut kids = text.parts.iter().map(|part| part.kid);
         let key = kids.next().ok_or(JwsError::NoSignature)?;
         Ok(Certificate::verified(claims, key, kids.collect()))
     }
 
-    /// Checks again what time can change in a certificate that this verifier has verified, under
-    /// the same keys: its dates, the bundle's, and how far its epoch lies ahead.
+    /// Repeats the checks that depend on the time, for a certificate that was verified under the
+    /// same keys: its dates, the bundle's expiry, and the future bound.
     pub(crate) fn check_again(&self, claims: &Claims, now_ms: u64) -> Result<(), VerifyError> {
         self.bundle(now_ms)?;
         self.check_times(claims, now_ms)
     }
 
-    /// The bundle, if it can be relied on now; none with a plain key set.
+    /// The bundle, which must be valid now. `None` with a plain key set.
     fn bundle(&self, now_ms: u64) -> Result<Option<&Bundle>, VerifyError> {
         let trust = match &self.source {
-            Source::Plain(_) if self.signatures > 1 => {
+            KeySource::Plain(_) if self.signatures > 1 => {
                 let needed = self.signatures;
                 return Err(VerifyError::BundleNeeded { needed });
             }
-            Source::Plain(_) => return Ok(None),
-            Source::Pinned(trust) => trust,
+            KeySource::Plain(_) => return Ok(None),
+            KeySource::Pinned(trust) => trust,
         };
         let bundle = trust.bundle().ok_or(VerifyError::NoBundle)?;
         let expires_at_s = bundle.terms().expires_at_s;
@@ -223,14 +224,14 @@ impl Verifier {
 
     fn key(&self, id: KeyId) -> Option<&VerifyingKey> {
         match &self.source {
-            Source::Plain(keys) => keys.find(id),
-            Source::Pinned(trust) => trust.bundle()?.find(id).map(|key| &key.key),
+            KeySource::Plain(keys) => keys.find(id),
+            KeySource::Pinned(trust) => trust.bundle()?.find(id).map(|key| &key.key),
         }
     }
 
-    /// Whether an `exp` is past, the skew allowed for.
+    /// Whether an `exp` has passed, allowing for the skew.
     fn is_past(&self, expires_at_s: u64, now_ms: u64) -> bool {
-        // Dates are below 2^53, so that seconds become milliseconds without reaching the bound.
+        // Dates are below 2^53, so this never saturates.
         let expires_ms = expires_at_s.saturating_mul(1_000);
         expires_ms.saturating_add(self.skew_ms) <= now_ms
     }
@@ -247,22 +248,203 @@ fn check_incarnation(presented: Incarnation, bundle: &Bundle) -> Result<(), Veri
     Ok(())
 }
 
-/// The refusal of a token by a key that is not known. A restore makes new keys, so a certificate of
-/// before has none that is known: what it says itself, unverified, only words the refusal.
+/// The error for a token whose key is unknown. A restore replaces all keys, so a certificate from
+/// before it ends up here. Its unverified incarnation only selects the error.
 fn unknown_key(text: &SignedText<'_>, kid: KeyId, bundle: Option<&Bundle>) -> VerifyError {
-    let said = || {
+    let claimed_incarnation = || {
         let map = json::object(&text.payload().ok()?).ok()?;
-        let fence = map.get("fence")?.as_object()?;
-        crate::fields::incarnation(fence, "fence.incarnation").ok()
+        fields::uuid(map.get("fence")?.as_object()?, "fence.incarnation").ok()
     };
     if let Some(bundle) = bundle
-        && let Some(presented) = said()
+        && let Some(presented) = claimed_incarnation()
         && let Err(void @ VerifyError::IncarnationVoid { .. }) =
             check_incarnation(presented, bundle)
     {
         return void;
     }
     VerifyError::UnknownKey { kid }
+}
+
+/// Why a token is not a valid certificate.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VerifyError {
+    /// The token is malformed, or a signature does not verify.
+    #[error(transparent)]
+    Jws(#[from] JwsError),
+    /// The key is unknown. Fetch the key set or the bundles again, with a rate limit, and retry.
+    #[error("the key {kid} is not known; fetch the key set or the chain of bundles again")]
+    UnknownKey {
+        /// Which key.
+        kid: KeyId,
+    },
+    /// Several signatures are required, which needs a bundle to map keys to nodes.
+    #[error(
+        "{needed} signatures are required, and a plain key set does not say which node has which \
+         key; pin the root and give the verifier bundles"
+    )]
+    BundleNeeded {
+        /// How many nodes must have signed.
+        needed: usize,
+    },
+    /// There is no bundle yet.
+    #[error("no trust bundle has been adopted yet; fetch the chain of bundles")]
+    NoBundle,
+    /// The bundle has expired: fetch it again.
+    #[error(
+        "the trust bundle expired at {expires_at_s}, now is {} (seconds since 1970); \
+         fetch the chain of bundles again",
+        .now_ms / 1_000
+    )]
+    BundleExpired {
+        /// `exp`, in seconds.
+        expires_at_s: u64,
+        /// The verifier's time, in milliseconds.
+        now_ms: u64,
+    },
+    /// Too few nodes signed.
+    #[error(
+        "signatures by different nodes: {found}, needed: {needed}; ask for a quorum certificate"
+    )]
+    TooFewSignatures {
+        /// How many different nodes signed.
+        found: usize,
+        /// How many nodes must sign.
+        needed: usize,
+    },
+    /// The cluster was restored after the certificate was issued.
+    #[error("incarnation {presented} is below the bundle's {current}; {}", Reason::IncarnationVoid.next_step())]
+    IncarnationVoid {
+        /// The certificate's incarnation.
+        presented: Incarnation,
+        /// The bundle's incarnation.
+        current: Incarnation,
+    },
+    /// The cluster was restored after the bundle was issued.
+    #[error(
+        "incarnation {presented} is above the bundle's {current}; fetch the chain of bundles again"
+    )]
+    IncarnationUnknown {
+        /// The certificate's incarnation.
+        presented: Incarnation,
+        /// The bundle's incarnation.
+        current: Incarnation,
+    },
+    /// The claims are not strict JSON.
+    #[error("the claims are not a strict JSON object: {detail}")]
+    ClaimsMalformed {
+        /// A description of the defect.
+        detail: String,
+    },
+    /// A claim is missing or malformed.
+    #[error(transparent)]
+    Field(#[from] FieldError),
+    /// A claim is out of bounds.
+    #[error("the claims are out of bounds: {0}")]
+    ClaimBounds(ClaimsError),
+    /// The certificate is from another cluster.
+    #[error("the issuer is {found:?}, expected {expected:?}")]
+    Issuer {
+        /// The input, cut to 64 characters.
+        found: String,
+        /// This verifier's cluster.
+        expected: String,
+    },
+    /// The verifier requires an audience, and the certificate names none.
+    #[error("the certificate names no audience; ask for one with aud {expected:?}")]
+    AudienceMissing {
+        /// This verifier's audience.
+        expected: String,
+    },
+    /// The certificate is for other resources.
+    #[error("the certificate is for another audience; ask for one with this resource's aud")]
+    Audience,
+    /// The certificate is dated in the future.
+    #[error(
+        "the certificate is issued at {issued_at_s} s, after now ({now_ms} ms); check the clocks"
+    )]
+    IssuedInFuture {
+        /// `iat`, in seconds.
+        issued_at_s: u64,
+        /// The verifier's time, in milliseconds.
+        now_ms: u64,
+    },
+    /// The certificate is not valid yet (`nbf`).
+    #[error("the certificate is not valid before {not_before_s} s, now is {now_ms} ms")]
+    NotYetValid {
+        /// `nbf`, in seconds.
+        not_before_s: u64,
+        /// The verifier's time, in milliseconds.
+        now_ms: u64,
+    },
+    /// The certificate has expired. The holder can request a fresh one for the same grant.
+    #[error(
+        "the certificate expired at {expires_at_s}, now is {} (seconds since 1970); \
+         ask for a fresh one",
+        .now_ms / 1_000
+    )]
+    Expired {
+        /// `exp`, in seconds.
+        expires_at_s: u64,
+        /// The verifier's time, in milliseconds.
+        now_ms: u64,
+    },
+    /// The epoch is not an integer from 1 to 2^53 - 1.
+    #[error("the epoch is {found}; it must be an integer from 1 to 2^53 - 1")]
+    Epoch {
+        /// The actual value as JSON, cut to 64 characters.
+        found: String,
+    },
+    /// The epoch's time is too far in the future. Admitting it would lock the scope until then.
+    #[error(
+        "epoch {epoch} lies too far ahead of now ({now_ms} ms); check the clocks of cluster and resource"
+    )]
+    EpochTooFar {
+        /// The epoch.
+        epoch: Epoch,
+        /// The verifier's time, in milliseconds.
+        now_ms: u64,
+    },
+    /// The scope is not a valid name.
+    #[error("fence.scope: {0}")]
+    Scope(NameError),
+    /// The holder is not a valid name.
+    #[error("sub: {0}")]
+    Holder(NameError),
+    /// Only one of `sub` and `fence.grant` is present.
+    #[error("sub and fence.grant must both be there, or neither")]
+    GrantIncomplete,
+}
+
+impl VerifyError {
+    /// Whether newer keys may fix the error. If so, fetch the key set or the chain of bundles
+    /// again, with a rate limit, and retry.
+    #[must_use]
+    pub fn needs_newer_keys(&self) -> bool {
+        matches!(
+            self,
+            Self::UnknownKey { .. }
+                | Self::NoBundle
+                | Self::BundleExpired { .. }
+                | Self::IncarnationUnknown { .. }
+        )
+    }
+
+    /// The former name of [`needs_newer_keys`](Self::needs_newer_keys).
+    #[deprecated = "renamed to `needs_newer_keys`"]
+    #[must_use]
+    pub fn is_for_want_of_keys(&self) -> bool {
+        self.needs_newer_keys()
+    }
+
+    /// The stable reason that the API reports for this error.
+    #[must_use]
+    pub fn reason(&self) -> Reason {
+        if matches!(self, Self::IncarnationVoid { .. }) {
+            Reason::IncarnationVoid
+        } else {
+            Reason::CertificateInvalid
+        }
+    }
 }
 
 #[cfg(test)]

@@ -142,11 +142,7 @@ impl Client {
             ),
             Some(verifier) => match verifier.verify(token, now_ms) {
                 Ok(certificate) => return Ok(Certificate(certificate)),
-                Err(error) => (
-                    error.to_string(),
-                    error.is_for_want_of_keys(),
-                    error.reason(),
-                ),
+                Err(error) => (error.to_string(), error.needs_newer_keys(), error.reason()),
             },
         };
         let message = format!("the certificate does not verify: {message}");

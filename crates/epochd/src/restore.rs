@@ -118,7 +118,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<Restored> {
         Some(before.incarnation),
     ];
     let incarnation = next_incarnation(wall_ms, last.into_iter().flatten())?;
-    let root = root.for_new_life(incarnation)?;
+    let root = root.for_new_incarnation(incarnation)?;
     let life = |bundle: &SignedBundle| NewLife {
         bundle: Arc::new(bundle.clone()),
         // Also above the lives before, as far as is known here.

@@ -1,59 +1,45 @@
-//! Which proofs have been used.
+//! The proofs that have been used.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use crate::proof_error::ProofError;
+use super::ProofError;
 
-/// The hashes of used proofs, each until its proof is out of the window by itself.
-#[derive(Debug)]
-pub(super) struct Replays {
-    entries_max: usize,
-    until_ms: BTreeMap<[u8; 32], u64>,
-    by_time: BTreeSet<(u64, [u8; 32])>,
-    /// Proofs that end by then have been forgotten: none is taken again, even if the clock steps
-    /// back.
-    forgotten_ms: u64,
+/// The hashes of used proofs. Each is kept until its proof is too old to be accepted anyway.
+#[derive(Debug, Default)]
+pub(super) struct ReplayCache {
+    used: BTreeSet<[u8; 32]>,
+    by_expiry_ms: BTreeSet<(u64, [u8; 32])>,
+    /// The expiry of the last evicted proof. A proof that expires by then is refused, so that a
+    /// clock that steps back allows no replay.
+    evicted_ms: u64,
 }
 
-impl Replays {
-    pub(super) fn new(entries_max: usize) -> Self {
-        Self {
-            entries_max,
-            until_ms: BTreeMap::new(),
-            by_time: BTreeSet::new(),
-            forgotten_ms: 0,
-        }
-    }
-
-    /// Remembers a proof that was not used before.
+impl ReplayCache {
+    /// Records a proof, unless it was used before or the cache is full.
     pub(super) fn add(
         &mut self,
-        used: [u8; 32],
-        until_ms: u64,
+        hash: [u8; 32],
+        expiry_ms: u64,
         now_ms: u64,
+        entries_max: usize,
     ) -> Result<(), ProofError> {
-        self.forget(now_ms);
-        if self.until_ms.contains_key(&used) || until_ms <= self.forgotten_ms {
+        while let Some(&(oldest_ms, oldest)) = self.by_expiry_ms.first()
+            && oldest_ms < now_ms
+        {
+            self.by_expiry_ms.pop_first();
+            self.used.remove(&oldest);
+            self.evicted_ms = oldest_ms;
+        }
+        if self.used.contains(&hash) || expiry_ms <= self.evicted_ms {
             return Err(ProofError::Replayed);
         }
-        // An entry that is still needed is never dropped for a new one.
-        let entries = self.until_ms.len();
-        if entries >= self.entries_max {
+        // Evicting a live entry would allow its replay.
+        let entries = self.used.len();
+        if entries >= entries_max {
             return Err(ProofError::ReplayCacheFull { entries });
         }
-        self.until_ms.insert(used, until_ms);
-        self.by_time.insert((until_ms, used));
+        self.used.insert(hash);
+        self.by_expiry_ms.insert((expiry_ms, hash));
         Ok(())
-    }
-
-    fn forget(&mut self, now_ms: u64) {
-        while let Some((until_ms, used)) = self.by_time.first().copied() {
-            if until_ms >= now_ms {
-                return;
-            }
-            self.by_time.remove(&(until_ms, used));
-            self.until_ms.remove(&used);
-            self.forgotten_ms = until_ms;
-        }
     }
 }

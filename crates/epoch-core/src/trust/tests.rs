@@ -1,11 +1,7 @@
-//! What a resource adopts, and what it keeps over a restart.
+//! Adopting bundles and statements, and storing them.
 
 use super::*;
-use crate::BundleTerms;
-use crate::testing::{
-    NOW_MS, NOW_S, ROOT, bundle, bundle_keys, bundle_terms, incarnation, max_future, pin,
-    signed_bundle, signed_by, signing_key, statement, trust, validity,
-};
+use crate::testing::*;
 use crate::{TextKind, Validity};
 
 /// Root-signed bundle 1 and four successors, each signed by nodes 1 and 2.
@@ -19,239 +15,146 @@ fn chain() -> Vec<SignedBundle> {
     chain
 }
 
-fn sequence(trust: &Trust) -> Option<u64> {
-    trust.bundle().map(|bundle| bundle.terms().sequence)
-}
-
-/// A root-signed first bundle of a later life.
+/// The root-signed first bundle of a later incarnation.
 fn restored() -> SignedBundle {
-    let terms = BundleTerms {
-        incarnation: incarnation(2),
-        ..bundle_terms(1)
-    };
-    let bundle = Bundle::new(terms, bundle_keys(&[(4, 4)])).unwrap();
+    let bundle = with_terms(&bundle(1), |terms| terms.incarnation = incarnation(2));
     signed_bundle(&[ROOT], &bundle)
 }
 
+fn parse(stored: &str) -> Result<Trust, StoredTrustError> {
+    Trust::from_json(pin(), stored.as_bytes())
+}
+
 #[test]
-fn a_chain_is_adopted_as_far_as_it_is_new() {
-    let chain = chain();
-    let mut trust = Trust::new(pin());
-    assert_eq!(trust.bundle(), None);
+fn newer_bundles_are_adopted_and_a_rollback_is_refused() {
+    let (chain, mut trust) = (chain(), Trust::new(pin()));
     assert_eq!(trust.adopt(&chain[..3]), Ok(true));
-    assert_eq!(sequence(&trust), Some(3));
+    assert_eq!(trust.bundle(), Some(chain[2].bundle()));
     assert_eq!(trust.adopt(&chain[..3]), Ok(false));
     assert_eq!(trust.adopt(&chain[2..3]), Ok(false));
     assert_eq!(trust.adopt(&chain), Ok(true));
-    assert_eq!(sequence(&trust), Some(5));
+    for older in [&chain[..1], &chain[..4], &chain[2..4]] {
+        assert_err!(trust.adopt(older), TrustError::Rollback { .. });
+    }
     assert_eq!(trust.bundle(), Some(chain[4].bundle()));
-    // The next life's first bundle follows any of the one before.
     assert_eq!(trust.adopt(&[restored()]), Ok(true));
+    // An earlier incarnation is older whatever its sequence number, even if the root signed it.
+    for older in [&chain[..], &[signed_bundle(&[ROOT], &bundle(99))]] {
+        assert_err!(trust.adopt(older), TrustError::Rollback { .. });
+    }
     assert_eq!(trust.bundle(), Some(restored().bundle()));
 }
 
 #[test]
-fn trust_begins_with_a_root_signed_bundle() {
+fn trust_begins_with_a_root_signed_bundle_of_the_pinned_cluster() {
     let mut trust = Trust::new(pin());
-    assert_eq!(trust.adopt(&[]), Err(TrustError::EmptyChain));
-    let refused = trust.adopt(&chain()[1..]);
-    assert!(matches!(refused, Err(TrustError::NotRootSigned { .. })));
+    assert_err!(trust.adopt(&[]), TrustError::EmptyChain);
+    assert_err!(trust.adopt(&chain()[1..]), TrustError::NotRootSigned { .. });
+    trust.pin.cluster = other_cluster();
+    assert_err!(trust.adopt(&chain()), TrustError::OtherCluster { .. });
     assert_eq!(trust.bundle(), None);
 }
 
 #[test]
-fn the_first_bundle_of_a_new_life_is_root_signed() {
-    let signed_by_nodes = signed_bundle(&[1, 2, 3], restored().bundle());
-    let mut adopted = trust();
-    let refused = adopted.adopt(&[signed_by_nodes]);
-    assert!(matches!(refused, Err(TrustError::NotRootSigned { .. })));
-    assert_eq!(adopted, trust());
-}
-
-#[test]
-fn a_rollback_is_refused() {
-    let chain = chain();
-    let mut trust = Trust::new(pin());
-    trust.adopt(&chain).unwrap();
-    let before = trust.clone();
-    for older in [&chain[..1], &chain[..4], &chain[2..4]] {
-        let refused = trust.adopt(older);
-        assert!(matches!(refused, Err(TrustError::Rollback { .. })));
-    }
-    assert_eq!(trust, before);
-    trust.adopt(&[restored()]).unwrap();
-    // A higher number of an earlier life is older too, even where the root signed it.
-    let old_life = Bundle::new(bundle_terms(99), bundle_keys(&[(1, 1)])).unwrap();
-    for older in [&chain[..], &[signed_bundle(&[ROOT], &old_life)]] {
-        let refused = trust.adopt(older);
-        assert!(matches!(refused, Err(TrustError::Rollback { .. })));
-    }
-}
-
-#[test]
-fn a_fork_is_refused() {
-    let chain = chain();
-    let mut trust = Trust::new(pin());
+fn two_validly_signed_bundles_of_one_rank_are_a_fork() {
+    let (chain, mut trust) = (chain(), Trust::new(pin()));
     trust.adopt(&chain[..2]).unwrap();
-    let last = chain[0].bundle();
-    let other = last.next(NOW_S + 60, bundle_keys(&[(1, 1)])).unwrap();
+    let other = bundle(1).next(NOW_S + 60, bundle_keys(&[(1, 1)])).unwrap();
+    let onward = other.next(NOW_S + 120, other.keys().to_vec()).unwrap();
+    let fork = [signed_bundle(&[1, 2], &other), signed_bundle(&[1], &onward)];
     let rank = other.rank();
-    let fork = signed_bundle(&[1, 2], &other);
-    let refused = trust.adopt(std::slice::from_ref(&fork));
-    assert_eq!(refused, Err(TrustError::Fork { rank }));
-    let mut signatures = fork.signatures().to_vec();
-    signatures[0].1[3] ^= 1;
-    let made_up = SignedBundle::from_parts(fork.payload().to_owned(), signatures).unwrap();
-    let refused = trust.adopt(&[made_up]);
-    assert!(matches!(refused, Err(TrustError::Jws(_))), "{refused:?}");
-    let onward = other.next(NOW_S + 120, bundle_keys(&[(1, 1)])).unwrap();
-    let refused = trust.adopt(&[fork, signed_bundle(&[1], &onward)]);
-    assert_eq!(refused, Err(TrustError::Fork { rank }));
-    // The same bundle signed by others is the same bundle.
-    assert_eq!(
-        trust.adopt(&[signed_bundle(&[2, 3], chain[1].bundle())]),
-        Ok(false)
-    );
+    assert_eq!(trust.adopt(&fork[..1]), Err(TrustError::Fork { rank }));
+    assert_eq!(trust.adopt(&fork), Err(TrustError::Fork { rank }));
+    assert_err!(trust.adopt(&[damaged(&fork[0])]), TrustError::Jws(_));
+    let other_signers = signed_bundle(&[2, 3], chain[1].bundle());
+    assert_eq!(trust.adopt(&[other_signers]), Ok(false));
 }
 
 #[test]
-fn all_of_a_chain_is_adopted_or_nothing() {
-    let mut chain = chain();
+fn a_chain_is_adopted_whole_or_not_at_all() {
+    let (mut chain, mut adopted) = (chain(), trust());
     chain[3] = signed_bundle(&[1], chain[3].bundle());
-    let mut adopted = trust();
-    let refused = adopted.adopt(&chain);
-    assert!(matches!(refused, Err(TrustError::TooFewNodes { .. })));
+    assert_err!(adopted.adopt(&chain), TrustError::TooFewNodes { .. });
     assert_eq!(adopted, trust());
 }
 
 #[test]
-fn a_gap_is_bridged_by_the_root_alone() {
-    let chain = chain();
-    let mut trust = trust();
-    let refused = trust.adopt(&chain[2..]);
-    assert!(matches!(refused, Err(TrustError::NotNext { .. })));
-    let renewed = signed_bundle(&[ROOT], chain[2].bundle());
-    let chain = [&[renewed], &chain[3..]].concat();
-    assert_eq!(trust.adopt(&chain), Ok(true));
-    assert_eq!(sequence(&trust), Some(5));
+fn only_the_root_can_bridge_a_gap() {
+    let (mut chain, mut trust) = (chain(), trust());
+    assert_err!(trust.adopt(&chain[2..]), TrustError::NotNext { .. });
+    chain[2] = signed_bundle(&[ROOT], chain[2].bundle());
+    assert_eq!(trust.adopt(&chain[2..]), Ok(true));
+    assert_eq!(trust.bundle(), Some(chain[4].bundle()));
 }
 
 #[test]
-fn another_clusters_bundle_is_refused() {
-    let mut pin = pin();
-    pin.cluster = "018f4d1c-0000-7000-8000-00000000000b".parse().unwrap();
-    let refused = Trust::new(pin).adopt(&chain());
-    assert!(matches!(refused, Err(TrustError::OtherCluster { .. })));
-}
-
-#[test]
-fn the_latest_statement_counts_until_it_expires() {
-    let at = |issued_at_s, seconds, jti: &str| {
+fn the_latest_statement_applies_until_it_expires() {
+    let (mut trust, end_ms) = (trust(), NOW_MS + 100_000);
+    assert_eq!(trust.max_future_ms(NOW_MS), None);
+    for (issued_at_s, jti, seconds, adopted, bound_ms) in [
+        (NOW_S, "b", 500, true, 500_000),
+        (NOW_S - 1, "c", 900, false, 500_000),
+        (NOW_S, "a", 900, false, 500_000),
+        (NOW_S, "b", 500, false, 500_000),
+        (NOW_S + 1, "a", 300, true, 300_000),
+    ] {
         let validity = Validity {
             issued_at_s,
             expires_at_s: NOW_S + 100,
             jti: jti.to_owned(),
         };
-        statement(StatementKind::MaxFuture { seconds }, validity)
-    };
-    let mut trust = trust();
-    assert_eq!(trust.max_future_ms(NOW_MS), None);
-    assert_eq!(
-        trust.adopt_statement(&at(NOW_S, 500, "b"), NOW_MS),
-        Ok(true)
-    );
-    assert_eq!(trust.max_future_ms(NOW_MS), Some(500_000));
-    for older in [
-        at(NOW_S - 1, 900, "c"),
-        at(NOW_S, 900, "a"),
-        at(NOW_S, 500, "b"),
-    ] {
-        assert_eq!(trust.adopt_statement(&older, NOW_MS), Ok(false));
+        let text = statement(StatementKind::MaxFuture { seconds }, validity);
+        let late = trust.adopt_statement(&text, end_ms);
+        assert_err!(late, StatementError::Expired { .. });
+        assert_eq!(trust.adopt_statement(&text, NOW_MS), Ok(adopted));
+        assert_eq!(trust.max_future_ms(end_ms - 1), Some(bound_ms));
     }
-    assert_eq!(
-        trust.adopt_statement(&at(NOW_S + 1, 300, "a"), NOW_MS),
-        Ok(true)
-    );
-    let end_ms = (NOW_S + 100) * 1_000;
-    assert_eq!(trust.max_future_ms(end_ms - 1), Some(300_000));
     assert_eq!(trust.max_future_ms(end_ms), None);
-    let clock = statement(StatementKind::Clock, validity());
-    let refused = trust.adopt_statement(&clock, NOW_MS);
-    assert_eq!(refused, Err(StatementError::ForTheCluster));
-    let expired = trust.adopt_statement(&at(NOW_S + 2, 300, "a"), end_ms);
-    assert!(matches!(expired, Err(StatementError::Expired { .. })));
+    let refused = trust.adopt_statement(&statement(StatementKind::Clock, validity()), NOW_MS);
+    assert_err!(refused, StatementError::ForTheCluster);
 }
 
 #[test]
-fn trust_is_the_same_after_a_restart() {
-    let again = |trust: &Trust| Trust::from_json(pin(), trust.to_json().as_bytes());
+fn the_stored_form_round_trips_from_the_empty_to_the_largest_trust() {
+    let keys = |count: u8| Vec::from_iter((0..count).map(|n| (u64::from(n % 9) + 1, n)));
+    let first = bundle_of(&keys(9));
+    let next = first.next(NOW_S, bundle_keys(&keys(32))).unwrap();
+    let all_nodes = Vec::from_iter(0..9);
     let mut trust = Trust::new(pin());
-    assert_eq!(again(&trust), Ok(trust.clone()));
-    for chain in [&chain()[..1], &chain()] {
-        trust.adopt(chain).unwrap();
-        assert_eq!(again(&trust), Ok(trust.clone()));
+    for signed in [
+        signed_bundle(&[ROOT], &first),
+        signed_bundle(&all_nodes, &next),
+    ] {
+        assert_eq!(parse(&trust.to_json()), Ok(trust.clone()));
+        trust.adopt(&[signed]).unwrap();
     }
-    trust.adopt_statement(&max_future(500), NOW_MS).unwrap();
-    assert_eq!(again(&trust), Ok(trust));
-}
-
-#[test]
-fn stored_trust_that_was_changed_is_refused() {
-    let mut trust = trust();
-    trust.adopt_statement(&max_future(500), NOW_MS).unwrap();
-    let changed = |name: &str, value: Value| {
-        let mut stored: Value = serde_json::from_str(&trust.to_json()).unwrap();
-        stored[name] = value;
-        Trust::from_json(pin(), stored.to_string().as_bytes())
-    };
-    let refused = changed("format", json!("epochd-trust-2"));
-    assert!(matches!(refused, Err(StoredTrustError::Malformed { .. })));
-    let refused = changed("more", json!(1));
-    assert!(matches!(refused, Err(StoredTrustError::Field(_))));
-    let refused = changed("bundle", json!(1));
-    assert!(matches!(refused, Err(StoredTrustError::Field(_))));
-    let refused = changed("bundle", json!("x"));
-    assert!(matches!(refused, Err(StoredTrustError::Bundle(_))));
-    let clock = signed_by(&[1], TextKind::Statement, "{}");
-    let refused = changed("statement", json!(clock));
-    assert!(matches!(refused, Err(StoredTrustError::Statement(_))));
-    let mut other = pin();
-    other.root = signing_key(101).verifying_key().clone();
-    let refused = Trust::from_json(other, trust.to_json().as_bytes());
-    assert!(matches!(refused, Err(StoredTrustError::OtherPin { .. })));
-    // Signed by the root or by a node that is in the bundle itself: both can be verified.
-    for seed in [ROOT, 2] {
-        let forged = signed_bundle(&[seed], chain()[1].bundle());
-        let mut signatures = forged.signatures().to_vec();
-        signatures[0].1[7] ^= 1;
-        let forged = SignedBundle::from_parts(forged.payload().to_owned(), signatures).unwrap();
-        let refused = changed("bundle", json!(forged.to_text()));
-        assert!(matches!(refused, Err(StoredTrustError::Trust(_))));
-    }
-    let terms = BundleTerms {
-        cluster: "018f4d1c-0000-7000-8000-00000000000b".parse().unwrap(),
-        ..bundle_terms(1)
-    };
-    let foreign = Bundle::new(terms, bundle_keys(&[(1, 1)])).unwrap();
-    let refused = changed("bundle", json!(signed_bundle(&[ROOT], &foreign).to_text()));
-    assert!(matches!(refused, Err(StoredTrustError::Trust(_))));
-    let len = TRUST_BYTES_MAX + 1;
-    let refused = Trust::from_json(pin(), " ".repeat(len).as_bytes());
-    assert_eq!(refused, Err(StoredTrustError::TooLarge { len }));
-    assert!(Trust::from_json(pin(), b"{}").is_err());
-}
-
-#[test]
-fn the_largest_trust_fits_its_stored_form() {
-    let nine: Vec<_> = (1..=9_u8).map(|n| (u64::from(n), n)).collect();
-    let many: Vec<_> = (0..32_u8).map(|n| (u64::from(n % 9) + 1, n)).collect();
-    let first = Bundle::new(bundle_terms(1), bundle_keys(&nine)).unwrap();
-    let next = first.next(NOW_S, bundle_keys(&many)).unwrap();
-    let seeds: Vec<u8> = (1..=9).collect();
-    let mut trust = Trust::new(pin());
-    let chain = [signed_bundle(&[ROOT], &first), signed_bundle(&seeds, &next)];
-    trust.adopt(&chain).unwrap();
     trust.adopt_statement(&max_future(1), NOW_MS).unwrap();
-    let again = Trust::from_json(pin(), trust.to_json().as_bytes());
-    assert_eq!(again, Ok(trust));
+    assert_eq!(parse(&trust.to_json()), Ok(trust));
+}
+
+#[test]
+fn a_changed_stored_form_is_refused() {
+    let stored = &trust().to_json();
+    let changed = |name, text: &str| parse(&with(stored, name, text));
+    let refused = changed("format", "epochd-trust-2");
+    assert_err!(refused, StoredTrustError::Malformed { .. });
+    assert_err!(changed("more", "x"), StoredTrustError::Field(_));
+    assert_err!(
+        parse(&with(stored, "bundle", 1)),
+        StoredTrustError::Field(_)
+    );
+    assert_err!(parse("{}"), StoredTrustError::Field(_));
+    assert_err!(changed("bundle", "x"), StoredTrustError::Bundle(_));
+    assert_err!(changed("pin", "x"), StoredTrustError::OtherPin { .. });
+    let refused = changed("statement", &signed_by(&[1], TextKind::Statement, "{}"));
+    assert_err!(refused, StoredTrustError::Statement(_));
+    // Signatures by the root and by the bundle's own keys can be verified without its predecessor.
+    let [by_root, by_node] = [ROOT, 2].map(|seed| damaged(&signed_bundle(&[seed], &bundle(2))));
+    let foreign = with_terms(&bundle(1), |terms| terms.cluster = other_cluster());
+    for bad in [by_root, by_node, signed_bundle(&[ROOT], &foreign)] {
+        let refused = changed("bundle", &bad.to_text());
+        assert_err!(refused, StoredTrustError::Trust(_));
+    }
+    let long = " ".repeat(TRUST_BYTES_MAX + 1);
+    assert_err!(parse(&long), StoredTrustError::TooLarge { .. });
 }

@@ -1,23 +1,23 @@
-//! All that a trust bundle says besides its keys.
+//! The terms of a trust bundle: everything except its keys.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use crate::bundle_error::BundleError;
+use super::BundleError;
 use crate::id::{ClusterId, EPOCH_EXCLUSIVE_MAX, Incarnation};
 use crate::keys::VerifyingKey;
 
-/// How long a renewed bundle may live, in seconds: 10 s to 10 years.
+/// The allowed lifetimes of a bundle, in seconds: 10 s to 10 years.
 pub const BUNDLE_LIFETIME_S: RangeInclusive<u64> = 10..=3_653 * 86_400;
-/// How long a resource may go without fetching again, in seconds: 1 s to 1 day.
+/// The allowed maximum ages of a bundle, in seconds: 1 s to 1 day.
 pub const BUNDLE_AGE_S: RangeInclusive<u64> = 1..=86_400;
 
-/// How new a bundle is: of two, the one of the higher incarnation, then of the higher sequence.
+/// Orders bundles from old to new: by incarnation, then by sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BundleRank {
-    /// The cluster's life.
+    /// The cluster's incarnation.
     pub incarnation: Incarnation,
-    /// The bundle's number in it.
+    /// The bundle's sequence number within the incarnation.
     pub sequence: u64,
 }
 
@@ -27,31 +27,30 @@ impl fmt::Display for BundleRank {
     }
 }
 
-/// All that a bundle says besides its keys.
+/// Everything in a bundle except its keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleTerms {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The cluster's life: certificates of a lower one are void.
+    /// The cluster's incarnation. Certificates of a lower one are void.
     pub incarnation: Incarnation,
-    /// The bundle's number in that life, from 1 to 2^53 - 1.
+    /// The sequence number within the incarnation, from 1 to 2^53 - 1.
     pub sequence: u64,
-    /// The key that the operator keeps offline.
+    /// The public half of the root key, which the operator keeps offline.
     pub root: VerifyingKey,
     /// `iat`: seconds since 1970, below 2^53.
     pub issued_at_s: u64,
     /// `exp`: seconds since 1970, above `issued_at_s`, below 2^53.
     pub expires_at_s: u64,
-    /// How long a renewed bundle lives, in seconds ([`BUNDLE_LIFETIME_S`]).
+    /// How long each renewed bundle is valid, in seconds ([`BUNDLE_LIFETIME_S`]).
     pub lifetime_s: u64,
-    /// How long a resource may go without fetching again, and a new key waits before it signs, in
-    /// seconds ([`BUNDLE_AGE_S`]); below `lifetime_s`.
+    /// How long a resource may cache the bundle, and so how long a new key waits before it signs.
+    /// In seconds ([`BUNDLE_AGE_S`]), and below `lifetime_s`.
     pub max_age_s: u64,
 }
 
 impl BundleTerms {
-    /// Checks every bound.
-    pub(crate) fn check(&self) -> Result<(), BundleError> {
+    pub(super) fn check(&self) -> Result<(), BundleError> {
         let whole = 0..=EPOCH_EXCLUSIVE_MAX - 1;
         in_bounds("sequence", self.sequence, 1..=EPOCH_EXCLUSIVE_MAX - 1)?;
         in_bounds("iat", self.issued_at_s, whole.clone())?;
