@@ -1,8 +1,8 @@
-//! Guards: the one fencing decision inside a resource's own atomic step.
+//! Guards run the fencing decision inside a resource's own atomic step.
 //!
-//! A guard reads the fence, decides, raises the fence, does the business write and records the
-//! intent as one step of the resource, so that nothing can come in between. The SQLite guard asks
-//! [`epoch_core::decide`]; PostgreSQL makes the same decision in SQL.
+//! In one atomic step, a guard reads the fence, decides, raises the fence, runs the business write
+//! and records the intent. The SQLite guard calls [`epoch_core::decide()`]. The PostgreSQL guard
+//! makes the same decision in SQL.
 //!
 //! The feature `sqlite` is on by default. For PostgreSQL, enable `sqlx` or `tokio-postgres`. The
 //! feature `conformance` adds the suite that every guard must pass.

@@ -14,7 +14,8 @@ pub const INTENTS_PER_SCOPE_MAX: u64 = 10_000;
 pub const OUTCOME_BYTES_MAX: usize = 64 * 1024;
 /// How many refusals are kept by default.
 pub const REFUSALS_MAX: u64 = 10_000;
-/// Most rows one write forgets: it adds one at most, so the ledger shrinks while no write is slow.
+/// Most intents that one write deletes. A write adds at most one, so a backlog shrinks without
+/// slowing any write.
 pub const PRUNED_PER_WRITE_MAX: u64 = 64;
 
 macro_rules! statements {

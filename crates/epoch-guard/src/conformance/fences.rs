@@ -2,21 +2,21 @@
 
 use epoch_core::{Reason, Scope};
 
-use super::bench::{Bench, Writer, admitted, refused, same, superseded, within};
-use super::issuer::Issuer;
+use super::harness::{ScopeWriter, SuiteRun, admitted, refused, same, superseded, within};
+use super::issuer::SuiteIssuer;
 use super::resource::{Answer, Change, Failure, State};
 
 const DAY_S: u64 = 86_400;
 
 /// No invalid certificate writes, raises the fence or gets a stored outcome.
-pub(super) fn invalid_certificates(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let (scope, old, _) = bench.old_and_new()?;
-    bench.append(&old, "first", 1)?;
-    let certificates = invalid(&bench.issuer, &scope)?;
+pub(super) fn invalid_certificates(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let (scope, old, _) = suite.old_and_new()?;
+    suite.append(&old, "first", 1)?;
+    let certificates = invalid(&suite.issuer, &scope)?;
     let count = certificates.len();
     for (what, certificate) in certificates {
         let scope = scope.clone();
-        let writer = Writer { scope, certificate };
+        let writer = ScopeWriter { scope, certificate };
         for request in [
             writer.write("new", |write| write.expected_revision = Some(1)),
             writer.write("new", |write| write.expected_revision = Some(0)),
@@ -24,15 +24,18 @@ pub(super) fn invalid_certificates(bench: &mut Bench<'_>) -> Result<String, Fail
             writer.write("other", |write| write.intent_id = Some("first".to_owned())),
             writer.barrier(),
         ] {
-            bench.expect(what, &request, &refused(Reason::CertificateInvalid))?;
+            suite.expect(what, &request, &refused(Reason::CertificateInvalid))?;
         }
-        let unchanged = bench.holds(&writer.scope, 41, &["first"]);
+        let unchanged = suite.expect_entries(&writer.scope, 41, &["first"]);
         unchanged.map_err(within(what))?;
     }
     Ok(format!("{count} kinds"))
 }
 
-fn invalid(issuer: &Issuer, scope: &Scope) -> Result<Vec<(&'static str, Option<String>)>, Failure> {
+fn invalid(
+    issuer: &SuiteIssuer,
+    scope: &Scope,
+) -> Result<Vec<(&'static str, Option<String>)>, Failure> {
     let fence = |epoch| issuer.fence(epoch, Some("worker"));
     let dated = |issued_at_s| issuer.sign(&issuer.claims(scope, fence(42)?, issued_at_s)?);
     let (valid, higher) = (dated(issuer.now_s)?, issuer.certificate(scope, fence(43)?)?);
@@ -41,7 +44,7 @@ fn invalid(issuer: &Issuer, scope: &Scope) -> Result<Vec<(&'static str, Option<S
     let (first, rest) = signature.split_at(1);
     let changed = format!("{signed}.{}{rest}", if first == "A" { 'B' } else { 'A' });
     let claims = issuer.claims(scope, fence(42)?, issuer.now_s)?;
-    let foreign = Issuer::new()?.sign(&claims)?;
+    let foreign = SuiteIssuer::new()?.sign(&claims)?;
     let elsewhere = issuer.sign(&claims.with_audiences(vec!["another-resource".to_owned()])?)?;
     // An epoch is a time in milliseconds, shifted by 10 bits.
     let far = issuer.certificate(scope, fence(((issuer.now_s + 7 * DAY_S) * 1_000) << 10)?)?;
@@ -65,137 +68,139 @@ fn invalid(issuer: &Issuer, scope: &Scope) -> Result<Vec<(&'static str, Option<S
 }
 
 /// The scope comes from the resource, and is compared byte for byte.
-pub(super) fn another_scope(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let base = bench.scope()?;
+pub(super) fn another_scope(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let base = suite.scope()?;
     let scope = Scope::parse(&format!("{base}/caf\u{e9}"))?;
-    bench.append(&bench.writer(&scope, 41)?, "first", 1)?;
+    suite.append(&suite.writer(&scope, 41)?, "first", 1)?;
     for suffix in ["/other", "", "/caf\u{e9}/x", "/Caf\u{e9}", "/cafe\u{301}"] {
         let other = Scope::parse(&format!("{base}{suffix}"))?;
-        let stranger = Writer {
+        let outsider = ScopeWriter {
             scope: scope.clone(),
-            ..bench.writer(&other, 42)?
+            ..suite.writer(&other, 42)?
         };
         let what = format!("a certificate for {other:?}");
-        let unnamed = stranger.write("stray", |write| write.intent_id = None);
-        for request in [unnamed, stranger.retry("first"), stranger.barrier()] {
-            bench.expect(&what, &request, &refused(Reason::CertificateInvalid))?;
+        let unnamed = outsider.write("stray", |write| write.intent_id = None);
+        for request in [unnamed, outsider.retry("first"), outsider.barrier()] {
+            suite.expect(&what, &request, &refused(Reason::CertificateInvalid))?;
         }
-        same(&what, &bench.resource.read(&other)?, &State::default())?;
+        same(&what, &suite.resource.read(&other)?, &State::default())?;
         // Its own scope has its own fence, revision and intents.
-        bench.append(&bench.writer(&other, 7)?, "first", 1)?;
+        suite.append(&suite.writer(&other, 7)?, "first", 1)?;
     }
-    bench.holds(&scope, 41, &["first"])?;
+    suite.expect_entries(&scope, 41, &["first"])?;
     Ok(String::new())
 }
 
 /// The old holder writes until the new epoch has reached the resource, and never after.
-pub(super) fn both_arrival_orders(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let (scope, old, new) = bench.old_and_new()?;
-    bench.append(&old, "old", 1)?;
-    bench.append(&old, "old again", 2)?;
-    bench.append(&new, "new", 3)?;
-    bench.expect("the late write", &old.append("late"), &superseded(false))?;
-    bench.holds(&scope, 42, &["old", "old again", "new"])?;
+pub(super) fn both_arrival_orders(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let (scope, old, new) = suite.old_and_new()?;
+    suite.append(&old, "old", 1)?;
+    suite.append(&old, "old again", 2)?;
+    suite.append(&new, "new", 3)?;
+    suite.expect("the late write", &old.append("late"), &superseded(false))?;
+    suite.expect_entries(&scope, 42, &["old", "old again", "new"])?;
 
-    let (scope, old, new) = bench.old_and_new()?;
-    bench.append(&new, "new", 1)?;
-    bench.expect("the late write", &old.append("late"), &superseded(false))?;
+    let (scope, old, new) = suite.old_and_new()?;
+    suite.append(&new, "new", 1)?;
+    suite.expect("the late write", &old.append("late"), &superseded(false))?;
     // A guard may cache what it verified, and then compare epochs only for a new certificate.
-    let (issuer, fence) = (&bench.issuer, bench.issuer.fence(42, Some("worker-42"))?);
+    let (issuer, fence) = (&suite.issuer, suite.issuer.fence(42, Some("worker-42"))?);
     let renewed = issuer.sign(&issuer.claims(&scope, fence, issuer.now_s + 1)?)?;
-    bench.append(&Writer::new(&scope, renewed), "renewed", 2)?;
-    bench.holds(&scope, 42, &["new", "renewed"])?;
+    suite.append(&ScopeWriter::new(&scope, renewed), "renewed", 2)?;
+    suite.expect_entries(&scope, 42, &["new", "renewed"])?;
     Ok(String::new())
 }
 
 /// A barrier shuts out the old holder without a write, with a holder or without one.
-pub(super) fn barrier(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let (scope, old, new) = bench.old_and_new()?;
-    bench.append(&old, "old", 1)?;
-    let holderless = bench.issuer.fence(43, None)?;
-    let revoked = Writer::new(&scope, bench.issuer.certificate(&scope, holderless)?);
+pub(super) fn barrier(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let (scope, old, new) = suite.old_and_new()?;
+    suite.append(&old, "old", 1)?;
+    let holderless = suite.issuer.fence(43, None)?;
+    let revoked = ScopeWriter::new(&scope, suite.issuer.certificate(&scope, holderless)?);
     for (before, after, epoch) in [(&old, &new, 42), (&new, &revoked, 43)] {
         for raised in [true, false] {
             let what = format!("the barrier at {epoch}");
-            bench.expect(&what, &after.barrier(), &Answer::Advanced { raised })?;
+            suite.expect(&what, &after.barrier(), &Answer::Advanced { raised })?;
         }
-        bench.expect("the late write", &before.append("late"), &superseded(false))?;
-        bench.expect("the late barrier", &before.barrier(), &superseded(false))?;
-        bench.holds(&scope, epoch, &["old"])?;
+        suite.expect("the late write", &before.append("late"), &superseded(false))?;
+        suite.expect("the late barrier", &before.barrier(), &superseded(false))?;
+        suite.expect_entries(&scope, epoch, &["old"])?;
     }
     let invalid = refused(Reason::CertificateInvalid);
-    bench.expect("a holderless write", &revoked.append("nobody"), &invalid)?;
-    bench.append(&bench.writer(&scope, 44)?, "next", 2)?;
-    bench.holds(&scope, 44, &["old", "next"])?;
+    suite.expect("a holderless write", &revoked.append("nobody"), &invalid)?;
+    suite.append(&suite.writer(&scope, 44)?, "next", 2)?;
+    suite.expect_entries(&scope, 44, &["old", "next"])?;
     Ok(String::new())
 }
 
 /// One epoch admits one grant, under any number of certificates.
-pub(super) fn forked_epoch(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let scope = bench.scope()?;
-    let issuer = &bench.issuer;
-    let writer = |holder, issued_at_s| -> Result<Writer, Failure> {
+pub(super) fn forked_epoch(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let scope = suite.scope()?;
+    let issuer = &suite.issuer;
+    let writer = |holder, issued_at_s| -> Result<ScopeWriter, Failure> {
         let claims = issuer.claims(&scope, issuer.fence(42, Some(holder))?, issued_at_s)?;
-        Ok(Writer::new(&scope, issuer.sign(&claims)?))
+        Ok(ScopeWriter::new(&scope, issuer.sign(&claims)?))
     };
-    bench.append(&writer("a", issuer.now_s - 60)?, "first", 1)?;
+    suite.append(&writer("a", issuer.now_s - 60)?, "first", 1)?;
     let twin = writer("b", issuer.now_s)?;
     for request in [twin.append("twin"), twin.retry("first"), twin.barrier()] {
         let what = "another grant of the same epoch";
-        bench.expect(what, &request, &refused(Reason::EpochForked))?;
+        suite.expect(what, &request, &refused(Reason::EpochForked))?;
     }
-    bench.append(&writer("a", issuer.now_s)?, "renewed", 2)?;
-    bench.holds(&scope, 42, &["first", "renewed"])?;
+    suite.append(&writer("a", issuer.now_s)?, "renewed", 2)?;
+    suite.expect_entries(&scope, 42, &["first", "renewed"])?;
     Ok(String::new())
 }
 
 /// After a restore, the old incarnation is void whatever its epoch, even if the guard has cached
 /// its certificate.
-pub(super) fn void_incarnation(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let scope = bench.scope()?;
-    let (old, unseen) = (bench.writer(&scope, 900)?, bench.writer(&scope, 901)?);
-    bench.append(&old, "before", 1)?;
-    bench.issuer.replace_key()?;
-    bench.restore()?;
-    bench.append(&bench.writer(&scope, 5)?, "after", 2)?;
+pub(super) fn void_incarnation(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let scope = suite.scope()?;
+    let (old, unseen) = (suite.writer(&scope, 900)?, suite.writer(&scope, 901)?);
+    suite.append(&old, "before", 1)?;
+    suite.issuer.replace_key()?;
+    suite.restore()?;
+    suite.append(&suite.writer(&scope, 5)?, "after", 2)?;
     for request in [old.append("late"), old.barrier(), unseen.append("late")] {
         let what = "a certificate from before the restore";
-        bench.expect(what, &request, &refused(Reason::IncarnationVoid))?;
+        suite.expect(what, &request, &refused(Reason::IncarnationVoid))?;
     }
-    bench.holds(&scope, 5, &["before", "after"])?;
+    suite.expect_entries(&scope, 5, &["before", "after"])?;
     Ok(String::new())
 }
 
 /// The fence outlives the data.
-pub(super) fn deleted_rows(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let (scope, old, new) = bench.old_and_new()?;
-    let clear = |by: &Writer, id| by.write(id, |write| write.change = Change::Clear);
-    bench.append(&old, "old", 1)?;
-    bench.expect("the delete", &clear(&new, "delete"), &admitted("delete", 2))?;
+pub(super) fn deleted_rows(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let (scope, old, new) = suite.old_and_new()?;
+    let clear = |by: &ScopeWriter, id| by.write(id, |write| write.change = Change::Clear);
+    suite.append(&old, "old", 1)?;
+    suite.expect("the delete", &clear(&new, "delete"), &admitted("delete", 2))?;
     let what = "the late write after the delete";
-    bench.expect(what, &old.append("late"), &superseded(false))?;
-    let empty = bench.state(42, 2, &[])?;
-    same("the state", &bench.resource.read(&scope)?, &empty)?;
-    bench.append(&new, "recreated", 3)?;
-    bench.expect("the late write", &old.append("late"), &superseded(false))?;
-    bench.expect("the late delete", &clear(&old, "late"), &superseded(false))?;
-    let recreated = bench.state(42, 3, &["recreated"])?;
-    same("the state", &bench.resource.read(&scope)?, &recreated)?;
+    suite.expect(what, &old.append("late"), &superseded(false))?;
+    let empty = suite.state(42, 2, &[])?;
+    same("the state", &suite.resource.read(&scope)?, &empty)?;
+    suite.append(&new, "recreated", 3)?;
+    suite.expect("the late write", &old.append("late"), &superseded(false))?;
+    suite.expect("the late delete", &clear(&old, "late"), &superseded(false))?;
+    let recreated = suite.state(42, 3, &["recreated"])?;
+    same("the state", &suite.resource.read(&scope)?, &recreated)?;
     Ok(String::new())
 }
 
 /// Nothing that the resource lists as a way around the guard changes data or fence.
-pub(super) fn ways_around(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let (scope, old, new) = bench.old_and_new()?;
-    let (_, _, other) = bench.old_and_new()?;
-    bench.append(&new, "new", 1)?;
+pub(super) fn ways_around(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let (scope, old, new) = suite.old_and_new()?;
+    let (_, _, other) = suite.old_and_new()?;
+    suite.append(&new, "new", 1)?;
     let mut ways = 0;
     while let Some(name) = {
         let other = other.append(&format!("way {ways}"));
-        bench.resource.bypass(&scope, ways, &other)?
+        suite.resource.bypass(&scope, ways, &other)?
     } {
-        bench.holds(&scope, 42, &["new"]).map_err(within(&name))?;
-        bench.expect(&name, &old.retry("new"), &superseded(true))?;
+        suite
+            .expect_entries(&scope, 42, &["new"])
+            .map_err(within(&name))?;
+        suite.expect(&name, &old.retry("new"), &superseded(true))?;
         ways += 1;
     }
     if ways == 0 {

@@ -14,9 +14,8 @@ use super::resource::Failure;
 const LIFETIME_S: u64 = 12 * 3_600;
 
 #[derive(Debug)]
-pub(super) struct Issuer {
+pub(super) struct SuiteIssuer {
     cluster: ClusterId,
-    root_seed: Seed,
     root: RootKey,
     key: SigningKey,
     bundle: SignedBundle,
@@ -24,31 +23,20 @@ pub(super) struct Issuer {
     pub(super) now_s: u64,
 }
 
-struct Seed([u8; 32]);
-
-impl Seed {
-    fn random() -> Self {
-        let random = [Uuid::new_v4().into_bytes(), Uuid::new_v4().into_bytes()];
-        Self(PayloadDigest::of(random.as_flattened()).0)
-    }
+fn random_seed() -> [u8; 32] {
+    let random = [Uuid::new_v4().into_bytes(), Uuid::new_v4().into_bytes()];
+    PayloadDigest::of(random.as_flattened()).0
 }
 
-impl std::fmt::Debug for Seed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Seed(..)")
-    }
-}
-
-impl Issuer {
+impl SuiteIssuer {
     pub(super) fn new() -> Result<Self, Failure> {
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-        let (cluster, root_seed) = (ClusterId(Uuid::now_v7()), Seed::random());
-        let root = RootKey::from_seed(cluster, Incarnation(Uuid::now_v7()), &root_seed.0)?;
-        let key = SigningKey::from_seed(&Seed::random().0)?;
+        let cluster = ClusterId(Uuid::now_v7());
+        let root = RootKey::from_seed(cluster, Incarnation(Uuid::now_v7()), &random_seed())?;
+        let key = SigningKey::from_seed(&random_seed())?;
         let bundle = first_bundle(&root, &key, now_s)?;
         Ok(Self {
             cluster,
-            root_seed,
             root,
             key,
             bundle,
@@ -75,13 +63,15 @@ impl Issuer {
 
     /// Replaces the node's key. The next bundle is the first to name it.
     pub(super) fn replace_key(&mut self) -> Result<(), Failure> {
-        self.key = SigningKey::from_seed(&Seed::random().0)?;
+        self.key = SigningKey::from_seed(&random_seed())?;
         Ok(())
     }
 
     /// Begins the next incarnation, with its first bundle.
     pub(super) fn restore(&mut self) -> Result<(), Failure> {
-        self.root = RootKey::from_seed(self.cluster, self.next_incarnation(), &self.root_seed.0)?;
+        // `for_new_incarnation` consumes the key, so it gets a copy.
+        let root = RootKey::from_json(self.root.to_json()?.as_bytes())?;
+        self.root = root.for_new_incarnation(self.next_incarnation())?;
         self.bundle = first_bundle(&self.root, &self.key, self.now_s)?;
         Ok(())
     }

@@ -17,9 +17,9 @@
 //! machine's clock. Give it a new, empty resource. To test several isolation levels, run one suite
 //! for each.
 
-mod bench;
 mod crashes;
 mod fences;
+mod harness;
 mod intents;
 mod issuer;
 mod races;
@@ -32,8 +32,8 @@ use std::panic::{self, AssertUnwindSafe};
 
 use epoch_core::{Pin, SignedBundle, error_chain};
 
-use self::bench::Bench;
-use self::issuer::Issuer;
+use self::harness::SuiteRun;
+use self::issuer::SuiteIssuer;
 pub use self::report::{Case, Report};
 pub use self::resource::{
     Answer, Change, Failure, KeptRefusal, Pause, Request, Resource, State, Write,
@@ -44,9 +44,9 @@ pub use self::vectors::VECTORS;
 pub const INTERLEAVINGS_DEFAULT: u64 = 1_000;
 
 /// A case's body. It returns what it counted, in words, or nothing.
-type Check = fn(&mut Bench<'_>) -> Result<String, Failure>;
+type CaseFn = fn(&mut SuiteRun<'_>) -> Result<String, Failure>;
 
-const CASES: &[(&str, Check)] = &[
+const CASES: &[(&str, CaseFn)] = &[
     ("decision vectors", vectors::run),
     ("invalid certificates", fences::invalid_certificates),
     ("another scope", fences::another_scope),
@@ -71,7 +71,7 @@ const CASES: &[(&str, Check)] = &[
 /// One run of the cases against one resource.
 #[derive(Debug)]
 pub struct Suite {
-    issuer: Issuer,
+    issuer: SuiteIssuer,
     interleavings: u64,
     names: Vec<String>,
 }
@@ -83,7 +83,7 @@ impl Suite {
     /// The crypto library fails, or the clock is before 1970.
     pub fn new() -> Result<Self, Failure> {
         Ok(Self {
-            issuer: Issuer::new()?,
+            issuer: SuiteIssuer::new()?,
             interleavings: INTERLEAVINGS_DEFAULT,
             names: Self::names().map(str::to_owned).collect(),
         })
@@ -126,12 +126,17 @@ impl Suite {
     /// `spawn_blocking`.
     #[must_use]
     pub fn run(self, resource: &dyn Resource) -> Report {
-        let mut bench = Bench::new(resource, self.issuer, self.interleavings);
+        let mut suite = SuiteRun {
+            resource,
+            issuer: self.issuer,
+            interleavings: self.interleavings,
+            scopes: 0,
+        };
         let mut cases = Vec::new();
         for name in self.names {
-            let start = bench::now();
-            let result = panic::catch_unwind(AssertUnwindSafe(|| case(&name)?(&mut bench)))
-                .unwrap_or_else(|panic| Err(bench::panicked(&*panic)));
+            let start = harness::now();
+            let result = panic::catch_unwind(AssertUnwindSafe(|| case(&name)?(&mut suite)))
+                .unwrap_or_else(|panic| Err(harness::panicked(&*panic)));
             cases.push(Case {
                 name,
                 result: result.map_err(|failure| error_chain(&*failure)),
@@ -142,7 +147,7 @@ impl Suite {
     }
 }
 
-fn case(name: &str) -> Result<Check, Failure> {
+fn case(name: &str) -> Result<CaseFn, Failure> {
     if let Some((_, check)) = CASES.iter().find(|(known, _)| *known == name) {
         return Ok(*check);
     }

@@ -8,9 +8,9 @@ use std::thread;
 
 use epoch_core::Reason;
 
-use super::bench::{Bench, admitted, panicked, refused, replayed, same, superseded, within};
+use super::harness::{SuiteRun, admitted, panicked, refused, replayed, same, superseded, within};
 use super::resource::{Answer, Failure, Request};
-use super::schedule::Schedule;
+use super::schedule::StepSchedule;
 
 const OLD: usize = 0;
 const NEW: usize = 1;
@@ -32,23 +32,23 @@ struct Race {
     /// Whether the scope has a fence before the race.
     fenced: bool,
     rival: Rival,
-    /// Who takes the first turn.
+    /// The request that takes the first turn.
     first: usize,
 }
 
 /// Each of two holders is stopped at each of its steps while the other runs as far as it can.
-pub(super) fn takeover(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    overtake(bench, true)
+pub(super) fn takeover(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    overtake(suite, true)
 }
 
-/// The same in a scope that has no fence yet, and so nothing to lock.
-pub(super) fn first_write(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    overtake(bench, false)
+/// Like [`takeover`], in a scope that has no fence yet and so no row to lock.
+pub(super) fn first_write(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    overtake(suite, false)
 }
 
-fn overtake(bench: &mut Bench<'_>, fenced: bool) -> Result<String, Failure> {
+fn overtake(suite: &mut SuiteRun<'_>, fenced: bool) -> Result<String, Failure> {
     let mut traces = Vec::new();
-    for lead in 1..=steps(bench)? {
+    for lead in 1..=steps(suite)? {
         for (rival, first) in [
             (Rival::Write, OLD),
             (Rival::Write, NEW),
@@ -59,23 +59,23 @@ fn overtake(bench: &mut Bench<'_>, fenced: bool) -> Result<String, Failure> {
                 rival,
                 first,
             };
-            traces.push(race.run(bench, iter::once(lead).chain(iter::repeat(usize::MAX)))?);
+            traces.push(race.run(suite, iter::once(lead).chain(iter::repeat(usize::MAX)))?);
         }
     }
     Ok(counted(&traces))
 }
 
 /// Races whose turns have lengths drawn from the round's number, so that every run repeats them.
-pub(super) fn interleavings(bench: &mut Bench<'_>) -> Result<String, Failure> {
+pub(super) fn interleavings(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     const RIVALS: [Rival; 4] = [
         Rival::Write,
         Rival::Barrier,
         Rival::SameIntent,
         Rival::SameRevision,
     ];
-    let steps = steps(bench)?;
+    let steps = steps(suite)?;
     let mut traces = Vec::new();
-    for round in 0..bench.interleavings {
+    for round in 0..suite.interleavings {
         let mut random = fastrand::Rng::with_seed(round);
         let race = Race {
             fenced: random.bool(),
@@ -85,7 +85,7 @@ pub(super) fn interleavings(bench: &mut Bench<'_>) -> Result<String, Failure> {
         // Short turns give many different orders; a long first turn reaches the late steps.
         let lead = random.usize(1..=steps);
         let turns = iter::once(lead).chain(iter::repeat_with(|| random.usize(1..=3)));
-        let trace = race.run(bench, turns);
+        let trace = race.run(suite, turns);
         traces.push(trace.map_err(within(format!("round {round}")))?);
     }
     Ok(counted(&traces))
@@ -99,12 +99,12 @@ fn counted(traces: &[String]) -> String {
 }
 
 /// How many steps an admitted write has: one more than its pause points.
-fn steps(bench: &mut Bench<'_>) -> Result<usize, Failure> {
-    let (_, old, _) = bench.old_and_new()?;
+fn steps(suite: &mut SuiteRun<'_>) -> Result<usize, Failure> {
+    let (_, old, _) = suite.old_and_new()?;
     let pauses = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&pauses);
     let count = Arc::new(move || _ = counter.fetch_add(1, Ordering::Relaxed));
-    let answer = bench.resource.send(&old.append("alone"), count)?;
+    let answer = suite.resource.send(&old.append("alone"), count)?;
     same("a write alone", &answer, &admitted("alone", 1))?;
     match pauses.load(Ordering::Relaxed) {
         0 | 1 => Err("`send` must call `pause` before and after the data changes".into()),
@@ -116,12 +116,12 @@ impl Race {
     /// Lets the holders take turns of the given numbers of steps. Returns the race and its trace.
     fn run(
         self,
-        bench: &mut Bench<'_>,
+        suite: &mut SuiteRun<'_>,
         mut turns: impl Iterator<Item = usize>,
     ) -> Result<String, Failure> {
-        let (scope, old, new) = bench.old_and_new()?;
+        let (scope, old, new) = suite.old_and_new()?;
         if self.fenced {
-            bench.append(&old, "before", 1)?;
+            suite.append(&old, "before", 1)?;
         }
         let revision = Some(u64::from(self.fenced));
         let rival = match self.rival {
@@ -130,27 +130,27 @@ impl Race {
             Rival::SameIntent => new.append("old"),
             Rival::SameRevision => new.write("new", |write| write.expected_revision = revision),
         };
-        let bench = &*bench;
-        Schedule::run(bench.resource, [&old.append("old"), &rival], |schedule| {
+        let suite = &*suite;
+        StepSchedule::run(suite.resource, [&old.append("old"), &rival], |schedule| {
             let mut play = || {
-                // What was there when the new holder got its answer.
+                // The state at the moment when the new holder got its answer.
                 let mut taken_over = None;
-                let mut who = self.first;
+                let mut index = self.first;
                 while schedule.answer(OLD).is_none() || schedule.answer(NEW).is_none() {
                     for _ in 0..turns.next().unwrap_or(usize::MAX) {
-                        let goes_on = schedule.step(who)?;
+                        let can_continue = schedule.step(index)?;
                         if taken_over.is_none() && schedule.answer(NEW).is_some() {
-                            taken_over = Some(bench.resource.read(&scope)?);
+                            taken_over = Some(suite.resource.read(&scope)?);
                         }
-                        if !goes_on {
+                        if !can_continue {
                             break;
                         }
                     }
-                    who = 1 - who;
+                    index = 1 - index;
                 }
                 let what = "a late write changed the state after the new holder's answer";
-                same(what, &Some(bench.resource.read(&scope)?), &taken_over)?;
-                self.judge(bench, &rival, [schedule.answer(OLD), schedule.answer(NEW)])
+                same(what, &Some(suite.resource.read(&scope)?), &taken_over)?;
+                self.judge(suite, &rival, [schedule.answer(OLD), schedule.answer(NEW)])
             };
             let result = play();
             let name = format!("{self:?}, steps {}", schedule.trace);
@@ -161,7 +161,7 @@ impl Race {
     /// Answers and state must be those of one request after the other, in either order.
     fn judge(
         self,
-        bench: &Bench<'_>,
+        suite: &SuiteRun<'_>,
         rival: &Request,
         answers: [Option<&Answer>; 2],
     ) -> Result<(), Failure> {
@@ -185,22 +185,22 @@ impl Race {
         };
         let what = "the answers of the old and the new holder";
         same(what, &answers, &[Some(&old), Some(&new)])?;
-        bench.holds(&rival.scope, 42, &entries)
+        suite.expect_entries(&rival.scope, 42, &entries)
     }
 }
 
 /// Of many copies of one request, one takes effect and all others get its answer.
-pub(super) fn one_intent(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let (scope, _, new) = bench.old_and_new()?;
+pub(super) fn one_intent(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let (scope, _, new) = suite.old_and_new()?;
     // The barrier lets the guard verify the certificate once, instead of in every copy.
     let raised = Answer::Advanced { raised: true };
-    bench.expect("the barrier", &new.barrier(), &raised)?;
-    let (bench, request) = (&*bench, new.append("once"));
+    suite.expect("the barrier", &new.barrier(), &raised)?;
+    let (suite, request) = (&*suite, new.append("once"));
     let start = std::sync::Barrier::new(PARALLEL_WRITES);
     let answers = thread::scope(|threads| {
         let send = || {
             start.wait();
-            bench.send(&request)
+            suite.send(&request)
         };
         let senders: Vec<_> = (0..PARALLEL_WRITES).map(|_| threads.spawn(send)).collect();
         let ended: Vec<_> = senders.into_iter().map(|sender| sender.join()).collect();
@@ -212,6 +212,6 @@ pub(super) fn one_intent(bench: &mut Bench<'_>) -> Result<String, Failure> {
     let count = |expected: Answer| answers.iter().filter(|answer| **answer == expected).count();
     let counts = (count(admitted("once", 1)), count(replayed("once", 1)));
     same("effects and replays", &counts, &(1, PARALLEL_WRITES - 1))?;
-    bench.holds(&scope, 42, &["once"])?;
+    suite.expect_entries(&scope, 42, &["once"])?;
     Ok(format!("{PARALLEL_WRITES} writes"))
 }

@@ -7,7 +7,7 @@ use epoch_core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Why a case cannot go on: the guard is wrong, or the resource failed.
+/// Why a case failed: the guard is wrong, or the resource returned an error.
 pub type Failure = Box<dyn Error + Send + Sync>;
 
 /// A pause point. It returns when the suite lets the request take its next step.
@@ -40,7 +40,7 @@ pub trait Resource: Sync {
     /// Reads what is committed. It must not wait for a paused request.
     fn read(&self, scope: &Scope) -> Result<State, Failure>;
 
-    /// The refusals that the guard has kept for a scope, the newest first.
+    /// The refusals that the guard has recorded for a scope, the newest first.
     fn refusals(&self, scope: &Scope) -> Result<Vec<KeptRefusal>, Failure>;
 
     /// Tries way number `way`, from 0, to change the scope's data or fence without the guard, with
@@ -123,7 +123,7 @@ pub enum Answer {
     },
     /// The guard refused.
     Refused {
-        /// Why.
+        /// The cause of the refusal.
         reason: Reason,
         /// Whether a superseded write had taken effect before. False for all other reasons.
         intent_recorded: bool,
@@ -146,7 +146,7 @@ pub struct State {
     pub entries: Vec<String>,
 }
 
-/// A refusal as the guard keeps it.
+/// A refusal as the guard has recorded it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptRefusal {
     /// The reason's name.

@@ -1,20 +1,20 @@
 //! Runs two requests in a chosen order of their steps.
 //!
-//! Only one request is let go at a time. Its step is over when it reaches its next pause point,
-//! ends, or is seen to wait for the other's lock. So the order does not depend on timing.
+//! Only one request runs at a time. Its step is over when it reaches its next pause point, ends, or
+//! waits for the other's lock. So the order does not depend on timing.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
-use super::bench::{PATIENCE, POLL, now, panicked};
+use super::harness::{POLL_INTERVAL, WAIT_MAX, now, panicked};
 use super::resource::{Answer, Failure, Pause, Request, Resource};
 
 /// How often a request is sent again. Each conflict lets the other request take a step.
 const CONFLICTS_MAX: usize = 1_000;
 
-enum Event {
+enum StepEvent {
     Paused,
     /// Paused before it is sent again.
     Conflict,
@@ -22,7 +22,7 @@ enum Event {
 }
 
 #[derive(PartialEq, Eq)]
-enum Status {
+enum StepStatus {
     /// In a step, or waiting for a lock.
     Running,
     Paused,
@@ -30,17 +30,17 @@ enum Status {
 }
 
 /// Two requests, numbered 0 and 1, each on a thread of its own. Dropping it lets them run free.
-pub(super) struct Schedule<'a> {
+pub(super) struct StepSchedule<'a> {
     resource: &'a dyn Resource,
-    events: Receiver<(usize, Event)>,
+    events: Receiver<(usize, StepEvent)>,
     permits: [Sender<()>; 2],
-    statuses: [Status; 2],
+    statuses: [StepStatus; 2],
     conflict: bool,
     /// The steps so far: `a` and `b` for the requests, and `!` after one that waited or conflicted.
     pub(super) trace: String,
 }
 
-impl<'a> Schedule<'a> {
+impl<'a> StepSchedule<'a> {
     /// Starts both requests, pauses them before their first step, and hands them to `drive`.
     pub(super) fn run<T>(
         resource: &'a dyn Resource,
@@ -49,17 +49,18 @@ impl<'a> Schedule<'a> {
     ) -> Result<T, Failure> {
         thread::scope(|threads| {
             let (sender, events) = mpsc::channel();
-            let permits = [0, 1].map(|who| {
+            let permits = [0, 1].map(|index| {
                 let (permit, permits) = mpsc::channel();
                 let sender = sender.clone();
-                threads.spawn(move || act(resource, requests[who], who, sender, permits));
+                threads
+                    .spawn(move || run_request(resource, requests[index], index, sender, permits));
                 permit
             });
             let mut schedule = Self {
                 resource,
                 events,
                 permits,
-                statuses: [Status::Running, Status::Running],
+                statuses: [StepStatus::Running, StepStatus::Running],
                 conflict: false,
                 trace: String::new(),
             };
@@ -69,45 +70,45 @@ impl<'a> Schedule<'a> {
     }
 
     /// The request's answer, once it has ended.
-    pub(super) fn answer(&self, who: usize) -> Option<&Answer> {
-        match &self.statuses[who] {
-            Status::Ended(answer) => Some(answer),
-            Status::Running | Status::Paused => None,
+    pub(super) fn answer(&self, index: usize) -> Option<&Answer> {
+        match &self.statuses[index] {
+            StepStatus::Ended(answer) => Some(answer),
+            StepStatus::Running | StepStatus::Paused => None,
         }
     }
 
     /// Lets one request take one step. Returns false if it has ended or needs the other to move.
-    pub(super) fn step(&mut self, who: usize) -> Result<bool, Failure> {
-        if self.statuses[who] != Status::Paused {
+    pub(super) fn step(&mut self, index: usize) -> Result<bool, Failure> {
+        if self.statuses[index] != StepStatus::Paused {
             return Ok(false);
         }
-        self.statuses[who] = Status::Running;
+        self.statuses[index] = StepStatus::Running;
         self.conflict = false;
-        self.permits[who].send(())?;
+        self.permits[index].send(())?;
         self.settle()?;
-        self.trace.push(['a', 'b'][who]);
-        if self.conflict || self.statuses[who] == Status::Running {
+        self.trace.push(['a', 'b'][index]);
+        if self.conflict || self.statuses[index] == StepStatus::Running {
             self.trace.push('!');
             return Ok(false);
         }
-        Ok(self.statuses[who] == Status::Paused)
+        Ok(self.statuses[index] == StepStatus::Paused)
     }
 
     /// Waits until no request runs, or the only one that does waits for the paused one's lock.
     fn settle(&mut self) -> Result<(), Failure> {
         let start = now();
-        while self.statuses.contains(&Status::Running) {
-            if let Ok((who, event)) = self.events.recv_timeout(POLL) {
-                self.conflict |= matches!(event, Event::Conflict);
-                self.statuses[who] = match event {
-                    Event::Paused | Event::Conflict => Status::Paused,
-                    Event::Ended(answer) => Status::Ended(answer?),
+        while self.statuses.contains(&StepStatus::Running) {
+            if let Ok((index, event)) = self.events.recv_timeout(POLL_INTERVAL) {
+                self.conflict |= matches!(event, StepEvent::Conflict);
+                self.statuses[index] = match event {
+                    StepEvent::Paused | StepEvent::Conflict => StepStatus::Paused,
+                    StepEvent::Ended(answer) => StepStatus::Ended(answer?),
                 };
-            } else if self.statuses.contains(&Status::Paused) && self.resource.waiting()? > 0 {
+            } else if self.statuses.contains(&StepStatus::Paused) && self.resource.waiting()? > 0 {
                 break;
-            } else if start.elapsed() > PATIENCE {
+            } else if start.elapsed() > WAIT_MAX {
                 let advice = "check that `waiting` counts a request that waits for a lock";
-                return Err(format!("a step took over {PATIENCE:?}; {advice}").into());
+                return Err(format!("a step took over {WAIT_MAX:?}; {advice}").into());
             }
         }
         Ok(())
@@ -115,27 +116,27 @@ impl<'a> Schedule<'a> {
 }
 
 /// One request's thread. When the schedule is gone, sending and receiving fail, and nothing pauses.
-fn act(
+fn run_request(
     resource: &dyn Resource,
     request: &Request,
-    who: usize,
-    events: Sender<(usize, Event)>,
+    index: usize,
+    events: Sender<(usize, StepEvent)>,
     permits: Receiver<()>,
 ) {
     let (reports, permits) = (events.clone(), Mutex::new(permits));
     let stop = Arc::new(move |event| {
         let permits = permits.lock().unwrap_or_else(PoisonError::into_inner);
-        reports.send((who, event)).is_ok() && permits.recv().is_ok()
+        reports.send((index, event)).is_ok() && permits.recv().is_ok()
     });
     let pause: Pause = {
         let stop = Arc::clone(&stop);
-        Arc::new(move || _ = stop(Event::Paused))
+        Arc::new(move || _ = stop(StepEvent::Paused))
     };
     let send = || {
         pause();
         for _ in 0..CONFLICTS_MAX {
             match resource.send(request, Arc::clone(&pause))? {
-                Answer::Conflict if stop(Event::Conflict) => {}
+                Answer::Conflict if stop(StepEvent::Conflict) => {}
                 answer => return Ok(answer),
             }
         }
@@ -143,5 +144,5 @@ fn act(
     };
     let answer =
         panic::catch_unwind(AssertUnwindSafe(send)).unwrap_or_else(|panic| Err(panicked(&*panic)));
-    drop(events.send((who, Event::Ended(answer))));
+    drop(events.send((index, StepEvent::Ended(answer))));
 }

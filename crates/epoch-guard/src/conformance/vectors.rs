@@ -2,8 +2,10 @@
 
 use epoch_core::{Fence, Reason, Scope};
 
-use super::bench::{Bench, Writer, admitted, refused, replayed, same, superseded, within};
-use super::issuer::Issuer;
+use super::harness::{
+    ScopeWriter, SuiteRun, admitted, refused, replayed, same, superseded, within,
+};
+use super::issuer::SuiteIssuer;
 use super::resource::{Answer, Failure, Request, State};
 
 /// The decision vectors: a table of text whose header explains its columns.
@@ -13,7 +15,7 @@ pub const VECTORS: &str = include_str!("../../vectors/decisions.txt");
 const RECORDED: &str = "recorded";
 
 /// One line of the table, with the fences of its first two columns.
-struct Vector {
+struct DecisionVector {
     line: &'static str,
     fence: Option<Fence>,
     presented: Fence,
@@ -24,8 +26,8 @@ struct Vector {
     raises: bool,
 }
 
-impl Vector {
-    fn all(issuer: &Issuer) -> Result<Vec<Self>, Failure> {
+impl DecisionVector {
+    fn all(issuer: &SuiteIssuer) -> Result<Vec<Self>, Failure> {
         let lines = VECTORS.lines();
         lines
             .filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -33,7 +35,7 @@ impl Vector {
             .collect()
     }
 
-    fn parse(issuer: &Issuer, line: &'static str) -> Result<Self, Failure> {
+    fn parse(issuer: &SuiteIssuer, line: &'static str) -> Result<Self, Failure> {
         let columns: Vec<_> = line.split_whitespace().collect();
         let [fence, certificate, intent, revision, verdict, after] = columns[..] else {
             return Err("not six columns".into());
@@ -62,11 +64,11 @@ impl Vector {
         })
     }
 
-    fn request(&self, issuer: &Issuer, scope: &Scope) -> Result<Request, Failure> {
+    fn request(&self, issuer: &SuiteIssuer, scope: &Scope) -> Result<Request, Failure> {
         let suffix = if self.other_scope { "/other" } else { "" };
         let certified = Scope::parse(&format!("{scope}{suffix}"))?;
         let certificate = issuer.certificate(&certified, self.presented.clone())?;
-        let writer = Writer::new(scope, certificate);
+        let writer = ScopeWriter::new(scope, certificate);
         let Some((intent, revision)) = self.write else {
             return Ok(writer.barrier());
         };
@@ -86,26 +88,26 @@ impl Vector {
     }
 
     /// Brings a new scope to the vector's fence.
-    fn prepare(&self, bench: &Bench<'_>, scope: &Scope) -> Result<(), Failure> {
+    fn prepare(&self, suite: &SuiteRun<'_>, scope: &Scope) -> Result<(), Failure> {
         let Some(fence) = &self.fence else {
             return Ok(());
         };
-        let holder = Writer::new(scope, bench.issuer.certificate(scope, fence.clone())?);
+        let holder = ScopeWriter::new(scope, suite.issuer.certificate(scope, fence.clone())?);
         if fence.grant.is_some() {
-            return bench.append(&holder, RECORDED, 1);
+            return suite.append(&holder, RECORDED, 1);
         }
-        bench.append(&bench.writer(scope, 1)?, RECORDED, 1)?;
+        suite.append(&suite.writer(scope, 1)?, RECORDED, 1)?;
         let raised = Answer::Advanced { raised: true };
-        bench.expect("the barrier", &holder.barrier(), &raised)
+        suite.expect("the barrier", &holder.barrier(), &raised)
     }
 
     fn is_admitted(&self) -> bool {
         matches!(self.answer, Answer::Admitted { replayed, .. } if !replayed)
     }
 
-    fn check(&self, bench: &Bench<'_>, scope: &Scope) -> Result<(), Failure> {
+    fn check(&self, suite: &SuiteRun<'_>, scope: &Scope) -> Result<(), Failure> {
         let line = self.line.split_whitespace().collect::<Vec<_>>().join(" ");
-        bench.expect(&line, &self.request(&bench.issuer, scope)?, &self.answer)?;
+        suite.expect(&line, &self.request(&suite.issuer, scope)?, &self.answer)?;
         let raised = self.raises.then_some(&self.presented);
         let fence = raised.or(self.fence.as_ref());
         let before = self.fence.is_some().then_some(RECORDED);
@@ -118,12 +120,12 @@ impl Vector {
             revision: u64::try_from(entries.len())?,
             entries,
         };
-        same(&line, &bench.resource.read(scope)?, &expected)
+        same(&line, &suite.resource.read(scope)?, &expected)
     }
 }
 
 /// Reads `incarnation/epoch/holder`, with an optional `+part` that differs.
-fn grant(issuer: &Issuer, text: &str) -> Result<Fence, Failure> {
+fn grant(issuer: &SuiteIssuer, text: &str) -> Result<Fence, Failure> {
     let (text, differs) = text.split_once('+').unwrap_or((text, ""));
     let [incarnation, epoch, holder] = text.split('/').collect::<Vec<_>>()[..] else {
         return Err("not incarnation/epoch/holder".into());
@@ -146,9 +148,9 @@ fn grant(issuer: &Issuer, text: &str) -> Result<Fence, Failure> {
 }
 
 /// Runs every vector against the resource.
-pub(super) fn run(bench: &mut Bench<'_>) -> Result<String, Failure> {
-    let vectors = Vector::all(&bench.issuer)?;
-    let next = bench.issuer.next_incarnation();
+pub(super) fn run(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
+    let vectors = DecisionVector::all(&suite.issuer)?;
+    let next = suite.issuer.next_incarnation();
     let is_next = |fence: &Fence| fence.incarnation == next;
     let mut after_restore = Vec::new();
     // A scope that a vector left unchanged serves the next one: a new certificate can be slow.
@@ -157,10 +159,10 @@ pub(super) fn run(bench: &mut Bench<'_>) -> Result<String, Failure> {
         let fenced_later = vector.fence.as_ref().is_some_and(is_next);
         let scope = match unchanged.take() {
             Some((fence, scope)) if *fence == vector.fence => scope,
-            _ if fenced_later => bench.scope()?,
+            _ if fenced_later => suite.scope()?,
             _ => {
-                let scope = bench.scope()?;
-                vector.prepare(bench, &scope)?;
+                let scope = suite.scope()?;
+                vector.prepare(suite, &scope)?;
                 scope
             }
         };
@@ -168,15 +170,15 @@ pub(super) fn run(bench: &mut Bench<'_>) -> Result<String, Failure> {
             after_restore.push((vector, scope, fenced_later));
             continue;
         }
-        vector.check(bench, &scope)?;
+        vector.check(suite, &scope)?;
         unchanged = (!vector.raises && !vector.is_admitted()).then_some((&vector.fence, scope));
     }
-    bench.restore()?;
+    suite.restore()?;
     for (vector, scope, fenced_later) in after_restore {
         if fenced_later {
-            vector.prepare(bench, &scope)?;
+            vector.prepare(suite, &scope)?;
         }
-        vector.check(bench, &scope)?;
+        vector.check(suite, &scope)?;
     }
     Ok(format!("{} vectors", vectors.len()))
 }
@@ -200,10 +202,13 @@ mod tests {
     }
 
     /// What `decide` answers, and what it raises the fence to.
-    fn decided(issuer: &Issuer, vector: &Vector) -> Result<(Answer, Option<Fence>), Failure> {
+    fn decided(
+        issuer: &SuiteIssuer,
+        vector: &DecisionVector,
+    ) -> Result<(Answer, Option<Fence>), Failure> {
         let scope = &Scope::parse("reports/note")?;
         let request = vector.request(issuer, scope)?;
-        // A plain key set knows no incarnation, so that `decide` is the one to compare them.
+        // A plain key set does not check incarnations, which leaves that to `decide`.
         let keys = issuer.bundle().bundle().keys().iter();
         let keys = keys.map(|key| key.key.clone()).collect();
         let token = request.certificate.ok_or("no certificate")?;
@@ -242,8 +247,8 @@ mod tests {
 
     #[test]
     fn decide_agrees_with_every_vector() -> Result<(), Failure> {
-        let issuer = Issuer::new()?;
-        let vectors = Vector::all(&issuer)?;
+        let issuer = SuiteIssuer::new()?;
+        let vectors = DecisionVector::all(&issuer)?;
         assert!(!vectors.is_empty());
         for vector in vectors {
             let raise = vector.raises.then(|| vector.presented.clone());

@@ -8,15 +8,16 @@ use super::error::GuardError;
 use super::schema::{Schema, VERSION};
 
 #[derive(Debug)]
-pub(super) struct Call {
+pub(super) struct SqlCall {
     schema: Schema,
     step: &'static str,
     sql: String,
     parameters: Vec<Option<String>>,
 }
 
-impl Call {
-    /// `select` names the schema `epoch_guard`. It runs only if the schema's version suits us.
+impl SqlCall {
+    /// `select` names the schema `epoch_guard`. It runs only if the installed version is
+    /// compatible.
     pub(super) fn new(schema: &Schema, step: &'static str, select: &str) -> Self {
         let sql = format!(
             "SELECT to_json(answer)::text FROM ({select}) answer
@@ -68,7 +69,7 @@ impl Call {
 
     /// Runs it in a transaction of its own. That is `READ COMMITTED` whatever the database's
     /// default, so a wait for a fence does not end in a conflict.
-    pub(super) async fn alone<R: DeserializeOwned>(
+    pub(super) async fn run<R: DeserializeOwned>(
         &self,
         connection: &mut impl Connection,
     ) -> Result<Vec<R>, GuardError> {
@@ -77,8 +78,16 @@ impl Call {
         end(transaction, rows).await
     }
 
+    /// Like [`run`](Self::run), for a function that always returns one row.
+    pub(super) async fn row<R: DeserializeOwned>(
+        &self,
+        connection: &mut impl Connection,
+    ) -> Result<R, GuardError> {
+        self.single_row(self.run(connection).await?)
+    }
+
     /// The row of a function that always returns one.
-    pub(super) fn only<R>(&self, rows: Vec<R>) -> Result<R, GuardError> {
+    pub(super) fn single_row<R>(&self, rows: Vec<R>) -> Result<R, GuardError> {
         rows.into_iter().next().ok_or_else(|| GuardError::Postgres {
             step: self.step,
             source: "the statement returned no row".into(),

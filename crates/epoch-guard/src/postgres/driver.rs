@@ -5,12 +5,12 @@ use std::error::Error;
 /// The isolation level of a guarded write. The fence holds at each of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Isolation {
-    /// A write waits for another in the same scope, and then goes on.
+    /// A write waits for another in the same scope, and then continues.
     #[default]
     ReadCommitted,
     /// A write that has waited fails with [`GuardError::Conflict`](super::GuardError::Conflict).
     RepeatableRead,
-    /// The same, and the commit can fail that way too.
+    /// Like `RepeatableRead`, and the commit can fail that way too.
     Serializable,
 }
 

@@ -1,4 +1,4 @@
-//! What can go wrong in a guarded database.
+//! The guard's errors.
 
 use std::error::Error;
 
@@ -8,14 +8,14 @@ use super::driver::ServerError;
 use super::refusal::SqlRefusal;
 use super::schema::Schema;
 
-/// Why a guard did not do what it was asked.
+/// Why a guard operation failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GuardError {
     /// Refused. The content is unchanged.
     #[error("{refusal}")]
     Refused {
-        /// Why.
+        /// The cause of the refusal.
         refusal: Box<SqlRefusal>,
         /// Whether it was written to the table of refusals. If not, the fence was not raised
         /// either, whatever [`SqlRefusal::raises_fence`] says.
@@ -26,7 +26,7 @@ pub enum GuardError {
         "PostgreSQL ended the transaction ({message}); nothing was changed; try again with the same intent id"
     )]
     Conflict {
-        /// What PostgreSQL says.
+        /// PostgreSQL's message.
         message: String,
     },
     /// The guard's schema is missing or incomplete.
@@ -44,7 +44,7 @@ pub enum GuardError {
     NotAllowed {
         /// The guard's schema.
         schema: Schema,
-        /// What PostgreSQL says.
+        /// PostgreSQL's message.
         message: String,
     },
     /// The business write ended the guard's transaction. It may have taken effect, and no outcome
@@ -62,7 +62,7 @@ pub enum GuardError {
     /// The driver or the server failed. If the step is `commit`, the outcome is unknown.
     #[error("PostgreSQL could not {step}; correct the cause and try again with the same intent id")]
     Postgres {
-        /// What was tried.
+        /// The operation that failed.
         step: &'static str,
         /// The driver's error, or why an answer could not be read.
         source: Box<dyn Error + Send + Sync>,
@@ -111,7 +111,7 @@ impl GuardError {
         }
     }
 
-    /// The public reason.
+    /// The stable reason that the API reports for this error.
     #[must_use]
     pub fn reason(&self) -> Reason {
         match self {
@@ -125,7 +125,7 @@ impl GuardError {
         }
     }
 
-    /// The refusal, if that is what it is.
+    /// The refusal, if this error is one.
     #[must_use]
     pub fn refusal(&self) -> Option<&SqlRefusal> {
         match self {

@@ -6,7 +6,7 @@ use epoch_core::{IntentId, Scope};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::call::{self, Call};
+use super::call::{self, SqlCall};
 use super::driver::{Connection, Isolation, Transaction};
 use super::error::{GuardError, WriteError};
 use super::refusal::SqlRefusal;
@@ -21,7 +21,7 @@ pub struct PostgresGuard {
 }
 
 #[derive(Deserialize)]
-struct Admission {
+struct AdmissionRow {
     replayed: bool,
     revision: u64,
     #[serde(deserialize_with = "call::hex")]
@@ -69,9 +69,10 @@ impl PostgresGuard {
         let mut transaction = call::begin(connection, self.isolation).await?;
         let result = self.attempt(&mut transaction, write, business).await;
         match call::end(transaction, result).await {
-            Err(WriteError::Guard(error)) => {
-                Err(self.kept(connection, error, write.certificate).await.into())
-            }
+            Err(WriteError::Guard(error)) => Err(self
+                .record_if_refused(connection, error, write.certificate)
+                .await
+                .into()),
             result => result,
         }
     }
@@ -94,7 +95,7 @@ impl PostgresGuard {
         let select = "SELECT CASE WHEN $2 IS NOT NULL
                 THEN epoch_guard.finish($1, $2, decode($3, 'hex'))::text END
             WHERE pg_current_xact_id_if_assigned()::text = $4";
-        let call = Call::new(&self.schema, "store the outcome", select)
+        let call = SqlCall::new(&self.schema, "store the outcome", select)
             .text(write.scope.as_str())
             .text(write.intent.map(|intent| intent.id.as_str()))
             .bytes(write.intent.map(|_| outcome.as_slice()))
@@ -129,13 +130,13 @@ impl PostgresGuard {
         let select = "SELECT replayed, revision, encode(outcome, 'hex') AS outcome,
                 pg_current_xact_id()::text AS transaction
             FROM epoch_guard.admit($1, $2, $3, NULL, $4::bigint, decode($5, 'hex'))";
-        let call = Call::new(&self.schema, "admit the write", select)
+        let call = SqlCall::new(&self.schema, "admit the write", select)
             .text(write.certificate)
             .text(write.scope.as_str())
             .text(write.intent.map(|intent| intent.id.as_str()))
             .number(write.expected_revision)
             .bytes(write.intent.map(|intent| intent.payload.0.as_slice()));
-        let row: Admission = call.only(call.rows(transaction).await?)?;
+        let row: AdmissionRow = call.single_row(call.rows(transaction).await?)?;
         let admitted = Admitted {
             outcome: row.outcome,
             revision: row.revision,
@@ -156,15 +157,15 @@ impl PostgresGuard {
         outcome: &[u8],
     ) -> Result<(), GuardError> {
         let select = "SELECT FROM epoch_guard.finish($1, $2, decode($3, 'hex'))";
-        let call = Call::new(&self.schema, "store the outcome", select)
+        let call = SqlCall::new(&self.schema, "store the outcome", select)
             .text(scope.as_str())
             .text(intent.as_str())
             .bytes(Some(outcome));
         call.rows::<IgnoredAny>(transaction).await.map(drop)
     }
 
-    /// Keeps a refusal of [`admit`](Self::admit), in a transaction of its own. Pass the same
-    /// certificate: if it is above the fence, this raises the fence, which the rollback undid.
+    /// Records a refusal of [`admit`](Self::admit), in a transaction of its own. Pass the same
+    /// certificate: if it is above the fence, this raises the fence again after the rollback.
     ///
     /// # Errors
     /// The connection is still in its transaction, or PostgreSQL fails.
@@ -175,21 +176,21 @@ impl PostgresGuard {
         certificate: Option<&str>,
     ) -> Result<(), GuardError> {
         let select = "SELECT FROM epoch_guard.record_refusal($1::jsonb, $2)";
-        let call = Call::new(&self.schema, "record the refusal", select)
+        let call = SqlCall::new(&self.schema, "record the refusal", select)
             .text(refusal.detail.as_str())
             .text(certificate);
-        call.alone::<IgnoredAny>(connection).await.map(drop)
+        call.run::<IgnoredAny>(connection).await.map(drop)
     }
 
     /// Records the error if it is a refusal. A failure to do so must not hide the refusal.
-    pub(super) async fn kept(
+    pub(super) async fn record_if_refused(
         &self,
         connection: &mut impl Connection,
         mut error: GuardError,
         certificate: Option<&str>,
     ) -> GuardError {
         if let GuardError::Refused { refusal, recorded } = &mut error
-            && refusal.is_kept()
+            && refusal.is_recordable()
         {
             let result = self.record_refusal(connection, refusal, certificate).await;
             *recorded = result.is_ok();

@@ -1,10 +1,9 @@
 //! The guard's calls besides writes: barriers, bundles, and reading fences and refusals.
 
 use epoch_core::{Epoch, Incarnation, Receipt, Scope, SignedBundle};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::call::Call;
+use super::call::SqlCall;
 use super::driver::Connection;
 use super::error::GuardError;
 use super::guard::PostgresGuard;
@@ -37,9 +36,9 @@ pub struct RefusalRecord {
     pub operation: String,
     /// The resource's scope, if the refusal had one.
     pub scope: Option<String>,
-    /// The public reason's name.
+    /// The name of the stable reason, such as `EPOCH_SUPERSEDED`.
     pub reason: String,
-    /// In words.
+    /// A message for people.
     pub message: String,
     /// The certificate's holder, if it verified.
     pub holder: Option<String>,
@@ -54,7 +53,7 @@ pub struct RefusalRecord {
 }
 
 #[derive(Deserialize)]
-struct Advanced {
+struct AdvanceRow {
     raised: bool,
     incarnation: Incarnation,
     epoch: Epoch,
@@ -62,15 +61,8 @@ struct Advanced {
 }
 
 #[derive(Deserialize)]
-struct Flag {
+struct FlagRow {
     flag: bool,
-}
-
-async fn one<R: DeserializeOwned>(
-    call: Call,
-    connection: &mut impl Connection,
-) -> Result<R, GuardError> {
-    call.only(call.alone(connection).await?)
 }
 
 impl PostgresGuard {
@@ -87,10 +79,10 @@ impl PostgresGuard {
         certificate: &str,
     ) -> Result<Receipt, GuardError> {
         let select = "SELECT *, current_database() AS database FROM epoch_guard.advance($1, $2)";
-        let call = Call::new(&self.schema, "raise the fence", select)
+        let call = SqlCall::new(&self.schema, "raise the fence", select)
             .text(certificate)
             .text(scope.as_str());
-        match one::<Advanced>(call, connection).await {
+        match call.row::<AdvanceRow>(connection).await {
             Ok(advanced) => Ok(Receipt {
                 resource: advanced.database,
                 scope: scope.clone(),
@@ -98,7 +90,9 @@ impl PostgresGuard {
                 epoch: advanced.epoch,
                 raised: advanced.raised,
             }),
-            Err(error) => Err(self.kept(connection, error, Some(certificate)).await),
+            Err(error) => Err(self
+                .record_if_refused(connection, error, Some(certificate))
+                .await),
         }
     }
 
@@ -113,8 +107,8 @@ impl PostgresGuard {
         certificate: &str,
     ) -> Result<bool, GuardError> {
         let select = "SELECT epoch_guard.needs_bundles($1) AS flag";
-        let call = Call::new(&self.schema, "look up the key", select).text(certificate);
-        Ok(one::<Flag>(call, connection).await?.flag)
+        let call = SqlCall::new(&self.schema, "look up the key", select).text(certificate);
+        Ok(call.row::<FlagRow>(connection).await?.flag)
     }
 
     /// Imports a chain of bundles, the oldest first, and the operator's statements. The database
@@ -131,8 +125,8 @@ impl PostgresGuard {
         let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
         let chain = serde_json::json!({ "bundles": bundles, "statements": statements }).to_string();
         let select = "SELECT epoch_guard.import_bundles($1::jsonb) AS flag";
-        let call = Call::new(&self.schema, "import the bundles", select).text(chain.as_str());
-        Ok(one::<Flag>(call, connection).await?.flag)
+        let call = SqlCall::new(&self.schema, "import the bundles", select).text(chain.as_str());
+        Ok(call.row::<FlagRow>(connection).await?.flag)
     }
 
     /// The scope's fence and revision; `None` before its first certificate. To base a change on a
@@ -147,8 +141,8 @@ impl PostgresGuard {
     ) -> Result<Option<FenceRecord>, GuardError> {
         let select = "SELECT *, (extract(epoch FROM raised_at) * 1000)::bigint AS raised_at_ms
             FROM epoch_guard.fences WHERE scope = $1";
-        let call = Call::new(&self.schema, "read the fence", select).text(scope.as_str());
-        Ok(call.alone(connection).await?.pop())
+        let call = SqlCall::new(&self.schema, "read the fence", select).text(scope.as_str());
+        Ok(call.run(connection).await?.pop())
     }
 
     /// The latest refusals of one scope or of all, the newest first, at most `limit`.
@@ -164,9 +158,9 @@ impl PostgresGuard {
         let select = "SELECT *, (extract(epoch FROM at) * 1000)::bigint AS at_ms
             FROM epoch_guard.refusals WHERE $1 IS NULL OR scope = $1
             ORDER BY number DESC LIMIT $2::bigint";
-        let call = Call::new(&self.schema, "read the refusals", select)
+        let call = SqlCall::new(&self.schema, "read the refusals", select)
             .text(scope.map(Scope::as_str))
             .number(Some(limit));
-        call.alone(connection).await
+        call.run(connection).await
     }
 }

@@ -10,17 +10,17 @@ use super::driver::ServerError;
 
 /// An error of the SQLSTATE class `ZE`: the guard, or a protected table, refused.
 ///
-/// Holder, incarnation and epoch are known only of certificates that verified.
+/// Holder, incarnation and epoch are set only if the certificate verified.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, thiserror::Error)]
 #[error("refused ({reason}): {message}; {next_step}")]
 #[non_exhaustive]
 pub struct SqlRefusal {
-    /// Why.
+    /// The cause of the refusal.
     #[serde(deserialize_with = "reason")]
     pub reason: Reason,
     /// Which check failed, such as `unknown_key`.
     pub check: String,
-    /// What is wrong, in words.
+    /// A message for people.
     pub message: String,
     /// What the caller should do.
     pub next_step: String,
@@ -75,7 +75,7 @@ impl SqlRefusal {
     }
 
     /// Whether it belongs in the table of refusals. A wrong call or setup does not.
-    pub(super) fn is_kept(&self) -> bool {
+    pub(super) fn is_recordable(&self) -> bool {
         !matches!(
             self.reason,
             Reason::NotReady | Reason::InvalidArgument | Reason::TooLarge

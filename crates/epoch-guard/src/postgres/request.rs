@@ -1,17 +1,18 @@
-//! One guarded write, as the caller states it, and its answer.
+//! A guarded write and its result.
 
 use epoch_core::{Intent, Scope};
 
 /// One guarded write. The database verifies the certificate, by its own clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Write<'a> {
-    /// The resource's scope: from the resource's own mapping, never from the certificate.
+    /// The resource's scope. It must come from the resource's own mapping, never from the
+    /// certificate.
     pub scope: &'a Scope,
     /// The certificate's token. A write without one is refused, and recorded.
     pub certificate: Option<&'a str>,
-    /// The caller's action. Without one, a retry is a second effect.
+    /// The caller's intent. Without one, a retry writes a second time.
     pub intent: Option<&'a Intent>,
-    /// The revision the change is based on; none skips that check.
+    /// The revision that the write is based on. `None` skips that check.
     pub expected_revision: Option<u64>,
 }
 
@@ -21,8 +22,8 @@ pub struct Admitted {
     /// What the business write returned. `None` from `admit` for a new write, and in the replay of
     /// an intent whose transaction did not call `finish`.
     pub outcome: Option<Vec<u8>>,
-    /// The scope's revision after it: the number of writes admitted in the scope.
+    /// The scope's revision after the write: the number of writes admitted in the scope.
     pub revision: u64,
-    /// True when it took effect before: nothing is to be written this time.
+    /// True if the intent took effect before. The caller must not write again.
     pub replayed: bool,
 }

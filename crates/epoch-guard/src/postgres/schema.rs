@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// The schema's name in the SQL files. The word stands for nothing else there.
+/// The schema's name in the SQL files. They use this word for nothing else.
 const DEFAULT_SCHEMA: &str = "epoch_guard";
 /// PostgreSQL cuts longer names.
 const NAME_BYTES_MAX: usize = 63;

@@ -1,4 +1,4 @@
-//! One scope of one database as a barrier.
+//! A [`Barrier`] for one scope of one database.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,7 +9,7 @@ use rusqlite::Connection;
 use super::error::GuardError;
 use super::guard::SqliteGuard;
 
-/// A scope of a database whose fence can be raised before the first write.
+/// Raises the fence of one scope of a database before the first write.
 pub struct SqliteBarrier {
     guard: Arc<SqliteGuard>,
     connection: Mutex<Connection>,
@@ -18,7 +18,7 @@ pub struct SqliteBarrier {
 }
 
 impl SqliteBarrier {
-    /// A barrier on `connection`, which it keeps to itself; `resource` names it in receipts.
+    /// Creates a barrier that owns `connection`. `resource` is its name in receipts.
     #[must_use]
     pub fn new(
         guard: Arc<SqliteGuard>,
@@ -41,11 +41,9 @@ impl Barrier for SqliteBarrier {
     }
 
     fn advance(&self, certificate: &str, now_ms: u64) -> Result<Receipt, BarrierError> {
-        // A panic elsewhere leaves at most a transaction that its own drop has rolled back.
-        let mut connection = self
-            .connection
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        // Poisoning is harmless: a panic drops the open transaction, which rolls back.
+        let connection = self.connection.lock();
+        let mut connection = connection.unwrap_or_else(PoisonError::into_inner);
         let resource = self.resource.clone();
         match self
             .guard

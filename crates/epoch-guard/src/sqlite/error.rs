@@ -1,17 +1,17 @@
-//! What can go wrong in a guarded database.
+//! The guard's errors.
 
 use std::error::Error;
 
 use epoch_core::{Reason, Refusal};
 use rusqlite::ErrorCode;
 
-/// Why a guard did not do what it was asked.
+/// Why a guard operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GuardError {
-    /// Refused. The content is unchanged; the fence was raised if the certificate is above it.
+    /// The guard refused. The content is unchanged, but a higher certificate has raised the fence.
     #[error("refused ({}): {refusal}", refusal.reason())]
     Refused {
-        /// Why.
+        /// The cause of the refusal.
         refusal: Refusal,
         /// Whether the refusal was written to the table of refusals.
         recorded: bool,
@@ -21,29 +21,29 @@ pub enum GuardError {
         "the database is locked by another writer ({step}); nothing was changed; try again with the same intent id"
     )]
     Locked {
-        /// What was tried.
+        /// The operation that failed.
         step: &'static str,
     },
-    /// The guard's tables are not there.
+    /// The guard's tables are missing.
     #[error("the database has no guard tables; run SqliteGuard::install once")]
     NotInstalled,
-    /// The guard's tables are of a later version than this software.
+    /// The guard's tables have a later version than this software supports.
     #[error(
         "the guard tables are of version {found}, this software knows up to {known}; use a newer version"
     )]
     Version {
-        /// What the database says.
+        /// The version in the database.
         found: i64,
-        /// The highest this software knows.
+        /// The highest supported version.
         known: i64,
     },
-    /// The connection is already in a transaction, which the guard could not commit on its own.
+    /// The connection is already in a transaction, so the guard could not commit on its own.
     #[error(
         "the connection is in a transaction; end it and pass the writes to the guard as the closure"
     )]
     InTransaction,
-    /// The business write ended the guard's transaction (`COMMIT` or `ROLLBACK`). Its effect may
-    /// stand; its intent is not recorded.
+    /// The business write ended the guard's transaction with `COMMIT` or `ROLLBACK`. It may have
+    /// taken effect, and its intent is not recorded.
     #[error(
         "the business write ended the guard's transaction; leave BEGIN, COMMIT and ROLLBACK to the guard, and check what it wrote"
     )]
@@ -53,17 +53,17 @@ pub enum GuardError {
         "the outcome has {len} bytes, at most {max} are stored; return less; nothing was changed"
     )]
     OutcomeTooLarge {
-        /// What was returned, in bytes.
+        /// The outcome's length, in bytes.
         len: usize,
-        /// The setting, in bytes.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// No such table, or one that cannot be protected.
+    /// The table does not exist, or cannot be protected.
     #[error(
-        "the table {table:?} cannot be protected: it does not exist as an ordinary table of the caller's"
+        "the table {table:?} cannot be protected: it is not one of the application's ordinary tables"
     )]
     NotATable {
-        /// What was given.
+        /// The table's name.
         table: String,
     },
     /// A row of the guard's tables does not parse.
@@ -71,24 +71,24 @@ pub enum GuardError {
         "the table {table} holds a row that is not valid ({detail}); restore the database and reseed its fences"
     )]
     Corrupt {
-        /// Which table.
+        /// The table's name.
         table: &'static str,
-        /// What is wrong.
+        /// A description of the defect.
         detail: String,
     },
-    /// SQLite failed. When the step is `commit`, the outcome is unknown: ask again with the same
-    /// intent id.
+    /// SQLite failed. If the step is `commit`, the outcome is unknown: retry with the same intent
+    /// id.
     #[error("SQLite could not {step}; correct the cause and try again with the same intent id")]
     Sqlite {
-        /// What was tried.
+        /// The operation that failed.
         step: &'static str,
-        /// What SQLite says.
+        /// SQLite's error.
         source: rusqlite::Error,
     },
 }
 
 impl GuardError {
-    /// Turns an error of SQLite into one of the guard.
+    /// Converts SQLite's error in this step.
     pub(super) fn at(step: &'static str) -> impl FnOnce(rusqlite::Error) -> Self {
         move |source| match source.sqlite_error_code() {
             Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => Self::Locked { step },
@@ -96,7 +96,7 @@ impl GuardError {
         }
     }
 
-    /// The public reason.
+    /// The stable reason that the API reports for this error.
     #[must_use]
     pub fn reason(&self) -> Reason {
         match self {
@@ -113,7 +113,7 @@ impl GuardError {
         }
     }
 
-    /// The refusal, if that is what it is.
+    /// The refusal, if this error is one.
     #[must_use]
     pub fn refusal(&self) -> Option<&Refusal> {
         if let Self::Refused { refusal, .. } = self {
@@ -127,11 +127,11 @@ impl GuardError {
 /// Why a guarded write did not take place.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError<E: Error + 'static> {
-    /// The guard's word.
+    /// The guard refused or failed.
     #[error(transparent)]
     Guard(#[from] GuardError),
-    /// The business write failed. Everything was rolled back, the fence included: to keep older
-    /// holders out all the same, call [`SqliteGuard::advance`](super::SqliteGuard::advance).
+    /// The business write failed. Everything was rolled back, the fence included. To keep older
+    /// holders out anyway, call [`SqliteGuard::advance`](super::SqliteGuard::advance).
     #[error("the business write failed; everything was rolled back, the fence included")]
     Business(#[source] E),
 }

@@ -3,33 +3,39 @@
 use std::fmt::Display;
 
 use epoch_core::{Epoch, Fence, Grant, Holder, Position, Scope};
-use rusqlite::{Connection, OptionalExtension as _, Row, named_params};
+use rusqlite::{Connection, Row, named_params};
 
 use super::error::GuardError;
+use super::statement::{execute, query_row, stored_ms};
 use crate::sqlite_format as sql;
 
 /// A scope's row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct FenceRow {
+pub(super) struct FenceTableRow {
     pub(super) fence: Fence,
     /// How many writes were admitted.
     pub(super) revision: u64,
-    /// How many intents are kept.
+    /// How many intents are recorded.
     pub(super) intents: u64,
 }
 
-pub(super) fn read(connection: &Connection, scope: &Scope) -> Result<Option<FenceRow>, GuardError> {
-    let step = || GuardError::at("read the fence");
-    let mut statement = connection.prepare_cached(sql::READ_FENCE).map_err(step())?;
-    let raw = statement
-        .query_row([scope.as_str()], RawRow::read)
-        .optional()
-        .map_err(step())?;
-    raw.map(RawRow::parse).transpose()
+pub(super) fn read(
+    connection: &Connection,
+    scope: &Scope,
+) -> Result<Option<FenceTableRow>, GuardError> {
+    let (step, key) = ("read the fence", [scope.as_str()]);
+    let raw = query_row(
+        connection,
+        step,
+        sql::READ_FENCE,
+        key,
+        UnparsedFenceRow::read,
+    )?;
+    raw.map(UnparsedFenceRow::parse).transpose()
 }
 
 /// A row as it is stored, before its texts are parsed.
-struct RawRow {
+struct UnparsedFenceRow {
     incarnation: String,
     epoch: u64,
     position: Position,
@@ -39,7 +45,7 @@ struct RawRow {
     intents: u64,
 }
 
-impl RawRow {
+impl UnparsedFenceRow {
     fn read(row: &Row<'_>) -> rusqlite::Result<Self> {
         Ok(Self {
             incarnation: row.get(0)?,
@@ -58,7 +64,7 @@ impl RawRow {
         })
     }
 
-    fn parse(self) -> Result<FenceRow, GuardError> {
+    fn parse(self) -> Result<FenceTableRow, GuardError> {
         let grant = match (self.holder, self.grant_hash) {
             (Some(holder), Some(hash)) => Some(Grant {
                 holder: Holder::parse(&holder).map_err(corrupt)?,
@@ -73,7 +79,7 @@ impl RawRow {
             position: self.position,
             grant,
         };
-        Ok(FenceRow {
+        Ok(FenceTableRow {
             fence,
             revision: self.revision,
             intents: self.intents,
@@ -88,62 +94,40 @@ fn corrupt(detail: impl Display) -> GuardError {
     }
 }
 
-/// Raises the fence; the caller's decision has found it to be above.
+/// Stores `fence`. The caller has checked that it is higher.
 pub(super) fn raise(
     connection: &Connection,
     scope: &Scope,
     fence: &Fence,
     now_ms: u64,
 ) -> Result<(), GuardError> {
-    let step = || GuardError::at("raise the fence");
-    let Position {
-        group,
-        term,
-        leader,
-        index,
-        offset,
-    } = fence.position;
-    let mut statement = connection
-        .prepare_cached(sql::RAISE_FENCE)
-        .map_err(step())?;
-    statement
-        .execute(named_params! {
-            ":scope": scope.as_str(),
-            ":incarnation": fence.incarnation.to_string(),
-            ":epoch": fence.epoch.get(),
-            ":group": group,
-            ":term": term,
-            ":leader": leader,
-            ":index": index,
-            ":offset": offset,
-            ":holder": fence.grant.as_ref().map(|grant| grant.holder.as_str()),
-            ":grant": fence.grant.as_ref().map(|grant| grant.hash.to_string()),
-            ":now": stored_ms(now_ms),
-        })
-        .map_err(step())?;
-    Ok(())
+    let params = named_params! {
+        ":scope": scope.as_str(),
+        ":incarnation": fence.incarnation.to_string(),
+        ":epoch": fence.epoch.get(),
+        ":group": fence.position.group,
+        ":term": fence.position.term,
+        ":leader": fence.position.leader,
+        ":index": fence.position.index,
+        ":offset": fence.position.offset,
+        ":holder": fence.grant.as_ref().map(|grant| grant.holder.as_str()),
+        ":grant": fence.grant.as_ref().map(|grant| grant.hash.to_string()),
+        ":now": stored_ms(now_ms),
+    };
+    execute(connection, "raise the fence", sql::RAISE_FENCE, params).map(drop)
 }
 
-/// Notes an admitted write and how many intents are kept now.
-pub(super) fn note_write(
+/// Stores the revision and the number of recorded intents after an admitted write.
+pub(super) fn update_counts(
     connection: &Connection,
     scope: &Scope,
     revision: u64,
     intents: u64,
 ) -> Result<(), GuardError> {
-    let step = || GuardError::at("raise the revision");
-    let mut statement = connection.prepare_cached(sql::NOTE_WRITE).map_err(step())?;
-    statement
-        .execute(named_params! {
-            ":scope": scope.as_str(),
-            ":revision": revision,
-            ":intents": intents,
-        })
-        .map_err(step())?;
-    Ok(())
-}
-
-/// A time as SQLite can store it: one beyond the year 292,000,000 is as good as that.
-pub(super) fn stored_ms(now_ms: u64) -> i64 {
-    i64::try_from(now_ms).unwrap_or(i64::MAX)
+    let params = named_params! {
+        ":scope": scope.as_str(),
+        ":revision": revision,
+        ":intents": intents,
+    };
+    execute(connection, "raise the revision", sql::NOTE_WRITE, params).map(drop)
 }

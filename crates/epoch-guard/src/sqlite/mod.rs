@@ -1,23 +1,23 @@
 //! The guard for SQLite: fence, intents and business write in one `BEGIN IMMEDIATE` transaction.
 //!
-//! Once a database has seen an (incarnation, epoch) of a scope, no write below it goes through
-//! [`SqliteGuard::write`], whatever the order in which old and new holder arrive.
+//! Once a database has seen an (incarnation, epoch) of a scope, [`SqliteGuard::write`] admits
+//! nothing below it, in whichever order the old and the new holder arrive.
 //!
-//! The guard runs in the writer's process: it stops mistakes, not malice. Who can open the file
-//! can change everything in it. A database restored from its own backup, or one that loses
-//! acknowledged transactions (`PRAGMA synchronous` below `FULL` and a power cut), loses its fence
-//! with them.
+//! The guard runs in the writer's process, so it stops mistakes but not attackers: anyone who can
+//! open the file can change all of it. The fence is rolled back with the database, by a restore
+//! from backup or by a power cut with `PRAGMA synchronous` below `FULL`.
 
 mod barrier;
 mod error;
 mod fence;
 mod guard;
-mod ledger;
+mod intents;
 mod protect;
 mod refusals;
 mod request;
 mod schema;
 mod settings;
+mod statement;
 
 #[cfg(test)]
 mod tests;

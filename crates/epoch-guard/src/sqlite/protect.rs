@@ -1,27 +1,26 @@
-//! Refusing changes to a table outside of the guard.
+//! Triggers that refuse changes to a table outside of the guard.
 
-use rusqlite::{Connection, OptionalExtension as _};
+use rusqlite::Connection;
 
 use super::error::GuardError;
 use super::schema;
+use super::statement::{execute, query_row};
 use crate::sqlite_format as sql;
 
-/// Adds triggers to `table` that look for the admission row, which only an admitted write has.
+/// Adds triggers to `table` that require the admission row. That row exists only during an admitted
+/// write.
 pub(super) fn protect(connection: &Connection, table: &str) -> Result<(), GuardError> {
-    let step = || GuardError::at("protect the table");
-    let transaction = schema::begin(connection)?;
-    schema::check(&transaction)?;
-    let name: Option<String> = transaction
-        .query_row(sql::FIND_TABLE, [table], |row| row.get(0))
-        .optional()
-        .map_err(step())?;
+    let step = "protect the table";
+    let transaction = schema::begin_checked(connection)?;
+    let read = |row: &rusqlite::Row<'_>| row.get::<_, String>(0);
+    let name = query_row(&transaction, step, sql::FIND_TABLE, [table], read)?;
     let name = name.ok_or_else(|| GuardError::NotATable {
         table: table.to_owned(),
     })?;
     let table = quoted(&name);
     for change in ["INSERT", "UPDATE", "DELETE"] {
         let trigger = quoted(&format!("epoch_protect_{}_{name}", change.to_lowercase()));
-        // Piece by piece, since the names may contain braces themselves.
+        // Substitutes in one pass, because the names may contain braces.
         let pieces = sql::PROTECT.split(['{', '}']).map(|piece| match piece {
             "trigger" => &trigger,
             "change" => change,
@@ -29,7 +28,7 @@ pub(super) fn protect(connection: &Connection, table: &str) -> Result<(), GuardE
             text => text,
         });
         let create: String = pieces.collect();
-        transaction.execute_batch(&create).map_err(step())?;
+        execute(&transaction, step, &create, [])?;
     }
     schema::commit(transaction)
 }
@@ -39,24 +38,14 @@ fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Opens protected tables to the rest of this transaction.
+/// Allows the rest of this transaction to change protected tables.
 pub(super) fn open(connection: &Connection, scope: &str) -> Result<(), GuardError> {
-    let step = || GuardError::at("open the protected tables");
-    connection
-        .prepare_cached(sql::OPEN_TABLES)
-        .map_err(step())?
-        .execute([scope])
-        .map_err(step())?;
-    Ok(())
+    let step = "open the protected tables";
+    execute(connection, step, sql::OPEN_TABLES, [scope]).map(drop)
 }
 
-/// Closes them again, before the commit.
+/// Protects the tables again. It must run before the commit.
 pub(super) fn close(connection: &Connection) -> Result<(), GuardError> {
-    let step = || GuardError::at("close the protected tables");
-    connection
-        .prepare_cached(sql::CLOSE_TABLES)
-        .map_err(step())?
-        .execute([])
-        .map_err(step())?;
-    Ok(())
+    let step = "close the protected tables";
+    execute(connection, step, sql::CLOSE_TABLES, []).map(drop)
 }

@@ -1,14 +1,14 @@
-//! The table of refusals, for the post-mortem: who, which epoch, why, when.
+//! The table of refusals, for post-mortems.
 
 use epoch_core::{Certificate, IntentId, Refusal, Scope};
 use rusqlite::{Connection, Row, named_params};
 
 use super::error::GuardError;
-use super::fence::stored_ms;
 use super::schema;
+use super::statement::{execute, stored_ms};
 use crate::sqlite_format as sql;
 
-/// One refusal. Holder, incarnation and epoch are known only of certificates that verified.
+/// A recorded refusal. Holder, incarnation and epoch are set only if the certificate verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusalRecord {
     /// When, in milliseconds since 1970, by the caller's clock.
@@ -17,11 +17,11 @@ pub struct RefusalRecord {
     pub operation: String,
     /// The resource's scope.
     pub scope: String,
-    /// The public reason's name.
+    /// The name of the stable reason, such as `EPOCH_SUPERSEDED`.
     pub reason: String,
-    /// In words.
+    /// A message for people.
     pub message: String,
-    /// Who.
+    /// The certificate's holder.
     pub holder: Option<String>,
     /// The certificate's incarnation.
     pub incarnation: Option<String>,
@@ -31,47 +31,38 @@ pub struct RefusalRecord {
     pub intent: Option<String>,
 }
 
-/// What was being tried when it was refused.
+/// The parts of a write or a barrier that are recorded if it is refused.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Refused<'a> {
+pub(super) struct AuditedRequest<'a> {
     pub(super) operation: &'static str,
     pub(super) scope: &'a Scope,
-    pub(super) certificate: Option<&'a Certificate>,
     pub(super) intent: Option<&'a IntentId>,
     pub(super) now_ms: u64,
 }
 
-/// Writes a refusal down in a transaction of its own, and forgets the oldest beyond `kept_max`.
+/// Records a refusal in its own transaction, and keeps only the latest `kept_max`.
 pub(super) fn record(
     connection: &Connection,
-    refused: &Refused<'_>,
+    request: &AuditedRequest<'_>,
+    certificate: Option<&Certificate>,
     refusal: &Refusal,
     kept_max: u64,
 ) -> Result<(), GuardError> {
-    let step = || GuardError::at("record the refusal");
-    let transaction = schema::begin(connection)?;
-    schema::check(&transaction)?;
-    let certificate = refused.certificate;
-    transaction
-        .prepare_cached(sql::RECORD_REFUSAL)
-        .map_err(step())?
-        .execute(named_params! {
-            ":at": stored_ms(refused.now_ms),
-            ":operation": refused.operation,
-            ":scope": refused.scope.as_str(),
-            ":reason": refusal.reason().as_str(),
-            ":message": refusal.to_string(),
-            ":holder": certificate.and_then(|c| c.grant()).map(|grant| grant.holder.as_str()),
-            ":incarnation": certificate.map(|c| c.incarnation().to_string()),
-            ":epoch": certificate.map(|c| c.epoch().get()),
-            ":intent": refused.intent.map(IntentId::as_str),
-        })
-        .map_err(step())?;
-    transaction
-        .prepare_cached(sql::PRUNE_REFUSALS)
-        .map_err(step())?
-        .execute([kept_max])
-        .map_err(step())?;
+    let step = "record the refusal";
+    let transaction = schema::begin_checked(connection)?;
+    let params = named_params! {
+        ":at": stored_ms(request.now_ms),
+        ":operation": request.operation,
+        ":scope": request.scope.as_str(),
+        ":reason": refusal.reason().as_str(),
+        ":message": refusal.to_string(),
+        ":holder": certificate.and_then(|c| c.grant()).map(|grant| grant.holder.as_str()),
+        ":incarnation": certificate.map(|c| c.incarnation().to_string()),
+        ":epoch": certificate.map(|c| c.epoch().get()),
+        ":intent": request.intent.map(IntentId::as_str),
+    };
+    execute(&transaction, step, sql::RECORD_REFUSAL, params)?;
+    execute(&transaction, step, sql::PRUNE_REFUSALS, [kept_max])?;
     schema::commit(transaction)
 }
 

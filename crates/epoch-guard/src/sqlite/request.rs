@@ -1,15 +1,15 @@
-//! One guarded write, as the caller states it, and its answer.
+//! A guarded write and its result.
 
 use epoch_core::{Certificate, Intent, Scope};
 
-/// What the caller presents as proof of its grant.
+/// The caller's certificate, in one of its forms.
 #[derive(Debug, Clone, Copy)]
 pub enum Presented<'a> {
-    /// Nothing: always refused, and recorded.
+    /// No certificate. The write is refused, and the refusal recorded.
     Nothing,
     /// A token, to be verified at the time of the write.
     Token(&'a str),
-    /// A certificate verified before. Its expiry is not looked at again.
+    /// A certificate that the caller has already verified. Its expiry is not checked again.
     Verified(&'a Certificate),
 }
 
@@ -34,13 +34,14 @@ impl<'a> From<Option<&'a str>> for Presented<'a> {
 /// One guarded write.
 #[derive(Debug, Clone, Copy)]
 pub struct Write<'a> {
-    /// The resource's scope: from the resource's own mapping, never from the certificate.
+    /// The resource's scope. It must come from the resource's own mapping, never from the
+    /// certificate.
     pub scope: &'a Scope,
-    /// The proof.
+    /// The caller's certificate.
     pub certificate: Presented<'a>,
-    /// The caller's action. Without one, a retry is a second effect.
+    /// The caller's intent. Without one, a retry writes a second time.
     pub intent: Option<&'a Intent>,
-    /// The revision the change is based on; none skips that check.
+    /// The revision that the write is based on. `None` skips that check.
     pub expected_revision: Option<u64>,
     /// The time, in milliseconds since 1970.
     pub now_ms: u64,
@@ -51,8 +52,8 @@ pub struct Write<'a> {
 pub struct Admitted {
     /// What the business write returned.
     pub outcome: Vec<u8>,
-    /// The scope's revision after it: the number of writes admitted in the scope.
+    /// The scope's revision after the write: the number of writes admitted in the scope.
     pub revision: u64,
-    /// True when it took effect before: nothing was done this time.
+    /// True if the intent took effect before, so nothing was written this time.
     pub replayed: bool,
 }

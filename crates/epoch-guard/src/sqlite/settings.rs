@@ -1,28 +1,26 @@
 //! The bounds of a SQLite guard.
 
-use std::time::Duration;
-
 pub use crate::sqlite_format::{
     INTENT_AGE_MS_MAX, INTENTS_PER_SCOPE_MAX, OUTCOME_BYTES_MAX, REFUSALS_MAX,
 };
 
-/// How long a busy database is waited for by default, in milliseconds.
+/// How long to wait for a busy database by default, in milliseconds.
 pub const BUSY_TIMEOUT_MS: u32 = 5_000;
 
 /// The bounds of a guard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SqliteSettings {
-    /// An intent older than this may be forgotten, in milliseconds: a retry after that is a new
-    /// action. Let it be longer than any caller retries.
+    /// An intent may be deleted after this many milliseconds. A retry then counts as a new action,
+    /// so choose a longer time than any caller retries.
     pub intent_age_ms_max: u64,
-    /// Most intents kept per scope; beyond it the oldest are forgotten. At least 1.
+    /// Most intents kept per scope, at least 1. The oldest are deleted first.
     pub intents_per_scope_max: u64,
     /// Longest outcome a write may return, in bytes: it is stored for replays.
     pub outcome_bytes_max: usize,
-    /// Most refusals kept; beyond it the oldest are forgotten.
+    /// Most refusals kept. The oldest are deleted first.
     pub refusals_max: u64,
-    /// How long to wait for another writer of the database, in milliseconds. Set on each
-    /// connection the guard is given.
+    /// How long to wait for another writer, in milliseconds. The guard sets it on each connection
+    /// that it is given.
     pub busy_timeout_ms: u32,
 }
 
@@ -35,11 +33,5 @@ impl Default for SqliteSettings {
             refusals_max: REFUSALS_MAX,
             busy_timeout_ms: BUSY_TIMEOUT_MS,
         }
-    }
-}
-
-impl SqliteSettings {
-    pub(super) fn busy_timeout(&self) -> Duration {
-        Duration::from_millis(self.busy_timeout_ms.into())
     }
 }

@@ -1,111 +1,55 @@
-//! What is kept is bounded, and so is the work of keeping it so.
+//! The limits on recorded refusals and intents, and on the work of enforcing them.
 
-use super::super::{SqliteGuard, Write};
 use super::*;
 
-fn count(connection: &Connection, table: &str) -> u64 {
-    connection
-        .query_row(&format!("SELECT count(*) FROM {table}"), [], |row| {
-            row.get(0)
-        })
-        .unwrap()
+/// Returns whether the write was a replay.
+fn write_at(db: &mut TestDatabase, id: &str, now_ms: u64) -> bool {
+    let write = TestWrite::new(42, id).with(|write| write.now_ms = now_ms);
+    db.send(&write).unwrap().replayed
 }
 
-fn write_at(bench: &Bench, connection: &mut Connection, id: &str, now_ms: u64) -> bool {
-    let (scope, intent, certificate) = (scope(), intent(id), certificate(&fence(42, "writer")));
-    let write = Write {
-        scope: &scope,
-        certificate: Presented::Verified(&certificate),
-        intent: Some(&intent),
-        expected_revision: None,
-        now_ms,
-    };
-    let admitted = bench
-        .guard
-        .write(connection, &write, |transaction| {
-            note(transaction, &scope, 42)
-        })
-        .unwrap();
-    admitted.replayed
+/// The number of recorded intents, which must match the count in the fence row.
+fn intents(db: &TestDatabase) -> u64 {
+    let rows = db.numbers("SELECT count(*) FROM epoch_intent");
+    assert_eq!(db.numbers("SELECT intents FROM epoch_fence"), rows);
+    rows[0]
 }
 
 #[test]
-fn refusals_are_bounded_and_the_latest_stay() {
-    let bench = Bench::with(SqliteSettings {
-        refusals_max: 5,
-        ..Default::default()
-    });
-    let mut connection = bench.open();
+fn only_the_latest_refusals_are_kept() {
+    let mut db = TestDatabase::with(|settings| settings.refusals_max = 5);
     for now_ms in 0..12 {
-        let refused = bench
-            .guard
-            .advance(&mut connection, &scope(), "garbage", now_ms);
-        assert!(refused.is_err());
+        refusal(db.send(&TestWrite::new(42, "").with(|write| write.now_ms = now_ms)));
     }
-    let times: Vec<u64> = SqliteGuard::refusals(&connection, 100)
-        .unwrap()
-        .iter()
-        .map(|r| r.at_ms)
-        .collect();
-    assert_eq!(times, [11, 10, 9, 8, 7]);
+    let kept = SqliteGuard::refusals(&db.connection, 100).unwrap();
+    assert!(kept.iter().map(|record| record.at_ms).eq((7..12).rev()));
 }
 
 #[test]
-fn intents_are_bounded_per_scope_and_the_latest_stay() {
-    let bench = Bench::with(SqliteSettings {
-        intents_per_scope_max: 3,
-        ..Default::default()
-    });
-    let mut connection = bench.open();
+fn only_the_latest_intents_of_a_scope_are_kept() {
+    let mut db = TestDatabase::with(|settings| settings.intents_per_scope_max = 3);
     for id in ["a", "b", "c", "d", "e"] {
-        assert!(!write_at(&bench, &mut connection, id, NOW_MS));
+        assert!(!write_at(&mut db, id, NOW_MS));
     }
-    assert_eq!(count(&connection, "epoch_intent"), 3);
-    for (id, replayed) in [("e", true), ("d", true), ("c", true), ("b", false)] {
-        assert_eq!(
-            write_at(&bench, &mut connection, id, NOW_MS),
-            replayed,
-            "{id}"
-        );
-    }
+    assert_eq!(intents(&db), 3);
+    let replayed = ["e", "d", "c", "b"].map(|id| write_at(&mut db, id, NOW_MS));
+    assert_eq!(replayed, [true, true, true, false]);
 }
 
 #[test]
-fn intents_are_forgotten_with_age() {
-    let bench = Bench::new();
-    let mut connection = bench.open();
-    write_at(&bench, &mut connection, "a", NOW_MS);
-    write_at(&bench, &mut connection, "b", NOW_MS + 1);
-    let later = NOW_MS + bench_age() + 1;
-    assert!(!write_at(&bench, &mut connection, "c", later));
-    assert_eq!(count(&connection, "epoch_intent"), 2);
-    assert!(write_at(&bench, &mut connection, "b", later));
-    assert!(!write_at(&bench, &mut connection, "a", later));
-}
-
-fn bench_age() -> u64 {
-    SqliteSettings::default().intent_age_ms_max
-}
-
-/// 100 rows are too old at once; each write forgets at most 64 of them.
-#[test]
-fn forgetting_is_bounded_work() {
-    let bench = Bench::new();
-    let mut connection = bench.open();
+fn old_intents_are_deleted_at_most_64_in_one_write() {
+    let mut db = TestDatabase::new();
     for number in 0..100 {
-        write_at(&bench, &mut connection, &format!("old {number}"), NOW_MS);
+        write_at(&mut db, &format!("old {number}"), NOW_MS);
     }
-    let later = NOW_MS + bench_age() + 1;
-    write_at(&bench, &mut connection, "new", later);
-    assert_eq!(count(&connection, "epoch_intent"), 100 + 1 - 64);
-    write_at(&bench, &mut connection, "newer", later);
-    assert_eq!(count(&connection, "epoch_intent"), 2);
-    let sql = "SELECT intents FROM epoch_fence";
-    let noted: u64 = connection.query_row(sql, [], |row| row.get(0)).unwrap();
-    assert_eq!(
-        noted, 2,
-        "the count kept in the fence row is the number of rows"
-    );
+    write_at(&mut db, "just young enough", NOW_MS + 1);
+    let later_ms = NOW_MS + INTENT_AGE_MS_MAX + 1;
+    write_at(&mut db, "new", later_ms);
+    assert_eq!(intents(&db), 102 - 64);
+    write_at(&mut db, "newer", later_ms);
+    assert_eq!(intents(&db), 3);
+    assert!(write_at(&mut db, "just young enough", later_ms));
+    assert!(!write_at(&mut db, "old 99", later_ms));
 }
 
 #[test]

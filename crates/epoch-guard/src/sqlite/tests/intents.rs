@@ -1,251 +1,105 @@
-//! Intents, revisions, and writes that fail.
+//! Intents, revisions, and business writes that fail.
 
-use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use epoch_core::{PayloadDigest, Reason};
-
-use super::super::{GuardError, SqliteGuard, Write};
 use super::*;
 
-/// Everything a failed write must leave as it was.
-fn picture(connection: &Connection) -> Vec<i64> {
-    ["note", "epoch_fence", "epoch_intent", "epoch_admission"]
-        .iter()
-        .map(|table| {
-            let sql = format!("SELECT count(*) FROM {table}");
-            connection.query_row(&sql, [], |row| row.get(0)).unwrap()
-        })
-        .chain([SqliteGuard::revision(connection, &scope())
-            .unwrap()
-            .try_into()
-            .unwrap()])
-        .collect()
+/// Everything that a failed write must leave unchanged.
+fn contents(db: &TestDatabase) -> (Option<Fence>, Vec<u64>) {
+    let counts = "SELECT count(*) FROM note UNION ALL SELECT count(*) FROM epoch_intent
+        UNION ALL SELECT count(*) FROM epoch_admission UNION ALL SELECT revision FROM epoch_fence";
+    (db.fence(), db.numbers(counts))
 }
 
 #[test]
-fn the_same_intent_again_gives_the_stored_outcome_and_no_second_effect() {
-    let bench = Bench::new();
-    let mut connection = bench.open();
-    let first = bench.write(&mut connection, 42, "a").unwrap();
-    assert_eq!(
-        (first.outcome.as_slice(), first.revision, first.replayed),
-        (&b"1"[..], 1, false)
-    );
-    bench.write(&mut connection, 42, "b").unwrap();
-    // Also by the next holder, and although the revision it expected has moved on.
-    let next = token(&fence(43, "writer"));
-    for expected in [None, Some(0)] {
-        let again = bench
-            .write_as(&mut connection, &next, Some(&intent("a")), expected)
-            .unwrap();
-        assert_eq!(
-            (again.outcome.as_slice(), again.revision, again.replayed),
-            (&b"1"[..], 1, true)
-        );
+fn a_recorded_intent_is_replayed_bound_to_its_payload_and_reported_to_a_late_writer() {
+    let mut db = TestDatabase::new();
+    let mut first = db.write(42, "a").unwrap();
+    assert!(first.outcome == b"1" && first.revision == 1 && !first.replayed);
+    db.write(42, "b").unwrap();
+    first.replayed = true;
+    assert_eq!(db.write(43, "a").unwrap(), first);
+    let mut changed = TestWrite::new(43, "a");
+    changed.intent.as_mut().unwrap().payload = PayloadDigest::of(b"other");
+    assert_eq!(refusal(db.send(&changed)), Reason::IntentReused);
+    for (id, expected) in [("a", "took effect before"), ("other", "is not recorded")] {
+        let late = guard_error(db.write(42, id)).to_string();
+        assert!(late.contains(expected), "{late}");
     }
-    assert_eq!(epochs_written(&connection, &scope()), [42, 42]);
+    assert_eq!(db.notes(), [42, 42]);
 }
 
 #[test]
-fn the_same_intent_with_another_payload_is_refused() {
-    let bench = Bench::new();
-    let mut connection = bench.open();
-    bench.write(&mut connection, 42, "a").unwrap();
-    let other = Intent {
-        payload: PayloadDigest::of(b"other"),
-        ..intent("a")
+fn each_scope_has_its_own_fence_intents_and_revision() {
+    let mut db = TestDatabase::new();
+    db.write(42, "a").unwrap();
+    let other = |id, revision| {
+        let write = TestWrite::new(7, id).in_scope("reports/Research-note");
+        write.with(|write| write.expected_revision = Some(revision))
     };
-    let verdict = bench.write_as(
-        &mut connection,
-        &token(&fence(42, "writer")),
-        Some(&other),
-        None,
-    );
-    assert_eq!(reason(&verdict), Some(Reason::IntentReused));
-    assert_eq!(epochs_written(&connection, &scope()), [42]);
+    let revision = |db: &TestDatabase| SqliteGuard::revision(&db.connection, &other("", 0).scope);
+    assert_eq!(revision(&db).unwrap(), 0);
+    assert!(!db.send(&other("a", 0)).unwrap().replayed);
+    assert_eq!(refusal(db.send(&other("", 0))), Reason::RevisionMismatch);
+    assert_eq!(db.send(&other("", 1)).unwrap().revision, 2);
+    assert_eq!(revision(&db).unwrap(), 2);
 }
 
 #[test]
-fn intents_and_revisions_of_one_scope_are_not_those_of_another() {
-    let bench = Bench::new();
-    let mut connection = bench.open();
-    bench.write(&mut connection, 42, "a").unwrap();
-    let other = Scope::parse("reports/Research-note").unwrap();
-    let token = token_in(&other, &fence(7, "writer"));
-    let write = Write {
-        scope: &other,
-        certificate: token.as_str().into(),
-        intent: Some(&intent("a")),
-        expected_revision: Some(0),
-        now_ms: NOW_MS,
+fn an_error_a_panic_and_an_oversized_outcome_roll_back_everything() {
+    let mut db = TestDatabase::with(|settings| settings.outcome_bytes_max = 8);
+    db.write(41, "a").unwrap();
+    let (before, write) = (contents(&db), TestWrite::new(42, "b"));
+    let mut note_then = |end: fn() -> rusqlite::Result<Vec<u8>>| {
+        let business = |tx: &Transaction<'_>| write.add_note(tx).and_then(|_| end());
+        let result = catch_unwind(AssertUnwindSafe(|| db.run(&write, business)));
+        assert_eq!(contents(&db), before);
+        result.ok()
     };
-    let admitted = bench.guard.write(&mut connection, &write, |transaction| {
-        note(transaction, &other, 7)
-    });
-    assert!(!admitted.unwrap().replayed);
-    assert_eq!(SqliteGuard::revision(&connection, &other).unwrap(), 1);
+    let failed = note_then(|| Err(rusqlite::Error::InvalidQuery));
+    assert!(matches!(failed, Some(Err(WriteError::Business(_)))));
+    assert!(note_then(|| panic!("the business write panics")).is_none());
+    let long = guard_error(note_then(|| Ok(vec![0; 9])).unwrap());
+    assert!(matches!(long, GuardError::OutcomeTooLarge { len: 9, .. }));
+    assert!(!db.send(&write).unwrap().replayed);
 }
 
+/// Copies the files in the middle of a transaction whose pages have spilled to disk, as a killed
+/// process would leave them, and opens the copy.
 #[test]
-fn only_the_write_at_the_expected_revision_is_admitted() {
-    let bench = Bench::new();
-    let mut connection = bench.open();
-    let token = token(&fence(42, "writer"));
-    assert_eq!(SqliteGuard::revision(&connection, &scope()).unwrap(), 0);
-    let first = bench
-        .write_as(&mut connection, &token, None, Some(0))
-        .unwrap();
-    assert_eq!(first.revision, 1);
-    let stale = bench.write_as(&mut connection, &token, None, Some(0));
-    assert_eq!(reason(&stale), Some(Reason::RevisionMismatch));
-    assert_eq!(
-        bench
-            .write_as(&mut connection, &token, None, Some(1))
-            .unwrap()
-            .revision,
-        2
-    );
-}
-
-#[test]
-fn a_failed_business_write_leaves_nothing_not_even_the_fence() {
-    let bench = Bench::new();
-    let mut connection = bench.open();
-    bench.write(&mut connection, 41, "a").unwrap();
-    let before = picture(&connection);
-    let (scope, token, intent) = (scope(), token(&fence(42, "writer")), intent("b"));
-    let write = Write {
-        scope: &scope,
-        certificate: token.as_str().into(),
-        intent: Some(&intent),
-        expected_revision: None,
-        now_ms: NOW_MS,
-    };
-    let failed = bench.guard.write(&mut connection, &write, |transaction| {
-        note(transaction, &scope, 42)?;
-        transaction
-            .execute("INSERT INTO no_such_table VALUES (1)", [])
-            .map(|_rows| Vec::new())
-    });
-    assert!(matches!(failed, Err(WriteError::Business(_))));
-    assert_eq!(picture(&connection), before);
-    let panicked = catch_unwind(AssertUnwindSafe(|| {
-        bench.guard.write(
-            &mut connection,
-            &write,
-            |transaction| -> rusqlite::Result<Vec<u8>> {
-                note(transaction, &scope, 42)?;
-                panic!("the business write panics")
-            },
-        )
-    }));
-    assert!(panicked.is_err());
-    assert_eq!(picture(&connection), before);
-    let fence = SqliteGuard::fence(&connection, &scope).unwrap().unwrap();
-    assert_eq!(fence.epoch.get(), 41);
-    assert!(bench.write(&mut connection, 42, "b").is_ok());
-}
-
-/// What a killed process leaves: the files as they are in the middle of the transaction, changed
-/// pages spilled, recovered by whoever opens them next.
-#[test]
-fn a_crash_in_the_middle_leaves_nothing() {
+fn a_crash_during_the_write_leaves_nothing() {
     for mode in ["DELETE", "WAL"] {
-        let bench = Bench::new();
-        let mut connection = bench.open();
-        connection
-            .pragma_update(None, "journal_mode", mode)
-            .unwrap();
-        bench.write(&mut connection, 41, "a").unwrap();
-        let before = picture(&connection);
-        connection.pragma_update(None, "cache_size", 1).unwrap();
-        let (scope, token, intent) = (scope(), token(&fence(42, "writer")), intent("b"));
-        let write = Write {
-            scope: &scope,
-            certificate: token.as_str().into(),
-            intent: Some(&intent),
-            expected_revision: None,
-            now_ms: NOW_MS,
-        };
-        let crashed = tempfile::tempdir().unwrap();
-        let spilled = Cell::new(false);
-        let admitted = bench.guard.write(&mut connection, &write, |transaction| {
+        let mut db = TestDatabase::new();
+        db.sql(&format!("PRAGMA journal_mode={mode}; PRAGMA cache_size=1"));
+        db.write(41, "a").unwrap();
+        let (before, write) = (contents(&db), TestWrite::new(42, "b"));
+        let (folder, crashed) = (Arc::clone(&db.folder), tempfile::tempdir().unwrap());
+        let mut copied_bytes = 0;
+        let admitted = db.run(&write, |transaction| {
             for _ in 0..1000 {
-                note(transaction, &scope, 42)?;
+                write.add_note(transaction)?;
             }
             for name in ["content.db", "content.db-journal", "content.db-wal"] {
-                let from = bench.folder.path().join(name);
-                if from.exists() {
-                    std::fs::copy(from, crashed.path().join(name)).unwrap();
-                }
+                let copied = std::fs::copy(folder.path().join(name), crashed.path().join(name));
+                copied_bytes += copied.unwrap_or(0);
             }
-            let bytes: u64 = std::fs::read_dir(crashed.path())
-                .unwrap()
-                .map(|entry| entry.unwrap().metadata().unwrap().len())
-                .sum();
-            spilled.set(bytes > 40_000);
-            Ok::<_, rusqlite::Error>(Vec::new())
+            Ok(Vec::new())
         });
-        assert!(admitted.is_ok() && spilled.get(), "{mode}");
-        assert_ne!(picture(&connection), before);
-        let recovered = open(&crashed.path().join("content.db"));
-        assert_eq!(picture(&recovered), before, "{mode}");
-        let fence = SqliteGuard::fence(&recovered, &scope).unwrap().unwrap();
-        assert_eq!(fence.epoch.get(), 41, "{mode}");
+        assert!(admitted.is_ok() && copied_bytes > 40_000, "{mode}");
+        assert_ne!(contents(&db), before);
+        db.connection = open(crashed.path());
+        assert_eq!(contents(&db), before, "{mode}");
     }
 }
 
 #[test]
-fn an_outcome_too_long_to_be_stored_rolls_everything_back() {
-    let bench = Bench::with(SqliteSettings {
-        outcome_bytes_max: 8,
-        ..Default::default()
-    });
-    let mut connection = bench.open();
-    let before = picture(&connection);
-    let (scope, token) = (scope(), token(&fence(42, "writer")));
-    let write = Write {
-        scope: &scope,
-        certificate: token.as_str().into(),
-        intent: None,
-        expected_revision: None,
-        now_ms: NOW_MS,
-    };
-    let long = bench.guard.write(&mut connection, &write, |transaction| {
-        note(transaction, &scope, 42).map(|_number| vec![0; 9])
-    });
-    let Err(WriteError::Guard(error)) = long else {
-        panic!()
-    };
-    assert!(matches!(
-        error,
-        GuardError::OutcomeTooLarge { len: 9, max: 8 }
-    ));
-    assert_eq!(picture(&connection), before);
-}
-
-#[test]
-fn a_business_write_that_ends_the_transaction_is_reported_and_opens_nothing() {
-    let bench = Bench::new();
-    let mut connection = bench.open();
-    let (scope, token) = (scope(), token(&fence(42, "writer")));
-    let write = Write {
-        scope: &scope,
-        certificate: token.as_str().into(),
-        intent: None,
-        expected_revision: None,
-        now_ms: NOW_MS,
-    };
+fn a_business_write_that_ends_the_transaction_is_reported_and_leaves_tables_protected() {
+    let mut db = TestDatabase::new();
     for sql in ["COMMIT", "ROLLBACK"] {
-        let ended = bench.guard.write(&mut connection, &write, |transaction| {
-            transaction.execute_batch(sql).map(|()| Vec::new())
-        });
-        assert!(
-            matches!(ended, Err(WriteError::Guard(GuardError::TransactionEnded))),
-            "{sql}"
-        );
-        let raw = connection.execute("INSERT INTO note (text) VALUES ('raw')", []);
-        assert!(raw.is_err(), "{sql}");
+        let end = |tx: &Transaction<'_>| tx.execute_batch(sql).map(|()| Vec::new());
+        let error = guard_error(db.run(&TestWrite::new(42, ""), end));
+        assert!(matches!(error, GuardError::TransactionEnded), "{sql}");
+        let unguarded = db.connection.execute("INSERT INTO note DEFAULT VALUES", []);
+        assert!(unguarded.is_err(), "{sql}");
     }
 }

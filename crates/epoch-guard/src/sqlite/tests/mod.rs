@@ -1,223 +1,221 @@
-//! The guard over real files, with real signatures.
+//! The guard on real files, with real signatures. `epoch-core` tests the decisions themselves.
 
 mod bounds;
 mod fences;
 mod intents;
 mod races;
 mod tables;
-mod trust;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use epoch_core::{
-    CachedVerifier, Certificate, Claims, ClusterId, Epoch, Fence, Grant, GrantHash, Holder, Intent,
-    IntentId, KeySet, PayloadDigest, Position, Reason, Scope, SigningKey, Validity, Verifier,
+    CachedVerifier, Claims, ClusterId, Epoch, Fence, Grant, GrantHash, Holder, Intent, IntentId,
+    KeySet, PayloadDigest, Position, Reason, Receipt, Scope, SigningKey, Validity, Verifier,
 };
 use rusqlite::{Connection, Transaction};
 use tempfile::TempDir;
 
-use super::{Admitted, Presented, SqliteGuard, SqliteSettings, Write, WriteError};
+use super::*;
 
-pub(super) const NOW_MS: u64 = 1_767_225_600_000;
+const NOW_MS: u64 = 1_767_225_600_000;
 
-pub(super) type Verdict = Result<Admitted, WriteError<rusqlite::Error>>;
+type WriteResult = Result<Admitted, WriteError<rusqlite::Error>>;
 
-/// A database file with guard tables and a protected table of notes.
-pub(super) struct Bench {
-    pub(super) folder: TempDir,
-    pub(super) guard: SqliteGuard,
+/// A connection to a database that has the guard's tables and the protected table `note`.
+struct TestDatabase {
+    folder: Arc<TempDir>,
+    guard: Arc<SqliteGuard>,
+    connection: Connection,
 }
 
-impl Bench {
-    pub(super) fn new() -> Self {
-        Self::with(SqliteSettings::default())
+impl TestDatabase {
+    fn new() -> Self {
+        Self::with(|_| ())
     }
 
-    pub(super) fn with(settings: SqliteSettings) -> Self {
-        let bench = Self {
-            folder: tempfile::tempdir().unwrap(),
-            guard: guarding(verifier(), settings),
+    fn with(adjust: impl FnOnce(&mut SqliteSettings)) -> Self {
+        let mut settings = SqliteSettings::default();
+        adjust(&mut settings);
+        let verifier = CachedVerifier::new(Verifier::new(cluster(), key_set(1)), &[7; 16]);
+        let folder = tempfile::tempdir().unwrap();
+        let db = Self {
+            connection: open(folder.path()),
+            folder: Arc::new(folder),
+            guard: Arc::new(SqliteGuard::new(Arc::new(verifier), settings)),
         };
-        let connection = bench.open();
-        SqliteGuard::install(&connection).unwrap();
-        connection
-            .execute_batch(
-                "CREATE TABLE note (number INTEGER PRIMARY KEY, scope TEXT, epoch INTEGER, text TEXT)",
-            )
-            .unwrap();
-        SqliteGuard::protect(&connection, "note").unwrap();
-        bench
+        SqliteGuard::install(&db.connection).unwrap();
+        db.sql("CREATE TABLE note (number INTEGER PRIMARY KEY, scope TEXT, epoch INTEGER)");
+        SqliteGuard::protect(&db.connection, "note").unwrap();
+        db
     }
 
-    pub(super) fn path(&self) -> PathBuf {
-        self.folder.path().join("content.db")
+    /// Another connection to the same file.
+    fn connect(&self) -> Self {
+        Self {
+            folder: Arc::clone(&self.folder),
+            guard: Arc::clone(&self.guard),
+            connection: open(self.folder.path()),
+        }
     }
 
-    pub(super) fn open(&self) -> Connection {
-        open(&self.path())
+    fn sql(&self, statements: &str) {
+        self.connection.execute_batch(statements).unwrap();
     }
 
-    /// One write of a note under the usual scope.
-    pub(super) fn write(&self, connection: &mut Connection, epoch: u64, intent: &str) -> Verdict {
-        self.write_as(
-            connection,
-            &token(&fence(epoch, "writer")),
-            Some(&self::intent(intent)),
-            None,
-        )
+    /// The first column of a query's rows.
+    fn numbers(&self, query: &str) -> Vec<u64> {
+        let mut statement = self.connection.prepare(query).unwrap();
+        let rows = statement.query_map([], |row| row.get(0)).unwrap();
+        rows.collect::<Result<_, _>>().unwrap()
     }
 
-    pub(super) fn write_as(
-        &self,
-        connection: &mut Connection,
-        token: &str,
-        intent: Option<&Intent>,
-        expected_revision: Option<u64>,
-    ) -> Verdict {
-        let scope = scope();
+    /// The epochs of all notes, in the order in which they were written.
+    fn notes(&self) -> Vec<u64> {
+        self.numbers("SELECT epoch FROM note ORDER BY number")
+    }
+
+    fn fence(&self) -> Option<Fence> {
+        SqliteGuard::fence(&self.connection, &scope()).unwrap()
+    }
+
+    /// Adds a note as the holder of `epoch`.
+    fn write(&mut self, epoch: u64, intent_id: &str) -> WriteResult {
+        self.send(&TestWrite::new(epoch, intent_id))
+    }
+
+    fn send(&mut self, write: &TestWrite) -> WriteResult {
+        self.run(write, |transaction| write.add_note(transaction))
+    }
+
+    fn run(
+        &mut self,
+        write: &TestWrite,
+        business: impl FnOnce(&Transaction<'_>) -> rusqlite::Result<Vec<u8>>,
+    ) -> WriteResult {
         let write = Write {
-            scope: &scope,
-            certificate: Presented::Token(token),
-            intent,
-            expected_revision,
-            now_ms: NOW_MS,
+            scope: &write.scope,
+            certificate: write.token.as_deref().into(),
+            intent: write.intent.as_ref(),
+            expected_revision: write.expected_revision,
+            now_ms: write.now_ms,
         };
-        let epoch = verifier()
-            .verify(token, NOW_MS)
-            .map_or(0, |c| c.epoch().get());
-        self.guard.write(connection, &write, |transaction| {
-            note(transaction, &scope, epoch)
-        })
+        self.guard.write(&mut self.connection, &write, business)
+    }
+
+    fn advance<'a>(&mut self, token: impl Into<Presented<'a>>) -> Result<Receipt, GuardError> {
+        self.guard
+            .advance(&mut self.connection, &scope(), token, NOW_MS)
     }
 }
 
-/// A guard that trusts this.
-pub(super) fn guarding(verifier: Verifier, settings: SqliteSettings) -> SqliteGuard {
-    SqliteGuard::new(Arc::new(CachedVerifier::new(verifier, &[7; 16])), settings)
-}
-
-/// A connection as fast as tests need it: nothing here depends on surviving a power cut.
-pub(super) fn open(path: &Path) -> Connection {
-    let connection = Connection::open(path).unwrap();
-    connection
-        .pragma_update(None, "synchronous", "OFF")
-        .unwrap();
-    connection
-}
-
-/// The business write: one more note; its outcome is the note's number.
-pub(super) fn note(
-    transaction: &Transaction<'_>,
-    scope: &Scope,
+/// A [`Write`] that owns its parts.
+struct TestWrite {
+    scope: Scope,
     epoch: u64,
-) -> Result<Vec<u8>, rusqlite::Error> {
-    transaction.execute(
-        "INSERT INTO note (scope, epoch, text) VALUES (?1, ?2, 'text')",
-        (scope.as_str(), epoch),
-    )?;
-    Ok(transaction.last_insert_rowid().to_string().into_bytes())
+    token: Option<String>,
+    intent: Option<Intent>,
+    expected_revision: Option<u64>,
+    now_ms: u64,
 }
 
-/// The epochs of all notes of a scope, in the order in which they were written.
-pub(super) fn epochs_written(connection: &Connection, scope: &Scope) -> Vec<u64> {
-    let mut statement = connection
-        .prepare("SELECT epoch FROM note WHERE scope = ?1 ORDER BY number")
-        .unwrap();
-    let rows = statement
-        .query_map([scope.as_str()], |row| row.get(0))
-        .unwrap();
-    rows.collect::<Result<_, _>>().unwrap()
-}
+impl TestWrite {
+    /// An empty `intent_id` means no intent.
+    fn new(epoch: u64, intent_id: &str) -> Self {
+        let payload = PayloadDigest::of(b"text");
+        Self {
+            scope: scope(),
+            epoch,
+            token: Some(token(&scope(), fence(epoch))),
+            intent: IntentId::parse(intent_id)
+                .ok()
+                .map(|id| Intent { id, payload }),
+            expected_revision: None,
+            now_ms: NOW_MS,
+        }
+    }
 
-/// The checker: a late write is a note of a lower epoch after one of a higher.
-pub(super) fn late_writes(epochs: &[u64]) -> usize {
-    epochs
-        .iter()
-        .zip(epochs.iter().skip(1))
-        .filter(|(earlier, later)| later < earlier)
-        .count()
-}
+    fn with(mut self, adjust: impl FnOnce(&mut Self)) -> Self {
+        adjust(&mut self);
+        self
+    }
 
-pub(super) fn reason(verdict: &Verdict) -> Option<Reason> {
-    match verdict {
-        Err(WriteError::Guard(error)) => error.refusal().map(epoch_core::Refusal::reason),
-        Ok(_) | Err(WriteError::Business(_)) => None,
+    fn in_scope(mut self, scope: &str) -> Self {
+        self.scope = Scope::parse(scope).unwrap();
+        self.token = Some(token(&self.scope, fence(self.epoch)));
+        self
+    }
+
+    /// The usual business write. Its outcome is the note's number.
+    fn add_note(&self, transaction: &Transaction<'_>) -> rusqlite::Result<Vec<u8>> {
+        let insert = "INSERT INTO note (scope, epoch) VALUES (?1, ?2)";
+        transaction.execute(insert, (self.scope.as_str(), self.epoch))?;
+        Ok(transaction.last_insert_rowid().to_string().into_bytes())
     }
 }
 
-pub(super) fn scope() -> Scope {
+/// Opens the database in `folder` without syncing: no test depends on surviving a power cut.
+fn open(folder: &Path) -> Connection {
+    let connection = Connection::open(folder.join("content.db")).unwrap();
+    connection.execute_batch("PRAGMA synchronous=OFF").unwrap();
+    connection
+}
+
+#[track_caller]
+fn guard_error(result: WriteResult) -> GuardError {
+    match result {
+        Err(WriteError::Guard(error)) => error,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[track_caller]
+fn refusal(result: WriteResult) -> Reason {
+    guard_error(result).refusal().unwrap().reason()
+}
+
+fn scope() -> Scope {
     Scope::parse("reports/research-note").unwrap()
 }
 
-pub(super) fn intent(id: &str) -> Intent {
-    Intent {
-        id: IntentId::parse(id).unwrap(),
-        payload: PayloadDigest::of(b"text"),
-    }
-}
-
-pub(super) fn cluster() -> ClusterId {
+fn cluster() -> ClusterId {
     "018f4d1c-0000-7000-8000-00000000000a".parse().unwrap()
 }
 
-pub(super) fn fence(epoch: u64, holder: &str) -> Fence {
-    fence_in(1, epoch, holder)
-}
-
-pub(super) fn fence_in(incarnation: u8, epoch: u64, holder: &str) -> Fence {
+/// All its numbers differ, so that a mix-up of two columns shows.
+fn fence(epoch: u64) -> Fence {
     Fence {
-        incarnation: format!("018f4d1c-0000-7000-8000-0000000000{incarnation:02x}")
-            .parse()
-            .unwrap(),
+        incarnation: "018f4d1c-0000-7000-8000-000000000001".parse().unwrap(),
         epoch: Epoch::new(epoch).unwrap(),
         position: Position {
             group: 0,
             term: 3,
             leader: 2,
             index: 1000 + epoch,
-            offset: 0,
+            offset: 1,
         },
         grant: Some(Grant {
-            holder: Holder::parse(holder).unwrap(),
-            hash: GrantHash([u8::try_from(epoch % 251).unwrap(); 32]),
+            holder: Holder::parse(&format!("writer-{epoch}")).unwrap(),
+            hash: GrantHash([u8::try_from(epoch).unwrap(); 32]),
         }),
     }
 }
 
-pub(super) fn holderless(epoch: u64) -> Fence {
-    Fence {
-        grant: None,
-        ..fence(epoch, "nobody")
-    }
+fn key_set(seed: u8) -> KeySet {
+    let key = SigningKey::from_seed(&[seed; 32]).unwrap();
+    KeySet::from_iter([key.verifying_key().clone()])
 }
 
-pub(super) fn token(fence: &Fence) -> String {
-    token_in(&scope(), fence)
-}
-
-pub(super) fn token_in(scope: &Scope, fence: &Fence) -> String {
-    SigningKey::from_seed(&[1; 32])
-        .unwrap()
-        .sign(&claims_in(scope, fence))
-        .unwrap()
-}
-
-pub(super) fn claims_in(scope: &Scope, fence: &Fence) -> Claims {
-    let issued_at_s = NOW_MS / 1000;
+/// Signed by key 1, and valid for 30 days.
+fn token(scope: &Scope, fence: Fence) -> String {
     let validity = Validity {
-        issued_at_s,
-        expires_at_s: issued_at_s + 3600,
+        issued_at_s: NOW_MS / 1000,
+        expires_at_s: NOW_MS / 1000 + 30 * 86_400,
         jti: "one".to_owned(),
     };
-    Claims::new(cluster(), scope.clone(), fence.clone(), validity).unwrap()
-}
-
-pub(super) fn certificate(fence: &Fence) -> Certificate {
-    verifier().verify(&token(fence), NOW_MS).unwrap()
-}
-
-pub(super) fn verifier() -> Verifier {
-    let key = SigningKey::from_seed(&[1; 32]).unwrap();
-    Verifier::new(cluster(), KeySet::from_iter([key.verifying_key().clone()]))
+    let claims = Claims::new(cluster(), scope.clone(), fence, validity).unwrap();
+    SigningKey::from_seed(&[1; 32])
+        .unwrap()
+        .sign(&claims)
+        .unwrap()
 }

@@ -1,179 +1,98 @@
-//! Threads with connections of their own over one file.
+//! Several connections to one file.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Barrier, Mutex};
+use std::sync::Barrier;
 use std::thread;
 
-use epoch_core::{Reason, Scope};
-
-use super::super::{GuardError, SqliteGuard, Write};
 use super::*;
 
-fn wal(bench: &Bench) {
-    bench
-        .open()
-        .pragma_update(None, "journal_mode", "WAL")
-        .unwrap();
+fn concurrent_database() -> TestDatabase {
+    let db = TestDatabase::with(|settings| settings.busy_timeout_ms = 60_000);
+    db.sql("PRAGMA journal_mode=WAL");
+    db
 }
 
-fn patient() -> SqliteSettings {
-    SqliteSettings {
-        busy_timeout_ms: 60_000,
-        ..Default::default()
-    }
+/// The checker: counts the notes that follow a note of a higher epoch in their scope.
+fn late_writes(db: &TestDatabase) -> u64 {
+    let query = "SELECT count(*) FROM (SELECT epoch,
+        lag(epoch) OVER (PARTITION BY scope ORDER BY number) AS previous FROM note)
+        WHERE epoch < previous";
+    db.numbers(query)[0]
 }
 
 #[test]
 fn fifty_parallel_writes_of_one_intent_have_one_effect() {
-    let bench = Bench::with(patient());
-    wal(&bench);
-    let start = Barrier::new(50);
-    let verdicts: Vec<Admitted> = thread::scope(|threads| {
-        let writers: Vec<_> = (0..50)
-            .map(|_| {
-                threads.spawn(|| {
-                    let mut connection = bench.open();
-                    start.wait();
-                    bench.write(&mut connection, 42, "one").unwrap()
-                })
+    let (db, start) = (concurrent_database(), &Barrier::new(50));
+    let results = thread::scope(|threads| {
+        let writers = [(); 50].map(|()| {
+            let mut db = db.connect();
+            threads.spawn(move || {
+                start.wait();
+                db.write(42, "one").unwrap()
             })
-            .collect();
-        writers
-            .into_iter()
-            .map(|writer| writer.join().unwrap())
-            .collect()
+        });
+        writers.map(|writer| writer.join().unwrap())
     });
-    assert_eq!(
-        verdicts
-            .iter()
-            .filter(|admitted| !admitted.replayed)
-            .count(),
-        1
-    );
-    assert!(
-        verdicts
-            .iter()
-            .all(|admitted| (admitted.outcome.as_slice(), admitted.revision) == (b"1", 1))
-    );
-    assert_eq!(epochs_written(&bench.open(), &scope()), [42]);
+    assert_eq!(results.iter().filter(|result| !result.replayed).count(), 1);
+    assert!(results.iter().all(|r| r.outcome == b"1" && r.revision == 1));
+    assert_eq!(db.notes(), [42]);
 }
 
-/// The old holder writes three times while the new one takes over, in 1,000 scopes one after the
-/// other; who comes first is left to the scheduler.
+/// In each scope, the old holder writes three times while the new one takes over. The scheduler
+/// decides which comes first.
 #[test]
 fn racing_holders_never_leave_a_late_write() {
-    const ROUNDS: usize = 1000;
-    let bench = Bench::with(patient());
-    wal(&bench);
-    let scopes: Vec<Scope> = (0..ROUNDS)
-        .map(|round| Scope::parse(&format!("race/{round}")).unwrap())
-        .collect();
-    let start = Barrier::new(2);
-    let superseded = AtomicU64::new(0);
-    let failed = Mutex::new(Vec::new());
-    let run = |epoch: u64, times: usize| {
-        let mut connection = bench.open();
-        for scope in &scopes {
-            let token = token_in(scope, &fence(epoch, "writer"));
-            let write = Write {
-                scope,
-                certificate: token.as_str().into(),
-                intent: None,
-                expected_revision: None,
-                now_ms: NOW_MS,
-            };
+    const SCOPES: usize = 1000;
+    let (db, start) = (concurrent_database(), Barrier::new(2));
+    // It returns errors: a panic would leave the other thread waiting at `start`.
+    let holder = |mut db: TestDatabase, epoch, times| {
+        let mut errors = Vec::new();
+        for number in 0..SCOPES {
+            let write = TestWrite::new(epoch, "").in_scope(&format!("race/{number}"));
             start.wait();
-            for _ in 0..times {
-                let verdict = bench
-                    .guard
-                    .write(&mut connection, &write, |tx| note(tx, scope, epoch));
-                if reason(&verdict) == Some(Reason::EpochSuperseded) {
-                    superseded.fetch_add(1, Ordering::Relaxed);
-                } else if let Err(error) = verdict {
-                    // A panic here would leave the other thread waiting at the start.
-                    failed.lock().unwrap().push(error.to_string());
-                }
-            }
+            errors.extend((0..times).filter_map(|_| db.send(&write).err()));
         }
+        errors
     };
-    thread::scope(|threads| {
-        threads.spawn(|| run(41, 3));
-        threads.spawn(|| run(42, 1));
+    let (old, new) = (db.connect(), db.connect());
+    let (new_errors, old_errors) = thread::scope(|threads| {
+        let old = threads.spawn(|| holder(old, 41, 3));
+        (holder(new, 42, 1), old.join().unwrap())
     });
-    assert_eq!(failed.into_inner().unwrap(), Vec::<String>::new());
-    let connection = bench.open();
-    let mut written: u64 = 0;
-    for scope in &scopes {
-        let epochs = epochs_written(&connection, scope);
-        assert_eq!(late_writes(&epochs), 0, "{scope}: {epochs:?}");
-        assert_eq!(epochs.last(), Some(&42), "{scope}");
-        written += u64::try_from(epochs.len()).unwrap();
+    assert!(new_errors.is_empty(), "{new_errors:?}");
+    assert_eq!(late_writes(&db), 0);
+    assert_eq!(db.notes().len() + old_errors.len(), 4 * SCOPES);
+    for error in old_errors {
+        assert_eq!(refusal(Err(error)), Reason::EpochSuperseded);
     }
-    assert_eq!(
-        written + superseded.into_inner(),
-        4 * 1000,
-        "each write was one or the other"
-    );
 }
 
-/// The checker is worth something only if it finds the bug it is for: a fence compared in one
-/// transaction and a write done in the next.
+/// The planted bug compares the fence in one transaction, and writes in the next.
 #[test]
 fn the_checker_finds_a_guard_that_compares_before_it_locks() {
-    let bench = Bench::new();
-    let mut connection = bench.open();
-    bench.write(&mut connection, 41, "a").unwrap();
-    let seen = SqliteGuard::fence(&connection, &scope()).unwrap().unwrap();
-    let allowed = seen.epoch.get() <= 41;
-    bench.write(&mut bench.open(), 42, "b").unwrap();
-    assert!(allowed);
-    connection
-        .execute_batch(
-            "BEGIN; INSERT INTO epoch_admission VALUES (1, 'x');
-            INSERT INTO note (scope, epoch) VALUES ('reports/research-note', 41);
-            DELETE FROM epoch_admission; COMMIT",
-        )
-        .unwrap();
-    assert_eq!(late_writes(&epochs_written(&connection, &scope())), 1);
+    let mut db = TestDatabase::new();
+    db.write(41, "a").unwrap();
+    assert_eq!(db.fence(), Some(fence(41)));
+    db.connect().write(42, "b").unwrap();
+    db.sql(
+        "BEGIN; INSERT INTO epoch_admission VALUES (1, 'x');
+        INSERT INTO note (scope, epoch) VALUES ('reports/research-note', 41);
+        DELETE FROM epoch_admission; COMMIT",
+    );
+    assert_eq!(late_writes(&db), 1);
 }
 
 #[test]
-fn a_locked_database_is_said_plainly_and_changes_nothing() {
-    let bench = Bench::with(SqliteSettings {
-        busy_timeout_ms: 1,
-        ..Default::default()
-    });
-    let (mut connection, other) = (bench.open(), bench.open());
-    other.execute_batch("BEGIN IMMEDIATE").unwrap();
-    let locked = bench.write(&mut connection, 42, "a");
-    assert!(
-        matches!(locked, Err(WriteError::Guard(GuardError::Locked { .. }))),
-        "{locked:?}"
-    );
-    let token = token(&fence(42, "writer"));
-    let locked = bench
-        .guard
-        .advance(&mut connection, &scope(), &*token, NOW_MS);
-    assert!(matches!(locked, Err(GuardError::Locked { .. })));
-    other.execute_batch("ROLLBACK").unwrap();
-    assert_eq!(SqliteGuard::fence(&connection, &scope()).unwrap(), None);
-    assert!(bench.write(&mut connection, 42, "a").is_ok());
-}
-
-#[test]
-fn a_refusal_that_cannot_be_recorded_is_still_a_refusal() {
-    let bench = Bench::with(SqliteSettings {
-        busy_timeout_ms: 1,
-        ..Default::default()
-    });
-    let (mut connection, other) = (bench.open(), bench.open());
-    other.execute_batch("BEGIN IMMEDIATE").unwrap();
-    let verdict = bench.write_as(&mut connection, "no token", None, None);
-    let Err(WriteError::Guard(GuardError::Refused { refusal, recorded })) = verdict else {
-        panic!()
-    };
-    assert_eq!(
-        (refusal.reason(), recorded),
-        (Reason::CertificateInvalid, false)
-    );
+fn a_locked_database_is_reported_changes_nothing_and_hides_no_refusal() {
+    let mut db = TestDatabase::with(|settings| settings.busy_timeout_ms = 1);
+    let other = db.connect();
+    other.sql("BEGIN IMMEDIATE");
+    let barrier = db.advance(&*token(&scope(), fence(42))).unwrap_err();
+    for error in [guard_error(db.write(42, "a")), barrier] {
+        assert!(matches!(error, GuardError::Locked { .. }), "{error}");
+    }
+    let refused = db.advance("no token").unwrap_err();
+    assert!(matches!(refused, GuardError::Refused { recorded, .. } if !recorded));
+    other.sql("ROLLBACK");
+    assert_eq!(db.fence(), None);
+    db.write(42, "a").unwrap();
 }

@@ -1,4 +1,4 @@
-//! What the cases share: new scopes, requests, and comparisons.
+//! The state and the helpers that the cases share: new scopes, requests and comparisons.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -8,38 +8,30 @@ use std::time::{Duration, Instant};
 
 use epoch_core::{Epoch, Reason, Scope, error_chain};
 
-use super::issuer::Issuer;
+use super::issuer::SuiteIssuer;
 use super::resource::{Answer, Change, Failure, Request, Resource, State, Write};
 
 /// The longest wait for anything. Reaching it means that something hangs.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
-/// How often a condition of the resource is looked at.
-pub(super) const POLL: Duration = Duration::from_millis(1);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How often the suite polls the resource.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-pub(super) struct Bench<'a> {
+pub(super) struct SuiteRun<'a> {
     pub(super) resource: &'a dyn Resource,
-    pub(super) issuer: Issuer,
+    pub(super) issuer: SuiteIssuer,
     pub(super) interleavings: u64,
-    scopes: u64,
+    /// How many scopes have been handed out.
+    pub(super) scopes: u64,
 }
 
 /// A scope and a certificate, from which requests are made.
 #[derive(Debug, Clone)]
-pub(super) struct Writer {
+pub(super) struct ScopeWriter {
     pub(super) scope: Scope,
     pub(super) certificate: Option<String>,
 }
 
-impl<'a> Bench<'a> {
-    pub(super) fn new(resource: &'a dyn Resource, issuer: Issuer, interleavings: u64) -> Self {
-        Self {
-            resource,
-            issuer,
-            interleavings,
-            scopes: 0,
-        }
-    }
-
+impl SuiteRun<'_> {
     /// A scope that nothing has used.
     pub(super) fn scope(&mut self) -> Result<Scope, Failure> {
         self.scopes += 1;
@@ -47,19 +39,22 @@ impl<'a> Bench<'a> {
     }
 
     /// The holder `worker-<epoch>`.
-    pub(super) fn writer(&self, scope: &Scope, epoch: u64) -> Result<Writer, Failure> {
+    pub(super) fn writer(&self, scope: &Scope, epoch: u64) -> Result<ScopeWriter, Failure> {
         let fence = self.issuer.fence(epoch, Some(&format!("worker-{epoch}")))?;
-        Ok(Writer::new(scope, self.issuer.certificate(scope, fence)?))
+        Ok(ScopeWriter::new(
+            scope,
+            self.issuer.certificate(scope, fence)?,
+        ))
     }
 
     /// The holders of the epochs 41 and 42 of a new scope.
-    pub(super) fn old_and_new(&mut self) -> Result<(Scope, Writer, Writer), Failure> {
+    pub(super) fn old_and_new(&mut self) -> Result<(Scope, ScopeWriter, ScopeWriter), Failure> {
         let scope = self.scope()?;
         let (old, new) = (self.writer(&scope, 41)?, self.writer(&scope, 42)?);
         Ok((scope, old, new))
     }
 
-    /// Begins the next incarnation, and tells the resource.
+    /// Begins the next incarnation, and makes the resource adopt its bundle.
     pub(super) fn restore(&mut self) -> Result<(), Failure> {
         self.issuer.restore()?;
         self.resource.adopt(self.issuer.bundle())
@@ -68,13 +63,13 @@ impl<'a> Bench<'a> {
     /// Sends a request without pauses, and again after each conflict.
     pub(super) fn send(&self, request: &Request) -> Result<Answer, Failure> {
         let start = now();
-        while start.elapsed() < PATIENCE {
+        while start.elapsed() < WAIT_MAX {
             match self.resource.send(request, Arc::new(|| ()))? {
-                Answer::Conflict => thread::sleep(POLL),
+                Answer::Conflict => thread::sleep(POLL_INTERVAL),
                 answer => return Ok(answer),
             }
         }
-        Err(format!("a request met only conflicts for {PATIENCE:?}").into())
+        Err(format!("a request met only conflicts for {WAIT_MAX:?}").into())
     }
 
     pub(super) fn expect(
@@ -87,7 +82,12 @@ impl<'a> Bench<'a> {
     }
 
     /// Appends an entry, which must be admitted as this revision.
-    pub(super) fn append(&self, by: &Writer, entry: &str, revision: u64) -> Result<(), Failure> {
+    pub(super) fn append(
+        &self,
+        by: &ScopeWriter,
+        entry: &str,
+        revision: u64,
+    ) -> Result<(), Failure> {
         let what = format!("the write of {entry:?}");
         self.expect(&what, &by.append(entry), &admitted(entry, revision))
     }
@@ -107,13 +107,18 @@ impl<'a> Bench<'a> {
     }
 
     /// Checks the fence and the entries of a scope that has only been appended to.
-    pub(super) fn holds(&self, scope: &Scope, epoch: u64, entries: &[&str]) -> Result<(), Failure> {
+    pub(super) fn expect_entries(
+        &self,
+        scope: &Scope,
+        epoch: u64,
+        entries: &[&str],
+    ) -> Result<(), Failure> {
         let expected = self.state(epoch, u64::try_from(entries.len())?, entries)?;
         same("the state", &self.resource.read(scope)?, &expected)
     }
 }
 
-impl Writer {
+impl ScopeWriter {
     pub(super) fn new(scope: &Scope, certificate: String) -> Self {
         Self {
             scope: scope.clone(),
@@ -134,7 +139,7 @@ impl Writer {
         self.write(entry, |_| ())
     }
 
-    /// The same with some fields changed.
+    /// Like [`append`](Self::append), with some fields changed.
     pub(super) fn write(&self, entry: &str, adjust: impl FnOnce(&mut Write)) -> Request {
         let mut write = Write {
             intent_id: Some(entry.to_owned()),
@@ -202,7 +207,7 @@ pub(super) fn same<T: PartialEq + Debug>(
     Err(format!("{what}: expected {expected:?}, found {found:?}").into())
 }
 
-/// Says where a failure happened.
+/// Prefixes a failure with where it happened.
 pub(super) fn within(place: impl std::fmt::Display) -> impl FnOnce(Failure) -> Failure {
     move |failure| format!("{place}: {}", error_chain(&*failure)).into()
 }
