@@ -1,24 +1,22 @@
 //! Bytes in JSON: written as base64url without padding, read in either alphabet, padded or not.
 
 use base64::Engine as _;
+use base64::display::Base64Display;
 use base64::engine::general_purpose::{URL_SAFE, URL_SAFE_NO_PAD};
 use serde::{Deserialize, Deserializer, Serializer, de};
 
-/// Writes the text.
+/// Writes the bytes as base64url without padding.
 ///
 /// # Errors
-/// The serializer's own.
+/// The serializer fails.
 pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(&base64::display::Base64Display::new(
-        bytes,
-        &URL_SAFE_NO_PAD,
-    ))
+    serializer.collect_str(&Base64Display::new(bytes, &URL_SAFE_NO_PAD))
 }
 
-/// Reads the text.
+/// Reads base64 or base64url, padded or not.
 ///
 /// # Errors
-/// It is not base64.
+/// The text is not base64.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     let text = String::deserialize(deserializer)?;
     // `base64` on the command line breaks its lines.
@@ -38,12 +36,12 @@ pub mod option {
     use serde::{Deserialize, Deserializer, Serializer};
 
     #[derive(Deserialize)]
-    struct Bytes(#[serde(with = "super")] Vec<u8>);
+    struct Base64Bytes(#[serde(with = "super")] Vec<u8>);
 
-    /// Writes the text.
+    /// Writes the bytes as base64url without padding.
     ///
     /// # Errors
-    /// The serializer's own.
+    /// The serializer fails.
     pub fn serialize<S: Serializer>(
         bytes: &Option<Vec<u8>>,
         serializer: S,
@@ -54,15 +52,15 @@ pub mod option {
         }
     }
 
-    /// Reads the text.
+    /// Reads base64 or base64url, padded or not.
     ///
     /// # Errors
-    /// It is not base64.
+    /// The text is not base64.
     pub fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<Vec<u8>>, D::Error> {
-        let bytes = Option::<Bytes>::deserialize(deserializer)?;
-        Ok(bytes.map(|Bytes(bytes)| bytes))
+        let bytes = Option::<Base64Bytes>::deserialize(deserializer)?;
+        Ok(bytes.map(|Base64Bytes(bytes)| bytes))
     }
 }
 

@@ -3,7 +3,7 @@
 use prost_types::Duration;
 use serde::{Deserialize, Deserializer, Serializer, de};
 
-/// Longest duration that is taken, in milliseconds: a year. Every field has a tighter bound.
+/// Longest accepted duration, in milliseconds: a year. Every field has a tighter limit.
 const DURATION_MS_MAX: u64 = 366 * 24 * 3_600 * 1_000;
 
 /// Why a text is not a duration.
@@ -16,7 +16,7 @@ pub enum ParseError {
     /// It is negative, or too long to count.
     #[error("it is negative or too long")]
     OutOfRange,
-    /// Anything else.
+    /// The text is not a duration.
     #[error("write a number and a unit (ms, s, m, h or d), as in 10s, 4.5s or 1m 30s")]
     Malformed,
 }
@@ -25,7 +25,7 @@ pub enum ParseError {
 /// Every flag and every JSON field goes through here.
 ///
 /// # Errors
-/// It is none, or its unit is `M`.
+/// The text is not a duration, or its unit is `M`.
 pub fn parse(text: &str) -> Result<std::time::Duration, ParseError> {
     let text: String = text.split_whitespace().collect();
     let mut sum = std::time::Duration::ZERO;
@@ -58,7 +58,7 @@ pub fn parse(text: &str) -> Result<std::time::Duration, ParseError> {
     }
 }
 
-/// In milliseconds, rounded up: a wait never becomes no wait, and a lease never gets shorter.
+/// In milliseconds, rounded up, so that a wait never becomes zero and a lease never gets shorter.
 #[must_use]
 pub fn ceil_ms(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
@@ -89,7 +89,7 @@ pub fn from_ms(ms: u64) -> Duration {
 /// reader of whole numbers with units would misread `"4.980s"`.
 ///
 /// # Errors
-/// The serializer's own.
+/// The serializer fails.
 pub fn serialize<S: Serializer>(
     duration: &Option<Duration>,
     serializer: S,
@@ -108,10 +108,10 @@ pub fn serialize<S: Serializer>(
     }
 }
 
-/// Reads what [`parse`] does.
+/// Reads the spellings that [`parse`] accepts.
 ///
 /// # Errors
-/// Anything else.
+/// The text is not a duration.
 pub fn deserialize<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Duration>, D::Error> {

@@ -1,4 +1,5 @@
-//! What protobuf's JSON allows beyond serde's: a number in quotes, and `null` for a field's default.
+//! Readers for what protobuf's JSON allows and serde does not: a number in quotes, and `null` for a
+//! default.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,5 +1,5 @@
-//! The wire formats: code generated from `proto/`, and the one mapping between reasons and the
-//! status codes of gRPC and HTTP.
+//! The wire formats: code generated from `proto/`, and the mapping from reasons to gRPC and HTTP
+//! status codes.
 
 pub mod base64url;
 pub mod duration;
@@ -20,7 +20,7 @@ pub mod v1 {
     tonic::include_proto!("epochd.v1");
 }
 
-/// What nodes say to each other, and what they store.
+/// The messages that nodes exchange and store.
 #[expect(
     missing_docs,
     unused_qualifications,
