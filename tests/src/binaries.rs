@@ -3,26 +3,17 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, ensure};
 
 /// The path of the binary `name` of this workspace.
 ///
-/// `EPOCHD_BIN` (for `epochd`; the name in upper case, `_BIN` behind it) decides when set.
-/// Otherwise it is looked for next to the running executable, and one folder up, where cargo puts
-/// binaries while it puts tests in `deps`.
-///
-/// # Errors
-/// It is not there: cargo builds only a package's own binaries for its tests.
+/// `<NAME>_BIN`, such as `EPOCHD_BIN`, overrides the search. Otherwise the binary is next to the
+/// running executable, or one folder up, because cargo puts tests in `deps`.
 pub fn binary(name: &str) -> Result<PathBuf> {
     let variable = format!("{}_BIN", name.to_uppercase().replace('-', "_"));
     if let Some(path) = env::var_os(&variable) {
         let path = PathBuf::from(path);
-        if !path.is_file() {
-            bail!(
-                "{variable} is {}, and there is no such file",
-                path.display()
-            );
-        }
+        ensure!(path.is_file(), "{variable}: there is no file {path:?}");
         return Ok(path);
     }
     let own = env::current_exe().context("finding the running executable")?;
@@ -41,25 +32,15 @@ pub fn binary(name: &str) -> Result<PathBuf> {
     })
 }
 
-/// Something that `scripts/prerequisites` has installed, such as `venv/bin/python`.
-///
-/// # Errors
-/// It is not there.
+/// A file that `scripts/prerequisites` has installed, such as `venv/bin/python`.
 pub fn installed(path: impl AsRef<Path>) -> Result<PathBuf> {
     let path = target_folder()?.join("interop").join(path);
-    if !path.exists() {
-        bail!(
-            "{} is not there: run scripts/prerequisites (it needs the network once)",
-            path.display()
-        );
-    }
+    let advice = "run scripts/prerequisites (it needs the network once)";
+    ensure!(path.exists(), "{path:?} is missing: {advice}");
     Ok(path)
 }
 
-/// Cargo's target folder: where tests keep what they install.
-///
-/// # Errors
-/// The running executable is in no folder named `target` and `CARGO_TARGET_DIR` is not set.
+/// Cargo's target folder, under which the prerequisites are installed.
 fn target_folder() -> Result<PathBuf> {
     if let Some(path) = env::var_os("CARGO_TARGET_DIR") {
         return Ok(PathBuf::from(path));

@@ -1,231 +1,169 @@
-//! One node, called over JSON or gRPC, its answers sorted by what a client may conclude.
+//! Calls over plain JSON or gRPC, retried at one node after another until the answer is definite.
+//!
+//! Unlike `epoch-client`, a caller ignores leader hints, so followers forward most of its calls.
 
-use std::fmt;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, bail};
+use epoch_lab::CallSpan;
 use epoch_proto::reason_of;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient;
-use epoch_proto::v1::session_service_client::SessionServiceClient;
-use epoch_proto::v1::{AcquireRequest, KeepAliveRequest, OpenRequest, ReleaseRequest};
+use epoch_proto::v1::{AcquireRequest, ReleaseRequest};
 use serde_json::{Value, json};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
-use crate::cluster::Cluster;
-use crate::json_client::{Answer, JsonClient};
+use crate::clock::boot_ns;
+use crate::cluster::{Cluster, text};
+use crate::json_client::JsonClient;
 
-/// The longest one try may take.
-const TRY_BOUND: Duration = Duration::from_secs(5);
+/// The longest that one gRPC attempt may take.
+const ATTEMPT_BOUND: Duration = Duration::from_secs(5);
+/// The longest that all attempts of one call may take.
+const CALL_BOUND: Duration = Duration::from_secs(30);
+/// Long enough not to flood a cluster that has no leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+/// Reasons that leave the outcome unknown, or that pass.
+const RETRIED: [&str; 4] = ["NO_LEADER", "NO_QUORUM", "CLOCK_UNTRUSTED", "OVERLOADED"];
 
-/// What a try taught.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reply<T> {
-    /// It was done.
-    Done(T),
-    /// It was refused, with this reason.
-    Refused(String),
-    /// It may or may not have been done: to be asked again, with the same id.
-    Unknown(String),
-}
-
-impl<T> Reply<T> {
-    /// What was done, turned into something else; an answer that lacks it counts as refused.
-    pub fn map<U>(self, map: impl FnOnce(T) -> Option<U>) -> Reply<U> {
-        match self {
-            Self::Done(value) => map(value).map_or_else(
-                || Reply::Refused("the answer lacks a field".to_owned()),
-                Reply::Done,
-            ),
-            Self::Refused(reason) => Reply::Refused(reason),
-            Self::Unknown(why) => Reply::Unknown(why),
-        }
-    }
-}
-
-/// A client of one node.
-#[derive(Clone)]
-pub enum Caller {
-    /// Over JSON.
-    Json(JsonClient),
-    /// Over gRPC.
-    Grpc(Channel),
-}
-
-impl fmt::Debug for Caller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Json(client) => write!(f, "json {}", client.url()),
-            Self::Grpc(_) => f.write_str("grpc"),
-        }
-    }
-}
-
-/// A gRPC channel to the listener at `url`, which connects when it is first used.
-///
-/// # Errors
-/// `url` is none.
+/// A gRPC channel to `url`, which connects at its first use.
 pub fn channel(url: &str) -> Result<Channel> {
-    let endpoint = Endpoint::from_shared(url.to_owned())?;
-    Ok(endpoint
-        .connect_timeout(TRY_BOUND)
-        .timeout(TRY_BOUND)
-        .connect_lazy())
+    let endpoint = Endpoint::from_shared(url.to_owned())?.timeout(ATTEMPT_BOUND);
+    Ok(endpoint.connect_timeout(ATTEMPT_BOUND).connect_lazy())
 }
 
-impl Caller {
-    /// One caller for each node.
-    ///
-    /// # Errors
-    /// The gRPC library cannot be set up.
-    pub fn for_nodes(cluster: &Cluster, json: bool) -> Result<Vec<Self>> {
-        let caller = |client: JsonClient| {
-            Ok(if json {
-                Self::Json(client.impatient())
-            } else {
-                Self::Grpc(channel(client.url())?)
-            })
+/// A new channel to each node.
+pub fn channels(cluster: &Cluster) -> Result<Vec<Channel>> {
+    let nodes = cluster.clients();
+    nodes.iter().map(|node| channel(node.url())).collect()
+}
+
+/// A definite answer: the result, or the reason of a refusal.
+pub(crate) type Definite<T> = Result<T, String>;
+
+/// A client of all nodes.
+#[derive(Debug)]
+pub(crate) struct FailoverCaller {
+    /// The first one is called next.
+    nodes: Vec<(JsonClient, Channel)>,
+    /// Whether acquires and releases use gRPC.
+    grpc: bool,
+}
+
+impl FailoverCaller {
+    pub(crate) fn new(cluster: &Cluster, grpc: bool) -> Result<Self> {
+        let json = cluster.clients().into_iter().map(|node| node.impatient());
+        let nodes = json.zip(channels(cluster)?).collect();
+        Ok(Self { nodes, grpc })
+    }
+
+    /// Sends the next call to another node.
+    pub(crate) fn switch_node(&mut self) {
+        self.nodes.rotate_left(1);
+    }
+
+    /// A JSON call that must not be refused.
+    pub(crate) async fn post(&mut self, path: &str, body: &Value) -> Result<Value> {
+        match self
+            .retry(|node, _| json_attempt(node, path, body))
+            .await?
+            .0
+        {
+            Ok(answer) => Ok(answer),
+            Err(reason) => bail!("{path} was refused: {reason}"),
+        }
+    }
+
+    /// Acquires without waiting. Returns the certificate, and the span of the answered attempt.
+    pub(crate) async fn acquire(
+        &mut self,
+        scope: &str,
+        session: &str,
+        request_id: u64,
+    ) -> Result<(Definite<String>, CallSpan)> {
+        if !self.grpc {
+            let body = &json!({ "scope": scope, "session_id": session, "request_id": request_id });
+            let call = self.retry(|node, _| json_attempt(node, "/v1/acquire", body));
+            return match call.await? {
+                (Ok(grant), span) => Ok((Ok(text(&grant, "certificate")?.to_owned()), span)),
+                (Err(reason), span) => Ok((Err(reason), span)),
+            };
+        }
+        let request = &AcquireRequest {
+            scope: scope.to_owned(),
+            session_id: session.to_owned(),
+            request_id,
+            ..AcquireRequest::default()
         };
-        cluster.clients().into_iter().map(caller).collect()
+        let call =
+            self.retry(|_, mut node| async move { definite(node.acquire(request.clone()).await) });
+        let (grant, span) = call.await?;
+        Ok((grant.map(|grant| grant.certificate), span))
     }
 
-    /// Opens a session; its id.
-    pub async fn open(&self, holder: &str, ttl: &str, open_id: &str) -> Reply<String> {
-        match self {
-            Self::Json(client) => {
-                let body = json!({ "holder": holder, "ttl": ttl, "open_id": open_id });
-                json_reply(client.post("/v1/sessions", &body).await)
-                    .map(|body| Some(body["session_id"].as_str()?.to_owned()))
-            }
-            Self::Grpc(channel) => {
-                let Some(seconds) = ttl.strip_suffix('s').and_then(|text| text.parse().ok()) else {
-                    return Reply::Refused(format!("{ttl} is not in whole seconds"));
-                };
-                let request = OpenRequest {
-                    holder: holder.to_owned(),
-                    ttl: Some(prost_types::Duration { seconds, nanos: 0 }),
-                    open_id: Some(open_id.to_owned()),
-                    ..OpenRequest::default()
-                };
-                let answer = SessionServiceClient::new(channel.clone())
-                    .open(request)
-                    .await;
-                grpc_reply(answer).map(|session| Some(session.session_id))
-            }
+    /// Releases a grant. Returns the reason of a refusal.
+    pub(crate) async fn release(&mut self, request: &ReleaseRequest) -> Result<Option<String>> {
+        if !self.grpc {
+            let (scope, session) = (&request.scope, &request.session_id);
+            let body = &json!({ "scope": scope, "session_id": session, "epoch": request.epoch });
+            let call = self.retry(|node, _| json_attempt(node, "/v1/release", body));
+            return Ok(call.await?.0.err());
         }
+        let call =
+            self.retry(|_, mut node| async move { definite(node.release(request.clone()).await) });
+        Ok(call.await?.0.err())
     }
 
-    /// Renews a session.
-    pub async fn keep_alive(&self, session: &str) -> Reply<()> {
-        match self {
-            Self::Json(client) => {
-                let path = format!("/v1/sessions/{session}/keepalive");
-                json_reply(client.post(&path, &json!({})).await)
-                    .map(|body| body["ttl"].as_str().map(drop))
+    /// Repeats an attempt until it has a definite answer.
+    async fn retry<T, F: Future<Output = Option<Definite<T>>>>(
+        &mut self,
+        attempt: impl Fn(JsonClient, EpochServiceClient<Channel>) -> F,
+    ) -> Result<(Definite<T>, CallSpan)> {
+        let attempts = async {
+            loop {
+                let ((json, channel), sent_ns) = (self.nodes[0].clone(), boot_ns());
+                if let Some(answer) = attempt(json, EpochServiceClient::new(channel)).await {
+                    let returned_ns = boot_ns();
+                    return (
+                        answer,
+                        CallSpan {
+                            sent_ns,
+                            returned_ns,
+                        },
+                    );
+                }
+                self.switch_node();
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
-            Self::Grpc(channel) => grpc_keep_alive(channel, session).await,
-        }
-    }
-
-    /// Tries to take a scope; the certificate.
-    pub async fn acquire(&self, scope: &str, session: &str, request_id: u64) -> Reply<String> {
-        match self {
-            Self::Json(client) => json_reply(client.acquire(scope, session, request_id).await)
-                .map(|body| Some(body["certificate"].as_str()?.to_owned())),
-            Self::Grpc(channel) => {
-                let request = AcquireRequest {
-                    scope: scope.to_owned(),
-                    session_id: session.to_owned(),
-                    request_id,
-                    ..AcquireRequest::default()
-                };
-                let answer = EpochServiceClient::new(channel.clone())
-                    .acquire(request)
-                    .await;
-                grpc_reply(answer).map(|grant| Some(grant.certificate))
-            }
-        }
-    }
-
-    /// Gives a grant back; false when it was given back before.
-    pub async fn release(&self, scope: &str, session: &str, epoch: u64) -> Reply<bool> {
-        match self {
-            Self::Json(client) => json_reply(client.release(scope, session, epoch).await)
-                .map(|body| body["released"].as_bool()),
-            Self::Grpc(channel) => {
-                let (scope, session_id) = (scope.to_owned(), session.to_owned());
-                let request = ReleaseRequest {
-                    scope,
-                    epoch,
-                    session_id,
-                };
-                let answer = EpochServiceClient::new(channel.clone())
-                    .release(request)
-                    .await;
-                grpc_reply(answer).map(|answer| Some(answer.released))
-            }
-        }
+        };
+        let answered = tokio::time::timeout(CALL_BOUND, attempts).await;
+        answered.context("no node gave a definite answer")
     }
 }
 
-async fn grpc_keep_alive(channel: &Channel, session: &str) -> Reply<()> {
-    let request = KeepAliveRequest {
-        session_id: session.to_owned(),
-        ..KeepAliveRequest::default()
-    };
-    let renewing = async {
-        let mut client = SessionServiceClient::new(channel.clone());
-        let answers = client.keep_alive(tokio_stream::once(request)).await?;
-        answers.into_inner().message().await
-    };
-    match tokio::time::timeout(TRY_BOUND, renewing).await {
-        Err(_elapsed) => Reply::Unknown("no answer in time".to_owned()),
-        Ok(Err(status)) => grpc_reply::<()>(Err(status)),
-        Ok(Ok(None)) => Reply::Unknown("the stream ended without an answer".to_owned()),
-        Ok(Ok(Some(answer))) => match answer.reason {
-            None => Reply::Done(()),
-            Some(reason) if is_unknown(&reason) => Reply::Unknown(reason),
-            Some(reason) => Reply::Refused(reason),
-        },
+async fn json_attempt(node: JsonClient, path: &str, body: &Value) -> Option<Definite<Value>> {
+    let answer = node.post(path, body).await.ok()?;
+    match answer.reason() {
+        _ if answer.status == 200 => Some(Ok(answer.body)),
+        Some(reason) => refused(reason),
+        None => Some(Err(format!("status {} without a reason", answer.status))),
     }
 }
 
-/// Whether a reason leaves open what happened, or says that nothing did for now.
-fn is_unknown(reason: &str) -> bool {
-    matches!(
-        reason,
-        "NO_LEADER" | "NO_QUORUM" | "CLOCK_UNTRUSTED" | "OVERLOADED"
-    )
-}
-
-fn json_reply(answer: Result<Answer>) -> Reply<Value> {
-    match answer {
-        Err(error) => Reply::Unknown(error.to_string()),
-        Ok(answer) if answer.status == 200 => Reply::Done(answer.body),
-        Ok(answer) => match answer.reason() {
-            Some(reason) if is_unknown(reason) => Reply::Unknown(answer.text),
-            Some(reason) => Reply::Refused(reason.to_owned()),
-            None => Reply::Refused(format!("status {} without a reason", answer.status)),
-        },
-    }
-}
-
-fn grpc_reply<T>(answer: Result<tonic::Response<T>, Status>) -> Reply<T> {
+fn definite<T>(answer: Result<Response<T>, Status>) -> Option<Definite<T>> {
+    use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
     let status = match answer {
-        Ok(answer) => return Reply::Done(answer.into_inner()),
+        Ok(answer) => return Some(Ok(answer.into_inner())),
         Err(status) => status,
     };
-    match reason_of(&status) {
-        Some(reason) if is_unknown(reason.as_str()) => Reply::Unknown(status.to_string()),
-        Some(reason) => Reply::Refused(reason.as_str().to_owned()),
-        // No answer of epochd's: a connection that broke, or was not to be had, or a time-out.
-        None if matches!(
-            status.code(),
-            Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded
-        ) || status.code() == Code::Internal =>
-        {
-            Reply::Unknown(status.to_string())
-        }
-        None => Reply::Refused(format!("{status}, without a reason")),
+    match (reason_of(&status), status.code()) {
+        (Some(reason), _) => refused(reason.as_str()),
+        // Not from epochd: the connection failed or timed out.
+        (None, Unavailable | Unknown | Cancelled | DeadlineExceeded | Internal) => None,
+        (None, _) => Some(Err(format!("{status}, without a reason"))),
     }
+}
+
+fn refused<T>(reason: &str) -> Option<Definite<T>> {
+    (!RETRIED.contains(&reason)).then(|| Err(reason.to_owned()))
 }

@@ -1,14 +1,11 @@
-//! Data folders as files: copied, listed, weighed.
+//! Listing, copying and measuring data folders.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-/// Every file of a folder and of its folders, in order; none of one that is not there.
-///
-/// # Errors
-/// A folder cannot be read.
+/// Every file under a folder, sorted. A missing folder has none.
 pub fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     if !folder.exists() {
@@ -26,10 +23,7 @@ pub fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Copies a folder with all that is in it.
-///
-/// # Errors
-/// A file cannot be read or written.
+/// Copies a folder recursively.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -44,14 +38,14 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The bytes of all files of a folder that is in use: one that goes meanwhile counts nothing.
-///
-/// # Errors
-/// As [`files`].
+/// Rolls the folder `to` back to the earlier copy `from`.
+pub fn roll_back(from: &Path, to: &Path) -> Result<()> {
+    fs::remove_dir_all(to)?;
+    copy(from, to)
+}
+
+/// The size of a folder that is in use. A file that is deleted meanwhile counts as empty.
 pub fn bytes(folder: &Path) -> Result<u64> {
-    let sizes = files(folder)?.into_iter().map(|file| {
-        let metadata = fs::metadata(file);
-        metadata.map_or(0, |metadata| metadata.len())
-    });
-    Ok(sizes.sum())
+    let size = |file| fs::metadata(file).map_or(0, |metadata| metadata.len());
+    Ok(files(folder)?.into_iter().map(size).sum())
 }

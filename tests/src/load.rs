@@ -1,291 +1,217 @@
-//! Load: clients that acquire and release, ride out failovers, and record all they see.
+//! Background load: clients that acquire and release through failovers, and record a history.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_core::{GrantHash, KeySet, RequestId, Verifier};
-use epoch_lab::{CallSpan, History};
+use epoch_lab::History;
+use epoch_proto::v1::ReleaseRequest;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use tokio::sync::watch;
+use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::caller::{Caller, Reply};
-use crate::clock;
+use crate::caller::FailoverCaller;
 use crate::cluster::{Cluster, text};
-use crate::seed;
-use crate::wait;
+use crate::{clock, eventually, grants, seed, wait};
 
-/// How long one request is tried for, over all nodes, before the run fails.
-const REQUEST_BOUND: Duration = Duration::from_secs(30);
-/// Between two tries of one request: long enough not to storm a cluster without a leader.
-const RETRY_PAUSE: Duration = Duration::from_millis(25);
-/// Between two keepalives: well within [`TTL`], so that a session is lost only by the cluster's
-/// fault.
-const KEEPALIVE_PAUSE: Duration = Duration::from_secs(2);
-/// The sessions' time to live.
 const TTL: &str = "60s";
-/// Every second pick is among this share of the scopes, so that some are contended.
+/// Far below [`TTL`], so that only a fault of the cluster can expire a session.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// Half of all picks go to one in this many scopes, so that those are contended.
 const HOT_SHARE: u32 = 50;
+/// One in this many requests acquires a new scope and keeps it.
+const KEEP_EVERY: u64 = 16;
+/// The prefix of those scopes.
+const KEPT: &str = "keep/";
 
-/// How much load.
-#[derive(Debug, Clone, Copy)]
+/// Running clients, half over JSON and half over gRPC. A client fails if its session expires, or on
+/// any answer that no failover explains.
+#[derive(Debug)]
 pub struct Load {
-    /// Clients at once: half speak JSON, half gRPC.
-    pub clients: u64,
-    /// Scopes they pick from.
-    pub scopes: u32,
-    /// Draws every client's picks.
-    pub seed: u64,
+    state: Arc<LoadState>,
+    clients: JoinSet<Result<LoadClient>>,
 }
 
-/// What one client shares with the others.
 #[derive(Debug)]
-struct Shared {
-    load: Load,
+struct LoadState {
+    scopes: u32,
+    /// Built once, so certificates must verify with the same keys across restarts.
     verifier: Verifier,
-    stop: watch::Receiver<bool>,
+    grants: AtomicU64,
+    stopped: AtomicBool,
 }
 
-/// A load that runs in the background.
-#[derive(Debug)]
-pub struct Running {
-    stop: watch::Sender<bool>,
-    clients: JoinSet<Result<History>>,
-}
-
-impl Running {
-    /// Starts the load on every node of a ready cluster.
-    ///
-    /// # Errors
-    /// The cluster's keys cannot be fetched.
-    pub async fn start(cluster: &Cluster, load: Load) -> Result<Self> {
-        let (stop, stopped) = watch::channel(false);
-        let verifier = verifier(cluster).await?;
-        let shared = Arc::new(Shared {
-            load,
-            verifier,
-            stop: stopped,
+impl Load {
+    /// Starts `clients` clients that compete for `scopes` scopes on a ready cluster.
+    pub async fn start(cluster: &Cluster, clients: u64, scopes: u32) -> Result<Self> {
+        let state = Arc::new(LoadState {
+            scopes,
+            verifier: verifier(cluster).await?,
+            grants: AtomicU64::new(0),
+            stopped: AtomicBool::new(false),
         });
-        let mut clients = JoinSet::new();
-        for number in 0..load.clients {
-            let callers = Caller::for_nodes(cluster, number % 2 == 0)?;
-            clients.spawn(run_client(Arc::clone(&shared), number, callers));
+        let mut tasks = JoinSet::new();
+        for number in 0..clients {
+            let mut caller = FailoverCaller::new(cluster, number % 2 == 1)?;
+            let open_id = uuid::Uuid::new_v4();
+            let open =
+                json!({ "holder": format!("load-{number}"), "ttl": TTL, "open_id": open_id });
+            let opened = caller.post("/v1/sessions", &open).await?;
+            let client = LoadClient {
+                state: Arc::clone(&state),
+                caller,
+                session: text(&opened, "session_id")?.to_owned(),
+                random: seed::rng(number)?,
+                history: History::default(),
+                kept: BTreeMap::new(),
+            };
+            tasks.spawn(client.run());
         }
-        Ok(Self { stop, clients })
+        Ok(Self {
+            state,
+            clients: tasks,
+        })
     }
 
-    /// Lets every client finish its request; what they saw.
-    ///
-    /// # Errors
-    /// A client met something that no failover explains.
-    pub async fn stop(mut self) -> Result<History> {
-        self.stop.send_replace(true);
+    /// Runs four clients over `scopes` scopes for 50 grants.
+    pub async fn burst(cluster: &Cluster, scopes: u32) -> Result<History> {
+        let mut load = Self::start(cluster, 4, scopes).await?;
+        load.wait_for_grants(50).await?;
+        load.finish(cluster).await
+    }
+
+    /// Waits until the clients have received `count` more grants, and checks that none has failed.
+    pub async fn wait_for_grants(&mut self, count: u64) -> Result<()> {
+        let target = self.state.grants.load(Relaxed) + count;
+        let mut ended = None;
+        eventually!({
+            ended = self.clients.try_join_next();
+            ended.is_some() || self.state.grants.load(Relaxed) >= target
+        });
+        ended.map_or(Ok(()), |client| client?.map(drop))
+    }
+
+    /// Lets every client finish its request. Checks the promises over their history, and that the
+    /// cluster still has every grant that they kept.
+    pub async fn finish(self, cluster: &Cluster) -> Result<History> {
+        self.state.stopped.store(true, Relaxed);
+        let clients = wait::all(self.clients).await?;
+        let held = grants::held(&cluster.leader_client().await?, KEPT).await?;
         let mut history = History::default();
-        while let Some(client) = self.clients.join_next().await {
-            history.append(client.context("a client panicked")??);
+        for client in clients {
+            history.append(client.history);
+            for (scope, epoch) in &client.kept {
+                ensure!(held.get(scope) == Some(epoch), "{scope} lost epoch {epoch}");
+            }
         }
+        history.check()?;
         Ok(history)
     }
 }
 
-/// A verifier with the keys of all nodes.
-///
-/// # Errors
-/// They are not served in time.
+/// Waits until the leader serves the keys of all nodes. Returns a verifier with those keys.
 pub async fn verifier(cluster: &Cluster) -> Result<Verifier> {
-    let nodes = cluster.ids().len();
-    let client = cluster.client(cluster.leader().await?)?;
+    let client = cluster.leader_client().await?;
     wait::until("the keys of all nodes are served", async || {
-        let document = client.get("/.well-known/jwks.json", &[]).await?.ok()?;
-        let keys = KeySet::from_jwks(document.to_string().as_bytes())?;
-        ensure!(keys.len() == nodes, "{} keys are served", keys.len());
+        let jwks = client.get("/.well-known/jwks.json", &[]).await?.ok_text()?;
+        let keys = KeySet::from_jwks(jwks.as_bytes())?;
+        ensure!(keys.len() == cluster.ids().len());
         let status = client.cluster().await?;
         Ok(Verifier::new(text(&status, "cluster_id")?.parse()?, keys))
     })
     .await
 }
 
-async fn run_client(shared: Arc<Shared>, number: u64, callers: Vec<Caller>) -> Result<History> {
-    let random = seed::source(shared.load.seed, number);
-    let mut client = Client {
-        callers,
-        at: 0,
-        random,
-        history: History::default(),
-    };
-    let holder = format!("load-{number}");
-    let open_id = uuid::Uuid::new_v4().to_string();
-    let (holder, open_id) = (holder.as_str(), open_id.as_str());
-    let opening = client.persist(|caller| async move { caller.open(holder, TTL, open_id).await });
-    let session = opening.await?;
-    let Reply::Done(session) = session else {
-        bail!("{holder} got no session: {session:?}")
-    };
-
-    let keepalive = keep_alive(Arc::clone(&shared), client.callers.clone(), session.clone());
-    let keepalive = tokio::spawn(keepalive);
-    let mut request_id = 0;
-    while !*shared.stop.borrow() {
-        request_id += 1;
-        let scope = client.pick(shared.load.scopes);
-        let turn = client.turn(&shared.verifier, &scope, &session, request_id);
-        turn.await
-            .with_context(|| format!("{holder}, request {request_id}, scope {scope}"))?;
-    }
-    keepalive
-        .await
-        .context("keepalive panicked")?
-        .context(holder.to_owned())?;
-    Ok(client.history)
-}
-
-/// Renews a session until the load stops. Whoever is renewed in time never expires.
-async fn keep_alive(shared: Arc<Shared>, callers: Vec<Caller>, session: String) -> Result<()> {
-    let mut stop = shared.stop.clone();
-    let random = seed::source(shared.load.seed, u64::MAX);
-    let mut client = Client {
-        callers,
-        at: 0,
-        random,
-        history: History::default(),
-    };
-    while !*stop.borrow() {
-        let session = session.as_str();
-        let keeping = client.persist(|caller| async move { caller.keep_alive(session).await });
-        match keeping.await? {
-            Reply::Done(()) => {}
-            reply => bail!("a keepalive was refused: {reply:?}"),
-        }
-        // Either way the loop looks again.
-        let _elapsed = tokio::time::timeout(KEEPALIVE_PAUSE, stop.changed()).await;
-    }
-    Ok(())
-}
-
-struct Client {
-    callers: Vec<Caller>,
-    /// The caller that answered last.
-    at: usize,
+#[derive(Debug)]
+struct LoadClient {
+    state: Arc<LoadState>,
+    caller: FailoverCaller,
+    session: String,
     random: StdRng,
     history: History,
+    /// The epochs of the scopes that this client never releases.
+    kept: BTreeMap<String, u64>,
 }
 
-impl Client {
-    fn pick(&mut self, scopes: u32) -> String {
-        let hot = self.random.random_bool(0.5);
-        let among = if hot {
-            (scopes / HOT_SHARE).max(1)
-        } else {
-            scopes
-        };
-        format!("load/{}", self.random.random_range(0..among))
-    }
-
-    /// One request, at one node after another until the answer is definite.
-    async fn persist<T, F: Future<Output = Reply<T>>>(
-        &mut self,
-        call: impl Fn(Caller) -> F,
-    ) -> Result<Reply<T>> {
-        let trying = async {
-            loop {
-                let caller = self.callers.get(self.at % self.callers.len().max(1));
-                let reply = call(caller.context("no node to call")?.clone()).await;
-                if !matches!(reply, Reply::Unknown(_)) {
-                    return anyhow::Ok(reply);
-                }
-                self.at = self.at.wrapping_add(1);
-                tokio::time::sleep(RETRY_PAUSE).await;
+impl LoadClient {
+    async fn run(mut self) -> Result<Self> {
+        let keepalive = format!("/v1/sessions/{}/keepalive", self.session);
+        let mut renewed = clock::boot();
+        let mut request_id = 0;
+        while !self.state.stopped.load(Relaxed) {
+            if clock::boot() > renewed + KEEPALIVE_INTERVAL {
+                renewed = clock::boot();
+                self.caller.post(&keepalive, &json!({})).await?;
             }
-        };
-        let tried = tokio::time::timeout(REQUEST_BOUND, trying).await;
-        tried.context("no node gave a definite answer in 30 s")?
+            request_id += 1;
+            if request_id % KEEP_EVERY == 1 {
+                let scope = format!("{KEPT}{}", uuid::Uuid::new_v4());
+                let epoch = self.acquire(&scope, request_id).await?;
+                self.kept
+                    .insert(scope, epoch.context("a new scope was refused")?);
+            } else {
+                let share = if self.random.random() { HOT_SHARE } else { 1 };
+                let number = self
+                    .random
+                    .random_range(0..self.state.scopes.div_ceil(share));
+                self.cycle(&format!("load/{number}"), request_id).await?;
+            }
+        }
+        Ok(self)
     }
 
-    /// Takes a scope and gives it back; now and then asks twice.
-    async fn turn(
-        &mut self,
-        verifier: &Verifier,
-        scope: &str,
-        session: &str,
-        request_id: u64,
-    ) -> Result<()> {
-        let Some(epoch) = self.acquire(verifier, scope, session, request_id).await? else {
+    /// Acquires and releases a scope. Sometimes repeats the acquire, as after a lost answer.
+    async fn cycle(&mut self, scope: &str, request_id: u64) -> Result<()> {
+        let Some(epoch) = self.acquire(scope, request_id).await? else {
             return Ok(());
         };
         if self.random.random_ratio(1, 8) {
-            // Elsewhere, as a client would whose first answer was lost.
-            self.at = self.at.wrapping_add(1);
-            let again = self.acquire(verifier, scope, session, request_id).await?;
-            ensure!(
-                again == Some(epoch),
-                "the same request got {epoch}, then {again:?}"
-            );
+            self.caller.switch_node();
+            let again = self.acquire(scope, request_id).await?;
+            ensure!(again == Some(epoch), "{scope}: {epoch}, then {again:?}");
         }
-        let releasing =
-            self.persist(|caller| async move { caller.release(scope, session, epoch).await });
-        match releasing.await? {
-            // False when an earlier try had released it, and its answer was lost.
-            Reply::Done(_released) => {}
-            // As above, and another client has taken the scope since.
-            Reply::Refused(reason) if reason == "EPOCH_SUPERSEDED" => {}
-            reply => bail!("release: {reply:?}"),
+        let release = ReleaseRequest {
+            scope: scope.to_owned(),
+            session_id: self.session.clone(),
+            epoch,
+        };
+        if let Some(reason) = self.caller.release(&release).await? {
+            // An earlier attempt released the scope, and another client has acquired it since.
+            ensure!(reason == "EPOCH_SUPERSEDED", "release of {scope}: {reason}");
         }
         if self.random.random_ratio(1, 8) {
-            let again = self.acquire(verifier, scope, session, request_id).await?;
-            ensure!(
-                again.is_none(),
-                "a request that was released got {again:?} again"
-            );
+            let again = self.acquire(scope, request_id).await?;
+            ensure!(again.is_none(), "{scope}: {again:?} after the release");
         }
         Ok(())
     }
 
-    /// One acquire, retried until it is granted or refused; recorded with the try that was
-    /// answered.
-    async fn acquire(
-        &mut self,
-        verifier: &Verifier,
-        scope: &str,
-        session: &str,
-        request_id: u64,
-    ) -> Result<Option<u64>> {
-        let asking = self.persist(|caller| async move {
-            let sent_ns = clock::boot_ns();
-            let reply = caller.acquire(scope, session, request_id).await;
-            let span = CallSpan {
-                sent_ns,
-                returned_ns: clock::boot_ns(),
-            };
-            reply.map(|token| Some((token, span)))
-        });
-        match asking.await? {
-            Reply::Done((token, span)) => {
-                let certificate = verifier.verify(&token, clock::unix_ms())?;
-                ensure!(
-                    certificate.scope().as_str() == scope,
-                    "it is for another scope"
-                );
-                let (session, request_id) = (session.parse()?, RequestId::new(request_id)?);
-                let hash = certificate.grant().context("it is holderless")?.hash;
-                ensure!(
-                    hash == GrantHash::of(&session, Some(request_id)),
-                    "it is another's grant"
-                );
-                self.history
-                    .acquired(&certificate, session, request_id, span);
-                Ok(Some(certificate.epoch().get()))
-            }
-            Reply::Refused(reason) if is_ordinary(&reason) => {
+    /// Acquires a scope, verifies the certificate and records it. Returns the epoch, if granted.
+    async fn acquire(&mut self, scope: &str, request_id: u64) -> Result<Option<u64>> {
+        let (answer, span) = self
+            .caller
+            .acquire(scope, &self.session, request_id)
+            .await?;
+        let certificate = match answer.as_deref().map_err(String::as_str) {
+            Ok(token) => self.state.verifier.verify(token, clock::unix_ms())?,
+            Err("SCOPE_HELD" | "EPOCH_SUPERSEDED") => {
                 self.history.refused();
-                Ok(None)
+                return Ok(None);
             }
-            reply => bail!("acquire: {reply:?}"),
-        }
+            Err(reason) => bail!("acquire of {scope}: {reason}"),
+        };
+        let (session, request_id) = (self.session.parse()?, RequestId::new(request_id)?);
+        let hash = certificate.grant().map(|grant| grant.hash);
+        ensure!(certificate.scope().as_str() == scope);
+        ensure!(hash == Some(GrantHash::of(&session, Some(request_id))));
+        self.history
+            .acquired(&certificate, session, request_id, span);
+        self.state.grants.fetch_add(1, Relaxed);
+        Ok(Some(certificate.epoch().get()))
     }
-}
-
-fn is_ordinary(reason: &str) -> bool {
-    matches!(reason, "SCOPE_HELD" | "EPOCH_SUPERSEDED")
 }

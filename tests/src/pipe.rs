@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::ioctl_fionread;
 
-/// A page: less than that is written in one piece, and room in a pipe is made by pages.
+/// A write of up to a page is atomic, and a pipe frees its space by whole pages.
 const PAGE: usize = 4096;
 
 /// A pipe that is full from the start, for the stdout or stderr of a command that nobody reads.
@@ -19,10 +19,7 @@ pub struct FullPipe {
 }
 
 impl FullPipe {
-    /// Makes one.
-    ///
-    /// # Errors
-    /// The system has none.
+    /// Creates a pipe and fills it.
     pub fn new() -> Result<Self> {
         let (reader, mut writer) = std::io::pipe()?;
         let flags = fcntl_getfl(&writer)?;
@@ -34,7 +31,7 @@ impl FullPipe {
                 Err(error) => return Err(error.into()),
             }
         }
-        // The command's own end waits for room.
+        // The command's writes must block.
         fcntl_setfl(&writer, flags)?;
         Ok(Self {
             capacity: ioctl_fionread(&reader)?,
@@ -44,25 +41,16 @@ impl FullPipe {
     }
 
     /// The end that a command writes to.
-    ///
-    /// # Errors
-    /// There are too many open files.
     pub fn end(&self) -> Result<Stdio> {
         Ok(self.writer.try_clone()?.into())
     }
 
     /// Makes room for a page.
-    ///
-    /// # Errors
-    /// It cannot be read.
     pub fn take_a_page(&mut self) -> Result<()> {
         Ok(self.reader.read_exact(&mut [0; PAGE])?)
     }
 
-    /// For how many bytes there is room.
-    ///
-    /// # Errors
-    /// The system does not say.
+    /// The free space, in bytes.
     pub fn room(&self) -> Result<u64> {
         let held = ioctl_fionread(&self.reader)?;
         ensure!(held <= self.capacity, "it holds {held}");

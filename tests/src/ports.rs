@@ -21,14 +21,11 @@ const ATTEMPTS: u16 = 200;
 #[derive(Debug)]
 pub struct Ports {
     first: u16,
-    _claim: File,
+    _lock: File,
 }
 
 impl Ports {
     /// Claims a block in which every port is free.
-    ///
-    /// # Errors
-    /// None was free in 200 attempts, or the folder of claims cannot be written.
     pub fn claim() -> Result<Self> {
         let folder = env::temp_dir().join("epochd-test-ports");
         fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
@@ -37,39 +34,39 @@ impl Ports {
         for attempt in 0..ATTEMPTS {
             let first = FIRST + (start + attempt) % blocks * BLOCK;
             let path = folder.join(first.to_string());
-            let claim = File::create(&path).with_context(|| format!("opening {path:?}"))?;
-            if claim.try_lock().is_ok() && all_free(first) {
-                return Ok(Self {
-                    first,
-                    _claim: claim,
-                });
+            let _lock = File::create(&path).with_context(|| format!("opening {path:?}"))?;
+            if _lock.try_lock().is_ok() && all_free(first) {
+                return Ok(Self { first, _lock });
             }
         }
         bail!("no block of {BLOCK} free ports between {FIRST} and {LAST}")
     }
 
     /// The first node's client port; node n has this plus n - 1.
-    #[must_use]
     pub fn client(&self) -> u16 {
         self.first
     }
 
     /// The first node's peer port.
-    #[must_use]
     pub fn peer(&self) -> u16 {
         self.first + 5
     }
 
     /// The first node's admin port.
-    #[must_use]
     pub fn admin(&self) -> u16 {
         self.first + 10
+    }
+
+    /// These ports as arguments of `epochd init` and `epochd dev`.
+    pub fn arguments(&self) -> [String; 3] {
+        [
+            format!("--client-port={}", self.client()),
+            format!("--peer-port={}", self.peer()),
+            format!("--admin-port={}", self.admin()),
+        ]
     }
 }
 
 fn all_free(first: u16) -> bool {
-    let listeners: Vec<_> = (first..first + BLOCK)
-        .map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)))
-        .collect();
-    listeners.iter().all(Result::is_ok)
+    (first..first + BLOCK).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
 }

@@ -1,11 +1,7 @@
-//! Proxies between clients and nodes, which hold back what passes, and cut connections.
+//! TCP proxies in front of the nodes, which hold back or throttle traffic and cut connections.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fs;
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -17,235 +13,147 @@ use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
 
-/// What a proxy lets through. What it does not is held back: it comes later, or is lost when the
-/// connection is cut.
+/// What a proxy forwards. It holds back the rest until that may pass or the connection is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pass {
     /// Everything.
     All,
-    /// What clients send, and no answer.
+    /// Requests, but no responses.
     Requests,
-    /// Everything, each connection so many bytes a second in each direction.
+    /// Everything, at this many bytes a second for each connection and direction.
     Slowly(u32),
-    /// Nothing; connections stay open.
+    /// Nothing. Connections stay open.
     Nothing,
 }
 
-/// One proxy for each node, at the address that the cluster tells clients for it.
-#[derive(Debug)]
+/// One proxy for each node, at the address that the cluster advertises for that node.
+#[derive(Debug, Default)]
 pub struct Proxies {
     proxies: BTreeMap<u64, Proxy>,
-    /// Ends the proxies when dropped.
-    _tasks: JoinSet<Infallible>,
+    /// Dropping this stops the proxies.
+    tasks: JoinSet<()>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Proxy {
     address: String,
+    node: String,
     pass: watch::Sender<Pass>,
-    /// Connections made before the latest cut are closed.
-    cuts: watch::Sender<u64>,
-    /// Bytes that clients have sent to the node.
-    requested: Arc<AtomicU64>,
+    /// Each send closes the connections that are open then.
+    cut: watch::Sender<()>,
 }
 
 impl Proxies {
-    /// Puts proxies before the nodes, before these are started. Each is at 127.0.0.2, on the port
-    /// at which its node is at 127.0.0.1, so that whoever follows a hint to the leader comes to a
-    /// proxy as well.
-    ///
-    /// # Errors
-    /// An address is taken, or a seed cannot be written.
+    /// Puts proxies in front of the client listeners, before the nodes start. Each listens on
+    /// 127.0.0.2 at its node's port. Leader hints then name a proxy too.
     pub async fn install(cluster: &mut Cluster) -> Result<Self> {
-        Self::install_before(cluster, 0, "EPOCHD_CLIENT_LISTEN").await
+        Self::install_for(cluster, 0, "EPOCHD_CLIENT_LISTEN").await
     }
 
-    /// The same for what the nodes say to each other: clients come to the nodes themselves.
-    ///
-    /// # Errors
-    /// As [`install`](Self::install).
+    /// As [`install`](Self::install), for the peer listeners. Clients reach the nodes directly.
     pub async fn install_between(cluster: &mut Cluster) -> Result<Self> {
-        Self::install_before(cluster, 1, "EPOCHD_PEER_LISTEN").await
+        Self::install_for(cluster, 1, "EPOCHD_PEER_LISTEN").await
     }
 
-    /// Before one listener of each node: its place among the addresses, and the setting that names it.
-    async fn install_before(cluster: &mut Cluster, place: usize, setting: &str) -> Result<Self> {
-        let mut proxies = BTreeMap::new();
-        let mut tasks = JoinSet::new();
+    /// `listener` indexes a node's addresses, and `setting` overrides where that listener binds.
+    async fn install_for(cluster: &mut Cluster, listener: usize, setting: &str) -> Result<Self> {
+        let mut all = Self::default();
         for id in cluster.ids() {
-            let addresses = cluster.addresses(id)?;
-            let node = addresses.split(',').nth(place).context("no address")?;
-            let port = node.rsplit(':').next().context("no port")?;
-            let address = format!("127.0.0.2:{port}");
-            cluster.set_environment(id, setting, node)?;
+            let node = cluster.addresses(id)?[listener].clone();
+            let address = node.replace("127.0.0.1", "127.0.0.2");
+            cluster.set_environment(id, setting, &node)?;
             for other in cluster.ids() {
                 let seed = cluster.folder(other).join("seed.json");
-                let text = fs::read_to_string(&seed)?;
-                fs::write(&seed, text.replace(node, &address))?;
+                fs::write(&seed, fs::read_to_string(&seed)?.replace(&node, &address))?;
             }
             let listener = TcpListener::bind(&address).await?;
+            let (pass, cut) = (watch::Sender::new(Pass::All), watch::Sender::new(()));
             let proxy = Proxy {
                 address,
-                pass: watch::Sender::new(Pass::All),
-                cuts: watch::Sender::new(0),
-                requested: Arc::default(),
+                node,
+                pass,
+                cut,
             };
-            tasks.spawn(serve(listener, node.to_owned(), proxy.connections()));
-            proxies.insert(id, proxy);
+            all.tasks.spawn(proxy.clone().serve(listener));
+            all.proxies.insert(id, proxy);
         }
-        Ok(Self {
-            proxies,
-            _tasks: tasks,
-        })
+        Ok(all)
     }
 
-    fn proxy(&self, id: u64) -> Result<&Proxy> {
-        self.proxies
-            .get(&id)
-            .with_context(|| format!("no proxy of node {id}"))
-    }
-
-    /// All proxies as the command line takes them.
-    #[must_use]
+    /// The addresses of all proxies, separated by commas.
     pub fn endpoints(&self) -> String {
-        let proxies = self.proxies.values();
-        let addresses: Vec<&str> = proxies.map(|proxy| proxy.address.as_str()).collect();
+        let addresses: Vec<&str> = self.proxies.values().map(|it| &*it.address).collect();
         addresses.join(",")
     }
 
-    /// The address of the proxy before a node.
-    ///
-    /// # Errors
-    /// There is none.
+    /// The address of a node's proxy.
     pub fn address(&self, id: u64) -> Result<&str> {
-        Ok(&self.proxy(id)?.address)
+        Ok(&self.proxies.get(&id).context("no such proxy")?.address)
     }
 
-    /// From now on every proxy lets this through.
+    /// Sets what every proxy forwards.
     pub fn pass(&self, pass: Pass) {
         for proxy in self.proxies.values() {
             proxy.pass.send_replace(pass);
         }
     }
 
-    /// From now on the proxy before one node lets this through.
-    ///
-    /// # Errors
-    /// There is none.
+    /// Sets what one node's proxy forwards.
     pub fn pass_to(&self, id: u64, pass: Pass) -> Result<()> {
-        self.proxy(id)?.pass.send_replace(pass);
+        let proxy = self.proxies.get(&id).context("no such proxy")?;
+        proxy.pass.send_replace(pass);
         Ok(())
     }
 
-    /// Closes all connections that there are. What they were held up with is lost.
+    /// Closes all open connections. The traffic that was held back is lost.
     pub fn cut(&self) {
         for proxy in self.proxies.values() {
-            proxy.cuts.send_modify(|cuts| *cuts += 1);
+            proxy.cut.send_replace(());
         }
-    }
-
-    /// How many bytes clients have sent to each node.
-    #[must_use]
-    pub fn requested(&self) -> BTreeMap<u64, u64> {
-        let proxies = self.proxies.iter();
-        proxies
-            .map(|(id, proxy)| (*id, proxy.requested.load(Ordering::Relaxed)))
-            .collect()
     }
 }
 
 impl Proxy {
-    fn connections(&self) -> Connections {
-        Connections {
-            pass: self.pass.subscribe(),
-            cuts: self.cuts.subscribe(),
-            requested: Arc::clone(&self.requested),
+    async fn serve(self, listener: TcpListener) {
+        let mut open = JoinSet::new();
+        loop {
+            if let Ok((client, _)) = listener.accept().await {
+                while open.try_join_next().is_some() {}
+                open.spawn(self.clone().forward(client, self.cut.subscribe()));
+            }
         }
     }
-}
 
-/// What the connections of one proxy share.
-#[derive(Debug, Clone)]
-struct Connections {
-    pass: watch::Receiver<Pass>,
-    cuts: watch::Receiver<u64>,
-    requested: Arc<AtomicU64>,
-}
-
-async fn serve(listener: TcpListener, node: String, connections: Connections) -> Infallible {
-    let mut open = JoinSet::new();
-    loop {
-        // One that failed before it was taken is nobody's.
-        let Ok((client, _)) = listener.accept().await else {
-            continue;
-        };
-        while open.try_join_next().is_some() {}
-        let cuts = *connections.cuts.borrow();
-        open.spawn(connections.clone().join(client, node.clone(), cuts));
-    }
-}
-
-impl Connections {
-    /// Passes on between a client and its node until one of them ends, or the proxy cuts.
-    async fn join(self, client: TcpStream, node: String, cuts: u64) {
-        // A node that is down is seen as a connection that ends.
-        let Ok(node) = TcpStream::connect(&node).await else {
-            return;
-        };
+    /// Forwards until one side closes, or until a cut. If the node is down, the client sees its
+    /// connection close.
+    async fn forward(self, client: TcpStream, mut cut: watch::Receiver<()>) -> Result<()> {
+        let (from_node, to_node) = TcpStream::connect(&self.node).await?.into_split();
         let (from_client, to_client) = client.into_split();
-        let (from_node, to_node) = node.into_split();
-        let mut cut = self.cuts.clone();
-        let requests = self.requests(from_client, to_node);
-        let answers = pump(from_node, to_client, self.pass.clone(), Pass::is_all, None);
         tokio::select! {
-            // What is held back is lost by a cut, also when everything is let through right after.
+            // A cut drops held-back traffic even if `Pass::All` follows at once.
             biased;
-            _cut = cut.wait_for(|now| *now > cuts) => {}
-            _ended = requests => {}
-            _ended = answers => {}
+            _cut = cut.changed() => Ok(()),
+            end = self.pump(from_client, to_node, &[Pass::Nothing]) => end,
+            end = self.pump(from_node, to_client, &[Pass::Nothing, Pass::Requests]) => end,
         }
     }
 
-    async fn requests(&self, from: OwnedReadHalf, to: OwnedWriteHalf) -> io::Result<()> {
-        let count = Some(&*self.requested);
-        pump(from, to, self.pass.clone(), Pass::is_some, count).await
-    }
-}
-
-impl Pass {
-    fn is_all(self) -> bool {
-        matches!(self, Self::All | Self::Slowly(_))
-    }
-
-    fn is_some(self) -> bool {
-        self != Self::Nothing
-    }
-}
-
-async fn pump(
-    mut from: OwnedReadHalf,
-    mut to: OwnedWriteHalf,
-    mut pass: watch::Receiver<Pass>,
-    passes: fn(Pass) -> bool,
-    count: Option<&AtomicU64>,
-) -> io::Result<()> {
-    let mut buffer = vec![0; 16 << 10];
-    loop {
-        let read = from.read(&mut buffer).await?;
-        let Some(bytes) = buffer.get(..read).filter(|bytes| !bytes.is_empty()) else {
-            return Ok(());
-        };
-        if pass.wait_for(|pass| passes(*pass)).await.is_err() {
-            return Ok(());
+    /// Copies one direction, which is held back while the proxy is set to one of `blocked`.
+    async fn pump(
+        &self,
+        mut from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+        blocked: &[Pass],
+    ) -> Result<()> {
+        let mut pass = self.pass.subscribe();
+        let mut buffer = vec![0; 16 << 10];
+        while let read @ 1.. = from.read(&mut buffer).await? {
+            let current = *pass.wait_for(|pass| !blocked.contains(pass)).await?;
+            to.write_all(&buffer[..read]).await?;
+            if let Pass::Slowly(rate) = current {
+                tokio::time::sleep(Duration::from_secs_f64(read as f64 / f64::from(rate))).await;
+            }
         }
-        to.write_all(bytes).await?;
-        let now = *pass.borrow();
-        if let Pass::Slowly(rate) = now {
-            let seconds = bytes.len() as f64 / f64::from(rate);
-            tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
-        }
-        if let Some(count) = count {
-            count.fetch_add(u64::try_from(read).unwrap_or(0), Ordering::Relaxed);
-        }
+        Ok(())
     }
 }

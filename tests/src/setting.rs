@@ -1,13 +1,10 @@
-//! How much a test does, from the environment.
+//! Sizes of tests, which `scripts/soak` raises through the environment.
 
 use std::env;
 
 use anyhow::{Context as _, Result};
 
-/// A count from the environment.
-///
-/// # Errors
-/// It is set, and not a number.
+/// The number in the environment variable `name`, or `default`.
 pub fn setting(name: &str, default: u64) -> Result<u64> {
     match env::var(name) {
         Ok(text) => text

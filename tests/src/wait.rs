@@ -2,35 +2,55 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context as _, Result, anyhow};
+use tokio::task::JoinSet;
 
-/// How often a condition is looked at.
+/// How often a condition is polled.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// The longest that anything here is waited for. Far above what is ever needed: a bound that is
-/// reached means that something hangs.
+/// The longest wait. It is far above what anything needs: reaching it means a hang.
 pub const BOUND: Duration = Duration::from_secs(60);
 
-/// Asks `probe` again and again until it succeeds, for [`BOUND`] at most.
-///
-/// # Errors
-/// The bound was reached; the text has the probe's last error.
+/// Polls `probe` until it succeeds. After [`BOUND`], fails with the probe's last error.
 pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let mut last = None;
-    let asking = async {
+    let mut last = anyhow!("the probe never returned");
+    let polling = async {
         loop {
             match probe().await {
                 Ok(value) => return value,
-                Err(error) => last = Some(error),
+                Err(error) => last = error,
             }
             tokio::time::sleep(INTERVAL).await;
         }
     };
-    match tokio::time::timeout(BOUND, asking).await {
-        Ok(value) => Ok(value),
-        Err(_elapsed) => match last {
-            Some(error) => Err(error.context(format!("gave up waiting until {what}"))),
-            None => Err(anyhow!("gave up waiting until {what}: it never answered")),
-        },
+    let polled = bounded(what, polling).await;
+    polled.map_err(|timeout| last.context(timeout))
+}
+
+/// Polls a condition, written as for [`anyhow::ensure!`], until it holds. An error inside the
+/// condition counts as false. After [`BOUND`], the calling function returns an error.
+#[macro_export]
+macro_rules! eventually {
+    ($($condition:tt)+) => {
+        $crate::wait::until(stringify!($($condition)+), async || {
+            anyhow::ensure!($($condition)+);
+            Ok(())
+        })
+        .await?
+    };
+}
+
+/// Awaits `future` for at most [`BOUND`].
+pub async fn bounded<T>(what: &str, future: impl Future<Output = T>) -> Result<T> {
+    let output = tokio::time::timeout(BOUND, future).await;
+    output.with_context(|| format!("gave up waiting until {what}"))
+}
+
+/// The results of all tasks, in the order in which they end, or the first error.
+pub async fn all<T: 'static>(mut tasks: JoinSet<Result<T>>) -> Result<Vec<T>> {
+    let mut results = Vec::new();
+    while let Some(result) = tasks.join_next().await {
+        results.push(result??);
     }
+    Ok(results)
 }

@@ -1,8 +1,6 @@
-//! Tells the story on real processes; exits 0 only if every promise held.
-
-use anyhow::Result;
+//! Shows a late write being refused, on real processes. Exits with 0 only if every promise held.
 
 #[tokio::main]
-async fn main() -> Result<()> {
-    epoch_tests::story::tell_all().await
+async fn main() -> anyhow::Result<()> {
+    epoch_tests::demo::run().await
 }

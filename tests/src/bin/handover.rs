@@ -1,94 +1,54 @@
-//! Measures for how long no grant is given when the leader changes: handed on by an operator,
-//! stopped with SIGTERM, and killed. Starts a cluster of its own, with `EPOCHD_BIN` if set.
+//! Measures the time without a grant when the leader changes: by a transfer, by SIGTERM and by
+//! SIGKILL. Starts its own cluster, from `EPOCHD_BIN` if that is set.
 
-#![expect(clippy::print_stdout, reason = "the command's data")]
+#![expect(clippy::print_stdout, reason = "the figures are the output")]
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::Parser;
-use epoch_tests::clock;
-use epoch_tests::cluster::Cluster;
-use epoch_tests::load::{Load, Running};
-use serde_json::json;
+use epoch_tests::clock::boot_ns;
+use epoch_tests::cluster::{Cluster, LeaderChange};
+use epoch_tests::load::Load;
 
 #[derive(Debug, Parser)]
-struct Arguments {
-    /// How often the leader changes in each of the ways.
-    #[arg(long, default_value_t = 20)]
+struct HandoverArguments {
+    /// Leader changes of each kind.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     times: u32,
-    /// Clients that acquire and release all the time.
+    /// Clients that acquire and release throughout.
     #[arg(long, default_value_t = 8)]
     clients: u64,
 }
 
-/// Between two changes: as long as a leader leads at least, as a rule.
+/// Lets the cluster settle before and after each change.
 const PAUSE: Duration = Duration::from_secs(1);
-
-#[derive(Debug, Clone, Copy)]
-enum Change {
-    Transfer,
-    Stop,
-    Kill,
-}
-
-impl Change {
-    async fn make(self, cluster: &mut Cluster, leader: u64) -> Result<()> {
-        match self {
-            Self::Transfer => {
-                let client = cluster.client(leader)?;
-                let moved = client.post("/v1/leader/transfer", &json!({})).await?;
-                moved.ok()?;
-            }
-            Self::Stop => {
-                cluster.terminate(leader).await?;
-            }
-            Self::Kill => cluster.kill(leader)?,
-        }
-        Ok(())
-    }
-}
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let Arguments { times, clients } = Arguments::parse();
+    let HandoverArguments { times, clients } = HandoverArguments::parse();
     let mut cluster = Cluster::start().await?;
     println!("time without a grant, in ms, over {times} changes each");
-    for (name, change) in [
-        ("leader transfer", Change::Transfer),
-        ("SIGTERM", Change::Stop),
-        ("kill -9", Change::Kill),
+    for (name, how) in [
+        ("leader transfer", LeaderChange::Transfer),
+        ("SIGTERM", LeaderChange::Terminate),
+        ("kill -9", LeaderChange::Kill),
     ] {
-        let load = Load {
-            clients,
-            scopes: 1_000,
-            seed: 1,
-        };
-        let running = Running::start(&cluster, load).await?;
-        let mut begun = Vec::new();
+        let load = Load::start(&cluster, clients, 1_000).await?;
+        let mut spans = Vec::new();
         for _ in 0..times {
             tokio::time::sleep(PAUSE).await;
-            let leader = cluster.leader().await?;
-            begun.push(clock::boot_ns());
-            change.make(&mut cluster, leader).await?;
-            cluster.leader().await?;
+            let from_ns = boot_ns();
+            cluster.change_leader(how).await?;
             tokio::time::sleep(PAUSE).await;
-            begun.push(clock::boot_ns());
-            if !cluster.is_running(leader)? {
-                cluster.start_node(leader)?;
-            }
-            cluster.all_ready().await?;
+            spans.push((from_ns, boot_ns()));
+            cluster.start_all().await?;
         }
-        let history = running.stop().await?;
-        history.check()?;
-        let spans = begun.chunks_exact(2);
-        let mut gaps: Vec<_> = spans
-            .filter_map(|span| Some(history.longest_gap(*span.first()?, *span.last()?)))
-            .collect();
+        let history = load.finish(&cluster).await?;
+        let gap_ms = |(from, until)| history.longest_gap(from, until).as_millis();
+        let mut gaps: Vec<_> = spans.into_iter().map(gap_ms).collect();
         gaps.sort_unstable();
-        let ms = |at: usize| gaps.get(at).map(Duration::as_millis).context("none");
-        let last = gaps.len().saturating_sub(1);
-        let (min, median, max) = (ms(0)?, ms(gaps.len() / 2)?, ms(last)?);
+        let [min, median, max] = [0, gaps.len() / 2, gaps.len() - 1].map(|rank| gaps[rank]);
         println!("{name}: min {min}, median {median}, max {max}");
     }
     cluster.unharmed()

@@ -1,134 +1,99 @@
-//! A client process that waits for one scope, holds it, and does what it is told to.
+//! An agent that waits for one scope and then holds it.
 //!
-//! It says each step as a line of JSON. The lines that it reads are `put VALUE`, which writes the
-//! scope's record whether the grant is lost or not, and `release`.
-#![expect(clippy::print_stdout, reason = "the steps are the output")]
+//! It reports each step as a line of JSON, and reads two commands from stdin: `release`, and
+//! `put VALUE`, which writes the scope's record even if the grant is lost.
 
-use std::io::BufRead as _;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Parser;
-use epoch_client::{Client, Endpoint, Grant, Options};
+use epoch_client::{Client, Grant};
 use epoch_core::{Holder, Reason, Scope};
 use epoch_proto::v1::PutRecordRequest;
-use epoch_tests::{agent, clock};
-use serde_json::{Value, json};
-use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use epoch_tests::agent::report_step;
+use epoch_tests::{clock, scale};
+use serde_json::json;
 
+/// Longer than any test.
+const WAIT: Duration = Duration::from_secs(600);
+
+/// Waits for one scope and holds it.
 #[derive(Debug, Parser)]
-#[command(about = "A client that waits for one scope and holds it")]
-struct Arguments {
-    /// Whom it acts for.
-    #[arg(long)]
-    holder: Holder,
-    /// What it waits for.
-    #[arg(long)]
-    scope: Scope,
+struct WaiterArguments {
     /// Client listeners, separated by commas.
-    #[arg(long, value_delimiter = ',')]
-    endpoints: Vec<Endpoint>,
-    /// The session's time to live.
-    #[arg(long)]
+    endpoints: String,
+    holder: Holder,
+    scope: Scope,
     ttl_seconds: u64,
-    /// How long it waits.
-    #[arg(long)]
-    wait_seconds: u64,
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let arguments = Arguments::parse();
-    let client = Client::connect(arguments.endpoints, Options::default())?;
+    let arguments = WaiterArguments::parse();
+    let client = scale::client(&arguments.endpoints)?;
     let ttl = Duration::from_secs(arguments.ttl_seconds);
     let session = client.open_session(&arguments.holder, ttl).await?;
-    step("opened", &json!({}));
-    let wait = Duration::from_secs(arguments.wait_seconds);
-    let grant = session.request(&arguments.scope).wait(wait).send().await?;
-    let granted_ns = clock::boot_ns();
-    step(
-        "granted",
-        &json!({ "epoch": grant.epoch().get(), "granted_ns": granted_ns }),
-    );
+    report_step("opened", &json!({}));
+    let grant = session.request(&arguments.scope).wait(WAIT).send().await?;
+    report_step("granted", &json!({ "epoch": grant.epoch().get() }));
     hold(&client, &grant).await?;
     session.close().await?;
     Ok(())
 }
 
-/// Does what is told until the grant is released.
+/// Runs commands until the grant is released or stdin is closed. Reports a loss once.
 async fn hold(client: &Client, grant: &Grant) -> Result<()> {
-    let mut orders = orders();
-    let mut told = false;
+    let (sender, mut commands) = tokio::sync::mpsc::unbounded_channel();
+    std::thread::spawn(move || {
+        std::io::stdin()
+            .lines()
+            .try_for_each(|line| sender.send(line))
+    });
+    let mut loss_reported = false;
     loop {
-        let order = tokio::select! {
-            () = grant.lost(), if !told => None,
-            order = orders.recv() => match order {
-                Some(order) => Some(order),
+        let command = tokio::select! {
+            () = grant.lost(), if !loss_reported => String::new(),
+            line = commands.recv() => match line {
+                Some(line) => line?,
                 None => return Ok(()),
             },
         };
-        // After the process was held still an order may come first: then the clock tells.
-        if !told && let Some(loss) = grant.loss() {
-            let (lost_ns, lost_ms) = (clock::boot_ns(), clock::unix_ms());
-            let loss = loss.to_string();
-            step(
+        // After a SIGSTOP, a command can win the race. `loss` reads the clock itself.
+        if !loss_reported && let Some(loss) = grant.loss() {
+            let (ns, ms, loss) = (clock::boot_ns(), clock::unix_ms(), loss.to_string());
+            report_step(
                 "lost",
-                &json!({ "loss": loss, "lost_ns": lost_ns, "lost_ms": lost_ms }),
+                &json!({ "loss": loss, "lost_ns": ns, "lost_ms": ms }),
             );
-            told = true;
+            loss_reported = true;
         }
-        match order
-            .as_deref()
-            .map(|order| order.split_once(' ').unwrap_or((order, "")))
-        {
-            None => {}
-            Some(("put", value)) => put(client, grant, value).await?,
-            Some(("release", "")) => {
-                let released = grant.release().await?;
-                step("released", &json!({ "released": released }));
+        match command.split_once(' ').unwrap_or((&command, "")) {
+            ("", _) => {}
+            ("put", value) => put(client, grant, value).await,
+            ("release", _) => {
+                report_step("released", &json!({ "released": grant.release().await? }));
                 return Ok(());
             }
-            Some(order) => bail!("no such order: {order:?}"),
+            _ => bail!("unknown command {command:?}"),
         }
     }
 }
 
-/// The write, straight to the cluster: the client library would not send one under a lost grant,
-/// and it is the cluster that has to refuse.
-async fn put(client: &Client, grant: &Grant, value: &str) -> Result<()> {
+/// Writes with a plain call. `Grant` would not send a write after a loss, and it is the cluster that
+/// must refuse it.
+async fn put(client: &Client, grant: &Grant, value: &str) {
     let request = PutRecordRequest {
-        scope: grant.scope().as_str().to_owned(),
+        scope: grant.scope().to_string(),
         epoch: grant.epoch().get(),
         session_id: grant.session().id().to_string(),
-        value: value.as_bytes().to_vec(),
+        value: value.into(),
         ..PutRecordRequest::default()
     };
     match client.record_put(request).await {
-        Ok(written) => step("written", &json!({ "revision": written.revision })),
+        Ok(written) => report_step("written", &json!({ "revision": written.revision })),
         Err(error) => {
-            let reason = error.reason().map(Reason::as_str);
-            step(
-                "refused",
-                &json!({ "reason": reason, "message": error.to_string() }),
-            );
+            let (reason, message) = (error.reason().map(Reason::as_str), error.to_string());
+            report_step("refused", &json!({ "reason": reason, "message": message }));
         }
     }
-    Ok(())
-}
-
-fn orders() -> UnboundedReceiver<String> {
-    let (sender, orders) = unbounded_channel();
-    thread::spawn(move || {
-        for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            if sender.send(line).is_err() {
-                return;
-            }
-        }
-    });
-    orders
-}
-
-fn step(name: &str, fields: &Value) {
-    println!("{}", agent::line(name, fields));
 }

@@ -1,176 +1,167 @@
-//! Sessions outlive their leaders: killed, held still for longer than a TTL, or with a disk that
-//! has become slow. And who is not kept alive is gone within the stated time all the same.
+//! Live sessions survive their leader's pause, slow disk or replacement. Dead sessions still expire
+//! within the documented bounds.
 
-#![expect(clippy::print_stderr, reason = "how it went has to be seen")]
-
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use epoch_tests::clock;
-use epoch_tests::cluster::Cluster;
-use epoch_tests::herd::{Dead, Herd};
+use anyhow::{Context as _, Result, ensure};
+use epoch_client::Grant;
+use epoch_tests::clock::{boot, since, unix_ms};
+use epoch_tests::cluster::{Cluster, LeaderChange};
+use epoch_tests::load::Load;
+use epoch_tests::raw_watch::RawWatch;
 use epoch_tests::setting::setting;
-use epoch_tests::slow_disk::SlowDisks;
+use epoch_tests::{eventually, grants, seed, slow_disk, wait};
+use rand::RngExt as _;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-const TTL: Duration = Duration::from_secs(5);
-const SESSIONS: usize = 200;
-/// What a new leader gives every session on top of its TTL.
+const TTL_MS: u64 = 5_000;
+const TTL: Duration = Duration::from_millis(TTL_MS);
+/// What a new leader adds to every session's TTL.
 const GRACE: Duration = Duration::from_secs(1);
-/// For the expiry to be committed, and to be seen here: far more than that takes.
+/// Allows for committing an expiry and seeing it here, with a wide margin.
 const SEEN_WITHIN: Duration = Duration::from_secs(3);
-const SLOW_FLUSH_MS: u64 = 2_000;
 
-/// How often this node has logged `message`, over all its lives.
-fn said(cluster: &Cluster, id: u64, message: &str) -> Result<usize> {
-    let log = cluster.log(id)?;
-    Ok(log.iter().filter(|line| line.message() == message).count())
+/// Opens `count` sessions that keep themselves alive, over eight clients. Each holds one scope.
+async fn live_grants(cluster: &Cluster, count: usize) -> Result<Vec<Grant>> {
+    let clients: Vec<_> = (0..8)
+        .map(|_| cluster.library_client())
+        .collect::<Result<_>>()?;
+    let mut opening = JoinSet::new();
+    for (number, client) in (0..count).zip(clients.into_iter().cycle()) {
+        opening.spawn(async move {
+            let session = client.open_session(&"live".parse()?, TTL).await?;
+            Ok(session.acquire(&format!("live/{number}").parse()?).await?)
+        });
+    }
+    wait::all(opening).await
 }
 
-/// When a node has last begun to serve.
-struct Services {
-    count: usize,
-    latest: Option<Duration>,
-}
-
-impl Services {
-    /// Of those from now on.
-    fn begin(cluster: &Cluster) -> Result<Self> {
-        let mut services = Self {
-            count: 0,
-            latest: None,
-        };
-        services.note(cluster)?;
-        services.latest = None;
-        Ok(services)
+/// Checks that neither the clients nor the cluster have lost any of the grants.
+async fn check_held(cluster: &Cluster, live: &[Grant]) -> Result<()> {
+    let held = grants::held(&cluster.leader_client().await?, "live/").await?;
+    for grant in live {
+        let (scope, epoch) = (grant.scope().as_str(), grant.epoch().get());
+        assert_eq!(
+            (grant.loss(), held.get(scope)),
+            (None, Some(&epoch)),
+            "{scope}"
+        );
     }
-
-    fn note(&mut self, cluster: &Cluster) -> Result<()> {
-        let counts = cluster.ids().into_iter();
-        let count = counts
-            .map(|id| said(cluster, id, "serving"))
-            .sum::<Result<_>>()?;
-        if count > self.count {
-            self.latest = Some(clock::boot());
-        }
-        self.count = count;
-        Ok(())
-    }
-
-    async fn keep_noting(&mut self, cluster: &Cluster) -> Result<()> {
-        loop {
-            self.note(cluster)?;
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-}
-
-/// Waits until a dead session is gone, and checks that it went neither too early nor later than
-/// the docs say: its TTL, and one second more from the moment the last new leader served.
-async fn is_freed(
-    cluster: &Cluster,
-    herd: &Herd,
-    dead: &Dead,
-    services: &mut Services,
-) -> Result<()> {
-    let freed = tokio::select! {
-        freed = herd.freed(dead) => freed?,
-        failed = services.keep_noting(cluster) => return failed,
-    };
-    let lived = freed.saturating_sub(dead.opened);
-    ensure!(lived >= TTL, "it was expired after {lived:?}");
-    let served = services.latest.map(|served| served + TTL + GRACE);
-    let bound = served.unwrap_or(dead.opened + TTL).max(dead.opened + TTL);
-    let late = freed.saturating_sub(bound);
-    eprintln!("  a dead session lived {lived:?}, {late:?} over the stated bound");
-    ensure!(late < SEEN_WITHIN, "freed {late:?} after the stated bound");
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_session_is_lost_when_leaders_are_killed() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let herd = Herd::gather(&cluster, SESSIONS, TTL).await?;
-    for round in 1..=setting("EPOCH_ROUNDS", 1)? {
-        let old = cluster.leader().await?;
-        let dead = herd.dead(&format!("dead/{round}")).await?;
-        let mut services = Services::begin(&cluster)?;
-        cluster.kill(old)?;
-        let killed = clock::boot();
-        let new = cluster.leader().await?;
-        eprintln!(
-            "round {round}: node {old} killed, node {new} serves after {:?}",
-            clock::boot().saturating_sub(killed)
-        );
-        services.note(&cluster)?;
-        cluster.start_node(old)?;
-        is_freed(&cluster, &herd, &dead, &mut services).await?;
-        cluster.all_ready().await?;
-        herd.check(&cluster).await?;
-    }
-    let served = herd.dismiss(&cluster).await?;
-    eprintln!("{served:?}");
-    cluster.unharmed()
+/// Acquires a scope in a session that gets no keepalives. Returns when the open was acknowledged,
+/// in milliseconds since 1970.
+async fn abandon(cluster: &Cluster, scope: &str) -> Result<u64> {
+    let client = cluster.leader_client().await?;
+    let session = client.open("dead", &format!("{TTL_MS}ms")).await?;
+    let opened_ms = unix_ms();
+    client.acquire(scope, &session, 1).await?.ok()?;
+    Ok(opened_ms)
+}
+
+/// Injects `fault` into the leader, which it returns. A dead session must then expire no earlier
+/// than its TTL, and no later than TTL and grace after the last new leader began to serve.
+async fn fail_leader(cluster: &Cluster, fault: impl Fn(u64) -> Result<()>) -> Result<u64> {
+    let (old, opened) = (cluster.leader().await?, boot());
+    abandon(cluster, "dead").await?;
+    fault(old)?;
+    let others = cluster.all_but(old);
+    let mut latest = (None, opened);
+    eventually!({
+        let leader = cluster.leader_among(&others).await?;
+        let leadership = Some(cluster.leadership(leader).await?);
+        if leadership != latest.0 {
+            latest = (leadership, boot());
+        }
+        cluster.client(leader)?.scope("dead").await?["held"] == false
+    });
+    ensure!(since(opened) >= TTL, "it expired early");
+    ensure!(
+        since(latest.1) < TTL + GRACE + SEEN_WITHIN,
+        "it expired late"
+    );
+    Ok(old)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_session_is_lost_when_a_leader_is_held_still_for_three_ttls() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let herd = Herd::gather(&cluster, SESSIONS, TTL).await?;
-    for round in 1..=setting("EPOCH_ROUNDS", 1)? {
-        let old = cluster.leader().await?;
-        let dead = herd.dead(&format!("dead/{round}")).await?;
-        let mut services = Services::begin(&cluster)?;
-        cluster.pause(old)?;
-        let paused = clock::boot();
-        let new = cluster.leader_among(&cluster.all_but(old)).await?;
-        eprintln!(
-            "round {round}: node {old} held still, node {new} serves after {:?}",
-            clock::boot().saturating_sub(paused)
-        );
-        is_freed(&cluster, &herd, &dead, &mut services).await?;
-        tokio::time::sleep((3 * TTL).saturating_sub(clock::boot().saturating_sub(paused))).await;
-        cluster.resume(old)?;
-        cluster.all_ready().await?;
-        cluster.agreed().await?;
-        herd.check(&cluster).await?;
-    }
-    let served = herd.dismiss(&cluster).await?;
-    eprintln!("{served:?}");
-    cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn no_session_is_lost_when_a_leaders_disk_becomes_slow() -> Result<()> {
+async fn no_live_session_is_lost_when_the_leader_is_paused_or_its_disk_is_slow() -> Result<()> {
     let mut cluster = Cluster::init()?;
-    let disks = SlowDisks::install(&mut cluster)?;
-    for id in cluster.ids() {
-        cluster.start_node(id)?;
+    slow_disk::install(&mut cluster)?;
+    cluster.start_all().await?;
+    let live = live_grants(&cluster, 200).await?;
+    // Its writes are what stalls on a slow disk.
+    let load = Load::start(&cluster, 1, 10).await?;
+    for _ in 0..setting("EPOCH_ROUNDS", 1)? {
+        let start = boot();
+        let paused = fail_leader(&cluster, |id| cluster.pause(id)).await?;
+        sleep((3 * TTL).saturating_sub(since(start))).await;
+        cluster.resume(paused)?;
+        cluster.all_ready().await?;
+        check_held(&cluster, &live).await?;
+
+        let led = cluster.log_count(cluster.leader().await?, "leading")?;
+        let slow = fail_leader(&cluster, |id| slow_disk::delay(&cluster, id, 2_000)).await?;
+        ensure!(cluster.log_count(slow, "leading")? == led, "it led again");
+        slow_disk::delay(&cluster, slow, 0)?;
+        let applied = cluster.applied(cluster.leader().await?).await?;
+        eventually!(cluster.applied(slow).await? >= applied);
+        check_held(&cluster, &live).await?;
     }
-    cluster.all_ready().await?;
-    let herd = Herd::gather(&cluster, SESSIONS, TTL).await?;
-    for round in 1..=setting("EPOCH_ROUNDS", 1)? {
-        let old = cluster.leader().await?;
-        let dead = herd.dead(&format!("dead/{round}")).await?;
-        let mut services = Services::begin(&cluster)?;
-        disks.slow(old, SLOW_FLUSH_MS)?;
-        let slowed = clock::boot();
-        let new = cluster.leader_among(&cluster.all_but(old)).await?;
-        let led = said(&cluster, old, "leading")?;
-        eprintln!(
-            "round {round}: the disk of node {old} slow, node {new} serves after {:?}",
-            clock::boot().saturating_sub(slowed)
-        );
-        is_freed(&cluster, &herd, &dead, &mut services).await?;
-        eprintln!("  {} services in all", services.count);
-        ensure!(
-            said(&cluster, old, "leading")? == led,
-            "node {old} has led again, with a slow disk"
-        );
-        disks.heal(old)?;
-        cluster.agreed().await?;
-        herd.check(&cluster).await?;
+    load.finish(&cluster).await?;
+    cluster.check_leaderships()?;
+    cluster.unharmed()
+}
+
+/// The times of the first `count` expiries, by scope.
+async fn expiries(mut watch: RawWatch, count: u64) -> Result<BTreeMap<String, u64>> {
+    let mut expiries = BTreeMap::new();
+    while u64::try_from(expiries.len())? < count {
+        let events = watch.next().await?.into_iter();
+        let expired = events.filter(|event| event.kind == "expired");
+        expiries.extend(expired.map(|event| (event.scope, event.time_ms)));
     }
-    let served = herd.dismiss(&cluster).await?;
-    eprintln!("{served:?}");
+    Ok(expiries)
+}
+
+/// The leader changes every second or two, until the last dead session has expired.
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_sessions_expire_within_two_ttls_however_often_the_leader_changes() -> Result<()> {
+    use LeaderChange::{Kill, Terminate, Transfer};
+    let dead = setting("EPOCH_DEAD_HOLDERS", 2)?;
+    let mut random = seed::rng(u64::MAX)?;
+    let mut cluster = Cluster::start().await?;
+    let load = Load::start(&cluster, 8, 1_000).await?;
+    let live = live_grants(&cluster, 20).await?;
+    let expiries = tokio::spawn(expiries(RawWatch::of(&cluster, "dead/").await?, dead));
+    let (mut opened, mut leaderless) = (Vec::new(), Vec::new());
+    // Twenty more changes take far longer than the bound.
+    for (number, how) in (0..dead + 20).zip([Kill, Transfer, Terminate].into_iter().cycle()) {
+        if number < dead {
+            let scope = format!("dead/{number}");
+            opened.push((abandon(&cluster, &scope).await?, scope));
+        }
+        sleep(Duration::from_millis(random.random_range(1_000..=2_000))).await;
+        if expiries.is_finished() {
+            break;
+        }
+        let (old, from_ms) = (cluster.leader().await?, unix_ms());
+        cluster.change_leader(how).await?;
+        leaderless.push((from_ms, unix_ms()));
+        if !cluster.is_running(old)? {
+            cluster.start_node(old)?;
+        }
+    }
+    let expiries = wait::bounded("the dead sessions have expired", expiries).await???;
+    for (opened_ms, scope) in opened {
+        let expired_ms = *expiries.get(&scope).context("no expiry")?;
+        let overlap = |&(from, until)| expired_ms.min(until).saturating_sub(opened_ms.max(from));
+        let leaderless_ms: u64 = leaderless.iter().map(overlap).sum();
+        ensure!(expired_ms - opened_ms <= 2 * TTL_MS + leaderless_ms);
+    }
+    check_held(&cluster, &live).await?;
+    load.finish(&cluster).await?;
     cluster.unharmed()
 }

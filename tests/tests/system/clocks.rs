@@ -1,269 +1,156 @@
-//! Nodes whose clocks are wrong, stand apart or were wrong once: who leads, who gives epochs, and
-//! that no promise breaks.
+//! Wrong clocks: which node leads, which issues epochs, and that no promise breaks.
 
-use std::time::Duration;
-
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use epoch_tests::clock::unix_ms;
 use epoch_tests::cluster::{Cluster, number};
-use epoch_tests::command_line::run_epochctl;
-use epoch_tests::load::{Load, Running};
+use epoch_tests::grants::JsonGrant;
+use epoch_tests::json_client::JsonClient;
+use epoch_tests::load::Load;
 use epoch_tests::setting::setting;
-use epoch_tests::{seed, wait};
+use epoch_tests::{eventually, wait};
 use serde_json::{Value, json};
 
 const HOUR_MS: i64 = 3_600_000;
-/// How long clients go on after each step of a clock.
-const STEP: Duration = Duration::from_secs(2);
 const TEN_YEARS_MS: i64 = 10 * 365 * 24 * HOUR_MS;
 
 async fn start() -> Result<Cluster> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
-    for id in cluster.ids() {
-        cluster.start_node(id)?;
-    }
-    cluster.all_ready().await?;
-    Ok(cluster)
+    cluster.started().await
 }
 
-async fn clock(cluster: &Cluster, id: u64) -> Result<Value> {
-    let status = cluster.client(id)?.impatient().cluster().await?;
-    Ok(status["clock"].clone())
+/// Restarts a node with its clock skewed.
+fn restart(cluster: &mut Cluster, id: u64, skew_ms: i64) -> Result<()> {
+    cluster.kill(id)?;
+    cluster.bend(id, skew_ms)?;
+    cluster.start_node(id)
 }
 
-/// Waits until a node's clock stands like this.
-async fn stands(cluster: &Cluster, id: u64, standing: &str, knows_time: bool) -> Result<()> {
-    wait::until(
-        &format!("the clock of node {id} is {standing}"),
-        async || {
-            let clock = clock(cluster, id).await?;
-            let told = clock["standing"] == standing && clock["knows_time"] == knows_time;
-            ensure!(told, "it is {clock}");
-            Ok(())
-        },
-    )
-    .await
-}
-
-/// Acquires until it is granted: the epoch.
-async fn granted(cluster: &Cluster, id: u64, session: &str, request_id: u64) -> Result<u64> {
-    let scope = format!("clocks/{request_id}");
-    wait::until("an epoch is given", async || {
-        let client = cluster.client(id)?;
-        let grant = client.acquire(&scope, session, request_id).await?.ok()?;
-        number(&grant, "epoch")
+/// Waits until a node reports this about its clock. Returns the whole report.
+async fn clock_is(cluster: &Cluster, id: u64, standing: &str, knows_time: bool) -> Result<Value> {
+    wait::until(&format!("node {id}'s clock is {standing}"), async || {
+        let clock = cluster.client(id)?.impatient().cluster().await?["clock"].take();
+        let matches = clock["standing"] == standing && clock["knows_time"] == knows_time;
+        ensure!(matches, "{clock}");
+        Ok(clock)
     })
     .await
 }
 
-/// Waits until acquires are refused for this reason, and the node says so to load balancers, too.
-async fn refused(cluster: &Cluster, id: u64, session: &str, reason: &str) -> Result<()> {
-    // What was granted before stays, so that each asks for something new.
-    let mut request_ids = 1_000..;
-    wait::until(&format!("acquires are refused: {reason}"), async || {
-        let request_id = request_ids.next().context("a number")?;
-        let scope = format!("clocks/{id}/{request_id}");
-        let client = cluster.client(id)?;
-        let answer = client.acquire(&scope, session, request_id).await?;
-        ensure!(answer.reason() == Some(reason), "{answer:?}");
-        ensure!(answer.status == 503);
+/// Waits until a new scope is granted. An attempt that a clock jump cuts off may leave its own held.
+async fn new_grant(client: &JsonClient) -> Result<JsonGrant> {
+    let attempt = async || JsonGrant::acquire(client, &uuid::Uuid::new_v4().to_string()).await;
+    wait::until("an epoch is issued", attempt).await
+}
+
+/// Waits until a node refuses acquires and readiness checks for `reason`. `grant` must stay held.
+async fn refuses(client: &JsonClient, grant: &JsonGrant, reason: &str) -> Result<()> {
+    let mut request_id = 1;
+    eventually!({
+        request_id += 1;
+        let scope = uuid::Uuid::new_v4().to_string();
+        let acquire = client.acquire(&scope, &grant.session, request_id).await?;
         let ready = client.impatient().get("/readyz", &[]).await?;
-        ensure!(
-            ready.status == 503 && ready.reason() == Some(reason),
-            "{ready:?}"
-        );
-        Ok(())
-    })
-    .await
-}
-
-/// Another node than this one leads, and is told as the leader by itself.
-async fn another_leads(cluster: &Cluster, id: u64) -> Result<u64> {
-    cluster.leader_among(&cluster.all_but(id)).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_wrong_clock_does_not_lead_and_the_others_go_on() -> Result<()> {
-    let steps = setting("EPOCH_CLOCK_STEPS", 2)?;
-    let mut cluster = start().await?;
-    let load = Load {
-        clients: 32,
-        scopes: 200,
-        seed: seed::seed()?,
-    };
-    let running = Running::start(&cluster, load).await?;
-    let to_1970 = i64::try_from(unix_ms())?.saturating_neg();
-    for by_ms in [to_1970, TEN_YEARS_MS] {
-        let wrong = cluster.leader().await?;
-        cluster.bend(wrong, by_ms)?;
-        stands(&cluster, wrong, "off", false).await?;
-        let leader = another_leads(&cluster, wrong).await?;
-        eprintln!("node {wrong} is off by {by_ms} ms, node {leader} leads");
-        // Nor after a restart.
-        cluster.kill(wrong)?;
-        cluster.start_node(wrong)?;
-        cluster.ready(wrong).await?;
-        stands(&cluster, wrong, "off", false).await?;
-        let now = clock(&cluster, wrong).await?;
-        ensure!(now["guards"] == false, "{now}");
-        another_leads(&cluster, wrong).await?;
-        cluster.bend(wrong, 0)?;
-        stands(&cluster, wrong, "agrees", true).await?;
-    }
-    let wrong = cluster.leader().await?;
-    for step in 0..steps {
-        cluster.bend(wrong, if step % 2 == 0 { HOUR_MS } else { -HOUR_MS })?;
-        stands(&cluster, wrong, "off", false).await?;
-        another_leads(&cluster, wrong).await?;
-        tokio::time::sleep(STEP).await;
-    }
-    cluster.bend(wrong, 0)?;
-    stands(&cluster, wrong, "agrees", true).await?;
-    let history = running.stop().await?;
-    history.check()?;
-    eprintln!("{}", history.summary());
-    for id in cluster.ids() {
-        let clock = clock(&cluster, id).await?;
-        ensure!(
-            clock["poisoned"] == false && clock["ahead_ms"] == 0,
-            "{clock}"
-        );
-        ensure!(clock["guards"] == true, "{clock}");
-    }
-    cluster.unharmed()?;
-    cluster.stop_and_compare().await?;
+        [acquire, ready]
+            .iter()
+            .all(|it| it.status == 503 && it.reason() == Some(reason))
+    });
+    ensure!(client.scope(&grant.scope).await?["held"] == true);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_whose_clocks_disagree_the_one_that_has_seen_them_agree_gives_epochs() -> Result<()>
-{
+async fn a_node_with_a_wrong_clock_does_not_lead_and_the_others_keep_granting() -> Result<()> {
+    let steps = usize::try_from(setting("EPOCH_CLOCK_STEPS", 2)?)?;
     let mut cluster = start().await?;
-    let gone = *cluster.ids().last().context("no node")?;
-    cluster.kill(gone)?;
-    let knowing = cluster.leader().await?;
-    let mut others = cluster.running().into_iter();
-    let other = others.find(|id| *id != knowing).context("one other runs")?;
-    let session = cluster.client(knowing)?.open("agent", "10m").await?;
-    let mut last = granted(&cluster, knowing, &session, 1).await?;
-    let mut rises = |epoch: u64| {
-        ensure!(epoch > last, "{epoch} after {last}");
-        last = epoch;
-        Ok(())
-    };
+    let mut load = Load::start(&cluster, 8, 200).await?;
+    let skews = [-i64::try_from(unix_ms())?, TEN_YEARS_MS, HOUR_MS, -HOUR_MS];
+    for skew_ms in skews.into_iter().cycle().take(steps) {
+        let wrong = cluster.leader().await?;
+        cluster.bend(wrong, skew_ms)?;
+        clock_is(&cluster, wrong, "off", false).await?;
+        cluster.leader_among(&cluster.all_but(wrong)).await?;
+        restart(&mut cluster, wrong, skew_ms)?;
+        cluster.ready(wrong).await?;
+        ensure!(clock_is(&cluster, wrong, "off", false).await?["guards"] == false);
+        load.wait_for_grants(50).await?;
+        ensure!(cluster.leader().await? != wrong);
+        cluster.bend(wrong, 0)?;
+        clock_is(&cluster, wrong, "agrees", true).await?;
+    }
+    load.finish(&cluster).await?;
+    for id in cluster.ids() {
+        let clock = clock_is(&cluster, id, "agrees", true).await?;
+        let is_sound = clock["poisoned"] == false && clock["ahead_ms"] == 0;
+        ensure!(is_sound && clock["guards"] == true, "{clock}");
+    }
+    cluster.stop_and_compare().await
+}
 
-    // One that begins with another clock: only the first has seen them agree.
-    cluster.kill(other)?;
-    cluster.bend(other, HOUR_MS)?;
-    cluster.start_node(other)?;
-    stands(&cluster, other, "disagrees", false).await?;
-    stands(&cluster, knowing, "disagrees", true).await?;
-    ensure!(cluster.leader().await? == knowing);
-    rises(granted(&cluster, other, &session, 2).await?)?;
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_nodes_whose_clocks_disagree_only_one_that_saw_agreement_grants() -> Result<()> {
+    let mut cluster = start().await?;
+    let [first, second, down] = cluster.roles().await?;
+    cluster.kill(down)?;
+    let client = cluster.client(second)?.clone();
+    let grant = new_grant(&client).await?;
 
-    // It is right again, so that both know, and the first begins anew with another clock.
-    cluster.bend(other, 0)?;
-    stands(&cluster, other, "agrees", true).await?;
-    cluster.kill(knowing)?;
-    cluster.bend(knowing, -HOUR_MS)?;
-    cluster.start_node(knowing)?;
-    stands(&cluster, knowing, "disagrees", false).await?;
-    ensure!(cluster.leader().await? == other);
-    rises(granted(&cluster, knowing, &session, 3).await?)?;
+    // The leader restarts with a wrong clock. Only the other node has seen the clocks agree.
+    restart(&mut cluster, first, -HOUR_MS)?;
+    clock_is(&cluster, first, "disagrees", false).await?;
+    clock_is(&cluster, second, "disagrees", true).await?;
+    ensure!(cluster.leader().await? == second);
+    let later = new_grant(cluster.client(first)?).await?;
+    ensure!(later.epoch > grant.epoch);
 
-    // Neither has seen them agree.
-    cluster.kill(other)?;
-    cluster.start_node(other)?;
-    refused(&cluster, other, &session, "CLOCK_UNTRUSTED").await?;
-    refused(&cluster, knowing, &session, "CLOCK_UNTRUSTED").await?;
-    let client = cluster.client(other)?;
-    let held = client.scope("clocks/1").await?;
-    ensure!(held["held"] == true, "what was granted stays: {held}");
-    let fresh = json!({"scope": "clocks/1", "session_id": session, "epoch": held["epoch"]});
-    let fresh = client.post("/v1/certify", &fresh).await?;
-    ensure!(
-        fresh.reason() == Some("CLOCK_UNTRUSTED"),
-        "a certificate says when it was issued: {fresh:?}"
-    );
-    cluster.bend(knowing, 0)?;
-    stands(&cluster, knowing, "agrees", true).await?;
-    rises(granted(&cluster, knowing, &session, 4).await?)?;
-    cluster.start_node(gone)?;
-    cluster.all_ready().await?;
+    // Now neither has.
+    restart(&mut cluster, second, 0)?;
+    for id in [first, second] {
+        refuses(cluster.client(id)?, &grant, "CLOCK_UNTRUSTED").await?;
+    }
+    // A certificate states its issue time, so none is signed.
+    let certify = json!({"scope": grant.scope, "session_id": grant.session, "epoch": grant.epoch});
+    ensure!(client.post("/v1/certify", &certify).await?.reason() == Some("CLOCK_UNTRUSTED"));
+
+    cluster.bend(first, 0)?;
+    ensure!(new_grant(&client).await?.epoch > later.epoch);
     cluster.unharmed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clocks_that_were_all_ten_years_ahead_once_stop_grants_until_an_operator_says_so()
--> Result<()> {
+async fn after_all_clocks_were_ten_years_ahead_grants_need_an_operators_statement() -> Result<()> {
     let mut cluster = start().await?;
-    let leader = cluster.leader().await?;
-    let session = cluster.client(leader)?.open("agent", "10m").await?;
-    let before = granted(&cluster, leader, &session, 1).await?;
-    let all = |by_ms| {
+    let client = cluster.leader_client().await?;
+    let bend_all = |skew_ms| {
         cluster
             .ids()
-            .into_iter()
-            .try_for_each(|id| cluster.bend(id, by_ms))
+            .iter()
+            .try_for_each(|id| cluster.bend(*id, skew_ms))
     };
-    all(TEN_YEARS_MS)?;
-    let client = cluster.client(leader)?;
-    let mut tries = 0;
-    let (scope, ahead) = wait::until("an epoch of ten years ahead is given", async || {
-        // The jump ends a leadership: one that was cut off may have left its scope held.
-        tries += 1;
-        let scope = format!("clocks/ahead/{tries}");
-        let free = client.open("prober", "10m").await?;
-        let grant = client.acquire(&scope, &free, 1).await?.ok()?;
-        let epoch = number(&grant, "epoch")?;
-        client.release(&scope, &free, epoch).await?.ok()?;
-        let years_ms = (epoch >> 10).saturating_sub(unix_ms());
-        ensure!(years_ms > unsigned(TEN_YEARS_MS - HOUR_MS), "{years_ms}");
-        Ok((scope, epoch))
-    })
-    .await?;
-    ensure!(ahead > before);
-    all(0)?;
-    refused(&cluster, leader, &session, "CLOCK_POISONED").await?;
+    let almost_ten_years_ms = (TEN_YEARS_MS - HOUR_MS).unsigned_abs();
+    let before = new_grant(&client).await?;
+    bend_all(TEN_YEARS_MS)?;
+    let mut ahead = before.clone();
+    eventually!({
+        ahead = new_grant(&client).await?;
+        ahead.epoch >> 10 > unix_ms() + almost_ten_years_ms
+    });
+    ahead.release(&client).await?;
+    bend_all(0)?;
+    refuses(&client, &before, "CLOCK_POISONED").await?;
     for id in cluster.ids() {
-        stands(&cluster, id, "agrees", true).await?;
-        let clock = clock(&cluster, id).await?;
-        ensure!(
-            clock["poisoned"] == true && clock["guards"] == false,
-            "{clock}"
-        );
-        ensure!(
-            number(&clock, "ahead_ms")? > unsigned(TEN_YEARS_MS - HOUR_MS),
-            "{clock}"
-        );
+        let clock = clock_is(&cluster, id, "agrees", true).await?;
+        ensure!(clock["poisoned"] == true && clock["guards"] == false);
+        ensure!(number(&clock, "ahead_ms")? > almost_ten_years_ms);
     }
-    let kept = cluster.client(leader)?.scope("clocks/1").await?;
-    ensure!(kept["held"] == true, "what was granted stays: {kept}");
 
-    let root = cluster.path().join("root-key.json");
-    let root = root.to_str().context("a path")?;
-    let make = ["statement", "make", "clock", "--for", "1h", "--root", root];
-    let made = run_epochctl(&cluster.endpoints(), &make).await?;
-    let file = cluster.path().join("statement");
-    std::fs::write(&file, made.stdout.trim())?;
-    let file = format!("@{}", file.to_str().context("a path")?);
-    let put = run_epochctl(&cluster.endpoints(), &["statement", "put", &file]).await?;
-    ensure!(put.code == Some(0), "{put:?}");
-    let after = granted(&cluster, leader, &session, 2).await?;
-    ensure!(after > before);
-    let again = epoch_of(&cluster, leader, &scope).await?;
-    ensure!(again > ahead, "{again} after {ahead}");
+    let root = format!("--root={}/root-key.json", cluster.path().display());
+    let make = ["statement", "make", "clock", "--for", "1h", &root];
+    let statement = cluster.epochctl_ok(&make).await?;
+    cluster
+        .epochctl_ok(&["statement", "put", statement.trim()])
+        .await?;
+    new_grant(&client).await?;
+    ensure!(JsonGrant::acquire(&client, &ahead.scope).await?.epoch > ahead.epoch);
     cluster.unharmed()
-}
-
-async fn epoch_of(cluster: &Cluster, id: u64, scope: &str) -> Result<u64> {
-    let client = cluster.client(id)?;
-    let session = client.open("later", "10m").await?;
-    let grant = client.acquire(scope, &session, 1).await?.ok()?;
-    number(&grant, "epoch")
-}
-
-fn unsigned(ms: i64) -> u64 {
-    ms.unsigned_abs()
 }

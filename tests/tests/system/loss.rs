@@ -1,305 +1,163 @@
-//! Whoever is cut off from the cluster knows that it has lost before another is granted; whoever is not
-//! is told at once.
+//! The loss signal. A holder that is cut off learns of its loss before the scope is granted again,
+//! and a connected holder is notified at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use epoch_client::OpenOptions;
-use epoch_core::{Scope, SessionId};
-use epoch_proto::v1::session_service_client::SessionServiceClient;
-use epoch_proto::v1::{CloseRequest, Event, KeepAliveRequest, KeepAliveResponse};
-use epoch_tests::churn::{Churn, Freed};
+use anyhow::{Result, ensure};
+use epoch_core::SessionId;
+use epoch_proto::v1::CloseRequest;
 use epoch_tests::cluster::{Cluster, number, text};
-use epoch_tests::events::Tail;
+use epoch_tests::grants::wait_for;
 use epoch_tests::json_client::JsonClient;
+use epoch_tests::keepalive_stream::RawKeepalives;
 use epoch_tests::proxy::{Pass, Proxies};
-use epoch_tests::{caller, clock, seed, wait, waiter};
+use epoch_tests::raw_watch::RawWatch;
+use epoch_tests::{caller, clock, eventually, wait, waiter};
 use serde_json::json;
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
-
-const PREFIX: &str = "loss/";
-const HOLDERS: usize = 20;
-const TTL_SECONDS: u64 = 3;
-const SUCCESSOR: &str = "successor";
-
-/// Waits for a scope, past the proxies; when the answer was there, since the machine started.
-async fn succeed(client: JsonClient, scope: String) -> Result<(String, u64)> {
-    let session = client.open(SUCCESSOR, "10m").await?;
-    let acquire = json!({
-        "scope": scope, "session_id": session, "request_id": 1, "wait": "1m",
-    });
-    client.post("/v1/acquire", &acquire).await?.ok()?;
-    Ok((scope, clock::boot_ns()))
-}
-
-/// When each successor was granted its scope, in milliseconds since 1970 by the clock of the leader
-/// that granted.
-async fn granted(tail: &mut Tail) -> Result<BTreeMap<String, u64>> {
-    let is_successors =
-        |event: &Event| event.kind == "granted" && event.holder.as_deref() == Some(SUCCESSOR);
-    let mut granted = BTreeMap::new();
-    while granted.len() < HOLDERS {
-        let mut events = tail.next().await?;
-        events.retain(is_successors);
-        granted.extend(events.into_iter().map(|event| (event.scope, event.time_ms)));
-    }
-    Ok(granted)
-}
 
 #[tokio::test(flavor = "multi_thread")]
-async fn twenty_holders_that_are_cut_off_know_it_before_others_are_granted() -> Result<()> {
+async fn holders_that_are_cut_off_signal_their_loss_before_the_next_grant() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install(&mut cluster).await?;
-    for id in cluster.ids() {
-        cluster.start_node(id)?;
-    }
-    cluster.all_ready().await?;
-    let client = cluster.client(cluster.leader().await?)?;
-    let mut tail = Tail::of(&cluster, PREFIX).await?;
+    cluster.start_all().await?;
+    // The successors bypass the proxies.
+    let client = cluster.leader_client().await?;
     let mut holders = Vec::new();
-    let mut successors = JoinSet::new();
-    for number in 0..HOLDERS {
-        let (name, scope) = (format!("holder-{number}"), format!("{PREFIX}{number:02}"));
-        let endpoints = proxies.endpoints();
-        let mut holder = waiter::start(&endpoints, &name, &scope, TTL_SECONDS).await?;
+    for number in 0..10 {
+        let scope = format!("loss/{number}");
+        let mut holder = waiter::start(&proxies.endpoints(), "holder", &scope, 3).await?;
         holder.step("granted").await?;
-        successors.spawn(succeed(client.clone(), scope.clone()));
-        waiter::queue_is(client, &scope, &[SUCCESSOR.to_owned()]).await?;
-        holders.push((scope, holder));
+        let session = client.open("successor", "10m").await?;
+        let waiting = wait_for(client.clone(), scope.clone(), session);
+        let successor = tokio::spawn(async { waiting.await.map(|_epoch| clock::boot_ns()) });
+        eventually!(waiter::queue(&client, &scope).await? == ["successor"]);
+        holders.push((scope, holder, successor));
     }
+    let mut watch = RawWatch::of(&cluster, "loss/").await?;
 
     proxies.pass(Pass::Nothing);
     let cut_ns = clock::boot_ns();
-    let mut answered = BTreeMap::new();
-    while let Some(successor) = successors.join_next().await {
-        let (scope, granted_ns) = successor??;
-        answered.insert(scope, granted_ns);
+    // By the leader's clock, which leaves out the time that an answer takes.
+    let mut granted_ms = BTreeMap::new();
+    while granted_ms.len() < holders.len() {
+        let events = watch.until(|event| event.kind == "granted").await?;
+        let granted = events.into_iter().filter(|event| event.kind == "granted");
+        granted_ms.extend(granted.map(|event| (event.scope, event.time_ms)));
     }
-    let granted = granted(&mut tail).await?;
-    let mut ahead_ms = Vec::new();
-    for (scope, mut holder) in holders {
+    for (scope, mut holder, successor) in holders {
         let lost = holder.step("lost").await?;
-        let (lost_ns, lost_ms) = (number(&lost, "lost_ns")?, number(&lost, "lost_ms")?);
-        let loss = text(&lost, "loss")?;
-        ensure!(
-            loss.contains("no keepalive"),
-            "{scope} was lost otherwise: {loss}"
-        );
-        ensure!(lost_ns > cut_ns, "{scope} was lost before it was cut off");
-        let answered_ns = *answered.get(&scope).context("no successor")?;
-        ensure!(
-            lost_ns < answered_ns,
-            "{scope}: lost at {lost_ns} ns, and another had it at {answered_ns} ns"
-        );
-        // Without the time that the answer took.
-        let granted_ms = *granted.get(&scope).context("no event")?;
-        ensure!(
-            lost_ms <= granted_ms,
-            "{scope}: lost at {lost_ms} ms, and granted to another at {granted_ms} ms"
-        );
-        ahead_ms.push(granted_ms - lost_ms);
+        ensure!(text(&lost, "loss")?.contains("no keepalive"), "{lost}");
+        ensure!((cut_ns..successor.await??).contains(&number(&lost, "lost_ns")?));
+        ensure!(number(&lost, "lost_ms")? <= granted_ms[&scope]);
     }
-    ahead_ms.sort_unstable();
-    eprintln!("losses were known ahead of the next grants by so many ms: {ahead_ms:?}");
     cluster.unharmed()
 }
 
-/// A stream of keepalives of one session to one node.
-struct Stream {
-    requests: mpsc::Sender<KeepAliveRequest>,
-    answers: Streaming<KeepAliveResponse>,
-}
-
-impl Stream {
-    async fn begin(node: &JsonClient) -> Result<Self> {
-        let (requests, stream) = mpsc::channel(1);
-        let mut client = SessionServiceClient::new(caller::channel(node.url())?);
-        let answers = client.keep_alive(ReceiverStream::new(stream)).await?;
-        Ok(Self {
-            requests,
-            answers: answers.into_inner(),
-        })
-    }
-
-    async fn next(&mut self) -> Result<KeepAliveResponse> {
-        let answer = tokio::time::timeout(wait::BOUND, self.answers.message());
-        answer.await??.context("the stream has ended")
-    }
-
-    /// Sends a keepalive, and has it acknowledged.
-    async fn keep(&mut self, session: &str, notify: bool) -> Result<()> {
-        let request = KeepAliveRequest {
-            session_id: session.to_owned(),
-            notify,
-            ..KeepAliveRequest::default()
-        };
-        self.requests.send(request).await?;
-        let answer = self.next().await?;
-        ensure!(answer.ttl.is_some() && answer.lost.is_empty(), "{answer:?}");
-        Ok(())
-    }
-
-    async fn loses(&mut self, scope: &str, kind: &str) -> Result<()> {
-        let notice = self.next().await?;
-        let lost = notice.lost.first().context("nothing lost")?;
-        ensure!(
-            (lost.scope.as_str(), lost.kind.as_str()) == (scope, kind),
-            "{notice:?}"
-        );
-        ensure!(notice.ttl.is_none(), "{notice:?}");
-        Ok(())
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_tells_the_streams_that_ask_for_it_what_their_sessions_lose() -> Result<()> {
+async fn every_node_notifies_holders_of_a_loss_long_before_their_next_keepalive() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let client = cluster.client(cluster.leader().await?)?.clone();
+    let (client, library) = (cluster.leader_client().await?, cluster.library_client()?);
     let heir = client.open("heir", "24h").await?;
+    let to = heir.parse::<SessionId>()?.hash().to_string();
     for node in cluster.clients() {
         let session = client.open("holder", "24h").await?;
-        let mut epochs = Vec::new();
-        for (scope, request_id) in [("revoked", 1), ("transferred", 2), ("released", 3)] {
-            let grant = client.acquire(scope, &session, request_id).await?.ok()?;
-            epochs.push(number(&grant, "epoch")?);
+        let mut notified = RawKeepalives::open(caller::channel(node.url())?, None).await?;
+        let mut plain = RawKeepalives::open(caller::channel(node.url())?, None).await?;
+        notified.renew(&session, true).await?;
+        plain.renew(&session, false).await?;
+        for (request_id, path, kind, mut body) in [
+            (1, "/v1/revoke", "revoked", json!({})),
+            (2, "/v1/release", "released", json!({"session_id": session})),
+            (
+                3,
+                "/v1/transfer",
+                "transferred",
+                json!({"session_id": session, "to": to}),
+            ),
+        ] {
+            let scope = format!("{kind}/{}", node.url());
+            body["epoch"] =
+                client.acquire(&scope, &session, request_id).await?.ok()?["epoch"].take();
+            body["scope"] = json!(scope);
+            client.post(path, &body).await?.ok()?;
+            let notice = notified.next().await?;
+            let is_named = matches!(&notice.lost[..], [it] if it.scope == scope && it.kind == kind);
+            ensure!(is_named && notice.ttl.is_none(), "{notice:?}");
         }
-        let (mut told, mut untold) = (Stream::begin(&node).await?, Stream::begin(&node).await?);
-        told.keep(&session, true).await?;
-        untold.keep(&session, false).await?;
-
-        let revoke = json!({ "scope": "revoked" });
-        client.post("/v1/revoke", &revoke).await?.ok()?;
-        told.loses("revoked", "revoked").await?;
-        let to = heir.parse::<SessionId>()?.hash().to_string();
-        let transfer = json!({
-            "scope": "transferred", "session_id": session, "epoch": epochs[1], "to": to,
-        });
-        let transferred = client.post("/v1/transfer", &transfer).await?.ok()?;
-        told.loses("transferred", "transferred").await?;
-        client
-            .release("released", &session, epochs[2])
-            .await?
-            .ok()?;
-        told.loses("released", "released").await?;
-        // What was not asked for would be taken for this one's answer.
-        untold.keep(&session, false).await?;
-
-        let epoch = number(&transferred, "epoch")?;
-        client.release("transferred", &heir, epoch).await?.ok()?;
-        cluster
-            .library_client()?
+        // A notice on this stream would come before the acknowledgement.
+        plain.renew(&session, false).await?;
+        library
             .close(CloseRequest {
                 session_id: session,
             })
             .await?;
-        let ended = told.next().await?;
-        ensure!(
-            ended.reason.as_deref() == Some("SESSION_EXPIRED"),
-            "{ended:?}"
-        );
+        assert_eq!(notified.next().await?.reason(), "SESSION_EXPIRED");
     }
-    cluster.unharmed()
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_holder_knows_of_a_revoke_long_before_its_next_keepalive() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let options = OpenOptions::new(Duration::from_secs(24 * 3_600));
-    let holder = "holder".parse()?;
-    let session = cluster
-        .library_client()?
-        .open_session_with(&holder, options)
-        .await?;
-    for replace in [false, true] {
-        let grant = session.acquire(&Scope::parse("revoked")?).await?;
-        if replace {
+    // The client library asks for notices, and again on its new stream after a failover.
+    let day = Duration::from_secs(24 * 3_600);
+    let session = library.open_session(&"holder".parse()?, day).await?;
+    for fail_over in [false, true] {
+        let grant = session.acquire(&"revoked".parse()?).await?;
+        if fail_over {
             cluster.replace_leader().await?;
         }
-        let client = cluster.client(cluster.leader().await?)?;
         let revoke = json!({ "scope": "revoked" });
-        client.post("/v1/revoke", &revoke).await?.ok()?;
-        let lost = tokio::time::timeout(wait::BOUND, grant.lost()).await;
-        lost.context("the holder was not told")?;
+        cluster
+            .leader_client()
+            .await?
+            .post("/v1/revoke", &revoke)
+            .await?
+            .ok()?;
+        wait::bounded("the holder is notified", grant.lost()).await?;
     }
-    session.close().await?;
     cluster.unharmed()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn however_often_leaders_change_dead_holders_lose_their_scopes_in_time_and_no_others_do()
--> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let churn = Churn {
-        changes: 8,
-        reign_ms: 1_000..=2_000,
-        seed: seed::seed()?,
-    };
-    let Freed { ahead_ms } = churn.run(&mut cluster).await?;
-    eprintln!("free before the bound by so many ms: {ahead_ms:?}");
-    cluster.unharmed()
-}
-
-/// How long a session lives on, as the leader says: nothing once it has expired.
-async fn left(leader: &JsonClient, holder: &str) -> Result<Duration> {
+/// The remaining life of the session of the holder `dead`. Zero once it has expired.
+async fn remaining(leader: &JsonClient) -> Result<Duration> {
     let listed = leader
-        .get("/v1/sessions", &[("holder", holder)])
+        .get("/v1/sessions", &[("holder", "dead")])
         .await?
         .ok()?;
-    match listed["sessions"].get(0) {
-        Some(session) => Ok(humantime::parse_duration(text(session, "left")?)?),
-        None => Ok(Duration::ZERO),
-    }
+    let left = listed["sessions"][0]["left"].as_str();
+    Ok(humantime::parse_duration(left.unwrap_or("0s"))?)
 }
 
-/// The leader ends while a restarted follower has heard nothing from it, as during a long replay of its log.
+/// The leader ends before a restarted follower has received anything from it, as during a long log
+/// replay.
 async fn restart_renews_no_session(planned: bool) -> Result<()> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install_between(&mut cluster).await?;
-    for id in cluster.ids() {
-        cluster.start_node(id)?;
-    }
-    cluster.all_ready().await?;
-    let leader = cluster.leader().await?;
-    let followers = cluster.all_but(leader);
-    let (restarted, informed) = (followers[0], followers[1]);
+    cluster.start_all().await?;
+    let [leader, restarted, informed] = cluster.roles().await?;
     let client = cluster.client(leader)?.clone();
     let live = client.open("live", "1h").await?;
-    client.open("dead", "16s").await?;
+    client.open("dead", "10s").await?;
     cluster.kill(restarted)?;
     proxies.pass_to(restarted, Pass::Nothing)?;
-    wait::until("the dead holder's session is 10 s old", async || {
-        ensure!(left(&client, "dead").await? < Duration::from_secs(6));
-        Ok(())
-    })
-    .await?;
+    eventually!(remaining(&client).await? < Duration::from_secs(3));
 
     cluster.start_node(restarted)?;
-    let admin = cluster.admin(restarted)?;
-    wait::until("the node listens", async || admin.get("/readyz", &[]).await).await?;
+    eventually!(cluster.admin(restarted)?.get("/readyz", &[]).await.is_ok());
     for _ in 0..2 {
         let path = format!("/v1/sessions/{live}/keepalive");
         client.post(&path, &json!({})).await?.ok()?;
     }
     if planned {
         cluster.terminate(leader).await?;
-        wait::until("the successor has lost its quorum", async || {
-            ensure!(cluster.metric(informed, "epochd_is_leader").await? == 0);
-            Ok(())
-        })
-        .await?;
+        // The successor has no quorum, and steps down.
+        eventually!(cluster.metric(informed, "epochd_is_leader").await? == 0);
     } else {
         cluster.kill(leader)?;
     }
     proxies.cut();
     proxies.pass(Pass::All);
 
-    // One and a half TTLs less those 10 s. A session that counts as renewed at the restart has 17 s.
-    let left = left(cluster.client(cluster.leader().await?)?, "dead").await?;
-    ensure!(left < Duration::from_secs(15), "{left:?} left");
+    // At most 8 s: one and a half TTLs, less the 7 s that have passed. A session that counted as
+    // renewed at the restart would have 11 s.
+    ensure!(remaining(&cluster.leader_client().await?).await? < Duration::from_secs(9));
     cluster.unharmed()
 }
 

@@ -1,206 +1,152 @@
-//! Nodes that come, go and are replaced, under load, and disks that were rolled back.
+//! Adding, removing and replacing nodes under load, and disks that were rolled back.
 
-use anyhow::{Context as _, Result, ensure};
-use epoch_lab::History;
-use epoch_tests::cluster::{Cluster, number, text};
-use epoch_tests::command_line::run_epochctl;
-use epoch_tests::folder;
-use epoch_tests::load::{Load, Running};
-use epoch_tests::wait;
+use std::time::Duration;
 
-const LOAD: Load = Load {
-    clients: 4,
-    scopes: 100,
-    seed: 11,
-};
-
-async fn epochctl(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
-    let ran = run_epochctl(&cluster.endpoints(), arguments).await?;
-    ensure!(ran.code == Some(0), "{arguments:?}: {ran:?}");
-    Ok(())
-}
-
-/// What `epochctl` answers in JSON.
-async fn said(cluster: &Cluster, arguments: &[&str]) -> Result<serde_json::Value> {
-    let arguments = [&["-o", "json"], arguments].concat();
-    let ran = run_epochctl(&cluster.endpoints(), &arguments).await?;
-    ensure!(ran.code == Some(0), "{arguments:?}: {ran:?}");
-    Ok(serde_json::from_str(&ran.stdout)?)
-}
-
-/// Gives a node its vote, once it has caught up.
-async fn promote(cluster: &Cluster, id: u64) -> Result<()> {
-    let id = id.to_string();
-    wait::until("the new node can vote", async || {
-        epochctl(cluster, &["member", "promote", &id]).await
-    })
-    .await
-}
+use anyhow::{Result, ensure};
+use epoch_tests::cluster::{Cluster, array, number, text};
+use epoch_tests::load::Load;
+use epoch_tests::{eventually, folder};
+use serde_json::Value;
 
 /// The members, as the leader lists them.
-async fn members(cluster: &Cluster, leader: u64) -> Result<Vec<serde_json::Value>> {
+async fn members(cluster: &Cluster) -> Result<Vec<Value>> {
     let listed = cluster
-        .client(leader)?
-        .get("/v1/members", &[])
+        .leader_client()
         .await?
-        .ok()?;
-    Ok(listed["members"].as_array().cloned().unwrap_or_default())
-}
-
-async fn applied(cluster: &Cluster) -> Result<u64> {
-    let client = cluster.client(cluster.leader().await?)?;
-    number(&client.cluster().await?, "applied")
-}
-
-/// Until the load has come so much further.
-async fn goes_on(cluster: &Cluster) -> Result<()> {
-    let before = applied(cluster).await?;
-    wait::until("the load goes on", async || {
-        ensure!(applied(cluster).await? > before + 100, "not yet");
-        Ok(())
-    })
-    .await
+        .get("/v1/members", &[])
+        .await?;
+    array(&listed.ok()?, "members").cloned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_become_five_and_three_again_under_load() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let first = cluster.ids();
-    let load = Running::start(&cluster, LOAD).await?;
-    for _ in 0..2 {
-        let id = cluster.join().await?;
-        cluster.start_node(id)?;
-        promote(&cluster, id).await?;
-        goes_on(&cluster).await?;
+    let mut load = Load::start(&cluster, 4, 100).await?;
+    let [_, leaving @ ..] = cluster.roles().await?;
+    for expected in [4, 5] {
+        assert_eq!(cluster.join().await?, expected);
+        cluster.start_node(expected)?;
     }
-    ensure!(cluster.ids() == [1, 2, 3, 4, 5], "{:?}", cluster.ids());
-    // The leader goes last, so that what was agreed with the old ones is in use for long.
-    let leader = cluster.leader().await?;
-    let mut leaving: Vec<u64> = first.into_iter().filter(|id| *id != leader).collect();
-    if !leaving.contains(&leader) {
-        leaving.push(leader);
+    for id in ["4", "5"] {
+        // Refused until the node has caught up.
+        eventually!(cluster.epochctl(&["member", "promote", id]).await?.code == Some(0));
+        load.wait_for_grants(20).await?;
     }
-    for id in leaving.into_iter().take(2) {
-        epochctl(&cluster, &["member", "remove", &id.to_string()]).await?;
-        goes_on(&cluster).await?;
+    for id in leaving {
+        cluster
+            .epochctl_ok(&["member", "remove", &id.to_string()])
+            .await?;
+        load.wait_for_grants(20).await?;
     }
-    let history = load.stop().await?;
-    history.check()?;
-    println!("from 3 to 5 to 3 nodes: {}", history.summary());
-    let members = members(&cluster, leader).await?;
-    let stay: Vec<_> = members
-        .iter()
-        .filter_map(|its| its["id"].as_u64())
-        .collect();
-    ensure!(stay.len() == 3 && stay.contains(&leader), "{stay:?}");
-    for id in cluster.ids() {
-        if !stay.contains(&id) {
-            cluster.forget(id).await?;
-        }
+    load.finish(&cluster).await?;
+    for id in leaving {
+        cluster.forget(id).await?;
     }
-    cluster.unharmed()?;
-    cluster.stop_and_compare().await.map(drop)
+    let members = members(&cluster).await?;
+    let ids = members.iter().map(|member| number(member, "id"));
+    assert_eq!(ids.collect::<Result<Vec<_>>>()?, cluster.ids());
+    cluster.stop_and_compare().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_disks_are_rolled_back_and_no_epoch_comes_again() -> Result<()> {
+async fn all_disks_are_rolled_back_and_no_epoch_is_issued_twice() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let mut history = History::default();
-    let load = Running::start(&cluster, LOAD).await?;
-    goes_on(&cluster).await?;
-    history.append(load.stop().await?);
-    let session = said(
-        &cluster,
-        &["session", "open", "--holder", "h", "--ttl", "10m"],
-    )
-    .await?;
-    let session = text(&session, "session_id")?;
-    let acquire = ["acquire", "witness", "--reissue", "--session", session];
-    said(&cluster, &acquire).await?;
-    // Copies of one moment: of two moments, the nodes would find each other's loss.
-    for id in cluster.ids() {
-        cluster.kill(id)?;
+    let session = cluster
+        .leader_client()
+        .await?
+        .open("witness", "10m")
+        .await?;
+    let acquire = [
+        "-o",
+        "json",
+        "acquire",
+        "witness",
+        "--reissue",
+        "--session",
+        &session,
+    ];
+    cluster.epochctl_ok(&acquire).await?;
+    // The copies are of one moment. Otherwise the nodes would detect each other's rollback.
+    cluster.kill_all()?;
+    let folders = [1, 2, 3].map(|id| cluster.folder(id));
+    for data in &folders {
+        folder::copy(data, &data.with_extension("old"))?;
     }
-    for id in cluster.ids() {
-        let copy = cluster.path().join(format!("old{id}"));
-        folder::copy(&cluster.folder(id), &copy)?;
-        cluster.start_node(id)?;
+    cluster.start_all().await?;
+    let mut history = Load::burst(&cluster, 100).await?;
+    let forgotten = cluster.epochctl(&acquire).await?.json()?;
+
+    cluster.kill_all()?;
+    for data in &folders {
+        folder::roll_back(&data.with_extension("old"), data)?;
     }
-    cluster.all_ready().await?;
-    let load = Running::start(&cluster, LOAD).await?;
-    goes_on(&cluster).await?;
-    history.append(load.stop().await?);
-    let lost = said(&cluster, &acquire).await?;
-    for id in cluster.ids() {
-        cluster.kill(id)?;
-    }
-    for id in cluster.ids() {
-        std::fs::remove_dir_all(cluster.folder(id))?;
-        std::fs::rename(cluster.path().join(format!("old{id}")), cluster.folder(id))?;
-        cluster.start_node(id)?;
-    }
-    cluster.all_ready().await?;
-    let load = Running::start(&cluster, LOAD).await?;
-    goes_on(&cluster).await?;
-    history.append(load.stop().await?);
-    let seen = [&acquire[..], &["--seen", text(&lost, "certificate")?]].concat();
-    said(&cluster, &seen).await?;
-    let status = cluster.client(cluster.leader().await?)?.cluster().await?;
-    ensure!(status["rollback"].is_string(), "no alarm: {status}");
+    cluster.start_all().await?;
+    history.append(Load::burst(&cluster, 100).await?);
     history.check()?;
-    println!("over a rollback of all disks: {}", history.summary());
-    cluster.unharmed()?;
-    cluster.stop_and_compare().await.map(drop)
+    // A client that shows a forgotten grant raises the alarm.
+    let seen = [&acquire[..], &["--seen", text(&forgotten, "certificate")?]].concat();
+    cluster.epochctl_ok(&seen).await?;
+    ensure!(cluster.leader_client().await?.cluster().await?["rollback"].is_string());
+    cluster.stop_and_compare().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_was_rolled_back_is_replaced_under_load() -> Result<()> {
+async fn a_node_whose_disk_was_rolled_back_cannot_vote_and_is_replaced() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let leader = cluster.leader().await?;
-    let load = Running::start(&cluster, LOAD).await?;
-    goes_on(&cluster).await?;
-    let old = cluster.all_but(leader)[0];
-    cluster.kill(old)?;
-    let copy = cluster.path().join("copy");
-    folder::copy(&cluster.folder(old), &copy)?;
-    cluster.start_node(old)?;
-    cluster.ready(old).await?;
-    goes_on(&cluster).await?;
-    cluster.kill(old)?;
-    std::fs::remove_dir_all(cluster.folder(old))?;
-    std::fs::rename(copy, cluster.folder(old))?;
-    cluster.start_node(old)?;
-    wait::until("the leader knows that it has lost its log", async || {
-        let members = members(&cluster, leader).await?;
-        let lost = members
-            .iter()
-            .any(|its| its["id"] == old && its["state"] == "lost");
-        ensure!(lost, "{members:?}");
-        Ok(())
-    })
-    .await?;
-    // A new leader hears it, and must not count on it.
-    let third = cluster.all_but(leader).into_iter().find(|id| *id != old);
-    let third = third.context("a third node")?;
-    epochctl(&cluster, &["leader", "transfer", &third.to_string()]).await?;
-    let remove = ["member", "remove", &leader.to_string()];
-    let refused = run_epochctl(&cluster.endpoints(), &remove).await?;
+    let mut load = Load::start(&cluster, 4, 100).await?;
+    let [leader, lost, third] = cluster.roles().await?;
+    let (data, copy) = (cluster.folder(lost), cluster.path().join("copy"));
+    cluster.kill(lost)?;
+    folder::copy(&data, &copy)?;
+    cluster.start_all().await?;
+    load.wait_for_grants(200).await?;
+
+    // The leader, which received the acknowledgements, is down. The third node detects the loss.
+    cluster.kill(lost)?;
+    cluster.kill(leader)?;
+    folder::roll_back(&copy, &data)?;
+    cluster.start_node(lost)?;
+    eventually!(cluster.metric(lost, "epochd_disk_lost").await? == 1);
+    eventually!(
+        cluster
+            .log_line(lost, "neither votes nor leads")?
+            .is_object()
+    );
+    // The absence of an election cannot be awaited. This is twice the longest one.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(
+        cluster
+            .client(third)?
+            .impatient()
+            .get("/readyz", &[])
+            .await?
+            .status,
+        503
+    );
+    cluster.start_node(leader)?;
+    load.wait_for_grants(20).await?;
+
+    // A new leader does not count on the lost node either.
+    ensure!(cluster.leader().await? != lost);
+    let is_lost = |member: &Value| member["id"] == lost && member["state"] == "lost";
+    eventually!(members(&cluster).await?.iter().any(is_lost));
+    cluster
+        .epochctl_ok(&["leader", "transfer", &third.to_string()])
+        .await?;
+    let refused = cluster
+        .epochctl(&["member", "remove", &leader.to_string()])
+        .await?;
     ensure!(refused.stderr.contains("follow the log"), "{refused:?}");
-    goes_on(&cluster).await?;
+
     let new = cluster.join().await?;
     cluster.start_node(new)?;
-    let addresses = cluster.addresses(new)?;
-    epochctl(
-        &cluster,
-        &["member", "replace", &old.to_string(), &addresses],
-    )
-    .await?;
-    cluster.forget(old).await?;
+    let (old, addresses) = (lost.to_string(), cluster.addresses(new)?.join(","));
+    cluster
+        .epochctl_ok(&["member", "replace", &old, &addresses])
+        .await?;
+    cluster.forget(lost).await?;
     cluster.replace_leader().await?;
-    goes_on(&cluster).await?;
-    let history = load.stop().await?;
-    history.check()?;
-    println!("with one node replaced: {}", history.summary());
-    cluster.unharmed()?;
-    cluster.stop_and_compare().await.map(drop)
+    load.wait_for_grants(20).await?;
+    load.finish(&cluster).await?;
+    cluster.stop_and_compare().await
 }

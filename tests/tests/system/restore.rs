@@ -1,256 +1,151 @@
-//! Backups: epochs go on rising over restores of old ones, and what an earlier life left behind is
-//! refused by resources.
+//! Backups and restores: epochs keep rising, and resources refuse earlier incarnations.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use epoch_client::{Client, Endpoint, Loss, OpenOptions, Options, TrustFollower, TrustSettings};
+use anyhow::{Result, ensure};
+use epoch_client::Loss;
 use epoch_core::{Epoch, Reason, Scope};
-use epoch_guard::sqlite::{SqliteGuard, SqliteSettings, WriteError};
-use epoch_lab::History;
-use epoch_tests::clock;
-use epoch_tests::cluster::{Cluster, number, text};
-use epoch_tests::command_line::run_epochctl;
-use epoch_tests::load::{Load, Running};
-use epoch_tests::report::Reports;
-use epoch_tests::wait;
+use epoch_guard::sqlite::{SqliteGuard, WriteError};
+use epoch_tests::clock::unix_ms;
+use epoch_tests::cluster::Cluster;
+use epoch_tests::command_line::{epochd, run};
+use epoch_tests::grants::JsonGrant;
+use epoch_tests::load::Load;
+use epoch_tests::report::{Byline, Reports, pinned_guard};
+use epoch_tests::{eventually, scale, wait};
 
 const SCOPE: &str = "restored/report";
 
-async fn save(cluster: &Cluster, name: &str) -> Result<PathBuf> {
-    let file = cluster.path().join(name);
-    let arguments = ["backup", "save", file.to_str().context("a path")?];
-    let saved = run_epochctl(&cluster.endpoints(), &arguments).await?;
-    ensure!(saved.code == Some(0), "{saved:?}");
+async fn save(cluster: &Cluster) -> Result<PathBuf> {
+    let file = cluster.path().join("backup");
+    cluster
+        .epochctl_ok(&["backup", "save", &file.to_string_lossy()])
+        .await?;
     Ok(file)
 }
 
-/// Acquires and releases for a while, in scopes of its own from `scopes` on, and is judged later.
-async fn issue(cluster: &Cluster, scopes: u32, history: &mut History) -> Result<()> {
-    let load = Load {
-        clients: 4,
-        scopes,
-        seed: 7,
-    };
-    let running = Running::start(cluster, load).await?;
-    let before = applied(cluster).await?;
-    wait::until("there are grants", async || {
-        ensure!(applied(cluster).await? > before + 100, "not yet");
-        Ok(())
-    })
-    .await?;
-    history.append(running.stop().await?);
-    Ok(())
+/// Acquires and releases [`SCOPE`].
+async fn new_grant(cluster: &Cluster) -> Result<JsonGrant> {
+    let client = cluster.leader_client().await?;
+    let grant = JsonGrant::acquire(&client, SCOPE).await?;
+    grant.release(&client).await?;
+    Ok(grant)
 }
 
-async fn applied(cluster: &Cluster) -> Result<u64> {
-    let client = cluster.client(cluster.leader().await?)?;
-    number(&client.cluster().await?, "applied")
+/// A guard that knows this incarnation's keys, and will never learn of a later one.
+async fn guard(cluster: &Cluster) -> Result<SqliteGuard> {
+    Ok(pinned_guard(cluster.library_client()?, cluster.pin()?)
+        .await?
+        .1)
 }
 
-/// A certificate of the scope that the resource is about: a new grant each time.
-async fn granted(cluster: &Cluster) -> Result<(String, u64)> {
-    let client = cluster.client(cluster.leader().await?)?;
-    let session = client.open("writer", "10m").await?;
-    let grant = client.acquire(SCOPE, &session, 1).await?.ok()?;
-    let epoch = number(&grant, "epoch")?;
-    client.release(SCOPE, &session, epoch).await?.ok()?;
-    Ok((text(&grant, "certificate")?.to_owned(), epoch))
-}
-
-/// A guard that knows the keys of one life: of a process that heard of no later one.
-async fn guard(cluster: &Cluster) -> Result<(TrustFollower, SqliteGuard)> {
-    let client = cluster.library_client()?;
-    let trust = TrustFollower::start(client, cluster.pin()?, TrustSettings::default()).await?;
-    let guard = SqliteGuard::new(Arc::clone(trust.verifier()), SqliteSettings::default());
-    Ok((trust, guard))
-}
-
-/// Writes a report; why it was refused, if it was.
-fn write(
-    file: &Path,
-    guard: &SqliteGuard,
-    certificate: &str,
-    epoch: u64,
-) -> Result<Option<Reason>> {
-    let mut reports = Reports::open(file)?;
-    let report = reports.compute("writer", epoch)?;
-    match reports.write(guard, &Scope::parse(SCOPE)?, certificate, &report) {
+/// Writes a report. Returns the reason if the guard refuses it.
+fn write(reports: &mut Reports, guard: &SqliteGuard, grant: &JsonGrant) -> Result<Option<Reason>> {
+    let byline = Byline("writer", grant.epoch);
+    match reports.write(guard, &SCOPE.parse()?, &grant.certificate, byline) {
         Ok(_admitted) => Ok(None),
         Err(WriteError::Guard(error)) => Ok(Some(error.reason())),
         Err(error) => Err(error.into()),
     }
 }
 
-fn barrier(file: &Path, guard: &SqliteGuard, certificate: &str) -> Result<()> {
-    let verified = guard.verifier().verify(certificate, clock::unix_ms())?;
-    let receipt = Reports::open(file)?.advance(guard, &Scope::parse(SCOPE)?, &verified)?;
-    ensure!(receipt.raised, "{receipt:?}");
-    Ok(())
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn epochs_rise_over_twin_restores_and_earlier_lives_are_refused() -> Result<()> {
-    let mut history = History::default();
+async fn epochs_rise_over_two_restores_of_one_backup_and_older_ones_are_refused() -> Result<()> {
+    const VOID: Option<Reason> = Some(Reason::IncarnationVoid);
+    let scope = Scope::parse(SCOPE)?;
+    // The first cluster keeps running throughout.
     let mut first = Cluster::start().await?;
-    let file = first.path().join("reports.db");
-    Reports::create(&file)?;
-    issue(&first, 50, &mut history).await?;
-    let backup = save(&first, "backup").await?;
-    let saved_ms = clock::unix_ms();
-    // More of the same, and scopes that the backup has never heard of.
-    issue(&first, 200, &mut history).await?;
-    let (_first_trust, first_guard) = guard(&first).await?;
-    let (old, old_epoch) = granted(&first).await?;
-    ensure!(write(&file, &first_guard, &old, old_epoch)?.is_none());
-    let last_of_first = history.highest_epoch();
+    let reports = &mut Reports::create(&first.path().join("reports.db"))?;
+    let mut history = Load::burst(&first, 50).await?;
+    let (backup, saved_ms) = (save(&first).await?, unix_ms());
+    // Also scopes that the backup does not know.
+    history.append(Load::burst(&first, 200).await?);
+    let (first_guard, of_first) = (guard(&first).await?, new_grant(&first).await?);
+    assert_eq!(write(reports, &first_guard, &of_first)?, None);
 
-    // The first life goes on running meanwhile.
-    let mut second = first.restored(&backup, 0)?;
-    start(&mut second).await?;
-    let (_second_trust, second_guard) = guard(&second).await?;
-    let (new, new_epoch) = granted(&second).await?;
+    let mut second = first.restored(&backup, 0)?.started().await?;
+    let (second_guard, of_second) = (guard(&second).await?, new_grant(&second).await?);
+    ensure!(Epoch::new(of_second.epoch).ok() > history.highest_epoch());
     ensure!(
-        Epoch::new(new_epoch).ok() > last_of_first,
-        "epochs by themselves rise, too"
+        reports
+            .barrier(&second_guard, &scope, &of_second.certificate)?
+            .raised
     );
-    barrier(&file, &second_guard, &new)?;
-    let (late, late_epoch) = granted(&first).await?;
-    for (certificate, epoch) in [(&old, old_epoch), (&late, late_epoch)] {
-        for guard in [&first_guard, &second_guard] {
-            let refused = write(&file, guard, certificate, epoch)?;
-            ensure!(refused == Some(Reason::IncarnationVoid), "{refused:?}");
-        }
+    let late = new_grant(&first).await?;
+    for guard in [&first_guard, &second_guard] {
+        assert_eq!(write(reports, guard, &of_first)?, VOID);
+        assert_eq!(write(reports, guard, &late)?, VOID);
     }
-    issue(&second, 200, &mut history).await?;
-    ensure!(write(&file, &second_guard, &new, new_epoch)?.is_none());
-    for id in second.ids() {
-        second.terminate(id).await?;
-    }
-
-    // The same backup at once, on a machine whose clock is two seconds behind, but not behind the backup.
-    wait::until("the backup is two seconds old", async || {
-        ensure!(clock::unix_ms() > saved_ms + 2_000, "not yet");
-        Ok(())
-    })
-    .await?;
-    let mut third = second.restored(&backup, -2_000)?;
-    start(&mut third).await?;
-    let (_third_trust, third_guard) = guard(&third).await?;
-    let (newest, newest_epoch) = granted(&third).await?;
-    barrier(&file, &third_guard, &newest)?;
-    let (late, late_epoch) = granted(&first).await?;
-    for (certificate, epoch) in [(&old, old_epoch), (&late, late_epoch), (&new, new_epoch)] {
-        for guard in [&first_guard, &second_guard, &third_guard] {
-            let refused = write(&file, guard, certificate, epoch)?;
-            // A guard that has heard of neither life does not know the keys of the second.
-            let expected = match (certificate == &new, std::ptr::eq(guard, &first_guard)) {
-                (true, true) => Reason::CertificateInvalid,
-                _ => Reason::IncarnationVoid,
-            };
-            ensure!(refused == Some(expected), "{refused:?} for {epoch}");
-        }
-    }
-    ensure!(write(&file, &third_guard, &newest, newest_epoch)?.is_none());
-    issue(&third, 200, &mut history).await?;
-    history.check()?;
-    println!("over three lives: {}", history.summary());
+    history.append(Load::burst(&second, 200).await?);
+    assert_eq!(write(reports, &second_guard, &of_second)?, None);
     second.unharmed()?;
+    second.kill_all()?;
+
+    // Again at once, with clocks that are two seconds behind, but not behind the backup.
+    eventually!(unix_ms() > saved_ms + 2_000);
+    let mut third = second.restored(&backup, -2_000)?.started().await?;
+    let (third_guard, of_third) = (guard(&third).await?, new_grant(&third).await?);
+    ensure!(
+        reports
+            .barrier(&third_guard, &scope, &of_third.certificate)?
+            .raised
+    );
+    let late = new_grant(&first).await?;
+    // The first guard does not know the second incarnation's keys.
+    let unknown = Some(Reason::CertificateInvalid);
+    for (guard, refusal) in [
+        (&first_guard, unknown),
+        (&second_guard, VOID),
+        (&third_guard, VOID),
+    ] {
+        assert_eq!(write(reports, guard, &late)?, VOID);
+        assert_eq!(write(reports, guard, &of_second)?, refusal);
+    }
+    assert_eq!(write(reports, &third_guard, &of_third)?, None);
+    history.append(Load::burst(&third, 200).await?);
+    history.check()?;
     third.unharmed()?;
     first.unharmed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_holder_of_the_life_before_knows_of_a_restore_long_before_its_next_keepalive()
--> Result<()> {
+async fn a_stopped_nodes_folder_restores_and_holders_learn_of_it_at_once() -> Result<()> {
     let mut first = Cluster::start().await?;
-    let backup = save(&first, "backup").await?;
-    let mut second = first.restored(&backup, 0)?;
-    let nodes = [first.clients(), second.clients()].concat();
-    let endpoints = nodes.iter().map(|node| node.url().parse::<Endpoint>());
-    let endpoints: Vec<_> = endpoints.collect::<Result<_, _>>()?;
-    let client = Client::connect(endpoints, Options::default())?;
-    let options = OpenOptions::new(Duration::from_secs(24 * 3_600));
-    let session = client
-        .open_session_with(&"holder".parse()?, options)
-        .await?;
-    for id in first.ids() {
-        first.terminate(id).await?;
-    }
-    start(&mut second).await?;
-    let lost = tokio::time::timeout(wait::BOUND, session.lost()).await;
-    lost.context("the holder was not told")?;
-    ensure!(
-        session.loss() == Some(Loss::Expired),
-        "{:?}",
-        session.loss()
-    );
-    second.unharmed()?;
-    first.unharmed()
-}
+    let before = new_grant(&first).await?;
+    first.agreed().await?;
+    let [_, dead, _] = first.roles().await?;
+    first.kill(dead)?;
+    let file = first.path().join("offline");
+    let ran = run(epochd(["backup", "--data-dir"])?.args([&first.folder(dead), &file])).await?;
+    ensure!(ran.code == Some(0), "{ran:?}");
+    let mut second = first.restored(&file, 0)?;
 
-async fn start(cluster: &mut Cluster) -> Result<()> {
-    for id in cluster.ids() {
-        cluster.start_node(id)?;
-    }
-    cluster.all_ready().await?;
-    cluster.leader().await.map(drop)
-}
+    let client = scale::client(&format!("{},{}", first.endpoints(), second.endpoints()))?;
+    let day = Duration::from_secs(24 * 3_600);
+    let session = client.open_session(&"holder".parse()?, day).await?;
+    first.unharmed()?;
+    first.kill_all()?;
+    second.start_all().await?;
+    wait::bounded("the holder is notified", session.lost()).await?;
+    assert_eq!(session.loss(), Some(Loss::Expired));
+    ensure!(new_grant(&second).await?.epoch > before.epoch);
 
-/// What a file with a changed byte, or cut off, is taken for by both who read it.
-async fn refused(cluster: &Cluster, file: &Path) -> Result<()> {
-    let path = file.to_str().context("a path")?;
-    let status = run_epochctl(&cluster.endpoints(), &["backup", "status", path]).await?;
-    ensure!(status.code == Some(1), "{status:?}");
-    let restored = cluster.restored(file, 0);
-    let why = restored.err().context("it was restored")?.to_string();
-    ensure!(why.contains("nothing was restored"), "{why}");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_is_not_as_it_was_written_is_refused() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let client = cluster.client(cluster.leader().await?)?;
-    let session = client.open("writer", "10m").await?;
-    client.acquire(SCOPE, &session, 1).await?.ok()?;
-    let backup = std::fs::read(save(&cluster, "backup").await?)?;
-    let file = cluster.path().join("damaged");
-    // Every byte is tried where the file is read back (`epoch-store`); here, some all the way.
-    for at in [0, 9, backup.len() / 2, backup.len() - 1] {
-        let mut damaged = backup.clone();
-        damaged[at] ^= 1;
-        std::fs::write(&file, damaged)?;
-        refused(&cluster, &file).await?;
-        std::fs::write(&file, &backup[..at])?;
-        refused(&cluster, &file).await?;
+    // `epoch-store` tries every byte of a backup. These show that both readers check it.
+    let file = save(&second).await?;
+    ensure!(save(&second).await.is_err(), "a backup was overwritten");
+    let mut flipped = fs::read(&file)?;
+    let truncated = flipped[..flipped.len() / 2].to_vec();
+    flipped[truncated.len()] ^= 1;
+    for damaged in [flipped, truncated] {
+        fs::write(&file, damaged)?;
+        let status = second
+            .epochctl(&["backup", "status", &file.to_string_lossy()])
+            .await?;
+        ensure!(status.code == Some(1), "{status:?}");
+        let error = second.restored(&file, 0).unwrap_err().to_string();
+        ensure!(error.contains("nothing was restored"), "{error}");
     }
-    let twice = save(&cluster, "backup").await;
-    ensure!(twice.is_err(), "a backup is never overwritten");
-    cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_folder_of_a_dead_node_makes_a_backup() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let (_, before) = granted(&cluster).await?;
-    cluster.agreed().await?;
-    for id in cluster.ids() {
-        cluster.kill(id)?;
-    }
-    let file = cluster.path().join("backup");
-    let output = std::process::Command::new(epoch_tests::binaries::binary("epochd")?)
-        .args(["backup", "--data-dir"])
-        .arg(cluster.folder(2))
-        .arg(&file)
-        .output()?;
-    ensure!(output.status.success(), "{output:?}");
-    let mut restored = cluster.restored(&file, 0)?;
-    start(&mut restored).await?;
-    let (_, after) = granted(&restored).await?;
-    ensure!(after > before);
-    restored.unharmed()?;
-    cluster.unharmed()
+    second.unharmed()
 }

@@ -1,135 +1,71 @@
-//! Followers that have much to catch up with, over a slow network.
+//! A follower that is far behind catches up over a slow network.
 
-use anyhow::{Context as _, Result, ensure};
-use epoch_tests::cluster::{Cluster, number};
+use anyhow::{Result, ensure};
+use epoch_tests::cluster::{Cluster, array};
+use epoch_tests::eventually;
+use epoch_tests::grants::JsonGrant;
 use epoch_tests::proxy::{Pass, Proxies};
-use epoch_tests::purge::purge_log;
-use epoch_tests::{scale, wait};
+use epoch_tests::scale::{self, HoldPlan};
 
-/// A connection carries so many bytes a second: less than a follower that waits for its leader, or a
-/// leader for its followers, would have the patience for.
+/// At this rate a snapshot takes about 4 s, and one append takes longer than an election time-out.
 const SLOWLY: Pass = Pass::Slowly(400_000);
-/// Of random bytes, so that a snapshot of them takes about 4 s.
-const SCOPES: u64 = 400;
-const RECORD_BYTES: usize = 4_096;
+const RECEIVING: &str = "receiving a snapshot";
 
-/// A cluster of which one node was away while the scopes were taken, and that node.
+/// A cluster with a stopped follower, which is returned too. It has missed 1.6 MB of random records.
 async fn one_behind() -> Result<(Cluster, Proxies, u64)> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install_between(&mut cluster).await?;
-    for id in cluster.ids() {
-        cluster.start_node(id)?;
-    }
-    cluster.all_ready().await?;
-    let behind = cluster.all_but(cluster.leader().await?)[0];
+    cluster.start_all().await?;
+    let [_, behind, _] = cluster.roles().await?;
     cluster.kill(behind)?;
-    let client = scale::client(&cluster.endpoints())?;
-    scale::hold(&client, "held", (1, SCOPES), (32, RECORD_BYTES), 64).await?;
+    let plan = HoldPlan {
+        sessions: 1,
+        scopes: 400,
+        bytes: 32,
+        record_bytes: 4_096,
+        clients: 64,
+        prefix: "held".to_owned(),
+    };
+    scale::hold(&cluster.library_client()?, plan).await?;
     Ok((cluster, proxies, behind))
 }
 
-/// The same; it needs a snapshot, whoever leads.
-async fn one_that_needs_a_snapshot() -> Result<(Cluster, Proxies, u64)> {
-    let (cluster, proxies, behind) = one_behind().await?;
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_keeps_leading_through_a_long_snapshot_and_resumes_it() -> Result<()> {
+    let (mut cluster, proxies, behind) = one_behind().await?;
     for id in cluster.all_but(behind) {
-        purge_log(&cluster, id).await?;
+        cluster.purge_log(id).await?;
     }
-    Ok((cluster, proxies, behind))
-}
-
-async fn applied(cluster: &Cluster, id: u64) -> Result<u64> {
-    number(&cluster.client(id)?.cluster().await?, "applied")
-}
-
-async fn says(cluster: &Cluster, id: u64, message: &str, times: usize) -> Result<()> {
-    wait::until(message, async || {
-        let log = cluster.log(id)?;
-        let said = log.iter().filter(|line| line.message() == message).count();
-        ensure!(said == times, "said {said} times, not {times}");
-        Ok(())
-    })
-    .await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_leads_on_while_it_sends_a_follower_a_long_snapshot() -> Result<()> {
-    let (mut cluster, proxies, behind) = one_that_needs_a_snapshot().await?;
     proxies.pass(SLOWLY);
     cluster.start_node(behind)?;
-    says(&cluster, behind, "receiving a snapshot", 1).await?;
-    let leader = cluster.leader().await?;
-    cluster.kill(leader)?;
-    // The two that are left are a quorum only once the snapshot has arrived.
-    let client = scale::client(&cluster.endpoints())?;
-    let session = scale::open(&client, "late").await?;
-    scale::acquire(&client, "late", &session, 1).await?;
-    says(&cluster, behind, "receiving a snapshot", 2).await?;
-    says(&cluster, behind, "snapshot installed", 1).await?;
-    cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_that_is_cut_off_continues() -> Result<()> {
-    let (mut cluster, proxies, behind) = one_that_needs_a_snapshot().await?;
-    proxies.pass(SLOWLY);
-    cluster.start_node(behind)?;
-    says(&cluster, behind, "receiving a snapshot", 1).await?;
+    eventually!(cluster.log_count(behind, RECEIVING)? == 1);
+    cluster.kill(cluster.leader().await?)?;
+    eventually!(cluster.log_count(behind, RECEIVING)? == 2);
     proxies.cut();
-    says(&cluster, behind, "snapshot installed", 1).await?;
-    says(&cluster, behind, "receiving a snapshot", 1).await?;
+    // The remaining two are a quorum only once the snapshot has arrived.
+    JsonGrant::acquire(&cluster.leader_client().await?, "late").await?;
+    eventually!(cluster.log_count(behind, "snapshot installed")? == 1);
+    ensure!(cluster.log_count(behind, RECEIVING)? == 2, "it restarted");
     cluster.unharmed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_takes_in_entries_that_are_longer_on_their_way_than_a_heartbeat() -> Result<()> {
-    let (mut cluster, proxies, behind) = one_behind().await?;
-    let last = applied(&cluster, cluster.leader().await?).await?;
-    proxies.pass(SLOWLY);
-    cluster.start_node(behind)?;
-    wait::until("the follower has caught up", async || {
-        let applied = applied(&cluster, behind).await?;
-        ensure!(applied >= last, "it is at {applied} of {last}");
-        Ok(())
-    })
-    .await?;
-    cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_makes_no_progress_is_named() -> Result<()> {
+async fn a_follower_without_progress_is_named_and_catches_up_by_slow_appends() -> Result<()> {
     let (mut cluster, proxies, behind) = one_behind().await?;
     let leader = cluster.leader().await?;
-    // Heartbeats come through, entries do not within the time that the test has.
+    let last = cluster.applied(leader).await?;
+    // Heartbeats get through, but no append does before the follower counts as stalled.
     proxies.pass(Pass::Slowly(40_000));
     cluster.start_node(behind)?;
-    let state = async |id| {
-        let status = cluster.client(id)?.cluster().await?;
-        let nodes = status["nodes"].as_array().context("no nodes")?;
-        let node = nodes.iter().find(|node| node["id"] == behind);
-        Ok::<_, anyhow::Error>(node.context("not named")?["stalled"] == true)
+    let is_stalled = async |asked| {
+        let status = cluster.client(asked)?.cluster().await?;
+        let mut nodes = array(&status, "nodes")?.iter();
+        anyhow::Ok(nodes.any(|node| node["id"] == behind && node["stalled"] == true))
     };
-    for id in [leader, behind] {
-        wait::until("status names it", async || {
-            ensure!(state(id).await?, "it is not stalled");
-            Ok(())
-        })
-        .await?;
-    }
-    wait::until("the leader's metrics and log name it", async || {
-        let stalled = cluster.metric(leader, "epochd_followers_stalled").await?;
-        ensure!(stalled == 1, "{stalled} followers are stalled");
-        let is_logged = cluster.log(leader)?.iter().any(|line| {
-            line.message().contains("no progress") && line.number("follower") == Some(behind)
-        });
-        ensure!(is_logged, "the log does not name it");
-        Ok(())
-    })
-    .await?;
-    proxies.pass(Pass::All);
-    wait::until("it catches up", async || {
-        ensure!(!state(leader).await?, "it is stalled");
-        Ok(())
-    })
-    .await?;
+    eventually!(is_stalled(leader).await? && is_stalled(behind).await?);
+    eventually!(cluster.metric(leader, "epochd_followers_stalled").await? == 1);
+    eventually!(cluster.log_line(leader, "no progress")?["follower"] == behind);
+    proxies.pass(SLOWLY);
+    eventually!(cluster.applied(behind).await? >= last && !is_stalled(leader).await?);
     cluster.unharmed()
 }

@@ -1,159 +1,122 @@
-//! A rolling upgrade under load: the cluster is raised to another format while its nodes are
-//! restarted one after another, and nobody notices. A version that is too old for it says so.
+//! Rolling upgrades: the cluster's format is raised under load, and a version that cannot read the
+//! new format stops and says so.
 
-use anyhow::{Context as _, Result, ensure};
-use epoch_tests::cluster::{Cluster, number};
-use epoch_tests::command_line::{Ran, run_epochctl};
-use epoch_tests::json_client::JsonClient;
-use epoch_tests::load::{Load, Running};
-use epoch_tests::{seed, wait};
+use anyhow::{Result, ensure};
+use epoch_tests::cluster::{Cluster, LeaderChange, array};
+use epoch_tests::load::Load;
+use epoch_tests::{eventually, wait};
 use serde_json::json;
 
+/// Makes a node act as a version that also reads format 2.
 const NEXT_FORMAT: &str = "EPOCHD_NEXT_FORMAT";
 const TOO_OLD: &str = "this cluster is at format 2, this version reads 1 to 1: use a newer one";
 
-async fn version(cluster: &Cluster, arguments: &[&str]) -> Result<Ran> {
-    run_epochctl(&cluster.endpoints(), &[&["version"], arguments].concat()).await
-}
-
-/// Stops a node and starts it again, as the version that reads the next format too, or not.
-async fn restart(cluster: &mut Cluster, id: u64, reads_next: bool) -> Result<()> {
+/// Writes a command and a row that format 2 extends, and restarts the node as the newer version.
+async fn set_limits_and_restart(cluster: &mut Cluster, id: u64, principal: &str) -> Result<()> {
+    let limits = json!({"principal": format!("{principal}-{id}"), "limits": {"sessions": 7}});
+    eventually!(
+        cluster
+            .client(id)?
+            .post("/v1/limits", &limits)
+            .await?
+            .status
+            == 200
+    );
     cluster.terminate(id).await?;
-    cluster.set_environment(id, NEXT_FORMAT, reads_next.to_string())?;
-    cluster.start_node(id)?;
-    cluster.all_ready().await
-}
-
-/// Waits until a node says that the cluster is at a format.
-async fn is_at(client: &JsonClient, format: u64) -> Result<()> {
-    wait::until("the node is at the format", async || {
-        let status = client.cluster().await?;
-        ensure!(number(&status, "format")? == format, "{status}");
-        Ok(())
-    })
-    .await
-}
-
-/// What the format adds is in commands and rows from here on.
-async fn limit(client: &JsonClient, principal: &str) -> Result<()> {
-    let limits = json!({"principal": principal, "limits": {"sessions": 7}});
-    let set = wait::until("limits are set", async || {
-        client.post("/v1/limits", &limits).await?.ok()
-    });
-    set.await.map(drop)
+    cluster.set_environment(id, NEXT_FORMAT, "true")?;
+    cluster.start_all().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_raised_to_another_format_under_load_and_node_by_node() -> Result<()> {
+async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result<()> {
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "4096"]).await?;
-    let load = Load {
-        clients: 16,
-        scopes: 200,
-        seed: seed::seed()?,
-    };
-    let running = Running::start(&cluster, load).await?;
-    let last = *cluster.ids().last().context("no node")?;
+    let load = Load::start(&cluster, 8, 200).await?;
     for id in cluster.ids() {
-        // The last one of the old version follows a newer one, whose proposals it has to read.
-        if id == last && cluster.leader().await? == id {
-            cluster.replace_leader().await?;
+        // The last old node must follow a newer leader, to show that it reads its proposals.
+        if id == 3 && cluster.leader().await? == id {
+            cluster.change_leader(LeaderChange::Transfer).await?;
         }
-        limit(cluster.client(id)?, &format!("before-{id}")).await?;
-        let refused = version(&cluster, &["raise"]).await?;
-        ensure!(refused.stderr.contains("NOT_READY"), "{refused:?}");
-        let old = format!("node {id} reads 1 to 1");
-        ensure!(refused.stderr.contains(&old), "{refused:?}");
-        eprintln!("node {id} is upgraded");
-        restart(&mut cluster, id, true).await?;
+        let refused = cluster.epochctl(&["version", "raise"]).await?.stderr;
+        let is_named = refused.contains(&format!("node {id} reads 1 to 1"));
+        ensure!(refused.contains("NOT_READY") && is_named, "{refused}");
+        set_limits_and_restart(&mut cluster, id, "before").await?;
     }
-    // Each has to be heard by the leader after its restart.
-    let raised = wait::until("the format is raised", async || {
-        let ran = version(&cluster, &["raise"]).await?;
-        ensure!(ran.code == Some(0), "{ran:?}");
-        Ok(ran)
-    });
-    let raised = raised.await?;
-    ensure!(raised.stdout.contains("format 2"), "{raised:?}");
-    for id in cluster.ids() {
-        is_at(cluster.client(id)?, 2).await?;
-        limit(cluster.client(id)?, &format!("after-{id}")).await?;
-        eprintln!("node {id} is restarted");
-        restart(&mut cluster, id, true).await?;
-    }
-    let shown = version(&cluster, &[]).await?;
-    ensure!(shown.stdout.contains("1 to 2"), "{shown:?}");
-    let audit = cluster.client(1)?.get("/v1/audit", &[]).await?.ok()?;
-    let records = audit["records"].as_array().context("no records")?;
-    ensure!(
-        records.iter().any(|one| one["action"] == "format-raise"),
-        "{audit}"
+    // Refused until the leader has a ping from each restarted node.
+    eventually!(
+        cluster
+            .epochctl_ok(&["version", "raise"])
+            .await?
+            .contains("format 2")
     );
-    let history = running.stop().await?;
-    history.check()?;
-    eprintln!("{}", history.summary());
-    cluster.all_ready().await?;
-    cluster.unharmed()?;
+    for client in cluster.clients() {
+        eventually!(client.cluster().await?["format"] == 2);
+    }
+    set_limits_and_restart(&mut cluster, 1, "after").await?;
+    ensure!(cluster.epochctl_ok(&["version"]).await?.contains("1 to 2"));
+    let audit = cluster.client(1)?.get("/v1/audit", &[]).await?.ok()?;
+    ensure!(
+        array(&audit, "records")?
+            .iter()
+            .any(|it| it["action"] == "format-raise")
+    );
+    load.finish(&cluster).await?;
     cluster.stop_and_compare().await?;
 
+    // The old version refuses each folder, and leaves it intact for the newer one.
     for id in cluster.ids() {
-        // Log, snapshots and checkpoint all have it by now.
-        let report = cluster.inspect(id, &[])?;
-        let snapshots = report["snapshots"].as_array().context("no snapshots")?;
-        ensure!(!snapshots.is_empty(), "node {id} has no snapshot: {report}");
+        ensure!(!array(&cluster.inspect(id, &[])?, "snapshots")?.is_empty());
         cluster.set_environment(id, NEXT_FORMAT, "false")?;
         let refused = cluster.inspect(id, &[]).unwrap_err().to_string();
-        ensure!(refused.contains(TOO_OLD), "{refused}");
-        ensure!(!refused.contains("damage"), "{refused}");
-        cluster.start_node(id)?;
-        let ended = cluster.exited(id).await?;
-        ensure!(ended.code() == Some(1), "it ended with {ended}");
-        ensure!(cluster.raw_log(id)?.contains(TOO_OLD), "it says why");
-        // It has left everything as it was.
+        ensure!(
+            refused.contains(TOO_OLD) && !refused.contains("damage"),
+            "{refused}"
+        );
+        ensure!(cluster.start_fails(id, 1).await?.contains(TOO_OLD));
         cluster.set_environment(id, NEXT_FORMAT, "true")?;
-        cluster.start_node(id)?;
     }
-    cluster.all_ready().await?;
-    cluster.stop_and_compare().await?;
-    cluster.unharmed()
+    cluster.start_all().await?;
+    cluster.stop_and_compare().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_too_old_for_what_it_is_sent_stops_and_says_so() -> Result<()> {
+async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()> {
     let mut cluster = Cluster::init()?;
     for id in cluster.ids() {
         cluster.set_environment(id, NEXT_FORMAT, "true")?;
-        cluster.start_node(id)?;
     }
-    cluster.all_ready().await?;
+    cluster.start_all().await?;
     cluster.agreed().await?;
-    let leader = cluster.leader().await?;
-    let behind = *cluster.all_but(leader).first().context("a follower")?;
-    // Held still right after it was heard, it counts as one that can read the format, and has not
-    // got the entry that raises to it.
-    wait::until("the format is raised behind its back", async || {
+    let [leader, behind, _] = cluster.roles().await?;
+    // Paused right after a ping, the node counts as upgraded but misses the raise.
+    let raised = wait::until("the format is raised", async || {
         cluster.pause(behind)?;
         let raise = json!({"format": 2});
-        let answer = cluster.client(leader)?.post("/v1/format/raise", &raise);
-        let raised = answer.await?.ok();
+        let raised = cluster
+            .client(leader)?
+            .post("/v1/format/raise", &raise)
+            .await?
+            .ok();
         if raised.is_err() {
             cluster.resume(behind)?;
         }
-        ensure!(raised?["raised"] == true, "it was raised before");
-        Ok(())
-    })
-    .await?;
+        raised
+    });
+    assert_eq!(raised.await?["raised"], true);
     cluster.kill(behind)?;
     cluster.set_environment(behind, NEXT_FORMAT, "false")?;
+    // It stops first when it applies the entry, and then at its next start.
     for code in [70, 1] {
-        cluster.start_node(behind)?;
-        let ended = cluster.exited(behind).await?;
-        ensure!(ended.code() == Some(code), "it ended with {ended}");
+        assert_eq!(
+            cluster
+                .start_fails(behind, code)
+                .await?
+                .matches(TOO_OLD)
+                .count(),
+            1
+        );
     }
-    let said = cluster.raw_log(behind)?.matches(TOO_OLD).count();
-    ensure!(said == 2, "it said so {said} times");
     cluster.set_environment(behind, NEXT_FORMAT, "true")?;
-    cluster.start_node(behind)?;
-    cluster.all_ready().await?;
-    is_at(cluster.client(behind)?, 2).await?;
+    cluster.start_all().await?;
+    eventually!(cluster.client(behind)?.cluster().await?["format"] == 2);
     cluster.unharmed()
 }

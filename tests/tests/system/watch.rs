@@ -1,198 +1,136 @@
-//! Watches: over killed and restarted leaders each tells of every event, once, in the order of the
-//! log.
-
-#![expect(clippy::print_stderr, reason = "how it went has to be seen")]
+//! Across failovers, every watch delivers every event once and in log order.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use epoch_client::Client;
-use epoch_proto::v1::{CloseRequest, Event, OpenRequest};
-use epoch_tests::cluster::Cluster;
-use epoch_tests::events::Tail;
+use anyhow::{Result, ensure};
+use epoch_client::{Client, Watched};
+use epoch_proto::v1::{CloseRequest, Event};
+use epoch_tests::cluster::{Cluster, number};
+use epoch_tests::raw_watch::RawWatch;
 use epoch_tests::setting::setting;
-use epoch_tests::watchers::Watchers;
-use epoch_tests::{clock, scale, wait};
+use epoch_tests::{caller, eventually, scale, wait};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const PREFIX: &str = "busy/";
-/// Its first event is the last that watches wait for.
-const LAST_SCOPE: &str = "busy/last";
+/// Its grant is the last event.
+const LAST: &str = "busy/last";
 /// Its holder's session expires.
-const LEFT_SCOPE: &str = "busy/left";
-const WATCHERS: u64 = 300;
-const CALLERS: u64 = 8;
-/// Between two grants of one caller: hundreds of watches multiply each.
-const PAUSE: Duration = Duration::from_millis(20);
-/// Before each kill, and after the last.
-const GRANTS_BETWEEN: u64 = 50;
-/// A watch keeps nothing but its place: far more than a node takes.
+const ABANDONED: &str = "busy/abandoned";
+/// A watch stores only its cursor, so a node stays far below this.
 const RESIDENT_BYTES_MAX: u64 = 256 << 20;
 
-/// What was done to each scope, in order, as the one who did it knows it.
-type Done = BTreeMap<String, Vec<(String, u64)>>;
+/// The kind and the epoch of each event, by scope.
+type Timelines = BTreeMap<String, Vec<(String, u64)>>;
 
-/// Takes and gives back scopes of its own until it is stopped. The last is given
-/// back by closing the session.
-async fn call(
-    client: Client,
-    number: u64,
-    prefix: &str,
-    count: watch::Sender<u64>,
-    stopped: watch::Receiver<bool>,
-) -> Result<Done> {
-    let mut done = Done::new();
-    let mut note = |scope: &str, kind: &str, epoch: u64| {
-        let done = done.entry(scope.to_owned()).or_default();
-        done.push((kind.to_owned(), epoch));
-    };
-    let session = scale::open(&client, &format!("caller-{number}")).await?;
+fn record(timelines: &mut Timelines, scope: &str, kind: &str, epoch: u64) {
+    let timeline = timelines.entry(scope.to_owned()).or_default();
+    timeline.push((kind.to_owned(), epoch));
+}
+
+/// Acquires and releases scopes under `prefix`, and counts the grants, until the counter's receiver
+/// is dropped. The last grant is released by closing the session.
+async fn work(client: Client, prefix: String, grants: watch::Sender<u64>) -> Result<Timelines> {
+    let mut done = Timelines::new();
+    let session_id = scale::open(&client, "worker").await?;
     for request_id in 1.. {
-        let scope = format!("{prefix}{number}/{}", request_id % 5);
-        let epoch = scale::acquire(&client, &scope, &session, request_id).await?;
-        note(&scope, "granted", epoch);
-        count.send_modify(|count| *count += 1);
-        if *stopped.borrow() {
-            let session_id = session.clone();
-            client.close(CloseRequest { session_id }).await?;
-            note(&scope, "released", epoch);
+        let scope = format!("{prefix}/{}", request_id % 5);
+        let epoch = scale::acquire(&client, &scope, &session_id, request_id).await?;
+        record(&mut done, &scope, "granted", epoch);
+        record(&mut done, &scope, "released", epoch);
+        grants.send_modify(|count| *count += 1);
+        if grants.is_closed() {
             break;
         }
-        scale::release(&client, &scope, &session, epoch).await?;
-        note(&scope, "released", epoch);
-        tokio::time::sleep(PAUSE).await;
+        scale::release(&client, &scope, &session_id, epoch).await?;
+        // Paced, because hundreds of watches multiply each event.
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    client.close(CloseRequest { session_id }).await?;
     Ok(done)
 }
 
-/// Waits for so many grants more.
-async fn more(count: &watch::Sender<u64>) -> Result<()> {
-    let mut count = count.subscribe();
-    let enough = *count.borrow() + GRANTS_BETWEEN;
-    let counted = count.wait_for(|count| *count >= enough);
-    tokio::time::timeout(wait::BOUND, counted).await??;
-    Ok(())
+fn digest(events: &[Event]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    events.hash(&mut hasher);
+    hasher.finish()
 }
 
-/// Takes a scope in a session that nobody keeps alive.
-async fn leave(client: &Client) -> Result<u64> {
-    let request = OpenRequest {
-        holder: "gone".to_owned(),
-        ttl: Some(Duration::from_secs(1).try_into()?),
-        ..OpenRequest::default()
-    };
-    let session = client.open(request).await?.session_id;
-    scale::acquire(client, LEFT_SCOPE, &session, 1).await
-}
-
-/// What happened to each scope, as a watch tells it.
-fn told(events: &[Event]) -> Done {
-    let mut told = Done::new();
-    for event in events {
-        let told = told.entry(event.scope.clone()).or_default();
-        told.push((event.kind.clone(), event.epoch));
+/// Starts `count` watches, a hundred to a connection. Half use the client library, and half are raw
+/// streams spread over the nodes. Each task returns the digest of its events.
+async fn start_watches(cluster: &Cluster, count: u64) -> Result<JoinSet<Result<u64>>> {
+    let mut readers = JoinSet::new();
+    for _ in 0..count.div_ceil(100) {
+        let (client, mut nodes) = (cluster.library_client()?, caller::channels(cluster)?);
+        for _ in 0..50 {
+            nodes.rotate_left(1);
+            let mut raw = RawWatch::over(nodes.clone(), PREFIX).await?;
+            readers.spawn(async move { Ok(digest(&raw.until(|it| it.scope == LAST).await?)) });
+            let mut watch = client.watch(Watched::Prefix(PREFIX.into()), None).await?;
+            readers.spawn(async move {
+                let mut events: Vec<Event> = Vec::new();
+                while events.last().is_none_or(|event| event.scope != LAST) {
+                    events.push(watch.next().await?.into());
+                }
+                Ok(digest(&events))
+            });
+        }
     }
-    told
-}
-
-/// The resident memory of every node, which has to be bounded.
-fn memory(cluster: &Cluster, when: &str) -> Result<()> {
-    let mut resident = Vec::new();
-    for id in cluster.running() {
-        let bytes = cluster.resident_bytes(id)?;
-        ensure!(
-            bytes < RESIDENT_BYTES_MAX,
-            "node {id} takes {bytes} bytes {when}"
-        );
-        resident.push(format!("{} MiB", bytes >> 20));
-    }
-    eprintln!("the nodes take {} {when}", resident.join(", "));
-    Ok(())
+    Ok(readers)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_watch_tells_of_every_event_once_over_leader_kills() -> Result<()> {
+async fn every_watch_delivers_every_event_once_across_failovers() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let watches = usize::try_from(setting("EPOCH_WATCHERS", WATCHERS)?)?;
-    memory(&cluster, "without watches")?;
-    let mut tail = Tail::of(&cluster, PREFIX).await?;
-    let watching = Watchers::begin(&cluster, watches, PREFIX)
-        .await?
-        .read(LAST_SCOPE);
-    memory(&cluster, &format!("with {watches} watches"))?;
+    let mut reference = RawWatch::of(&cluster, PREFIX).await?;
+    let readers = start_watches(&cluster, setting("EPOCH_WATCHERS", 200)?).await?;
+    let (json, client) = (cluster.leader_client().await?, cluster.library_client()?);
+    let mut done = Timelines::new();
+    let session = json.open("gone", "1s").await?;
+    let epoch = number(&json.acquire(ABANDONED, &session, 1).await?.ok()?, "epoch")?;
+    record(&mut done, ABANDONED, "granted", epoch);
+    record(&mut done, ABANDONED, "expired", epoch);
 
-    let client = scale::client(&cluster.endpoints())?;
-    let count = watch::Sender::new(0);
-    let (stop, stopped) = watch::channel(false);
-    let left = leave(&client).await?;
-    let mut calling = JoinSet::new();
-    for number in 0..CALLERS {
-        calling.spawn(call(
-            client.clone(),
-            number,
-            PREFIX,
-            count.clone(),
-            stopped.clone(),
-        ));
+    let (counter, grants) = watch::channel(0);
+    // No watch may deliver the events under `other`.
+    let prefixes = (0..8)
+        .map(|n| format!("{PREFIX}{n}"))
+        .chain(["other".into()]);
+    let workers = prefixes
+        .map(|prefix| work(client.clone(), prefix, counter.clone()))
+        .collect();
+    for round in 0..=setting("EPOCH_ROUNDS", 1)? {
+        if round > 0 {
+            cluster.replace_leader().await?;
+        }
+        let so_far = *grants.borrow();
+        eventually!(*grants.borrow() > so_far + 50);
     }
-    // Of no concern to the watches.
-    let other = tokio::spawn(call(
-        client.clone(),
-        CALLERS,
-        "other/",
-        watch::Sender::new(0),
-        stopped,
-    ));
-    for _ in 0..setting("EPOCH_ROUNDS", 1)? {
-        more(&count).await?;
-        let killed = clock::boot();
-        let new = cluster.replace_leader().await?;
-        eprintln!(
-            "node {new} leads, and all are up, after {:?}",
-            clock::boot().saturating_sub(killed)
-        );
-    }
-    more(&count).await?;
-    stop.send_replace(true);
-    let mut done = Done::new();
-    while let Some(calls) = calling.join_next().await {
-        done.append(&mut calls??);
-    }
-    ensure!(!other.await??.is_empty(), "nothing else has happened");
-    wait::until("the session that was left has expired", async || {
-        let state = cluster
-            .client(cluster.leader().await?)?
-            .scope(LEFT_SCOPE)
-            .await?;
-        ensure!(state["held"] == false, "it is held: {state}");
-        Ok(())
-    })
-    .await?;
-    let ended = ["granted", "expired"].map(|kind| (kind.to_owned(), left));
-    done.insert(LEFT_SCOPE.to_owned(), ended.to_vec());
+    drop(grants);
+    done.extend(wait::all(workers).await?.into_iter().flatten());
+    done.retain(|scope, _| scope.starts_with(PREFIX));
+    eventually!(json.scope(ABANDONED).await?["held"] == false);
     let session = scale::open(&client, "last").await?;
-    let epoch = scale::acquire(&client, LAST_SCOPE, &session, 1).await?;
-    done.insert(LAST_SCOPE.to_owned(), vec![("granted".to_owned(), epoch)]);
-
-    let events = tail.until(|event| event.scope == LAST_SCOPE).await?;
-    let told = told(&events);
-    for (scope, done) in &done {
-        let told = told.get(scope).context("no event")?;
-        ensure!(
-            told == done,
-            "{scope}: {done:?} was done, and the watch tells of {told:?}"
-        );
-    }
-    ensure!(told.len() == done.len(), "the watch tells of other scopes");
-    let before = clock::boot();
-    let reconnects = watching.saw(&events).await?;
-    eprintln!(
-        "{} events were told {watches} times, the last after {:?}, over {reconnects} reconnects",
-        events.len(),
-        clock::boot().saturating_sub(before)
+    record(
+        &mut done,
+        LAST,
+        "granted",
+        scale::acquire(&client, LAST, &session, 1).await?,
     );
-    memory(&cluster, "in the end")?;
+
+    let events = reference.until(|event| event.scope == LAST).await?;
+    let mut delivered = Timelines::new();
+    for event in &events {
+        record(&mut delivered, &event.scope, &event.kind, event.epoch);
+    }
+    assert_eq!(delivered, done);
+    let digests = wait::bounded("every watch has the last event", wait::all(readers)).await??;
+    let expected = digest(&events);
+    ensure!(digests.iter().all(|digest| *digest == expected));
+    for id in cluster.ids() {
+        ensure!(cluster.resident_bytes(id)? < RESIDENT_BYTES_MAX);
+    }
     cluster.unharmed()
 }

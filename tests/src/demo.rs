@@ -1,0 +1,248 @@
+//! The demo: on real processes, a resource refuses the late write of a paused holder.
+
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use epoch_core::{Certificate, Reason, RequestId, Scope};
+use epoch_guard::sqlite::{SqliteGuard, WriteError};
+use epoch_lab::{AdmissionKind, CallSpan, History};
+use tokio::process::Command;
+
+use crate::agent::{Agent, EXIT_SUPERSEDED};
+use crate::binaries::binary;
+use crate::clock::{boot, boot_ns, since, unix_ms};
+use crate::cluster::{Cluster, LeaderChange, text};
+use crate::eventually;
+use crate::report::{Byline, Reports, pinned_guard};
+
+/// The shortest TTL that safely outlasts a failover. Each scene waits this long for an expiry.
+const TTL: &str = "4s";
+
+/// Prints an event, with the time since the first one.
+#[expect(clippy::print_stdout, reason = "the narration is the demo's output")]
+fn narrate(event: impl Display) {
+    static START: LazyLock<Duration> = LazyLock::new(boot);
+    println!("{:7.3} s  {event}", since(*START).as_secs_f64());
+}
+
+/// Starts a cluster and plays the three scenes in turn. Fails if a promise breaks.
+pub async fn run() -> Result<()> {
+    narrate("starting three nodes (epochd serve)");
+    let mut cluster = Cluster::start().await?;
+    narrate(format!("node {} leads", cluster.leader().await?));
+    late_write(&mut cluster).await?;
+    early_write_without_barrier(&cluster).await?;
+    early_write_with_barrier(&cluster).await?;
+    narrate("every promise held");
+    cluster.unharmed()
+}
+
+/// A stalls and loses its scope to B. It resumes after B's write and a failover, and is refused.
+pub async fn late_write(cluster: &mut Cluster) -> Result<()> {
+    narrate("-- The late write");
+    let mut scene = Scene::new(cluster, "reports/research-note").await?;
+    let a = scene.stalled_holder(cluster).await?;
+    let mut b = scene.holder(cluster, "agent-b", false).await?;
+    scene.writes_and_exits(&mut b).await?;
+
+    let old = cluster.leader().await?;
+    narrate(format!("kill -9 of node {old}, the Raft leader"));
+    let new = cluster.change_leader(LeaderChange::Kill).await?;
+    narrate(format!("node {new} leads"));
+    scene.resumes_and_is_refused(a).await?;
+    ensure!(scene.reports.byline(&scene.scope)? == Some(("agent-b".to_owned(), b.epoch)));
+    narrate("the report is still agent-b's");
+
+    let mut c = scene.holder(cluster, "agent-c", false).await?;
+    // Two nodes can lead in one term, one after the other.
+    let [of_b, of_c] = [&b, &c].map(|holder| holder.certificate.fence().position);
+    ensure!((of_c.term, of_c.leader) > (of_b.term, of_b.leader) && of_c.leader != old);
+    scene.writes_and_exits(&mut c).await?;
+
+    cluster.start_all().await?;
+    cluster.agreed().await?;
+    narrate(format!("node {old} is back and has caught up"));
+    scene.check(&c)
+}
+
+/// A's late write reaches the resource before B's first write, and is admitted. After B's, A is refused.
+pub async fn early_write_without_barrier(cluster: &Cluster) -> Result<()> {
+    narrate("-- The other order, without a barrier");
+    let mut scene = Scene::new(cluster, "reports/no-barrier").await?;
+    let mut a = scene.stalled_holder(cluster).await?;
+    let mut b = scene.holder(cluster, "agent-b", false).await?;
+
+    narrate("agent-a is resumed (SIGCONT) and tries its write");
+    a.agent.resume()?;
+    scene.writes(&mut a).await?;
+    narrate("that write was NOT refused: the resource has not seen agent-b's epoch yet");
+    ensure!(a.agent.step("lost").await?["reason"] == "SESSION_EXPIRED");
+    ensure!(a.agent.exited().await?.code() == Some(EXIT_SUPERSEDED.into()));
+    narrate("agent-a learns that its session has expired, and exits");
+
+    scene.writes_and_exits(&mut b).await?;
+    let byline = Byline("agent-a", a.epoch);
+    match scene
+        .reports
+        .write(&scene.guard, &scene.scope, &a.token, byline)
+    {
+        Err(WriteError::Guard(error)) if error.reason() == Reason::EpochSuperseded => {
+            narrate(format!("another write by agent-a is now {error}"));
+        }
+        other => bail!("a write by agent-a after agent-b's: {other:?}"),
+    }
+    scene.check(&b)
+}
+
+/// The same order, but B raises the fence right after its acquire. A's late write is refused.
+pub async fn early_write_with_barrier(cluster: &Cluster) -> Result<()> {
+    narrate("-- The other order, with a barrier");
+    let mut scene = Scene::new(cluster, "reports/barrier").await?;
+    let a = scene.stalled_holder(cluster).await?;
+    let mut b = scene.holder(cluster, "agent-b", true).await?;
+    scene.resumes_and_is_refused(a).await?;
+    ensure!(scene.reports.byline(&scene.scope)?.is_none());
+    scene.writes_and_exits(&mut b).await?;
+    scene.check(&b)
+}
+
+/// One scope, and the SQLite file that its holders write to.
+struct Scene {
+    scope: Scope,
+    database: PathBuf,
+    reports: Reports,
+    guard: SqliteGuard,
+    history: History,
+}
+
+/// A `report-agent` process and its grant.
+struct ReportAgent {
+    agent: Agent,
+    token: String,
+    certificate: Arc<Certificate>,
+    epoch: u64,
+}
+
+impl Scene {
+    async fn new(cluster: &Cluster, scope: &str) -> Result<Self> {
+        let database = cluster.path().join(scope.replace('/', "-") + ".sqlite");
+        Ok(Self {
+            scope: scope.parse()?,
+            reports: Reports::create(&database)?,
+            database,
+            guard: pinned_guard(cluster.library_client()?, cluster.pin()?)
+                .await?
+                .1,
+            history: History::default(),
+        })
+    }
+
+    /// Starts an agent, and waits until it holds the scope and is about to write.
+    async fn holder(
+        &mut self,
+        cluster: &Cluster,
+        name: &str,
+        barrier: bool,
+    ) -> Result<ReportAgent> {
+        let (scope, sent_ns) = (&self.scope, boot_ns());
+        let mut command = Command::new(binary("report-agent")?);
+        command.args(["--holder", name, "--scope", scope.as_str(), "--ttl", TTL]);
+        command.arg("--endpoints").arg(cluster.endpoints());
+        command.arg("--pin").arg(cluster.pin()?.to_string());
+        command.arg("--database").arg(&self.database);
+        command.args(barrier.then_some("--barrier"));
+        let mut agent = Agent::run(name, command)?;
+
+        let step = agent.step("acquired").await?;
+        let span = CallSpan {
+            sent_ns,
+            returned_ns: boot_ns(),
+        };
+        let token = text(&step, "certificate")?.to_owned();
+        let certificate = self.guard.verifier().verify(&token, unix_ms())?;
+        let holder = certificate.grant().map(|grant| grant.holder.as_str());
+        ensure!(holder == Some(name) && certificate.scope() == scope);
+        // The acquire is the session's first request.
+        let (session, request_id) = (text(&step, "session_id")?.parse()?, RequestId::new(1)?);
+        self.history
+            .acquired(&certificate, session, request_id, span);
+        let epoch = certificate.epoch().get();
+        narrate(format!("{name} holds {scope} at epoch {epoch}"));
+        if barrier {
+            ensure!(agent.step("barrier").await?["raised"] == true);
+            self.history.admitted(&certificate, AdmissionKind::Barrier);
+            narrate(format!("{name} raised the fence before any write"));
+        }
+        agent.step("ready").await?;
+        Ok(ReportAgent {
+            agent,
+            token,
+            certificate,
+            epoch,
+        })
+    }
+
+    /// Starts agent A, pauses it before its write, and waits until its session has expired.
+    async fn stalled_holder(&mut self, cluster: &Cluster) -> Result<ReportAgent> {
+        let a = self.holder(cluster, "agent-a", false).await?;
+        a.agent.pause().await?;
+        narrate("agent-a is paused (SIGSTOP) before its write");
+        let client = cluster.leader_client().await?;
+        eventually!(client.scope(self.scope.as_str()).await?["held"] == false);
+        narrate("agent-a's session has expired; the scope is free");
+        Ok(a)
+    }
+
+    /// Resumes agent A. The resource must refuse and record its write, and the agent must exit.
+    async fn resumes_and_is_refused(&mut self, mut a: ReportAgent) -> Result<()> {
+        narrate("agent-a is resumed (SIGCONT) and tries its write");
+        a.agent.resume()?;
+        a.agent.tell("write").await?;
+        let refused = a.agent.step("refused").await?;
+        ensure!(refused["reason"] == "EPOCH_SUPERSEDED", "{refused}");
+        narrate(format!("agent-a was {}", text(&refused, "message")?));
+        ensure!(a.agent.exited().await?.code() == Some(EXIT_SUPERSEDED.into()));
+        narrate(format!("agent-a exited with code {EXIT_SUPERSEDED}"));
+        let refusal = SqliteGuard::refusals(&self.reports.connection, 1)?.pop();
+        let refusal = refusal.context("the refusal was not recorded")?;
+        ensure!(refusal.reason == "EPOCH_SUPERSEDED" && refusal.epoch == Some(a.epoch));
+        ensure!(refusal.holder.as_deref() == Some("agent-a"));
+        narrate("the resource has recorded the holder, the epoch and the reason");
+        Ok(())
+    }
+
+    async fn writes(&mut self, holder: &mut ReportAgent) -> Result<()> {
+        holder.agent.tell("write").await?;
+        holder.agent.step("written").await?;
+        self.history
+            .admitted(&holder.certificate, AdmissionKind::Write);
+        let (name, epoch) = (holder.agent.holder(), holder.epoch);
+        narrate(format!("{name} wrote its report under epoch {epoch}"));
+        Ok(())
+    }
+
+    async fn writes_and_exits(&mut self, holder: &mut ReportAgent) -> Result<()> {
+        self.writes(holder).await?;
+        ensure!(holder.agent.step("released").await?["released"] == true);
+        ensure!(holder.agent.exited().await?.success());
+        narrate(format!("{} released the scope", holder.agent.holder()));
+        Ok(())
+    }
+
+    /// Checks the promises, and that the fence and the report are those of the `last` holder.
+    fn check(&self, last: &ReportAgent) -> Result<()> {
+        self.history.check()?;
+        let fence = SqliteGuard::fence(&self.reports.connection, &self.scope)?;
+        ensure!(fence.map(|fence| fence.epoch.get()) == Some(last.epoch));
+        let byline = (last.agent.holder().to_owned(), last.epoch);
+        ensure!(self.reports.byline(&self.scope)? == Some(byline));
+        narrate("the epochs were unique and rising; the report is the last holder's");
+        let bypass = "UPDATE report SET author = 'nobody'";
+        ensure!(self.reports.connection.execute(bypass, []).is_err());
+        narrate("the table itself refuses a write that bypasses the guard");
+        Ok(())
+    }
+}
