@@ -10,8 +10,8 @@ const IN_BRACKETS: &str = "put an IPv6 address in brackets, as in [::1]:7600";
 /// Longest host name, as in DNS.
 const HOST_BYTES_MAX: usize = 253;
 
-/// Where a node can be reached, each `host:port`. The same addresses are listened on unless the
-/// settings say otherwise.
+/// Where a node can be reached, each as `host:port`. The node also listens on these, unless its
+/// settings give other addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Addresses {
@@ -24,10 +24,12 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// The addresses of a new node, as an operator typed them.
-    ///
-    /// # Errors
-    /// One cannot be dialled, or two are the same.
+    pub(crate) fn all(&self) -> [&String; 3] {
+        [&self.client, &self.peer, &self.admin]
+    }
+
+    /// Parses the addresses of a new node, as an operator typed them. Each must be dialable, and
+    /// all must differ.
     pub(crate) fn parse(client: &str, peer: &str, admin: &str) -> Result<Self, String> {
         let addresses = Self {
             client: dialable(client)?,
@@ -38,13 +40,10 @@ impl Addresses {
         Ok(addresses)
     }
 
-    /// Checks the addresses of a seed. It asks less than [`Self::parse`]: the first release stored
-    /// addresses that can only be listened on, and its folders must open.
-    ///
-    /// # Errors
-    /// One has no port, or two are the same.
+    /// Checks the addresses of a seed. This is laxer than [`Self::parse`]: the first release stored
+    /// addresses that can only be listened on, and its folders must still open.
     pub(crate) fn check_stored(&self) -> Result<(), String> {
-        let all = [&self.client, &self.peer, &self.admin];
+        let all = self.all();
         if let Some(address) = all.iter().find(|address| host_of(address).is_none()) {
             return Err(format!("{address:?} is not of the form host:port"));
         }
@@ -55,24 +54,21 @@ impl Addresses {
     }
 }
 
-/// Refuses a peer address such as `0.0.0.0:7610` in a cluster on several hosts: there, each node that
-/// dials it reaches itself.
-///
-/// # Errors
-/// There is one.
+/// Refuses a peer address such as `0.0.0.0:7610` in a cluster on several hosts: each node that
+/// dials it would reach itself.
 pub(crate) fn check_wildcards<'a>(
     nodes: impl Iterator<Item = &'a Addresses>,
 ) -> Result<(), String> {
     let ip = |peer: &str| peer.parse::<SocketAddr>().ok().map(|peer| peer.ip());
     let is_wildcard = |peer: &str| ip(peer).is_some_and(|ip| ip.is_unspecified());
-    let is_here = |peer: &str| {
+    let is_local = |peer: &str| {
         is_wildcard(peer)
             || ip(peer).is_some_and(|ip| ip.is_loopback())
             || host_of(peer) == Some("localhost")
     };
     let peers: Vec<_> = nodes.map(|node| node.peer.as_str()).collect();
     match peers.iter().find(|peer| is_wildcard(peer)) {
-        Some(wildcard) if !peers.iter().all(|peer| is_here(peer)) => Err(format!(
+        Some(wildcard) if !peers.iter().all(|peer| is_local(peer)) => Err(format!(
             "other hosts cannot dial {wildcard}: give the node's own name or address. To listen on every \
              interface, start it with --peer-listen {wildcard}"
         )),
@@ -120,29 +116,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_can_be_dialled_is_taken() {
+    fn only_dialable_addresses_are_accepted() {
         for good in ["node-a:1", " db_1.example.org.:1 ", "10.0.0.1:1", "[::1]:1"] {
             assert_eq!(dialable(good).unwrap(), good.trim());
         }
-        for (bad, advice) in [
-            ("::1:7700", "brackets"),
-            ("::1:17700", "brackets"),
-            ("http://a:1", "without a scheme"),
-            ("a", "host:port"),
-            ("a:0", "host:port"),
-            ("a:+1", "host:port"),
-            ("a b:1", "host:port"),
-            ("u@a:1", "host:port"),
-            ("a:1/x", "host:port"),
-            ("10.0.0.256:1", "host:port"),
-            ("224.0.0.1:1", "host:port"),
-            ("255.255.255.255:1", "host:port"),
-            ("-:1", "host:port"),
-            ("a\u{1b}:1", "host:port"),
-        ] {
-            let refused = dialable(bad).unwrap_err();
-            assert!(refused.contains(advice), "{refused}");
-        }
+        let assert_refused = |advice, addresses: &[&str]| {
+            for address in addresses {
+                assert!(dialable(address).unwrap_err().contains(advice), "{address}");
+            }
+        };
+        assert_refused("brackets", &["::1:7700", "::1:17700"]);
+        assert_refused("without a scheme", &["http://a:1"]);
+        assert_refused("host:port", &["a", "a:0", "a:+1", "a:1/x"]);
+        assert_refused("host:port", &["a b:1", "u@a:1", "-:1", "a\u{1b}:1"]);
+        assert_refused(
+            "host:port",
+            &["10.0.0.256:1", "224.0.0.1:1", "255.255.255.255:1"],
+        );
     }
 
     #[test]
@@ -159,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_first_release_stored_is_still_taken() {
+    fn addresses_that_the_first_release_stored_are_still_accepted() {
         let stored = Addresses {
             admin: "::1:7620".to_owned(),
             ..Addresses::parse("a:1", "a:2", "a:3").unwrap()

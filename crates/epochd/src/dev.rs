@@ -8,10 +8,10 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use tempfile::TempDir;
 
-use crate::init::{InitOptions, Ports, on_one_host, write_seeds};
+use crate::offline::init::{FirstPorts, InitOptions, on_one_host, write_seeds};
 use crate::seed::Seed;
 use crate::server::Server;
-use crate::settings::{Settings, Tuning};
+use crate::settings::{NodeArgs, Tuning};
 
 const NODES: u16 = 3;
 const HOST: &str = "127.0.0.1";
@@ -20,29 +20,21 @@ const READY_POLL: Duration = Duration::from_millis(50);
 /// The command line of `epochd dev`.
 #[derive(Debug, Clone, Args)]
 pub struct DevArgs {
-    /// Keep the data here; made at the first start.
+    /// Keep the data in this folder, which is created at the first start.
     #[arg(
         long,
         env = "EPOCHD_DATA_DIR",
         value_name = "DIR",
         default_value = "epochd-data"
     )]
-    pub data_dir: PathBuf,
+    data_dir: PathBuf,
     /// Keep the data in a temporary folder that is removed at the end.
     #[arg(long, conflicts_with = "data_dir")]
-    pub ephemeral: bool,
+    ephemeral: bool,
     #[command(flatten)]
-    #[expect(
-        missing_docs,
-        reason = "a doc comment here would become the command's help"
-    )]
-    pub ports: Ports,
+    ports: FirstPorts,
     #[command(flatten)]
-    #[expect(
-        missing_docs,
-        reason = "a doc comment here would become the command's help"
-    )]
-    pub tuning: Tuning,
+    tuning: Tuning,
 }
 
 impl DevArgs {
@@ -59,58 +51,39 @@ impl DevArgs {
     }
 }
 
-/// Three nodes.
-#[derive(Debug, Default)]
-pub struct Dev {
-    servers: Vec<Server>,
+/// Creates the nodes' folders if needed, and runs the nodes until `stop` resolves.
+///
+/// # Errors
+/// A node does not start.
+pub async fn run(args: &DevArgs, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
+    let mut servers = Vec::new();
+    let result = tokio::select! {
+        failed = serve(args, &mut servers) => failed,
+        () = stop => Ok(()),
+    };
+    // Also after a failed or interrupted start: a node that still runs at exit reports a failure.
+    for server in servers {
+        server.stop().await;
+    }
+    result
 }
 
-impl Dev {
-    /// Makes the data folder if need be, and starts its nodes. Call [`Dev::stop`] also if this
-    /// fails or is cancelled: a node that still runs when the process ends reports a failure.
-    ///
-    /// # Errors
-    /// A node does not start.
-    pub async fn start(&mut self, args: &DevArgs) -> anyhow::Result<()> {
-        for data_dir in node_folders(&args.data_dir, args.ports)? {
-            let settings = Settings {
-                data_dir,
-                client_listen: None,
-                peer_listen: None,
-                admin_listen: None,
-                timing: args.tuning.timing()?,
-                storage: args.tuning.storage()?,
-                tls: None,
-                allow_plaintext: false,
-            };
-            self.servers.push(Server::start(&settings, None).await?);
-        }
-        Ok(())
+/// Returns only if a node does not start.
+async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> {
+    let mut endpoints = Vec::new();
+    for data_dir in node_folders(&args.data_dir, args.ports)? {
+        let settings = NodeArgs::new(data_dir, args.tuning.clone()).settings()?;
+        let server = Server::start(&settings, None).await?;
+        endpoints.push(server.client_address().to_string());
+        servers.push(server);
     }
-
-    /// Where clients are served.
-    #[must_use]
-    pub fn endpoints(&self) -> String {
-        let addresses = self
-            .servers
-            .iter()
-            .map(|server| server.client_address().to_string());
-        addresses.collect::<Vec<_>>().join(",")
+    let endpoints = endpoints.join(",");
+    tracing::info!(endpoints, "three nodes are up");
+    while !servers.iter().all(Server::is_ready) {
+        tokio::time::sleep(READY_POLL).await;
     }
-
-    /// Resolves once every node would grant.
-    pub async fn ready(&self) {
-        while !self.servers.iter().all(Server::is_ready) {
-            tokio::time::sleep(READY_POLL).await;
-        }
-    }
-
-    /// Ends all nodes.
-    pub async fn stop(self) {
-        for server in self.servers {
-            server.stop().await;
-        }
-    }
+    tracing::info!(endpoints, "the cluster is ready");
+    std::future::pending().await
 }
 
 fn check_free(address: &str, flag: &str) -> anyhow::Result<()> {
@@ -119,7 +92,7 @@ fn check_free(address: &str, flag: &str) -> anyhow::Result<()> {
     })
 }
 
-fn node_folders(folder: &Path, ports: Ports) -> anyhow::Result<Vec<PathBuf>> {
+fn node_folders(folder: &Path, ports: FirstPorts) -> anyhow::Result<Vec<PathBuf>> {
     let folders: Vec<_> = (1..=NODES)
         .map(|id| folder.join(format!("node{id}")))
         .collect();
@@ -131,14 +104,14 @@ fn node_folders(folder: &Path, ports: Ports) -> anyhow::Result<Vec<PathBuf>> {
             check_free(&node.peer, "--peer-port")?;
             check_free(&node.admin, "--admin-port")?;
         }
-        // Some but not all: refused by name, since a new seed would be another cluster's.
+        // If only some folders have a seed, this fails: new seeds would be of another cluster.
         return write_seeds(folder, &nodes, &InitOptions::default());
     }
     if let Some(first) = folders.first() {
         let made = Seed::read(first)?.addresses();
         ensure!(
-            ports.fit(&made),
-            "{} was made for {}, {} and {}: leave the port flags away, or choose another --data-dir",
+            ports.match_node(&made),
+            "{} was made for {}, {} and {}: omit the port flags, or choose another --data-dir",
             folder.display(),
             made.client,
             made.peer,

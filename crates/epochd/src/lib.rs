@@ -1,12 +1,13 @@
-//! One node of the cluster: consensus, services, settings.
+//! One node of the cluster, and the commands that create and examine its data folder.
 //!
-//! - [`raft`]: the narrow interface to consensus, the only user of openraft.
-//! - [`node`]: what a node does besides: batching, leases, leadership, leadership checks.
-//! - [`watch`]: the latest events of grants, and who waits for more.
-//! - [`api`]: the calls, over gRPC and JSON.
-//! - [`tls`]: who is at the other end of a connection. [`connections`]: how many there may be, and
-//!   for how long.
-//! - [`server`]: the listeners. [`init`], [`dev`]: making and running clusters.
+//! - [`server`]: the listeners. [`tls`] and [`connections`] guard them.
+//! - [`api`]: the RPCs, over gRPC and JSON.
+//! - [`node`]: what a node does besides consensus: batching, leases, timers, signing keys.
+//! - [`raft`]: the narrow interface to consensus, and the only user of openraft.
+//! - [`watch`] and [`notices`]: events for watches and for keepalive streams.
+//! - [`offline`]: `init`, `join`, `restore`, `backup` and `inspect`.
+//! - [`dev`]: a cluster in one process.
+//! - [`drills`]: hidden switches for tests.
 #![cfg_attr(test, allow(clippy::indexing_slicing, reason = "tests may panic"))]
 #![allow(
     rustdoc::private_intra_doc_links,
@@ -15,26 +16,24 @@
 
 mod addresses;
 mod api;
-pub mod clock;
+mod clock;
 mod connections;
 pub mod dev;
+pub mod drills;
 pub mod fatal;
-mod first_trust;
-pub mod init;
-pub mod inspect;
-pub mod join;
 pub mod log;
 mod metrics;
 mod node;
 mod notices;
+pub mod offline;
+mod quotas;
 mod raft;
-pub mod restore;
 mod seed;
 pub mod server;
 pub mod settings;
-mod shares;
 mod tls;
 mod token;
 mod watch;
 
 pub use addresses::Addresses;
+pub use tls::TlsFiles;

@@ -29,10 +29,10 @@ pub fn start(given: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The filter with the levels spelled as `tracing` spells them, and with what it leaves out.
+/// Normalises the level names in a filter, and adds the defaults.
 ///
-/// `tracing` takes any unknown word for a module's name, and logs nothing of the other modules. So a
-/// filter without a level gets `warn`: a typing error must not hide errors.
+/// `tracing` reads any unknown word as a module's name, and then logs nothing of the other modules.
+/// So a filter without a level gets `warn`: a typing error must not hide errors.
 fn directives(given: &str) -> String {
     let parts = given
         .split(',')
@@ -47,14 +47,14 @@ fn directives(given: &str) -> String {
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
         parts.push(if parts.is_empty() { "info" } else { "warn" }.to_owned());
     }
-    // It logs each message that a peer did not answer as an error, many a second.
+    // openraft logs each unanswered message as an error, many times a second.
     if !given.contains("openraft") {
         parts.push("openraft=off".to_owned());
     }
     parts.join(",")
 }
 
-/// The levels of syslog and Python under their names here; any other word as it is.
+/// Translates the level names of syslog and Python, and leaves other words unchanged.
 fn level(name: &str) -> &str {
     match name.to_ascii_lowercase().as_str() {
         "warning" => "warn",

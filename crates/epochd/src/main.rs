@@ -8,19 +8,17 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use epochd::dev::{Dev, DevArgs};
-use epochd::init::{self, InitArgs};
-use epochd::inspect::{self, InspectArgs};
-use epochd::join::{self, JoinArgs};
-use epochd::restore::{self, BackupArgs, RestoreArgs};
+use epochd::dev::{self, DevArgs};
+use epochd::drills::DrillArgs;
+use epochd::offline::{CreatedFolders, backup, init, inspect, join, restore};
 use epochd::server::Server;
 use epochd::settings::{NodeArgs, SettingsError};
 use mimalloc::MiMalloc;
-use rustix::process::Signal;
+use rustix::process::{Resource, Signal, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// glibc's allocator has an arena for each thread, and free memory stays scattered over them: under steady
-/// load a node grew by 14 MB a minute.
+/// glibc's allocator has an arena for each thread, and free memory stays scattered over them: under
+/// steady load a node grew by 14 MB a minute.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
@@ -28,51 +26,42 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// signed certificates that say where they came from.
 #[derive(Debug, Parser)]
 #[command(name = "epochd", version)]
-struct Cli {
-    /// What to log: error, warn, info, debug or trace, or a tracing filter such as info,epochd=debug.
-    /// The consensus library is left out unless the filter names it (info,openraft=info).
+struct EpochdCli {
+    /// What to log: error, warn, info, debug or trace, or a tracing filter such as
+    /// info,epochd=debug. The consensus library is left out unless the filter names it
+    /// (info,openraft=info).
     #[arg(long, env = "EPOCHD_LOG", global = true, default_value = "info")]
     log: String,
-    /// For drills: add as many milliseconds to the wall clock as this file says, whenever it does.
-    #[arg(
-        long,
-        env = "EPOCHD_BEND_CLOCK",
-        hide = true,
-        global = true,
-        value_name = "FILE"
-    )]
-    bend_clock: Option<PathBuf>,
-    /// For drills: read the format after the newest, too, so that a cluster can be raised to it.
-    #[arg(long, env = "EPOCHD_NEXT_FORMAT", global = true, hide = true)]
-    next_format: bool,
+    #[command(flatten)]
+    drills: DrillArgs,
     #[command(subcommand)]
-    command: Command,
+    command: EpochdCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum EpochdCommand {
     /// Run three nodes in this process, on loopback.
     Dev(DevArgs),
     /// Run one node.
     Serve(ServeArgs),
-    /// Make a cluster: one seed folder for each of its first nodes.
-    Init(InitArgs),
-    /// Make the folder of a node that is to join a running cluster.
-    Join(JoinArgs),
-    /// Begin a new life of a cluster from a backup: one folder for each of its nodes. Every epoch of the
-    /// new life outranks every one before, and what the old one's sessions still write is refused.
-    Restore(RestoreArgs),
-    /// Make a backup from the data folder of a node that is not running, as where a majority is lost.
-    /// (`epochctl backup save` makes one of a running cluster.)
-    Backup(BackupArgs),
-    /// Tell what is in the data folder of a node that is not running, every checksum verified.
+    /// Create a cluster: one data folder for each of its first nodes.
+    Init(init::InitArgs),
+    /// Create the data folder of a node that is to join a running cluster.
+    Join(join::JoinArgs),
+    /// Begin a new incarnation of a cluster from a backup: one data folder for each node. Its
+    /// epochs outrank all earlier ones, so guards refuse the writes of earlier sessions.
+    Restore(restore::RestoreArgs),
+    /// Write a backup from the data folder of a node that is not running, as after the loss of a
+    /// majority. (`epochctl backup save` backs up a running cluster.)
+    Backup(backup::BackupArgs),
+    /// Report what is in the data folder of a node that is not running, and verify every checksum.
     /// Changes nothing. Exits with 1 if anything is damaged.
-    Inspect(InspectArgs),
+    Inspect(inspect::InspectArgs),
 }
 
 #[derive(Debug, Args)]
 struct ServeArgs {
-    /// A settings file (TOML). The environment beats it, and flags beat both.
+    /// A settings file (TOML). Environment variables override it, and flags override both.
     #[arg(long, env = "EPOCHD_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -83,8 +72,8 @@ struct ServeArgs {
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
-    let matches = without_empty_variables(Cli::command()).get_matches();
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let matches = without_empty_variables(EpochdCli::command()).get_matches();
+    let cli = EpochdCli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(cli) {
         Ok(code) => code,
         Err(error) => {
@@ -110,123 +99,92 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         .mut_subcommands(without_empty_variables)
 }
 
-fn run(mut cli: Cli) -> anyhow::Result<ExitCode> {
+fn run(mut cli: EpochdCli) -> anyhow::Result<ExitCode> {
     // Removed after the runtime has ended: a write that is still under way would keep it in place.
     let _temporary = match &mut cli.command {
-        Command::Dev(args) => args.use_temporary_folder()?,
+        EpochdCommand::Dev(args) => args.use_temporary_folder()?,
         _ => None,
     };
     run_command(cli)
 }
 
 #[tokio::main]
-async fn run_command(cli: Cli) -> anyhow::Result<ExitCode> {
+async fn run_command(cli: EpochdCli) -> anyhow::Result<ExitCode> {
     epochd::log::start(&cli.log)?;
-    if cli.next_format {
-        epoch_store::read_drill_format();
-    }
-    // A file beyond the limit on file sizes is then an error, as on a full disk, and not the end.
+    // With a handler for SIGXFSZ, exceeding the file size limit is a write error, as on a full
+    // disk, and does not kill the process.
     drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);
-    if let Some(by) = cli.bend_clock {
-        epochd::clock::bend(by)?;
-    }
+    cli.drills.apply()?;
     match cli.command {
-        Command::Init(args) => {
-            let made = init::run(&args)?;
-            tell_made(&made.folders, &made.to_keep())
-        }
-        Command::Join(args) => {
-            let node = join::run(&args)?;
-            let next = format!(
-                "Start node {node} with `epochd serve`. Then `epochctl member promote {node}` or `epochctl \
-                 member replace` makes it a voter."
-            );
-            tell_made(&[args.data_dir], &next)
-        }
-        Command::Restore(args) => {
-            let restored = restore::run(&args)?;
-            tell_made(&restored.folders, &restored.to_know(&args.root_key))
-        }
-        Command::Backup(args) => {
-            let reaches = std::time::UNIX_EPOCH + restore::backup(&args)?;
-            let reaches = humantime::format_rfc3339_millis(reaches);
-            say(&format!(
-                "{} has the state as of {reaches}",
-                args.file.display()
-            ))?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Inspect(args) => {
+        EpochdCommand::Init(args) => print_created(&init::run(&args)?)?,
+        EpochdCommand::Join(args) => print_created(&join::run(&args)?)?,
+        EpochdCommand::Restore(args) => print_created(&restore::run(&args)?)?,
+        EpochdCommand::Backup(args) => print(&backup::run(&args)?)?,
+        EpochdCommand::Inspect(args) => {
             epochd::fatal::stop_on_panic();
-            let report = inspect::run(&args)?;
-            if args.json {
-                say(&serde_json::to_string(&report)?)?;
-            } else {
-                say(&report.tables())?;
+            let report = inspect::inspect(&args.data_dir, args.index)?;
+            match args.json {
+                true => print(&serde_json::to_string(&report)?)?,
+                false => print(&report.tables())?,
             }
-            let sound = report.is_sound();
-            Ok(if sound {
-                ExitCode::SUCCESS
-            } else {
-                ExitCode::FAILURE
-            })
+            if !report.is_sound() {
+                return Ok(ExitCode::FAILURE);
+            }
         }
-        Command::Dev(args) => {
-            epochd::fatal::stop_on_panic();
-            epochd::fatal::raise_open_files_limit();
-            let stopping = stop_signal()?;
-            let mut dev = Dev::default();
-            let running = async {
-                dev.start(&args).await?;
-                tracing::info!(endpoints = dev.endpoints(), "three nodes are up");
-                dev.ready().await;
-                tracing::info!(endpoints = dev.endpoints(), "the cluster is ready");
-                std::future::pending().await
-            };
-            let ended = tokio::select! {
-                failed = running => failed,
-                () = stopping => Ok(ExitCode::SUCCESS),
-            };
-            dev.stop().await;
-            ended
+        EpochdCommand::Dev(args) => {
+            prepare_to_serve();
+            dev::run(&args, stop_signal()?).await?;
         }
-        Command::Serve(args) => {
-            epochd::fatal::stop_on_panic();
-            epochd::fatal::raise_open_files_limit();
-            let file = match &args.config {
-                Some(path) => NodeArgs::read(path)?,
-                None => NodeArgs::default(),
-            };
-            let settings = args.node.over(file).settings()?;
-            let mut stopping = pin!(stop_signal()?);
-            let hangup = signal(SignalKind::hangup())?;
-            // Stopped while it starts, it may end anywhere, as in a crash.
-            let server = tokio::select! {
-                started = Server::start(&settings, Some(hangup)) => started?,
-                () = &mut stopping => return Ok(ExitCode::SUCCESS),
-            };
-            tracing::info!(client = %server.client_address(), "up");
-            stopping.await;
-            server.drain().await;
-            server.stop().await;
-            Ok(ExitCode::SUCCESS)
+        EpochdCommand::Serve(args) => {
+            prepare_to_serve();
+            serve(args).await?;
         }
     }
-}
-
-/// Names the folders that were made, and what is to be known of them.
-fn tell_made(folders: &[PathBuf], to_know: &str) -> anyhow::Result<ExitCode> {
-    for folder in folders {
-        say(&folder.display().to_string())?;
-    }
-    // All is made, whoever hears of it.
-    drop(writeln!(std::io::stderr(), "{to_know}"));
     Ok(ExitCode::SUCCESS)
 }
 
-fn say(line: &str) -> anyhow::Result<()> {
+fn prepare_to_serve() {
+    epochd::fatal::stop_on_panic();
+    // Running out of file descriptors would fail the log and snapshots, not only connections.
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "the limit on open files cannot be raised");
+    }
+}
+
+async fn serve(args: ServeArgs) -> anyhow::Result<()> {
+    let settings = match &args.config {
+        Some(path) => args.node.or_from_file(path)?.settings()?,
+        None => args.node.settings()?,
+    };
+    let mut stopping = pin!(stop_signal()?);
+    let hangup = signal(SignalKind::hangup())?;
+    // A signal may end the start at any point, just as a crash may.
+    let server = tokio::select! {
+    started = Server::start(&settings, Some(hangup)) => started?,
+    () = &mut stopping => return Ok(()),
+    };
+    tracing::info!(client = %server.client_address(), "up");
+    stopping.await;
+    server.drain().await;
+    server.stop().await;
+    Ok(())
+}
+
+/// Prints the folders to standard output, and the advice to standard error.
+fn print_created(created: &CreatedFolders) -> anyhow::Result<()> {
+    for folder in &created.folders {
+        print(&folder.display().to_string())?;
+    }
+    // The command has succeeded, even if nobody reads this.
+    drop(writeln!(std::io::stderr(), "{}", created.advice.join("\n")));
+    Ok(())
+}
+
+fn print(line: &str) -> anyhow::Result<()> {
     match writeln!(std::io::stdout(), "{line}") {
-        // Whoever reads has seen enough.
+        // The reader has seen enough.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => written.context("the output cannot be written"),
     }

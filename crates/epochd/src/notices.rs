@@ -1,5 +1,5 @@
-//! Notices: what sessions have lost, told at once to the streams of keepalives that asked for it. Every
-//! node has them, since every node applies the log.
+//! Notices of lost sessions and grants, sent at once to the keepalive streams that subscribed.
+//! Every node sends them, because every node applies the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,33 +8,33 @@ use epoch_core::{Epoch, SessionId};
 use epoch_machine::{Event, GrantEvent, GrantEventKind, SessionKey};
 use tokio::sync::mpsc;
 
-/// Notices that wait for one stream at most. One that falls further behind is ended: its client begins
-/// another, and is told by the answers to its keepalives.
+/// The most unread notices of one stream. A stream that falls further behind is ended. Its client
+/// opens another, and learns of its losses from the replies to its keepalives.
 const UNREAD_MAX: usize = if cfg!(test) { 2 } else { 1_024 };
 
 /// What a session has lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Notice {
-    /// Everything: it has ended.
+    /// The session itself has ended.
     Session(SessionId),
     /// One grant.
     Grant(SessionId, Arc<str>, Epoch, GrantEventKind),
 }
 
-/// The streams that want notices, by session.
+/// The subscribed streams.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Notices(Arc<Mutex<Streams>>);
+pub(crate) struct Notices(Arc<Mutex<NoticeStreams>>);
 
 #[derive(Debug, Default)]
-struct Streams {
+struct NoticeStreams {
     next: u64,
     senders: BTreeMap<u64, mpsc::Sender<Notice>>,
     /// The session ids, by session and stream.
     sessions: BTreeMap<(SessionKey, u64), SessionId>,
 }
 
-impl Streams {
-    fn tell(&mut self, session: SessionKey, notice: impl Fn(SessionId) -> Notice) {
+impl NoticeStreams {
+    fn send(&mut self, session: SessionKey, notice: impl Fn(SessionId) -> Notice) {
         let own = (session, 0)..=(session, u64::MAX);
         for ((_, stream), id) in self.sessions.range(own) {
             let sender = self.senders.get(stream);
@@ -46,24 +46,24 @@ impl Streams {
 }
 
 impl Notices {
-    fn streams(&self) -> MutexGuard<'_, Streams> {
+    fn streams(&self) -> MutexGuard<'_, NoticeStreams> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One entry of the log has brought these about.
-    pub(crate) fn tell(&self, events: &[Event]) {
+    /// Sends the losses among the events of one log entry.
+    pub(crate) fn publish(&self, events: &[Event]) {
         let mut streams = self.streams();
         if streams.sessions.is_empty() {
             return;
         }
         for event in events {
             match event {
-                Event::SessionEnded { session, .. } => streams.tell(*session, Notice::Session),
+                Event::SessionEnded { session, .. } => streams.send(*session, Notice::Session),
                 Event::Grant(grant) => {
                     if let Some((session, epoch)) = lost(grant) {
                         let lost =
                             |id| Notice::Grant(id, Arc::clone(&grant.scope), epoch, grant.kind);
-                        streams.tell(session, lost);
+                        streams.send(session, lost);
                     }
                 }
                 Event::SessionOpened { .. }
@@ -75,29 +75,31 @@ impl Notices {
         }
     }
 
-    /// This node may have missed something, or will: its clients are to ask, here or elsewhere.
+    /// Ends all subscribed streams, because this node may have missed an event or is about to.
+    /// Their clients then check again, on any node.
     pub(crate) fn end_all(&self) {
         self.streams().senders.clear();
     }
 
-    /// A stream's notices, which end when this node cannot tell it everything.
-    pub(crate) fn begin(&self) -> (Listener, mpsc::Receiver<Notice>) {
+    /// Subscribes a stream, at first to no session. The receiver ends if the stream may have missed
+    /// a notice.
+    pub(crate) fn subscribe(&self) -> (NoticeSubscription, mpsc::Receiver<Notice>) {
         let (sender, notices) = mpsc::channel(UNREAD_MAX);
         let mut streams = self.streams();
         streams.next += 1;
-        let listener = Listener {
+        let subscription = NoticeSubscription {
             notices: self.clone(),
             stream: streams.next,
-            wants: Mutex::new(Wants {
+            subscribed: Mutex::new(SubscribedSessions {
                 sender: Some(sender),
                 sessions: BTreeSet::new(),
             }),
         };
-        (listener, notices)
+        (subscription, notices)
     }
 }
 
-/// Whose grant has ended by this, and which.
+/// The session that lost a grant by this event, and the grant's epoch.
 fn lost(event: &GrantEvent) -> Option<(SessionKey, Epoch)> {
     let session = match event.kind {
         GrantEventKind::Transferred => event.from,
@@ -109,51 +111,54 @@ fn lost(event: &GrantEvent) -> Option<(SessionKey, Epoch)> {
     session.zip(event.ended)
 }
 
-/// One stream's place among those that are told.
+/// One stream's subscription. Unsubscribes when dropped.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub(crate) struct NoticeSubscription {
     notices: Notices,
     stream: u64,
-    wants: Mutex<Wants>,
+    subscribed: Mutex<SubscribedSessions>,
 }
 
 #[derive(Debug)]
-struct Wants {
-    /// Until a first session is added: a stream that wants no notices is not ended for want of them.
+struct SubscribedSessions {
+    /// Kept here until the first session is added, so that a stream that wants no notices is never
+    /// ended for missing one.
     sender: Option<mpsc::Sender<Notice>>,
     sessions: BTreeSet<SessionKey>,
 }
 
-impl Listener {
-    fn wants(&self) -> MutexGuard<'_, Wants> {
-        self.wants.lock().unwrap_or_else(PoisonError::into_inner)
+impl NoticeSubscription {
+    fn subscribed(&self) -> MutexGuard<'_, SubscribedSessions> {
+        self.subscribed
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on the stream is told what this session loses.
+    /// Subscribes to this session's losses.
     pub(crate) fn add(&self, session: SessionId) {
         let key = SessionKey::from(&session);
-        let mut wants = self.wants();
-        if wants.sessions.insert(key) {
+        let mut subscribed = self.subscribed();
+        if subscribed.sessions.insert(key) {
             let mut streams = self.notices.streams();
-            if let Some(sender) = wants.sender.take() {
+            if let Some(sender) = subscribed.sender.take() {
                 streams.senders.insert(self.stream, sender);
             }
             streams.sessions.insert((key, self.stream), session);
         }
     }
 
-    /// There is no such session.
+    /// Unsubscribes from a session that does not exist.
     pub(crate) fn remove(&self, session: &SessionId) {
         let key = SessionKey::from(session);
-        if self.wants().sessions.remove(&key) {
+        if self.subscribed().sessions.remove(&key) {
             self.notices.streams().sessions.remove(&(key, self.stream));
         }
     }
 }
 
-impl Drop for Listener {
+impl Drop for NoticeSubscription {
     fn drop(&mut self) {
-        let sessions = std::mem::take(&mut self.wants().sessions);
+        let sessions = std::mem::take(&mut self.subscribed().sessions);
         let mut streams = self.notices.streams();
         streams.senders.remove(&self.stream);
         for session in sessions {
@@ -164,28 +169,14 @@ impl Drop for Listener {
 
 #[cfg(test)]
 mod tests {
-    use epoch_core::{Cursor, OpenId};
+    use epoch_core::OpenId;
+    use tokio::sync::mpsc::error::TryRecvError::{Disconnected, Empty};
     use uuid::Uuid;
 
     use super::*;
 
     fn id(index: u64) -> SessionId {
-        let open_id = OpenId(Uuid::from_u128(9));
-        SessionKey { index, offset: 0 }.with(open_id)
-    }
-
-    fn ended(kind: GrantEventKind, from: Option<u64>, who: u64) -> Event {
-        Event::Grant(GrantEvent {
-            cursor: Cursor::default(),
-            time_ms: 1,
-            kind,
-            scope: "s".into(),
-            epoch: Epoch::new(8).unwrap(),
-            ended: Some(Epoch::new(7).unwrap()),
-            request_id: None,
-            who: Some(("h".parse().unwrap(), id(who))),
-            from: from.map(|index| SessionKey::from(&id(index))),
-        })
+        SessionKey { index, offset: 0 }.with(OpenId(Uuid::from_u128(9)))
     }
 
     fn session_ended(index: u64) -> Event {
@@ -196,62 +187,49 @@ mod tests {
     }
 
     #[test]
-    fn a_session_is_told_of_its_own_losses_on_every_stream_that_carries_it() {
+    fn a_loss_reaches_every_stream_that_subscribed_to_its_session() {
         let notices = Notices::default();
-        let (one, mut to_one) = notices.begin();
-        let (other, mut to_other) = notices.begin();
+        let [(one, mut to_one), (other, mut to_other)] = [(); 2].map(|()| notices.subscribe());
         one.add(id(1));
         one.add(id(2));
         other.add(id(1));
-        let lost = |kind| {
-            Ok(Notice::Grant(
-                id(1),
-                "s".into(),
-                Epoch::new(7).unwrap(),
+        // Session 1 loses the grant both times: the transfer is to session 2.
+        let transfer = (
+            GrantEventKind::Transferred,
+            Some(SessionKey::from(&id(1))),
+            2,
+        );
+        for (kind, from, who) in [(GrantEventKind::Revoked, None, 1), transfer] {
+            let epoch = Epoch::new(7).unwrap();
+            notices.publish(&[Event::Grant(GrantEvent {
                 kind,
-            ))
-        };
-        notices.tell(&[ended(GrantEventKind::Revoked, None, 1)]);
-        assert_eq!(to_one.try_recv(), lost(GrantEventKind::Revoked));
-        assert_eq!(to_other.try_recv(), lost(GrantEventKind::Revoked));
-        // Transferred to the second: the first has lost it.
-        notices.tell(&[ended(GrantEventKind::Transferred, Some(1), 2)]);
-        assert_eq!(to_one.try_recv(), lost(GrantEventKind::Transferred));
-        notices.tell(&[session_ended(3), session_ended(2)]);
+                ended: Some(epoch),
+                who: Some(("h".parse().unwrap(), id(who))),
+                from,
+                ..crate::watch::tests::event("s", 8, 0)
+            })]);
+            let lost = Ok(Notice::Grant(id(1), "s".into(), epoch, kind));
+            assert_eq!([&to_one.try_recv(), &to_other.try_recv()], [&lost; 2]);
+        }
+        notices.publish(&[session_ended(3), session_ended(2)]);
         assert_eq!(to_one.try_recv(), Ok(Notice::Session(id(2))));
-        assert!(to_one.try_recv().is_err());
+        assert_eq!(to_one.try_recv(), Err(Empty));
     }
 
     #[test]
-    fn a_stream_that_is_not_read_ends_and_leaves_nothing_behind() {
+    fn a_stream_ends_if_it_may_have_missed_a_notice_and_leaves_nothing_behind() {
         let notices = Notices::default();
-        let (listener, mut told) = notices.begin();
-        listener.add(id(1));
-        for _ in 0..=UNREAD_MAX {
-            notices.tell(&[session_ended(1)]);
-        }
-        for _ in 0..UNREAD_MAX {
-            told.try_recv().unwrap();
-        }
-        assert_eq!(
-            told.try_recv(),
-            Err(mpsc::error::TryRecvError::Disconnected)
-        );
-        drop(listener);
-        assert!(notices.streams().sessions.is_empty());
-    }
-
-    #[test]
-    fn all_streams_end_when_something_may_have_been_missed() {
-        let notices = Notices::default();
-        let (listener, mut told) = notices.begin();
-        let (_without_sessions, mut untold) = notices.begin();
-        listener.add(id(1));
+        let [mut slow, mut current, mut unsubscribed] = [(); 3].map(|()| notices.subscribe());
+        slow.0.add(id(1));
+        current.0.add(id(2));
+        notices.publish(&vec![session_ended(1); UNREAD_MAX + 1]);
+        assert!((0..UNREAD_MAX).all(|_| slow.1.try_recv().is_ok()));
+        assert_eq!(slow.1.try_recv(), Err(Disconnected));
+        assert_eq!(current.1.try_recv(), Err(Empty));
         notices.end_all();
-        assert_eq!(
-            told.try_recv(),
-            Err(mpsc::error::TryRecvError::Disconnected)
-        );
-        assert_eq!(untold.try_recv(), Err(mpsc::error::TryRecvError::Empty));
+        assert_eq!(current.1.try_recv(), Err(Disconnected));
+        assert_eq!(unsubscribed.1.try_recv(), Err(Empty));
+        drop((slow, current));
+        assert!(notices.streams().sessions.is_empty());
     }
 }

@@ -1,28 +1,28 @@
-//! The seed of a node: which cluster it belongs to, who it is, and who the first voters are.
+//! A node's seed: its cluster, its id and the first voters. Also the join token, from which a new
+//! member's seed is made.
 //!
 //! Only a folder with a seed may start a node, so that a mistyped path is an error and not a new,
 //! empty member.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use epoch_core::{
-    BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle, error_chain,
-};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
 use epoch_machine::{Command, Prefix, TokenHash, TokenLabel, Verb, Verbs};
-use epoch_store::{RealFs, read_bounded, write_durably};
+use epoch_store::{RealFs, read_bounded};
 use serde::{Deserialize, Serialize};
 
 use crate::addresses::Addresses;
-use crate::first_trust::FirstTrust;
-use crate::join::JoinToken;
 
 const SEED_FILE: &str = "seed.json";
 const SEED_BYTES_MAX: usize = 64 << 10;
 const FORMAT: u32 = 2;
-/// What the first operator's token is called.
+/// The label of the first operator's token.
 const FIRST_LABEL: &str = "init";
 
 /// The contents of a seed file.
@@ -30,114 +30,55 @@ const FIRST_LABEL: &str = "init";
 #[serde(deny_unknown_fields)]
 pub(crate) struct Seed {
     format: u32,
-    /// The cluster.
     pub(crate) cluster_id: ClusterId,
-    /// This life of its state.
     pub(crate) incarnation: Incarnation,
     /// This node.
     pub(crate) node: NodeId,
     /// The first voters, or the members when this node joined; it is among them.
     pub(crate) nodes: BTreeMap<NodeId, Addresses>,
-    /// The first trust bundle, signed by the root key: its text. None for a node that joined: it never
-    /// begins the cluster's log.
+    /// The text of the first trust bundle, signed by the root key. `None` for a node that joined:
+    /// it never begins the cluster's log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bundle: Option<String>,
-    /// Who operates the cluster from the first moment, if anyone.
+    /// The operator that the cluster starts with, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    operator: Option<FirstOperator>,
+    pub(crate) operator: Option<FirstOperator>,
 }
 
 /// A cluster's first operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FirstOperator {
-    /// Its name.
     pub(crate) principal: Principal,
     /// The SHA-256 of its token, in base64url.
     #[serde(with = "token_hash")]
     pub(crate) token: TokenHash,
 }
 
-/// Why a folder has no usable seed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SeedError {
-    /// There is none.
-    #[error(
-        "{} has no {SEED_FILE}: it is not a node's data folder; make one with `epochd init`",
-        .0.display()
-    )]
-    Missing(PathBuf),
-    /// There was one.
-    #[error(
-        "{} has been a node's folder, but its {SEED_FILE} is gone: put it back, or copy another \
-         node's and change its \"node\"",
-        .0.display()
-    )]
-    Lost(PathBuf),
-    /// It cannot be read or written.
-    #[error("{} cannot be read or written", .path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// It was made before clusters had trust bundles.
-    #[error(
-        "{} was made by a version without trust bundles, and its cluster cannot be taken over: make \
-         a new one with `epochd init`, in another folder",
-        .path.display()
-    )]
-    Before {
-        /// The file.
-        path: PathBuf,
-    },
-    /// It is not a seed.
-    #[error(
-        "{}: {why}; put the file back, or copy another node's and change its \"node\"",
-        .path.display()
-    )]
-    Malformed {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        why: String,
-    },
-    /// The folder has a seed already.
-    #[error("{} has a seed already; init never overwrites one", .0.display())]
-    Exists(PathBuf),
-}
-
-/// All that every version's seed has.
-#[derive(Deserialize)]
-struct Format {
-    format: u32,
+/// The trust that a new incarnation begins with.
+#[derive(Debug)]
+pub(crate) struct FirstTrust {
+    pub(crate) bundle: SignedBundle,
+    pub(crate) operator: Option<FirstOperator>,
 }
 
 mod token_hash {
-    use base64::Engine as _;
-    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use epoch_machine::TokenHash;
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
 
     pub(super) fn serialize<S: Serializer>(hash: &TokenHash, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&URL_SAFE_NO_PAD.encode(hash.0))
+        to.serialize_str(&crate::token::encode_hash(hash))
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<TokenHash, D::Error> {
-        let text = String::deserialize(from)?;
-        let bytes = URL_SAFE_NO_PAD.decode(text).ok();
-        bytes
-            .and_then(|bytes| bytes.try_into().ok())
-            .map(TokenHash)
+        crate::token::decode_hash(String::deserialize(from)?)
             .ok_or_else(|| D::Error::custom("the operator's token is not a SHA-256 in base64url"))
     }
 }
 
 impl Seed {
     /// A seed for `node`, one of `nodes`.
-    #[must_use]
     pub(crate) fn new(
         node: NodeId,
         nodes: BTreeMap<NodeId, Addresses>,
@@ -156,7 +97,6 @@ impl Seed {
     }
 
     /// A seed for a node that joins.
-    #[must_use]
     pub(crate) fn joining(token: &JoinToken) -> Self {
         Self {
             format: FORMAT,
@@ -175,11 +115,11 @@ impl Seed {
     }
 
     /// The first trust bundle, if there is one. [`read`](Self::read) has checked it.
-    fn bundle(&self) -> Result<Option<SignedBundle>, BundleError> {
+    pub(crate) fn bundle(&self) -> Result<Option<SignedBundle>, BundleError> {
         self.bundle.as_deref().map(SignedBundle::parse).transpose()
     }
 
-    /// What a new cluster's log begins with.
+    /// The first commands of a new cluster's log.
     pub(crate) fn first_commands(&self) -> Vec<Command> {
         let Ok(Some(bundle)) = self.bundle() else {
             return Vec::new();
@@ -190,8 +130,9 @@ impl Seed {
         }];
         if let Some(operator) = &self.operator {
             let principal = || operator.principal.clone();
-            let verbs = [Verb::Operate, Verb::Read, Verb::Revoke];
-            // The token comes first: what closes the cluster must leave a way in.
+            let verbs = Verbs::new([Verb::Operate, Verb::Read, Verb::Revoke]).ok();
+            // Add the token first: the first permission closes the cluster, and must leave a way
+            // in.
             let label = TokenLabel::parse(FIRST_LABEL).ok();
             commands.extend(label.map(|label| Command::AddToken {
                 by: None,
@@ -200,111 +141,174 @@ impl Seed {
                 hash: operator.token,
                 expires_ms: None,
             }));
-            commands.extend(
-                Verbs::new(verbs)
-                    .ok()
-                    .map(|verbs| Command::GrantPermission {
-                        by: None,
-                        principal: principal(),
-                        prefix: Prefix::default(),
-                        verbs,
-                    }),
-            );
+            commands.extend(verbs.map(|verbs| Command::GrantPermission {
+                by: None,
+                principal: principal(),
+                prefix: Prefix::default(),
+                verbs,
+            }));
         }
         commands
     }
 
     /// Whether `folder` has a seed.
-    #[must_use]
     pub(crate) fn exists(folder: &Path) -> bool {
         folder.join(SEED_FILE).exists()
     }
 
     /// Reads and checks the seed of `folder`.
-    ///
-    /// # Errors
-    /// There is none, it cannot be read, or it is not one.
-    pub(crate) fn read(folder: &Path) -> Result<Self, SeedError> {
+    pub(crate) fn read(folder: &Path) -> anyhow::Result<Self> {
+        /// The field that every format has.
+        #[derive(Deserialize)]
+        struct SeedHeader {
+            format: u32,
+        }
+        const REPAIR: &str = "or copy another node's and change its \"node\"";
         let path = folder.join(SEED_FILE);
+        let (file, dir) = (path.display(), folder.display());
         let bytes = match read_bounded(&RealFs, &path, SEED_BYTES_MAX) {
             Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let folder = folder.to_path_buf();
-                return Err(if crate::raft::has_been_served(&folder) {
-                    SeedError::Lost(folder)
-                } else {
-                    SeedError::Missing(folder)
-                });
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(error).context(format!("{file} cannot be read"));
             }
-            Err(source) => return Err(SeedError::Io { path, source }),
+            Err(_) if crate::raft::has_been_served(folder) => bail!(
+                "{dir} has been a node's folder, but its {SEED_FILE} is gone: put it back, {REPAIR}"
+            ),
+            Err(_) => bail!(
+                "{dir} has no {SEED_FILE}: it is not a node's data folder; make one with `epochd init`"
+            ),
         };
-        let malformed = |why: String| SeedError::Malformed {
-            path: path.clone(),
-            why,
-        };
-        // Operators edit it to replace a lost one.
+        // An operator's editor may have added a byte-order mark.
         let bytes = epoch_core::without_bom(&bytes);
-        let format: Format =
-            serde_json::from_slice(bytes).map_err(|error| malformed(error.to_string()))?;
-        if format.format == 1 {
-            return Err(SeedError::Before { path });
-        }
-        let seed: Self =
-            serde_json::from_slice(bytes).map_err(|error| malformed(error.to_string()))?;
-        if seed.format != FORMAT {
-            return Err(malformed(format!("format {} is not {FORMAT}", seed.format)));
-        }
-        if seed.node == 0 || !seed.nodes.contains_key(&seed.node) {
-            return Err(malformed(format!(
-                "node {} is not among the nodes",
-                seed.node
-            )));
-        }
+        ensure!(
+            !matches!(serde_json::from_slice(bytes), Ok(SeedHeader { format: 1 })),
+            "{file} was made by a version without trust bundles, and its cluster cannot be taken \
+             over: make a new one with `epochd init`, in another folder"
+        );
+        Self::parse(bytes).map_err(|why| anyhow!("{file}: {why:#}; put the file back, {REPAIR}"))
+    }
+
+    fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
+        let seed: Self = serde_json::from_slice(bytes)?;
+        let Self { format, node, .. } = seed;
+        ensure!(format == FORMAT, "format {format} is not {FORMAT}");
+        let is_member = node != 0 && seed.nodes.contains_key(&node);
+        ensure!(is_member, "node {node} is not among the nodes");
         for addresses in seed.nodes.values() {
-            addresses.check_stored().map_err(malformed)?;
+            addresses.check_stored().map_err(anyhow::Error::msg)?;
         }
-        seed.check_bundle().map_err(malformed)?;
+        if let Some(signed) = seed.bundle()? {
+            let terms = signed.bundle().terms();
+            let is_own = (terms.cluster, terms.incarnation) == (seed.cluster_id, seed.incarnation);
+            ensure!(is_own, "its trust bundle is of another cluster");
+            signed.check_first(&terms.root)?;
+        }
         Ok(seed)
     }
 
-    fn check_bundle(&self) -> Result<(), String> {
-        let signed = self.bundle().map_err(|error| error_chain(&error))?;
-        let Some(signed) = signed else {
-            return Ok(());
-        };
-        let terms = signed.bundle().terms();
-        if (terms.cluster, terms.incarnation) != (self.cluster_id, self.incarnation) {
-            return Err("its trust bundle is of another cluster".to_owned());
-        }
-        signed
-            .check_first(&terms.root)
-            .map_err(|error| error_chain(&error))
+    /// Fails if `folder` has a seed.
+    pub(crate) fn check_absent(folder: &Path) -> anyhow::Result<()> {
+        let dir = folder.display();
+        ensure!(
+            !Self::exists(folder),
+            "{dir} has a seed already; init never overwrites one"
+        );
+        Ok(())
     }
 
-    /// Writes the seed into `folder`, which is made if need be.
-    ///
-    /// # Errors
-    /// The folder has one already, or cannot be written.
-    pub(crate) fn write(&self, folder: &Path) -> Result<(), SeedError> {
-        let path = folder.join(SEED_FILE);
-        if path.exists() {
-            return Err(SeedError::Exists(folder.to_path_buf()));
-        }
-        let io = |source| SeedError::Io {
-            path: path.clone(),
-            source,
-        };
-        std::fs::create_dir_all(folder).map_err(io)?;
-        let json = serde_json::to_vec_pretty(self).map_err(|error| SeedError::Malformed {
-            path: path.clone(),
-            why: error.to_string(),
-        })?;
-        write_durably(&RealFs, &path, &json).map_err(io)
+    /// Writes the seed into `folder`, unless that has one.
+    pub(crate) fn write(&self, folder: &Path) -> anyhow::Result<()> {
+        Self::check_absent(folder)?;
+        crate::tls::write_private(
+            &folder.join(SEED_FILE),
+            &serde_json::to_string_pretty(self)?,
+        )
     }
 
     /// This node's own addresses.
-    #[must_use]
     pub(crate) fn addresses(&self) -> Addresses {
         self.nodes.get(&self.node).cloned().unwrap_or_default()
+    }
+}
+
+const JOIN_PREFIX: &str = "epochd-join-";
+
+/// What a new member needs to know of its cluster. It is no secret: a node is admitted by a
+/// certificate of the peer CA, and then by an operator who promotes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct JoinToken {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) incarnation: Incarnation,
+    /// The new member's id.
+    pub(crate) node: NodeId,
+    /// All members, the new one included.
+    pub(crate) nodes: BTreeMap<NodeId, Addresses>,
+}
+
+impl JoinToken {
+    /// As text without spaces.
+    pub(crate) fn to_text(&self) -> String {
+        // Strings and numbers always serialise. The fallback would not parse.
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        format!("{JOIN_PREFIX}{}", URL_SAFE_NO_PAD.encode(json))
+    }
+
+    pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
+        let wrong = "the join token is incomplete: copy all of what `epochctl member add` printed";
+        let encoded = text.trim().strip_prefix(JOIN_PREFIX).context(wrong)?;
+        let json = URL_SAFE_NO_PAD.decode(encoded).context(wrong)?;
+        serde_json::from_slice(&json).context(wrong)
+    }
+}
+
+#[cfg(test)]
+impl FirstTrust {
+    /// A bundle of made-up public keys.
+    pub(crate) fn of_test(
+        cluster_id: ClusterId,
+        incarnation: Incarnation,
+        nodes: impl IntoIterator<Item = NodeId>,
+    ) -> Self {
+        use epoch_core::{BundleKey, FirstTerms, RootKey};
+        let root = RootKey::from_seed(cluster_id, incarnation, &[9; 32]).unwrap();
+        let key = |node: NodeId| BundleKey {
+            node,
+            key: epoch_core::VerifyingKey::new([u8::try_from(node).unwrap(); 32]),
+            since_s: 0,
+        };
+        let terms = FirstTerms {
+            issued_at_s: 1,
+            lifetime_s: 60,
+            max_age_s: 10,
+        };
+        let keys = nodes.into_iter().map(key).collect();
+        Self {
+            bundle: root.sign_first(terms, keys).unwrap(),
+            operator: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn a_join_token_round_trips_and_a_partial_one_is_refused() {
+        let token = JoinToken {
+            cluster_id: ClusterId(Uuid::from_u128(1)),
+            incarnation: Incarnation(Uuid::from_u128(2)),
+            node: 4,
+            nodes: BTreeMap::from([(4, Addresses::default())]),
+        };
+        let text = token.to_text();
+        assert_eq!(JoinToken::parse(&format!(" {text}\n")).unwrap(), token);
+        for bad in ["", "x", JOIN_PREFIX, &text[..text.len() - 4]] {
+            let refused = JoinToken::parse(bad).unwrap_err().to_string();
+            assert!(refused.contains("incomplete"), "{refused}");
+        }
     }
 }

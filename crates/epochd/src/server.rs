@@ -1,11 +1,11 @@
-//! A running node: its listeners, and how it ends.
+//! A running node: its three listeners, and its shutdown.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use axum::middleware;
+use axum::Router;
 use epoch_machine::WAITS_MAX;
 use epoch_proto::raft::lease_service_server::LeaseServiceServer;
 use epoch_proto::raft::vouch_service_server::VouchServiceServer;
@@ -16,51 +16,51 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 
-use crate::api::{self, Api, Origin};
+use crate::api;
 use crate::connections::Connections;
 use crate::metrics::ConnectionMetrics;
 use crate::node::{LeaseNotes, Node, Voucher, WATCHES_MAX};
 use crate::raft::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES};
 use crate::seed::Seed;
 use crate::settings::{Settings, SettingsError};
-use crate::tls::{self, ClientTls, Terms};
+use crate::tls::{self, ClientTls, ListenerTls};
 
-/// How long a stopping leader spends on handing over.
+/// How long a stopping leader spends on transferring the leadership.
 const DRAIN_WITHIN: Duration = Duration::from_secs(4);
 /// How much of that it waits for its elected successor to serve.
 const SUCCESSOR_SERVES_WITHIN: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
-/// Calls under way on one connection at most. HTTP/2 holds back what is beyond without a word, so this is
-/// more than can last: all waits of a cluster and all watches of a node. Each of these has a limit of its
-/// own, and a refusal that names it.
+/// The most concurrent calls on one connection. HTTP/2 silently delays calls beyond this, so it
+/// exceeds all long-lived calls together: a cluster's waits and a node's watches. Those have their
+/// own limits, with refusals that name them.
 const STREAMS_MAX: u32 = 1 << 20;
 const _: () = assert!(WAITS_MAX + WATCHES_MAX < STREAMS_MAX as usize);
-/// What a caller may send on one connection before this node has read it. The HTTP/2 library closes a
-/// connection on which small messages wait that take half of this, at 256 bytes each: here 8,192, more than
-/// come in between two looks at them.
+/// How much a caller may send on one connection before this node reads it. The HTTP/2 library
+/// closes a connection whose unread small messages take half of this, at 256 bytes each. That is
+/// 8,192 messages here, more than arrive between two reads.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// What a listener takes on one connection.
+/// A listener's limits for each connection.
 #[derive(Debug, Clone, Copy)]
-struct Limits {
-    /// How much of one call may be on its way; the HTTP/2 library's 1 MiB unless given.
+struct Http2Limits {
+    /// Unread bytes of one call; `None` for the HTTP/2 library's 1 MiB.
     stream_window_bytes: Option<u32>,
-    /// Calls that may come to nothing: cancelled before this node has looked at them (at a time), or
-    /// against the rules of HTTP/2 (ever). On one more the connection is closed, and every other call on
-    /// it ends.
-    void_calls_max: usize,
+    /// The limit both on calls that were cancelled before this node accepted them (at one time),
+    /// and on calls that broke the rules of HTTP/2 (in total). One more closes the connection, with
+    /// all its calls.
+    reset_streams_max: usize,
 }
 
-/// A client may give up many calls at once and keep its waits, which the HTTP/2 library's 20 would cost it.
-/// Without any limit strangers could fill the memory.
-const OF_CLIENT: Limits = Limits {
+/// A client may cancel many calls at once, and with the HTTP/2 library's limit of 20 it would lose
+/// its waits. Without any limit, strangers could fill the memory.
+const CLIENT_LIMITS: Http2Limits = Http2Limits {
     stream_window_bytes: None,
-    void_calls_max: 1_024,
+    reset_streams_max: 1_024,
 };
-/// A peer passes on the calls of many clients, and what they cancel.
-const OF_PEER: Limits = Limits {
+/// A peer forwards the calls of many clients, and their cancellations.
+const PEER_LIMITS: Http2Limits = Http2Limits {
     stream_window_bytes: Some(PEER_WINDOW_BYTES),
-    void_calls_max: usize::MAX,
+    reset_streams_max: usize::MAX,
 };
 /// How long a stop waits for connections to end by themselves.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
@@ -75,8 +75,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the node of a data folder. It serves once it has found a leader or become one.
-    /// `hangup` asks it to read its certificates again; it does so by itself when they change.
+    /// Starts the node of a data folder. It serves once it has found a leader or become one. It
+    /// reloads its certificates on `hangup`, and when they change.
     ///
     /// # Errors
     /// The folder has no seed, is in use, or does not open; an address cannot be listened on;
@@ -90,7 +90,7 @@ impl Server {
             let client = settings.client_listen.as_ref().unwrap_or(&own.client);
             let admin = settings.admin_listen.as_ref().unwrap_or(&own.admin);
             for address in [client, admin] {
-                plaintext_is_fit(address, settings.allow_plaintext).await?;
+                check_plaintext(address, settings.allow_plaintext).await?;
             }
         }
         let node = Node::start(settings, &tasks, &stop).await?;
@@ -102,12 +102,9 @@ impl Server {
                 None => (own, "its seed.json"),
             };
             let listening = TcpListener::bind(address).await;
-            listening.with_context(|| {
-                format!(
-                    "node {} cannot listen on {address}, as {source} says",
-                    node.id
-                )
-            })
+            let id = node.id;
+            listening
+                .with_context(|| format!("node {id} cannot listen on {address}, as {source} says"))
         };
         let listeners = async {
             let client = listen(&settings.client_listen, &own.client).await?;
@@ -124,17 +121,32 @@ impl Server {
                 return Err(error);
             }
         };
-        let client_address = client.local_addr()?;
         let server = Self {
+            client_address: client.local_addr()?,
             node,
             tasks,
             stop: unless_started.disarm(),
-            client_address,
         };
-        server.watch_certificates(&tls, hangup);
+        let mut reloadable = vec![server.node.consensus.tls().reloadable()];
+        reloadable.extend(tls.reloadable());
+        server.spawn(tls::reload_on_change(reloadable, hangup));
         server.serve_peers(peer);
-        server.serve_clients(client, tls.clone())?;
-        server.serve_admin(admin, tls);
+        let (metrics, clients) = (&server.node.metrics, server.client_router()?);
+        server.serve(
+            &metrics.client_connections,
+            client,
+            tls.clone(),
+            clients,
+            CLIENT_LIMITS,
+        );
+        let scrapers = api::admin_router(&server.node);
+        server.serve(
+            &metrics.admin_connections,
+            admin,
+            tls,
+            scrapers,
+            CLIENT_LIMITS,
+        );
         server.tasks.close();
         Ok(server)
     }
@@ -151,8 +163,8 @@ impl Server {
         self.node.readiness().is_ok()
     }
 
-    /// Hands the leadership on, if this node leads and another can take it over: so a planned stop
-    /// costs no election. Takes 4 s at most.
+    /// Transfers the leadership, if this node leads and has a successor, so that a planned stop
+    /// costs no election. Takes at most 4 s.
     pub async fn drain(&self) {
         let consensus = &self.node.consensus;
         let Some(leadership) = consensus.leading() else {
@@ -161,105 +173,84 @@ impl Server {
         let ends = Instant::now() + DRAIN_WITHIN;
         let successor = match consensus.successor(None).await {
             Ok(node) => node,
-            Err(nobody) => return tracing::info!("the leadership is not handed on: {nobody}"),
+            Err(why) => return tracing::info!("the leadership is not transferred: {why}"),
         };
         // It logs its own failure, after which the node may stop too.
         if consensus.hand_over(successor).await.is_err() {
             return;
         }
-        // The successor asks a majority when sessions were last renewed, and may need this node for it.
+        // The successor asks a majority for the sessions' renewal times, and may need this node for
+        // that.
         let ends = ends.min(Instant::now() + SUCCESSOR_SERVES_WITHIN);
         while !self.node.is_succeeded(leadership) && Instant::now() < ends {
             tokio::time::sleep(DRAIN_POLL).await;
         }
     }
 
-    /// Ends the node: no new calls, the core stopped, the log closed.
+    /// Stops accepting calls, stops consensus, and closes the log.
     pub async fn stop(self) {
         self.stop.cancel();
         self.node.consensus.stop().await;
-        if tokio::time::timeout(STOP_WITHIN, self.tasks.wait())
-            .await
-            .is_err()
-        {
+        let ended = tokio::time::timeout(STOP_WITHIN, self.tasks.wait()).await;
+        if ended.is_err() {
             tracing::info!("connections were cut off after {STOP_WITHIN:?}");
         }
     }
 
     fn serve_peers(&self, listener: TcpListener) {
-        let api = Api::new(Arc::clone(&self.node), Origin::Peer);
         let voucher = VouchServiceServer::new(Voucher(Arc::clone(&self.node)));
         let notes = LeaseServiceServer::new(LeaseNotes(Arc::clone(&self.node)))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let routes = Routes::new(self.node.consensus.peer_service())
             .add_service(voucher)
             .add_service(notes);
-        let router = api::public_routes(&api, routes)
-            .prepare()
-            .into_axum_router();
-        let identified = router.layer(middleware::from_fn_with_state(api, api::identify_by_peer));
-        let routes = Routes::from(identified);
+        let router = api::peer_router(&self.node, routes);
         let tls = self.node.consensus.tls().clone();
         let metrics = &self.node.metrics.peer_connections;
-        self.serve(metrics, listener, tls, routes, OF_PEER);
+        self.serve(metrics, listener, tls, router, PEER_LIMITS);
     }
 
-    fn serve_clients(&self, listener: TcpListener, tls: ClientTls) -> anyhow::Result<()> {
-        let routes = Routes::from(self.client_router()?);
-        let metrics = &self.node.metrics.client_connections;
-        self.serve(metrics, listener, tls, routes, OF_CLIENT);
-        Ok(())
-    }
-
-    /// What clients reach, for who has a request at hand, and no connection: fuzz targets.
+    /// The client listener's router. Fuzz targets call it without a connection.
     ///
     /// # Errors
     /// The descriptors for reflection are damaged.
     #[doc(hidden)]
-    pub fn client_router(&self) -> anyhow::Result<axum::Router> {
-        let api = Api::new(Arc::clone(&self.node), Origin::Client);
+    pub fn client_router(&self) -> anyhow::Result<Router> {
         let reflection = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(epoch_proto::PUBLIC_DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .build_v1()?;
         let (reporter, health) = tonic_health::server::health_reporter();
-        let node = Arc::clone(&self.node);
-        let stop = self.stop.clone();
-        self.tasks.spawn(async move {
-            tokio::select! {
-                () = report_health(node, reporter) => {}
-                () = stop.cancelled() => {}
-            }
-        });
-        let routes = api::public_routes(&api, Routes::new(reflection).add_service(health));
-        Ok(api::router(api, routes.prepare().into_axum_router()))
+        self.spawn(report_health(Arc::clone(&self.node), reporter));
+        let others = Routes::new(reflection).add_service(health);
+        Ok(api::client_router(&self.node, others))
     }
 
     fn serve(
         &self,
         metrics: &ConnectionMetrics,
         listener: TcpListener,
-        terms: impl Terms,
-        routes: Routes,
-        limits: Limits,
+        tls: impl ListenerTls,
+        router: Router,
+        limits: Http2Limits,
     ) {
         let stop = self.stop.clone();
         let failed = self.node.metrics.handshakes_failed.clone();
         let name = metrics.listener;
         let connections = Connections::new(metrics.clone());
-        let incoming = tls::incoming(listener, terms, connections, failed);
+        let incoming = tls::incoming(listener, tls, connections, failed);
         self.tasks.spawn(async move {
             let served = tonic::transport::Server::builder()
                 .accept_http1(true)
                 .max_concurrent_streams(STREAMS_MAX)
                 .initial_stream_window_size(limits.stream_window_bytes)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-                .http2_max_pending_accept_reset_streams(Some(limits.void_calls_max))
-                .http2_max_local_error_reset_streams(Some(limits.void_calls_max))
+                .http2_max_pending_accept_reset_streams(Some(limits.reset_streams_max))
+                .http2_max_local_error_reset_streams(Some(limits.reset_streams_max))
                 .http2_keepalive_interval(Some(Duration::from_secs(10)))
                 .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-                .layer(tower::layer::layer_fn(api::Deadline))
-                .add_routes(routes)
+                .layer(tower::layer::layer_fn(api::GrpcDeadline))
+                .add_routes(router.into())
                 .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
                 .await;
             if let Err(error) = served {
@@ -268,29 +259,15 @@ impl Server {
         });
     }
 
-    fn serve_admin(&self, listener: TcpListener, tls: ClientTls) {
-        let api = Api::new(Arc::clone(&self.node), Origin::Client);
-        let routes = Routes::from(api::admin_router(api));
-        let metrics = &self.node.metrics.admin_connections;
-        self.serve(metrics, listener, tls, routes, OF_CLIENT);
-    }
-
-    fn watch_certificates(&self, clients: &ClientTls, hangup: Option<Signal>) {
-        let mut watched = vec![self.node.consensus.tls().reload()];
-        watched.extend(clients.reload());
-        let stop = self.stop.clone();
-        self.tasks.spawn(async move {
-            tokio::select! {
-                () = tls::watch(watched, hangup) => {}
-                () = stop.cancelled() => {}
-            }
-        });
+    /// Runs a background task until the node stops.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 }
 
-/// Whether clients or metrics may be served in plaintext at this address: where only this host
-/// reaches it, or it is said to be wanted.
-async fn plaintext_is_fit(address: &str, allowed: bool) -> anyhow::Result<()> {
+/// Allows plaintext on a loopback address, or if the operator asked for it.
+async fn check_plaintext(address: &str, allowed: bool) -> anyhow::Result<()> {
     let resolved = tokio::net::lookup_host(address).await;
     let mut resolved = resolved.with_context(|| format!("{address} cannot be listened on"))?;
     if resolved.all(|address| address.ip().is_loopback()) {
@@ -299,8 +276,8 @@ async fn plaintext_is_fit(address: &str, allowed: bool) -> anyhow::Result<()> {
     if allowed {
         tracing::warn!(
             address,
-            "serving in plaintext where others than this host can reach it: whoever is on the way \
-             reads session ids and certificates, and can act on them"
+            "serving in plaintext on an address that other hosts can reach: anyone on the network \
+             path can read and use session ids and certificates"
         );
         return Ok(());
     }
@@ -308,11 +285,11 @@ async fn plaintext_is_fit(address: &str, allowed: bool) -> anyhow::Result<()> {
         "{address} can be reached from other hosts, and there is no certificate to serve with: give \
          --tls-cert and --tls-key (or [tls] in the settings file, or tls/server.pem and \
          tls/server-key.pem in the data folder), or listen on 127.0.0.1. --allow-plaintext serves \
-         without TLS, for where something else keeps others out"
+         without TLS, for networks that are secured otherwise"
     )))
 }
 
-/// Keeps the standard health service in step with `/readyz`. Never ends.
+/// Keeps the standard health service in step with `/readyz`. Never returns.
 async fn report_health(node: Arc<Node>, reporter: tonic_health::server::HealthReporter) {
     use tonic_health::ServingStatus;
     const INTERVAL: Duration = Duration::from_millis(100);

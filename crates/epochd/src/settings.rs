@@ -1,4 +1,4 @@
-//! Settings: a flag beats the environment (`EPOCHD_*`), which beats the file.
+//! Settings. A flag overrides the environment (`EPOCHD_*`), which overrides the file.
 
 use std::path::{Path, PathBuf};
 
@@ -8,30 +8,35 @@ use epoch_store::LogOptions;
 use serde::Deserialize;
 
 use crate::raft::{QUIET, SILENCE_AFTER};
+use crate::tls::TlsFiles;
 
-/// Settings that cannot be, or do not fit together.
+const _: () = assert!(
+    SILENCE_AFTER.as_millis() < QUIET.as_millis(),
+    "a leader must fall silent within the quiet second"
+);
+
+/// A setting is invalid, or conflicts with another.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct SettingsError(pub(crate) String);
 
-/// Where a node listens and keeps its data, and how it keeps time. Every part is optional in the
-/// file and on the command line.
+/// A node's settings as given on the command line or in the file. Each is optional in both.
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeArgs {
     /// The node's data folder, made by `epochd init`.
     #[arg(long, env = "EPOCHD_DATA_DIR", value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
     /// Listen here for clients, instead of at the address that the cluster knows (host:port).
     #[arg(long, env = "EPOCHD_CLIENT_LISTEN", value_name = "ADDR")]
-    pub client_listen: Option<String>,
+    client_listen: Option<String>,
     /// Listen here for the other nodes (host:port).
     #[arg(long, env = "EPOCHD_PEER_LISTEN", value_name = "ADDR")]
-    pub peer_listen: Option<String>,
+    peer_listen: Option<String>,
     /// Listen here for metrics (host:port).
     #[arg(long, env = "EPOCHD_ADMIN_LISTEN", value_name = "ADDR")]
-    pub admin_listen: Option<String>,
-    /// Serve clients and metrics in plaintext also where others than this host can reach them.
+    admin_listen: Option<String>,
+    /// Serve clients and metrics in plaintext even on addresses that other hosts can reach.
     #[arg(
         long,
         env = "EPOCHD_ALLOW_PLAINTEXT",
@@ -39,58 +44,53 @@ pub struct NodeArgs {
         num_args = 0..=1,
         default_missing_value = "true"
     )]
-    pub allow_plaintext: Option<bool>,
-    // A doc comment here would become the command's help.
+    allow_plaintext: Option<bool>,
     #[command(flatten)]
     #[serde(default)]
-    #[expect(missing_docs, reason = "see the comment above")]
-    pub tls: TlsArgs,
-    // A doc comment here would become the command's help.
+    tls: TlsArgs,
     #[command(flatten)]
     #[serde(default)]
-    #[expect(missing_docs, reason = "see the comment above")]
-    pub tuning: Tuning,
+    tuning: Tuning,
 }
 
 /// TLS of the listeners for clients and metrics. (Between nodes it needs no settings.)
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct TlsArgs {
+struct TlsArgs {
     /// The certificate for clients and metrics, with its chain (PEM) [default: tls/server.pem in
     /// the data folder, if it is there].
     #[arg(long = "tls-cert", env = "EPOCHD_TLS_CERT", value_name = "FILE")]
-    pub cert: Option<PathBuf>,
+    cert: Option<PathBuf>,
     /// The certificate's key (PEM, unencrypted).
     #[arg(long = "tls-key", env = "EPOCHD_TLS_KEY", value_name = "FILE")]
-    pub key: Option<PathBuf>,
-    /// The CAs whose certificates clients may show (PEM); none are asked for without.
+    key: Option<PathBuf>,
+    /// The CAs of client certificates (PEM). Without it, no client certificate is requested.
     #[arg(
         long = "tls-client-ca",
         env = "EPOCHD_TLS_CLIENT_CA",
         value_name = "FILE"
     )]
-    pub client_ca: Option<PathBuf>,
+    client_ca: Option<PathBuf>,
 }
 
-/// What rarely needs to be set.
+/// Settings that rarely need a change.
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Tuning {
+pub(crate) struct Tuning {
     /// Milliseconds between heartbeats, and how long a follower may take to answer: more than a
     /// round trip and a flush [default: 60].
     #[arg(long, env = "EPOCHD_HEARTBEAT_MS", value_name = "MS")]
-    pub heartbeat_ms: Option<u64>,
+    heartbeat_ms: Option<u64>,
     /// Shortest election time-out in milliseconds; the longest is twice as long [default: 300].
     #[arg(long, env = "EPOCHD_ELECTION_MS", value_name = "MS")]
-    pub election_ms: Option<u64>,
-    /// Make a snapshot when the log has grown by so many bytes [default: as much as the state
-    /// takes, but 67108864 at least].
+    election_ms: Option<u64>,
+    /// Take a snapshot when the log has grown by this many bytes [default: the size of the state,
+    /// but at least 67108864].
     #[arg(long, env = "EPOCHD_SNAPSHOT_LOG_BYTES", value_name = "BYTES")]
-    pub snapshot_log_bytes: Option<u64>,
-    /// Close a log file and begin the next one at so many bytes, 4096 to 1073741824
-    /// [default: 67108864].
+    snapshot_log_bytes: Option<u64>,
+    /// Start a new log file at this many bytes, 4096 to 1073741824 [default: 67108864].
     #[arg(long, env = "EPOCHD_LOG_SEGMENT_BYTES", value_name = "BYTES")]
-    pub log_segment_bytes: Option<u64>,
+    log_segment_bytes: Option<u64>,
 }
 
 /// Heartbeats and elections, in milliseconds.
@@ -104,12 +104,12 @@ pub struct Timing {
     pub election_max_ms: u64,
 }
 
-/// A node's settings, whole and checked.
+/// A node's complete and validated settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// The node's data folder.
     pub data_dir: PathBuf,
-    /// Where to listen, where it differs from what the cluster knows.
+    /// Where to listen for clients, if not at the address that the cluster knows.
     pub client_listen: Option<String>,
     /// Where to listen for peers.
     pub peer_listen: Option<String>,
@@ -117,30 +117,19 @@ pub struct Settings {
     pub admin_listen: Option<String>,
     /// Heartbeats and elections.
     pub timing: Timing,
-    /// What is kept on the disk.
+    /// Sizes of the log and snapshots.
     pub storage: Storage,
-    /// The certificates for clients and metrics; without, those in the data folder.
+    /// The certificates for clients and metrics; `None` uses those in the data folder.
     pub tls: Option<TlsFiles>,
-    /// Plaintext also where others than this host can reach it.
+    /// Whether to serve plaintext on addresses that other hosts can reach.
     pub allow_plaintext: bool,
 }
 
-/// Where the certificates for clients and metrics are.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TlsFiles {
-    /// The server's certificate, with its chain.
-    pub cert: PathBuf,
-    /// Its key.
-    pub key: PathBuf,
-    /// The CAs of clients' certificates; none are asked for without.
-    pub client_ca: Option<PathBuf>,
-}
-
-/// How large what is on the disk becomes, in bytes.
+/// Sizes of the log and snapshots, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Storage {
-    /// Log growth after which a snapshot is made; by default as much as the state takes, but
-    /// [`Storage::SNAPSHOT_LOG_BYTES_MIN`] at least.
+    /// Log growth after which a snapshot is taken. The default is the size of the state, but at
+    /// least [`Storage::SNAPSHOT_LOG_BYTES_MIN`].
     pub snapshot_log_bytes: Option<u64>,
     /// Size of a log file.
     pub log_segment_bytes: u64,
@@ -152,19 +141,20 @@ impl Storage {
 }
 
 impl NodeArgs {
-    /// Reads a settings file.
+    /// Fills in what these arguments leave unset from a settings file.
     ///
     /// # Errors
-    /// It cannot be read, is not TOML, or names a setting that there is not.
-    pub fn read(path: &Path) -> anyhow::Result<Self> {
+    /// The file cannot be read, is not TOML, or names an unknown setting.
+    pub fn or_from_file(self, path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("the settings file {} cannot be read", path.display()))?;
-        toml::from_str(&text).with_context(|| format!("{} is not valid", path.display()))
+        let file =
+            toml::from_str(&text).with_context(|| format!("{} is not valid", path.display()))?;
+        Ok(self.or(file))
     }
 
-    /// These, and `file`'s where these say nothing.
-    #[must_use]
-    pub fn over(self, file: Self) -> Self {
+    fn or(self, file: Self) -> Self {
+        let (tuning, in_file) = (self.tuning, file.tuning);
         Self {
             data_dir: self.data_dir.or(file.data_dir),
             client_listen: self.client_listen.or(file.client_listen),
@@ -177,17 +167,20 @@ impl NodeArgs {
                 client_ca: self.tls.client_ca.or(file.tls.client_ca),
             },
             tuning: Tuning {
-                heartbeat_ms: self.tuning.heartbeat_ms.or(file.tuning.heartbeat_ms),
-                election_ms: self.tuning.election_ms.or(file.tuning.election_ms),
-                snapshot_log_bytes: self
-                    .tuning
-                    .snapshot_log_bytes
-                    .or(file.tuning.snapshot_log_bytes),
-                log_segment_bytes: self
-                    .tuning
-                    .log_segment_bytes
-                    .or(file.tuning.log_segment_bytes),
+                heartbeat_ms: tuning.heartbeat_ms.or(in_file.heartbeat_ms),
+                election_ms: tuning.election_ms.or(in_file.election_ms),
+                snapshot_log_bytes: tuning.snapshot_log_bytes.or(in_file.snapshot_log_bytes),
+                log_segment_bytes: tuning.log_segment_bytes.or(in_file.log_segment_bytes),
             },
+        }
+    }
+
+    /// Arguments that set only the data folder and the tuning.
+    pub(crate) fn new(data_dir: PathBuf, tuning: Tuning) -> Self {
+        Self {
+            data_dir: Some(data_dir),
+            tuning,
+            ..Self::default()
         }
     }
 
@@ -198,10 +191,8 @@ impl NodeArgs {
     /// fit.
     pub fn settings(self) -> Result<Settings, SettingsError> {
         let Some(data_dir) = self.data_dir else {
-            return Err(SettingsError(
-                "no data folder: give --data-dir, EPOCHD_DATA_DIR, or data_dir in the file"
-                    .to_owned(),
-            ));
+            let why = "no data folder: give --data-dir, EPOCHD_DATA_DIR, or data_dir in the file";
+            return Err(SettingsError(why.to_owned()));
         };
         Ok(Settings {
             data_dir,
@@ -217,17 +208,9 @@ impl NodeArgs {
 }
 
 impl TlsArgs {
-    /// Certificate and key, if they are given.
-    ///
-    /// # Errors
-    /// Only some of what belongs together is given.
-    pub fn files(self) -> Result<Option<TlsFiles>, SettingsError> {
+    fn files(self) -> Result<Option<TlsFiles>, SettingsError> {
         match (self.cert, self.key, self.client_ca) {
-            (Some(cert), Some(key), client_ca) => Ok(Some(TlsFiles {
-                cert,
-                key,
-                client_ca,
-            })),
+            (Some(cert), Some(key), ca) => Ok(Some(TlsFiles { cert, key, ca })),
             (None, None, None) => Ok(None),
             (None, None, Some(_)) => Err(SettingsError(
                 "client_ca is given without cert and key: give all three (--tls-cert, --tls-key, \
@@ -244,11 +227,7 @@ impl TlsArgs {
 }
 
 impl Tuning {
-    /// How large what is on the disk becomes.
-    ///
-    /// # Errors
-    /// A size is out of bounds.
-    pub fn storage(&self) -> Result<Storage, SettingsError> {
+    pub(crate) fn storage(&self) -> Result<Storage, SettingsError> {
         let log_segment_bytes = self
             .log_segment_bytes
             .unwrap_or_else(|| LogOptions::default().segment_bytes_max);
@@ -266,11 +245,7 @@ impl Tuning {
         })
     }
 
-    /// Heartbeats and elections, checked together.
-    ///
-    /// # Errors
-    /// They do not fit.
-    pub fn timing(&self) -> Result<Timing, SettingsError> {
+    pub(crate) fn timing(&self) -> Result<Timing, SettingsError> {
         let heartbeat_ms = self.heartbeat_ms.unwrap_or(60);
         let election_min_ms = self.election_ms.unwrap_or(300);
         if !(10..=200).contains(&heartbeat_ms) {
@@ -286,15 +261,11 @@ impl Tuning {
                  ({heartbeat_ms} ms each), and at most a minute"
             )));
         }
-        debug_assert!(
-            SILENCE_AFTER < QUIET,
-            "a leader must fall silent within the quiet second"
-        );
-        let election_max_ms = election_min_ms.saturating_mul(2);
+
         Ok(Timing {
             heartbeat_ms,
             election_min_ms,
-            election_max_ms,
+            election_max_ms: election_min_ms.saturating_mul(2),
         })
     }
 }
@@ -308,11 +279,13 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_beats_the_file() {
-        let file = parse("data_dir = '/file'\n[tuning]\nheartbeat_ms = 50\nelection_ms = 400");
-        let flags = parse("data_dir = '/flag'\n[tuning]\nelection_ms = 500");
-        let settings = flags.over(file).settings().unwrap();
+    fn the_command_line_overrides_the_file() {
+        let file =
+            "data_dir = '/f'\ntuning = { heartbeat_ms = 50, election_ms = 400 }\ntls.cert = '/c'";
+        let flags = "data_dir = '/flag'\ntuning.election_ms = 500\ntls.key = '/k'";
+        let settings = parse(flags).or(parse(file)).settings().unwrap();
         assert_eq!(settings.data_dir, PathBuf::from("/flag"));
+        assert_eq!(settings.tls.unwrap().key, PathBuf::from("/k"));
         let timing = Timing {
             heartbeat_ms: 50,
             election_min_ms: 500,
@@ -322,35 +295,22 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
-        for text in [
-            "heartbeat_ms = 0",
-            "heartbeat_ms = 500",
-            "election_ms = 100",
-            "log_segment_bytes = 0",
-            "log_segment_bytes = 1073741825",
-        ] {
-            let text = format!("data_dir = '/d'\n[tuning]\n{text}");
-            assert!(parse(&text).settings().is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_certificate_is_given_with_its_key() {
-        let settings = |text: &str| parse(&format!("data_dir = '/d'\n[tls]\n{text}")).settings();
-        let whole = settings("cert = '/c'\nkey = '/k'").unwrap();
-        assert_eq!(whole.tls.unwrap().key, PathBuf::from("/k"));
-        for part in ["cert = '/c'", "key = '/k'", "client_ca = '/a'"] {
-            assert!(settings(part).is_err(), "{part}");
-        }
+    fn invalid_incomplete_and_unknown_settings_are_refused() {
+        let settings = |text| parse(&format!("data_dir = '/d'\n{text}")).settings();
         assert_eq!(settings("").unwrap().tls, None);
-    }
-
-    #[test]
-    fn an_unknown_setting_is_named() {
-        let error = toml::from_str::<NodeArgs>("data_dirr = '/d'")
-            .unwrap_err()
-            .to_string();
-        assert!(error.contains("data_dirr"), "{error}");
+        for text in [
+            "tuning.heartbeat_ms = 0",
+            "tuning.heartbeat_ms = 500",
+            "tuning.election_ms = 100",
+            "tuning.log_segment_bytes = 0",
+            "tuning.log_segment_bytes = 1073741825",
+            "tls.cert = '/c'",
+            "tls.key = '/k'",
+            "tls.client_ca = '/a'",
+        ] {
+            assert!(settings(text).is_err(), "{text}");
+        }
+        let error = toml::from_str::<NodeArgs>("data_dirr = '/d'").unwrap_err();
+        assert!(error.to_string().contains("data_dirr"), "{error}");
     }
 }

@@ -1,5 +1,5 @@
-//! Watches: what happens to grants, told to those who asked, from a bounded ring of the latest
-//! events. Every node has one, since every node applies the log.
+//! A bounded ring of the latest grant events, and its readers. Every node has one, because every
+//! node applies the log.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,24 +8,23 @@ use epoch_core::{Cursor, Epoch, Scope};
 use epoch_machine::{GrantEvent, GrantEventKind};
 use tokio::sync::watch;
 
-/// Events kept at most: some 20 MB, and seconds of the busiest cluster.
+/// About 20 MB, and a few seconds of the busiest cluster.
 const EVENTS_MAX: usize = if cfg!(test) { 8 } else { 100_000 };
-/// Events handed out at once at most.
+/// The most events in one batch.
 const BATCH_MAX: usize = 512;
-/// And so many bytes of names: a connection that is not read holds an answer or some.
+/// The most bytes of names in one batch: a connection that is not read holds a few batches.
 const BATCH_BYTES_MAX: usize = 64 << 10;
 
-/// What a watch is of.
+/// The scopes that a watch covers.
 #[derive(Debug, Clone)]
-pub(crate) enum Of {
-    /// One scope.
+pub(crate) enum WatchFilter {
     Scope(Scope),
-    /// All that begin with this text; every one when it is empty.
+    /// An empty prefix covers every scope.
     Prefix(String),
 }
 
-impl Of {
-    fn has(&self, event: &GrantEvent) -> bool {
+impl WatchFilter {
+    fn matches(&self, event: &GrantEvent) -> bool {
         match self {
             Self::Scope(scope) => *event.scope == *scope.as_str(),
             Self::Prefix(prefix) => event.scope.starts_with(prefix.as_str()),
@@ -33,47 +32,37 @@ impl Of {
     }
 }
 
-/// The events after a cursor are gone, or were never known here.
+/// The events after a cursor were dropped, or were never known on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the events after this cursor are gone: the oldest that is known comes after {oldest}")]
-pub(crate) struct Compacted {
+#[error("the events after this cursor are gone: the oldest known event comes after {oldest}")]
+pub(crate) struct EventsDropped {
     oldest: Cursor,
 }
 
-/// The latest events of grants, and who waits for more.
-#[derive(Debug, Clone)]
+/// The writing side of the ring.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Watches {
-    ring: Arc<Mutex<Ring>>,
-    /// The place of the latest event, or of what is not known one by one.
+    ring: Arc<Mutex<EventRing>>,
+    /// The cursor of the latest event, or of the end of a skipped range.
     latest: watch::Sender<Cursor>,
 }
 
 #[derive(Debug, Default)]
-struct Ring {
-    /// In order of their cursors.
+struct EventRing {
+    /// Sorted by cursor.
     events: VecDeque<Arc<GrantEvent>>,
-    /// Everything after it is among the events.
+    /// The ring has every event after this cursor.
     before: Cursor,
-    /// The log index up to which everything is known.
+    /// The last log index that was published or skipped.
     applied: u64,
 }
 
-impl Default for Watches {
-    fn default() -> Self {
-        let (latest, _) = watch::channel(Cursor::default());
-        Self {
-            ring: Arc::default(),
-            latest,
-        }
-    }
-}
-
 impl Watches {
-    fn ring(&self) -> MutexGuard<'_, Ring> {
+    fn ring(&self) -> MutexGuard<'_, EventRing> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The entry at `index` brought these about, in order.
+    /// Adds the events of the log entry at `index`, in order.
     pub(crate) fn publish(&self, index: u64, events: Vec<GrantEvent>) {
         let mut ring = self.ring();
         ring.applied = index;
@@ -87,13 +76,13 @@ impl Watches {
             }
         }
         drop(ring);
-        // What brought nothing about wakes nobody.
+        // An entry without events wakes no reader.
         if let Some(latest) = latest {
             self.latest.send_replace(latest);
         }
     }
 
-    /// Nothing is known of what happened up to `index`.
+    /// Declares the events up to `index` unknown, as after a snapshot.
     pub(crate) fn skip_to(&self, index: u64) {
         let mut ring = self.ring();
         ring.events.clear();
@@ -103,7 +92,7 @@ impl Watches {
         self.latest.send_replace(end_of(index));
     }
 
-    /// Whether the entry at `index` revoked this epoch, as far as that is still known.
+    /// Whether the entry at `index` revoked this epoch. False if the ring no longer has its events.
     pub(crate) fn has_revoked(&self, scope: &Scope, epoch: Epoch, index: u64) -> bool {
         let ring = self.ring();
         let from = ring
@@ -119,62 +108,61 @@ impl Watches {
             })
     }
 
-    /// Begins to watch right after a cursor, or from now on.
-    pub(crate) fn watch(&self, of: Of, after: Option<Cursor>) -> Watch {
+    /// Starts reading just after a cursor, or from now on.
+    pub(crate) fn watch(&self, filter: WatchFilter, after: Option<Cursor>) -> WatchReader {
         let after = after.unwrap_or_else(|| end_of(self.ring().applied));
-        Watch {
+        WatchReader {
             watches: self.clone(),
             latest: self.latest.subscribe(),
-            of,
+            filter,
             after,
         }
     }
 }
 
-/// After everything that the entry at `index` brought about.
-fn end_of(index: u64) -> Cursor {
+/// The cursor after all events of the entry at `index`.
+pub(crate) fn end_of(index: u64) -> Cursor {
     Cursor {
         index,
         offset: u32::MAX,
     }
 }
 
-/// One watch. It keeps nothing but its place: a slow one reads on in the ring, or finds its place
-/// gone.
+/// A reader stores only its cursor. A slow one continues in the ring, or finds its events dropped.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct WatchReader {
     watches: Watches,
     latest: watch::Receiver<Cursor>,
-    of: Of,
+    pub(crate) filter: WatchFilter,
     after: Cursor,
 }
 
-/// What a watch has to say.
+/// The result of one read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Said {
-    /// In order; none when nothing has happened to what is watched.
+pub(crate) struct WatchBatch {
+    /// In order; empty if no watched scope has changed.
     pub(crate) events: Vec<Arc<GrantEvent>>,
-    /// Everything up to there has been said.
+    /// All events up to here have been read.
     pub(crate) cursor: Cursor,
-    /// There may be more already.
+    /// Whether the batch was cut at its size limit.
     pub(crate) more: bool,
-    /// The watch began after a cursor that this node's log has not come to.
+    /// Whether the reader's cursor is ahead of this node's log.
     pub(crate) ahead: bool,
 }
 
-impl Watch {
-    /// What has happened since it last said something; without waiting.
-    pub(crate) fn say(&mut self) -> Result<Said, Compacted> {
+impl WatchReader {
+    /// Returns the events since the last read, without waiting.
+    pub(crate) fn read(&mut self) -> Result<WatchBatch, EventsDropped> {
         let ring = self.watches.ring();
         if self.after < ring.before {
-            return Err(Compacted {
+            return Err(EventsDropped {
                 oldest: ring.before,
             });
         }
         let from = ring
             .events
             .partition_point(|event| event.cursor <= self.after);
-        let mut said = Said {
+        let mut batch = WatchBatch {
             events: Vec::new(),
             // This node may be behind the one that gave the cursor.
             cursor: end_of(ring.applied).max(self.after),
@@ -183,27 +171,27 @@ impl Watch {
         };
         let mut bytes = 0;
         for event in ring.events.range(from..) {
-            if let Some(last) = said.events.last()
-                && (said.events.len() == BATCH_MAX || bytes >= BATCH_BYTES_MAX)
+            if let Some(last) = batch.events.last()
+                && (batch.events.len() == BATCH_MAX || bytes >= BATCH_BYTES_MAX)
             {
-                said.cursor = last.cursor;
-                said.more = true;
+                batch.cursor = last.cursor;
+                batch.more = true;
                 break;
             }
-            if self.of.has(event) {
+            if self.filter.matches(event) {
                 bytes += name_bytes(event);
-                said.events.push(Arc::clone(event));
+                batch.events.push(Arc::clone(event));
             }
         }
         drop(ring);
-        self.after = said.cursor;
-        Ok(said)
+        self.after = batch.cursor;
+        Ok(batch)
     }
 
-    /// Returns once something has happened that [`Watch::say`] has not spoken of.
-    pub(crate) async fn more(&mut self) {
+    /// Waits until the ring has an event after this reader's cursor.
+    pub(crate) async fn changed(&mut self) {
         let after = self.after;
-        // The sender lives as long as the watches do.
+        // This cannot fail: `self.watches` keeps the sender alive.
         let more = self.latest.wait_for(|latest| *latest > after);
         drop(more.await);
     }
@@ -215,13 +203,12 @@ fn name_bytes(event: &GrantEvent) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use epoch_core::Epoch;
-    use epoch_machine::GrantEventKind;
+pub(crate) mod tests {
+    use futures::FutureExt as _;
 
     use super::*;
 
-    fn event(scope: &str, index: u64, offset: u32) -> GrantEvent {
+    pub(crate) fn event(scope: &str, index: u64, offset: u32) -> GrantEvent {
         GrantEvent {
             cursor: Cursor { index, offset },
             time_ms: 1,
@@ -235,97 +222,63 @@ mod tests {
         }
     }
 
-    fn all() -> Of {
-        Of::Prefix(String::new())
-    }
+    const ALL: WatchFilter = WatchFilter::Prefix(String::new());
 
-    fn said(watch: &mut Watch) -> Vec<(u64, u32)> {
-        let said = watch.say().unwrap();
-        let cursors = said.events.iter().map(|event| event.cursor);
-        cursors.map(|at| (at.index, at.offset)).collect()
+    fn read(reader: &mut WatchReader) -> Vec<(u64, u32)> {
+        let cursor = |event: &Arc<GrantEvent>| (event.cursor.index, event.cursor.offset);
+        reader.read().unwrap().events.iter().map(cursor).collect()
     }
 
     #[test]
-    fn each_event_is_said_once_and_in_order() {
+    fn a_reader_is_woken_and_gets_each_matching_event_after_its_cursor_once() {
         let watches = Watches::default();
         watches.skip_to(3);
-        let mut watch = watches.watch(all(), None);
-        assert_eq!(said(&mut watch), []);
-        watches.publish(4, vec![event("a", 4, 1), event("b", 4, 2)]);
+        let mut reader = watches.watch(ALL, None);
+        assert!(reader.changed().now_or_never().is_none());
+        watches.publish(4, vec![event("a", 4, 1), event("a/b", 4, 2)]);
         watches.publish(5, vec![]);
-        watches.publish(6, vec![event("a", 6, 1)]);
-        assert_eq!(said(&mut watch), [(4, 1), (4, 2), (6, 1)]);
-        assert_eq!(said(&mut watch), []);
+        watches.publish(6, vec![event("b", 6, 1)]);
+        assert!(reader.changed().now_or_never().is_some());
+        assert_eq!(read(&mut reader), [(4, 1), (4, 2), (6, 1)]);
+        assert_eq!(read(&mut reader), []);
+        let after = |filter, index, offset| {
+            read(&mut watches.watch(filter, Some(Cursor { index, offset })))
+        };
+        assert_eq!(after(ALL, 4, 1), [(4, 2), (6, 1)]);
+        assert_eq!(after(ALL, 4, u32::MAX), [(6, 1)]);
+        assert_eq!(after(ALL, 6, 1), []);
+        let scope = WatchFilter::Scope(Scope::parse("a").unwrap());
+        assert_eq!(after(scope, 4, 0), [(4, 1)]);
+        let prefix = WatchFilter::Prefix("a".to_owned());
+        assert_eq!(after(prefix, 4, 0), [(4, 1), (4, 2)]);
     }
 
     #[test]
-    fn a_watch_goes_on_after_a_cursor_also_within_an_entry() {
+    fn a_cursor_from_a_node_that_is_further_is_ahead_until_the_log_reaches_it() {
         let watches = Watches::default();
-        watches.publish(4, vec![event("a", 4, 1), event("a", 4, 2)]);
-        watches.publish(5, vec![event("a", 5, 1)]);
-        let after = |index, offset| watches.watch(all(), Some(Cursor { index, offset }));
-        assert_eq!(said(&mut after(4, 1)), [(4, 2), (5, 1)]);
-        assert_eq!(said(&mut after(4, u32::MAX)), [(5, 1)]);
-        assert_eq!(said(&mut after(5, 1)), []);
-        // Given by a node that is further.
-        let mut ahead = after(7, 1);
-        assert_eq!(said(&mut ahead), []);
+        assert!(!watches.watch(ALL, None).read().unwrap().ahead);
+        let mut reader = watches.watch(ALL, Some(event("a", 7, 1).cursor));
+        assert!(reader.read().unwrap().ahead);
         watches.publish(7, vec![event("a", 7, 1), event("a", 7, 2)]);
-        assert_eq!(said(&mut ahead), [(7, 2)]);
+        assert_eq!(read(&mut reader), [(7, 2)]);
+        assert!(!reader.read().unwrap().ahead);
     }
 
     #[test]
-    fn a_watch_is_of_one_scope_or_of_a_prefix() {
+    fn a_reader_whose_events_were_dropped_gets_an_error() {
         let watches = Watches::default();
-        let names = ["a", "a/b", "b"];
-        let events = (1..)
-            .zip(names)
-            .map(|(offset, name)| event(name, 4, offset));
-        watches.publish(4, events.collect());
-        let first = Some(Cursor::default());
-        let scope = Of::Scope(Scope::parse("a").unwrap());
-        assert_eq!(said(&mut watches.watch(scope, first)), [(4, 1)]);
-        let prefix = Of::Prefix("a".to_owned());
-        assert_eq!(said(&mut watches.watch(prefix, first)), [(4, 1), (4, 2)]);
-    }
-
-    #[test]
-    fn a_place_that_is_gone_is_said_to_be() {
-        let watches = Watches::default();
-        let mut slow = watches.watch(all(), None);
+        let mut slow = watches.watch(ALL, None);
         for index in 1..=9 {
             watches.publish(index, vec![event("a", index, 1)]);
         }
-        let first = Cursor {
-            index: 1,
-            offset: 1,
-        };
-        assert_eq!(slow.say(), Err(Compacted { oldest: first }));
-        let mut watch = watches.watch(all(), Some(first));
-        assert_eq!(said(&mut watch).len(), EVENTS_MAX);
+        let oldest = event("a", 1, 1).cursor;
+        assert_eq!(slow.read(), Err(EventsDropped { oldest }));
+        assert_eq!(
+            read(&mut watches.watch(ALL, Some(oldest))).len(),
+            EVENTS_MAX
+        );
         watches.skip_to(20);
-        assert!(watches.watch(all(), Some(first)).say().is_err());
-        assert_eq!(said(&mut watches.watch(all(), Some(end_of(20)))), []);
-    }
-
-    #[test]
-    fn a_watch_that_is_ahead_of_the_log_is_told_apart() {
-        let watches = Watches::default();
-        watches.skip_to(3);
-        assert!(!watches.watch(all(), None).say().unwrap().ahead);
-        let mut ahead = watches.watch(all(), Some(end_of(4)));
-        assert!(ahead.say().unwrap().ahead);
-        watches.publish(4, vec![]);
-        assert!(!ahead.say().unwrap().ahead);
-    }
-
-    #[tokio::test]
-    async fn a_watch_is_woken_by_what_comes() {
-        let watches = Watches::default();
-        let mut watch = watches.watch(all(), None);
-        watch.say().unwrap();
-        watches.publish(1, vec![event("a", 1, 1)]);
-        watch.more().await;
-        assert_eq!(said(&mut watch), [(1, 1)]);
+        assert!(watches.watch(ALL, Some(oldest)).read().is_err());
+        assert_eq!(read(&mut watches.watch(ALL, Some(end_of(20)))), []);
     }
 }

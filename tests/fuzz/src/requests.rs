@@ -7,7 +7,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, header};
 use bytes::{BufMut as _, BytesMut};
-use epochd::init::{InitOptions, Ports, on_one_host, write_seeds};
+use epochd::offline::init::{FirstPorts, InitOptions, on_one_host, write_seeds};
 use epochd::server::Server;
 use epochd::settings::{Settings, Storage, Timing};
 use futures::{FutureExt as _, StreamExt as _};
@@ -27,7 +27,7 @@ impl Alone {
     fn start() -> anyhow::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let folder = tempfile::tempdir()?;
-        let nodes = on_one_host("127.0.0.1", 3, Ports::default())?;
+        let nodes = on_one_host("127.0.0.1", 3, FirstPorts::default())?;
         let mut folders = write_seeds(folder.path(), &nodes, &InitOptions::default())?;
         let free = Some("127.0.0.1:0".to_owned());
         let settings = Settings {

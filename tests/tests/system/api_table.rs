@@ -179,10 +179,8 @@ async fn every_call_takes_every_field_over_json() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_and_method_is_in_the_table() -> Result<()> {
-    const SOURCE: &str = include_str!("../../../crates/epochd/src/api/http.rs");
-    let (_, routes) = SOURCE.split_once("Router::new()").context("no routes")?;
-    let (routes, _) = routes.split_once("fallback").context("no end of them")?;
-    let routes = routes.split('"').skip(1).step_by(2);
+    const SOURCE: &str = include_str!("../../../crates/epochd/src/api/rpcs.rs");
+    let routes = SOURCE.split('"').skip(1).step_by(2);
     let routes: BTreeSet<_> = routes.filter(|text| text.starts_with('/')).collect();
     let rows = rows()?;
     let in_table: BTreeSet<_> = rows.iter().map(|row| row.path.as_str()).collect();

@@ -1,4 +1,4 @@
-//! The body of a JSON request: read within bounds of size and time, and parsed.
+//! Reading a JSON request's body within limits of size and time, and parsing it.
 
 use std::time::Duration;
 
@@ -9,22 +9,21 @@ use epoch_core::{Reason, without_bom};
 use futures::StreamExt as _;
 use serde::de::DeserializeOwned;
 
-use super::Result;
-use super::failure::Failure;
+use super::{ApiError, Result};
 
-/// Largest JSON request: every field at its longest, escaped, fits.
+/// The largest JSON request: every field fits at its longest, escaped.
 const BODY_BYTES_MAX: usize = 64 << 10;
-/// How much of a larger body is still read: a caller that is cut off while it sends may never see
-/// the answer.
+/// How much of an oversized body is still read: a caller that is cut off while it sends may never
+/// see the refusal.
 const DRAINED_BYTES_MAX: usize = 4 << 20;
 /// How long a body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The whole body, or why there is none.
+/// The whole body, or why it could not be read.
 #[derive(Debug)]
-pub(super) struct Body(Result<Bytes>);
+pub(super) struct JsonBody(Result<Bytes>);
 
-impl Body {
+impl JsonBody {
     pub(super) fn is_empty(&self) -> bool {
         self.0.as_ref().is_ok_and(Bytes::is_empty)
     }
@@ -32,32 +31,34 @@ impl Body {
     pub(super) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
         let body = without_bom(self.0.as_ref().map_err(Clone::clone)?);
         match body.trim_ascii_start() {
-            [b'{', ..] => serde_json::from_slice(body).map_err(|error| blame::<T>(body, &error)),
+            [b'{', ..] => {
+                serde_json::from_slice(body).map_err(|error| field_error::<T>(body, &error))
+            }
             [0x1f, 0x8b, ..] => Err(invalid("it is compressed with gzip: send it uncompressed")),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(invalid("it is UTF-16: send UTF-8")),
-            // A list in the order of the fields would be read as one, whatever its author meant by it.
+            // serde would accept an array as the fields in order, whatever the caller meant by it.
             _ => Err(invalid("it is not a JSON object")),
         }
     }
 }
 
 /// Names the field at fault. That takes a second pass, which good requests do not pay for.
-fn blame<T: DeserializeOwned>(body: &[u8], error: &serde_json::Error) -> Failure {
+fn field_error<T: DeserializeOwned>(body: &[u8], error: &serde_json::Error) -> ApiError {
     let again =
         serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(body));
     match again {
         Err(at) if error.is_data() && at.path().iter().len() > 0 => {
-            Failure::field(&at.path().to_string(), error)
+            ApiError::field(&at.path().to_string(), error)
         }
         Ok(_) | Err(_) => invalid(error),
     }
 }
 
-fn invalid(why: impl std::fmt::Display) -> Failure {
-    Failure::new(Reason::InvalidArgument, format_args!("the body: {why}"))
+fn invalid(why: impl std::fmt::Display) -> ApiError {
+    ApiError::invalid(format_args!("the body: {why}"))
 }
 
-impl<S: Sync> FromRequest<S> for Body {
+impl<S: Sync> FromRequest<S> for JsonBody {
     type Rejection = std::convert::Infallible;
 
     async fn from_request(
@@ -65,10 +66,10 @@ impl<S: Sync> FromRequest<S> for Body {
         _state: &S,
     ) -> std::result::Result<Self, Self::Rejection> {
         let reading = tokio::time::timeout(BODY_TIMEOUT, read(request));
-        Ok(Self(reading.await.unwrap_or_else(|_elapsed| {
-            let message = format!("the body has not arrived within {BODY_TIMEOUT:?}");
-            Err(Failure::new(Reason::InvalidArgument, message))
-        })))
+        let late = |_elapsed| {
+            ApiError::invalid(format!("the body has not arrived within {BODY_TIMEOUT:?}"))
+        };
+        Ok(Self(reading.await.map_err(late).flatten()))
     }
 }
 
@@ -78,9 +79,8 @@ async fn read(request: Request) -> Result<Bytes> {
     let mut body = Vec::new();
     let mut length = 0_usize;
     while let Some(part) = parts.next().await {
-        let part = part.map_err(|_broken_off| {
-            Failure::new(Reason::InvalidArgument, "the body did not arrive whole")
-        })?;
+        let part =
+            part.map_err(|_broken_off| ApiError::invalid("the body did not arrive whole"))?;
         length = length.saturating_add(part.len());
         if length <= BODY_BYTES_MAX {
             body.extend_from_slice(&part);
@@ -90,9 +90,9 @@ async fn read(request: Request) -> Result<Bytes> {
     }
     if length > BODY_BYTES_MAX {
         let message = format!("the body is over {BODY_BYTES_MAX} bytes");
-        return Err(Failure::new(Reason::TooLarge, message));
+        return Err(ApiError::new(Reason::TooLarge, message));
     }
-    // Some clients put a character set there, and send plain JSON.
+    // Some clients put a character set into that header, and send plain JSON.
     let is_plain = body.is_empty() || without_bom(&body).trim_ascii_start().starts_with(b"{");
     match encoding.filter(|_| !is_plain) {
         Some(encoding) => Err(invalid(format_args!(

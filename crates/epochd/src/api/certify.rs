@@ -1,5 +1,5 @@
-//! Certificates, signed after the grant is applied: by the node that leads, by a peer in its place
-//! while its own key is too young, or by several.
+//! Signing certificates, after the grant is applied. The leader signs. Peers sign if the leader's
+//! key is too new, or if the caller wants several signatures.
 
 use std::time::Duration;
 
@@ -13,19 +13,34 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use uuid::Uuid;
 
-use super::failure::Failure;
+use super::{Api, ApiError, Result};
 use crate::node::{Node, verified};
 
 /// How long peers have to sign.
 const SIGN_WITHIN: Duration = Duration::from_secs(3);
 
-/// The certificate of a current grant, signed by so many nodes.
+impl Api {
+    /// Parses the number of nodes that are to sign a certificate; 0 means 1.
+    pub(super) fn signer_count(&self, wanted: u32) -> Result<usize> {
+        let state = self.node.state.read();
+        let nodes = state
+            .bundle()
+            .map_or(1, |current| current.bundle().nodes().len());
+        let count = usize::try_from(wanted.max(1)).ok();
+        count.filter(|count| *count <= nodes).ok_or_else(|| {
+            let why = format!("it is {wanted}; {nodes} nodes have signing keys");
+            ApiError::field("signatures", why)
+        })
+    }
+}
+
+/// The certificate of a current grant, signed by `signatures` nodes.
 pub(super) async fn grant(
     node: &Node,
     grant: &Grant,
     audience: &[String],
     signatures: usize,
-) -> Result<String, Failure> {
+) -> Result<String> {
     let holder = epoch_core::Grant {
         holder: grant.holder.clone(),
         hash: GrantHash::of(&grant.session, grant.request_id),
@@ -50,35 +65,32 @@ pub(super) async fn grant(
     sign(node, &claims, signatures).await
 }
 
-/// The certificate of an epoch that nobody holds: good for barriers only.
+/// The certificate of an epoch without a holder. It can only raise a fence.
 pub(super) async fn holderless(
     node: &Node,
     scope: &Scope,
     epoch: epoch_core::Epoch,
     position: Position,
     signatures: usize,
-) -> Result<String, Failure> {
+) -> Result<String> {
     let fence = Fence {
         incarnation: node.seed.incarnation,
         epoch,
         position,
         grant: None,
     };
-    let claims = claims(node, scope, fence)?;
-    sign(node, &claims, signatures).await
+    sign(node, &claims(node, scope, fence)?, signatures).await
 }
 
-fn internal(error: epoch_core::ClaimsError) -> Failure {
-    Failure::new(Reason::Internal, error)
+fn internal(error: impl std::fmt::Display) -> ApiError {
+    ApiError::new(Reason::Internal, error)
 }
 
-/// A certificate says when it was issued, so it takes a node that knows: by a clock that is off, it
-/// would count too early or too long.
-fn claims(node: &Node, scope: &Scope, fence: Fence) -> Result<Claims, Failure> {
+/// Requires a known time: with a wrong clock, the certificate would be valid too early or too long.
+fn claims(node: &Node, scope: &Scope, fence: Fence) -> Result<Claims> {
     let known_ms = node.known_ms().ok_or_else(|| {
-        let why =
-            "this node does not know the time, so it signs no certificate; what was granted stays";
-        Failure::new(Reason::ClockUntrusted, why)
+        let why = "this node does not know the time, so it cannot sign; the grant itself is made";
+        ApiError::new(Reason::ClockUntrusted, why)
     })?;
     let issued_at_s = known_ms / 1_000;
     let validity = Validity {
@@ -89,8 +101,9 @@ fn claims(node: &Node, scope: &Scope, fence: Fence) -> Result<Claims, Failure> {
     Claims::new(node.seed.cluster_id, scope.clone(), fence, validity).map_err(internal)
 }
 
-/// Signed by this node if it has a key that signs, and by as many others as it takes.
-async fn sign(node: &Node, claims: &Claims, wanted: usize) -> Result<String, Failure> {
+/// Signs with this node's key, if that may sign, and with peers' keys until there are `wanted`
+/// signatures.
+async fn sign(node: &Node, claims: &Claims, wanted: usize) -> Result<String> {
     node.metrics.certificates.increment(1);
     let signer = node.keys.signer(&node.state.read());
     if wanted == 1
@@ -99,67 +112,49 @@ async fn sign(node: &Node, claims: &Claims, wanted: usize) -> Result<String, Fai
         return signer.sign(claims).map_err(internal);
     }
     let payload = claims.to_json();
-    let mut parts: Vec<(KeyId, Signature)> = Vec::with_capacity(wanted);
-    if let Some(signer) = &signer {
-        parts.push((
-            signer.id(),
-            signer.signature(TextKind::Certificate, &payload),
-        ));
-    }
+    let own = signer.map(|key| (key.id(), key.signature(TextKind::Certificate, &payload)));
+    let mut parts = Vec::from_iter(own);
     let members = node.consensus.view_now().members.into_iter();
-    let mut asked: FuturesUnordered<_> = members
+    let mut cosigning: FuturesUnordered<_> = members
         .filter(|(peer, _)| *peer != node.id)
-        .map(|(peer, member)| {
-            let payload = &payload;
-            async move {
-                let asking = ask(node, peer, &member.addresses.peer, payload);
-                tokio::time::timeout(SIGN_WITHIN, asking)
-                    .await
-                    .ok()
-                    .flatten()
-            }
-        })
+        .map(|(peer, member)| cosign(node, peer, member.addresses.peer, &payload))
         .collect();
     while parts.len() < wanted
-        && let Some(part) = asked.next().await
+        && let Some(part) = cosigning.next().await
     {
         parts.extend(part);
     }
     if parts.len() < wanted {
-        return Err(Failure::new(
-            Reason::NoQuorum,
-            format_args!(
-                "{} of {wanted} nodes signed the certificate; the grant itself is made",
-                parts.len()
-            ),
-        ));
+        let signed = parts.len();
+        let why =
+            format!("{signed} of {wanted} nodes signed the certificate; the grant itself is made");
+        return Err(ApiError::new(Reason::NoQuorum, why));
     }
-    compose(TextKind::Certificate, &payload, &parts)
-        .map_err(|error| Failure::new(Reason::Internal, error))
+    compose(TextKind::Certificate, &payload, &parts).map_err(internal)
 }
 
-/// A peer's signature of the payload, if it is one.
-async fn ask(
+/// Asks a peer to sign the payload. Returns its signature if that verifies.
+async fn cosign(
     node: &Node,
     peer: NodeId,
-    address: &str,
+    address: String,
     payload: &str,
 ) -> Option<(KeyId, Signature)> {
     let request = CertifyByPeerRequest {
         envelope: Some(node.consensus.envelope(peer)),
         payload: payload.to_owned(),
     };
-    match node.voucher(peer, address).ok()?.certify(request).await {
-        Ok(vouched) => verified(
-            node,
-            peer,
-            TextKind::Certificate,
-            payload,
-            vouched.get_ref(),
-        ),
-        Err(status) => {
-            tracing::debug!(peer, "no signature: {}", status.message());
-            None
-        }
-    }
+    let mut client = node.voucher(peer, &address).ok()?;
+    let reply = tokio::time::timeout(SIGN_WITHIN, client.certify(request))
+        .await
+        .ok()?;
+    let reply =
+        reply.inspect_err(|status| tracing::debug!(peer, "no signature: {}", status.message()));
+    verified(
+        node,
+        peer,
+        TextKind::Certificate,
+        payload,
+        reply.ok()?.get_ref(),
+    )
 }

@@ -1,5 +1,5 @@
-//! How a caller shows who it is: by a bearer token or a client certificate. A follower passes on what
-//! it was shown, the token as its hash, to the leader, which alone decides what it is worth.
+//! A caller's credential: a bearer token or a client certificate. A follower forwards it, with the
+//! token hashed, and the leader checks it.
 
 use std::sync::Arc;
 
@@ -7,33 +7,32 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_machine::TokenHash;
-use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
+use tonic::metadata::AsciiMetadataValue;
 
-use crate::token::hash_of_token;
+use crate::token::{decode_hash, encode_hash, hash_of_token};
 
-/// Longest bearer token that is looked at, in bytes.
 const TOKEN_BYTES_MAX: usize = 512;
 /// Between nodes: the hash of the token, as base64url.
 const TOKEN_HASH: &str = "epochd-token-hash";
 /// Between nodes: the URI of the client certificate, as base64url.
 const URI: &str = "epochd-uri";
 
-/// What a caller has shown, not yet judged.
+/// A credential that has not been checked yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum Credential {
+pub(super) enum Credential {
     #[default]
     None,
     /// The SHA-256 of a bearer token.
     Token(TokenHash),
-    /// The URI that a client certificate was made out to.
+    /// The URI in a verified client certificate.
     Uri(Arc<str>),
-    /// What cannot be one.
+    /// Carries the reason.
     Malformed(&'static str),
 }
 
 impl Credential {
-    /// Of a client's call. A token counts before a certificate: it was chosen for the call.
-    pub(crate) fn of_client(headers: &HeaderMap, uris: &[String]) -> Self {
+    /// A token overrides the connection's certificate, because the caller chose it for this call.
+    pub(super) fn of_client(headers: &HeaderMap, uris: &[String]) -> Self {
         let mut given = headers.get_all(header::AUTHORIZATION).iter();
         match (given.next(), given.next()) {
             (None, _) => match uris {
@@ -60,38 +59,32 @@ impl Credential {
         }
     }
 
-    /// Of a call that another node passes on.
-    pub(crate) fn of_peer(headers: &HeaderMap) -> Self {
-        let given = |name: &str| {
-            let value = headers.get(name)?;
-            Some(URL_SAFE_NO_PAD.decode(value.as_bytes()).unwrap_or_default())
+    /// The credential of a request that a follower forwarded.
+    pub(super) fn of_peer(headers: &HeaderMap) -> Self {
+        let parsed = match (headers.get(TOKEN_HASH), headers.get(URI)) {
+            (None, None) => Some(Self::None),
+            (Some(hash), _) => decode_hash(hash).map(Self::Token),
+            (None, Some(uri)) => {
+                let uri = URL_SAFE_NO_PAD.decode(uri).unwrap_or_default();
+                String::from_utf8(uri).ok().map(|uri| Self::Uri(uri.into()))
+            }
         };
-        const FORM: &str = "the node that passed the call on garbled who asks";
-        match (given(TOKEN_HASH), given(URI)) {
-            (None, None) => Self::None,
-            (Some(hash), _) => match hash.try_into() {
-                Ok(hash) => Self::Token(TokenHash(hash)),
-                Err(_length) => Self::Malformed(FORM),
-            },
-            (None, Some(uri)) => match String::from_utf8(uri) {
-                Ok(uri) => Self::Uri(uri.into()),
-                Err(_not_text) => Self::Malformed(FORM),
-            },
-        }
+        parsed.unwrap_or(Self::Malformed("the forwarded credential is malformed"))
     }
 
-    /// Says it to the leader.
-    pub(super) fn pass_on<T>(&self, request: &mut tonic::Request<T>) {
+    /// A request to the leader that carries this credential.
+    pub(super) fn forwarded_with<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
         let (name, value) = match self {
-            Self::None | Self::Malformed(_) => return,
-            Self::Token(hash) => (TOKEN_HASH, URL_SAFE_NO_PAD.encode(hash.0)),
+            Self::None | Self::Malformed(_) => return request,
+            Self::Token(hash) => (TOKEN_HASH, encode_hash(hash)),
             Self::Uri(uri) => (URI, URL_SAFE_NO_PAD.encode(uri.as_bytes())),
         };
-        // Base64url is always a header's value.
+        // Base64url is always a valid header value.
         if let Ok(value) = AsciiMetadataValue::try_from(value) {
-            let name = AsciiMetadataKey::from_static(name);
             request.metadata_mut().insert(name, value);
         }
+        request
     }
 }
 
@@ -99,18 +92,15 @@ impl Credential {
 mod tests {
     use super::*;
 
-    fn headers(values: &[&str]) -> HeaderMap {
-        let values = values.iter().map(|value| {
-            let value = HeaderValue::from_str(value).unwrap();
-            (header::AUTHORIZATION, value)
-        });
-        values.collect()
-    }
-
     #[test]
-    fn a_token_counts_before_a_certificate_and_what_is_unclear_counts_for_nothing() {
-        let uris = |uris: &[&str]| uris.iter().map(|uri| (*uri).to_owned()).collect::<Vec<_>>();
-        let of = |values: &[&str], of: &[&str]| Credential::of_client(&headers(values), &uris(of));
+    fn a_token_overrides_a_certificate_and_ambiguous_credentials_are_malformed() {
+        let of = |values: &[&str], uris: &[&str]| {
+            let values = values
+                .iter()
+                .map(|value| (header::AUTHORIZATION, value.parse().unwrap()));
+            let uris: Vec<_> = uris.iter().map(|uri| (*uri).to_owned()).collect();
+            Credential::of_client(&values.collect(), &uris)
+        };
         let token = Credential::Token(hash_of_token("secret"));
         assert_eq!(of(&[], &[]), Credential::None);
         assert_eq!(of(&["Bearer secret"], &["u:a"]), token);
@@ -131,22 +121,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_passed_on_arrives() {
+    fn a_forwarded_credential_arrives_unchanged() {
         for credential in [
             Credential::None,
             Credential::Token(hash_of_token("secret")),
             Credential::Uri("epochd-user:ops\u{e9}".into()),
         ] {
-            let mut request = tonic::Request::new(());
-            credential.pass_on(&mut request);
-            let headers = request.metadata().clone().into_headers();
+            let headers = credential.forwarded_with(()).into_parts().0.into_headers();
             assert_eq!(Credential::of_peer(&headers), credential);
         }
-        let garbled = [("epochd-token-hash", "AA")].map(|(name, value)| {
-            let name = axum::http::HeaderName::from_static(name);
-            (name, HeaderValue::from_static(value))
-        });
-        let found = Credential::of_peer(&garbled.into_iter().collect());
+        let garbled = (TOKEN_HASH.parse().unwrap(), HeaderValue::from_static("AA"));
+        let found = Credential::of_peer(&HeaderMap::from_iter([garbled]));
         assert!(matches!(found, Credential::Malformed(_)));
     }
 }

@@ -1,7 +1,8 @@
-//! The answer to a call whose `grpc-timeout` has passed: `DEADLINE_EXCEEDED`, as gRPC specifies.
+//! Replying `DEADLINE_EXCEEDED`, as gRPC specifies, when a call's `grpc-timeout` passes.
 //!
-//! tonic's server answers `CANCELLED`, from a layer around all of ours. Its timer starts after the one
-//! here, and it polls the call before it looks at that timer. So its wake-up is enough to answer first.
+//! tonic's server would reply `CANCELLED`, from a layer outside all of ours. Its timer starts after
+//! the deadline here is set, and it polls the call before it checks that timer. So its wake-up lets
+//! this layer reply first, without a timer of its own.
 
 use std::pin::pin;
 use std::task::{Context, Poll};
@@ -19,9 +20,9 @@ use super::http::is_grpc;
 
 /// Wraps all routes of a listener.
 #[derive(Debug, Clone)]
-pub(crate) struct Deadline<S>(pub(crate) S);
+pub(crate) struct GrpcDeadline<S>(pub(crate) S);
 
-impl<S> Service<Request<Body>> for Deadline<S>
+impl<S> Service<Request<Body>> for GrpcDeadline<S>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
     S::Future: Send + 'static,
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_unit_of_the_header_is_read_and_nothing_else() {
+    fn the_header_is_parsed_in_each_unit_and_refused_if_malformed() {
         for header in ["1H", "60M", "3600S", "3600000m"] {
             assert_eq!(timeout(header), Some(Duration::from_hours(1)), "{header}");
         }

@@ -1,217 +1,21 @@
-//! Grants: acquiring, waiting, and every way in which they end.
+//! Existing grants: releasing, transferring, revoking, certifying and reading them.
 
-use epoch_core::{Reason, RequestId, Scope, SessionId};
-use epoch_machine::{Command, Grant, Outcome, Refusal, Requested, SessionKey, Terms, Wait};
+use epoch_core::Reason;
+use epoch_machine::{Command, Outcome, ScopeState};
 use epoch_proto::v1;
 
-use super::access::{self, About};
-use super::failure::Failure;
-use super::{Api, Result, Server, certify, forward, not_leading, parse, position, unexpected};
-use crate::node::Attached;
-use crate::raft::Line;
+use super::access::AccessTarget;
+use super::parse::InField as _;
+use super::{Api, Result, certify, page, parse, position, rpcs, unexpected};
+use crate::watch;
 
 impl Api {
-    pub(super) async fn acquire(&self, request: v1::AcquireRequest) -> Result<v1::Grant> {
-        let scope = parse::scope(&request.scope)?;
-        let session = parse::session_id(&request.session_id)?;
-        let request_id = parse::request_id(request.request_id)?;
-        let wait = parse::wait(request.wait.as_ref())?;
-        let terms = parse::terms(request.lock_delay.as_ref(), &request.metadata)?;
-        parse::audience(&request.audience)?;
-        let signatures = self.signatures(request.signatures)?;
-        let line = match wait.is_zero() {
-            true => Line::Calls,
-            false => Line::Waits,
-        };
-        if let Server::Leader(leader) = self.server_by(line)? {
-            return forward::acquire(leader, request, wait).await;
-        }
-        self.admit_in(access::ACQUIRE, About::Scope(&scope), &session)?;
-        self.node.somebody_signs()?;
-        if let Some(seen) = &request.seen {
-            self.look_for_rollback(&scope, seen).await?;
-        }
-        let acquire = Command::Acquire {
-            scope: scope.clone(),
-            session,
-            request_id,
-            terms: terms.clone(),
-            wait,
-            reissue: request.reissue,
-        };
-        let grant = loop {
-            match self.propose(acquire.clone()).await? {
-                Outcome::Granted { grant, .. } => {
-                    if self.claimed(&grant) {
-                        break grant;
-                    }
-                    // It waited for a caller, and is being given back. To ask again is to hear
-                    // what comes of that.
-                }
-                Outcome::Waiting => {
-                    let wait = self.wait(&scope, &session, request_id, &terms, wait);
-                    break wait.await?;
-                }
-                other => return Err(unexpected(&other)),
-            }
-        };
-        self.granted(&grant, &request.audience, signatures).await
-    }
-
-    /// Stands behind a wait until it is over. A call that is cut off here leaves the place in the
-    /// queue to the one that comes for it next.
-    async fn wait(
-        &self,
-        scope: &Scope,
-        session: &SessionId,
-        request_id: RequestId,
-        terms: &Terms,
-        wait: Wait,
-    ) -> Result<Grant> {
-        let leadership = self.node.serving();
-        let id = (SessionKey::from(session), request_id);
-        let attached = Attached::new(&self.node, id, wait);
-        loop {
-            let mut woken = std::pin::pin!(attached.woken());
-            woken.as_mut().enable();
-            if leadership.is_none() || self.node.serving() != leadership {
-                return Err(not_leading());
-            }
-            let requested = self
-                .node
-                .state
-                .read()
-                .request(scope, session, request_id, terms);
-            match requested {
-                Ok(Requested::Granted(grant)) => {
-                    attached.heard();
-                    return Ok(*grant);
-                }
-                Ok(Requested::Waiting) => woken.await,
-                // A wait that has ended leaves its request id spent.
-                Ok(Requested::New) => {
-                    attached.heard();
-                    return Err(Refusal::WaitExpired.into());
-                }
-                Err(refusal) => {
-                    attached.heard();
-                    return Err(refusal.into());
-                }
-            }
-        }
-    }
-
-    /// Its session knows of this grant: it is not given back for want of a caller. False when it is
-    /// too late for that.
-    pub(super) fn claimed(&self, grant: &Grant) -> bool {
-        grant.request_id.is_none_or(|request_id| {
-            let id = (SessionKey::from(&grant.session), request_id);
-            self.node.queues().claimed(&id)
-        })
-    }
-
-    async fn granted(
-        &self,
-        grant: &Grant,
-        audience: &[String],
-        signatures: usize,
-    ) -> Result<v1::Grant> {
-        Ok(v1::Grant {
-            scope: grant.scope.to_string(),
-            epoch: grant.epoch.get(),
-            holder: grant.holder.to_string(),
-            session_id: grant.session.to_string(),
-            certificate: certify::grant(&self.node, grant, audience, signatures).await?,
-            incarnation: self.node.seed.incarnation.to_string(),
-            position: Some(position(grant.position)),
-        })
-    }
-
-    pub(super) async fn acquire_many(
-        &self,
-        request: v1::AcquireManyRequest,
-    ) -> Result<v1::AcquireManyResponse> {
-        let scopes = parse::scopes(&request.scopes)?;
-        let session = parse::session_id(&request.session_id)?;
-        let request_id = parse::request_id(request.request_id)?;
-        let terms = parse::terms(request.lock_delay.as_ref(), &request.metadata)?;
-        parse::audience(&request.audience)?;
-        let signatures = self.signatures(request.signatures)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::acquire_many(leader, request).await;
-        }
-        let all: Vec<_> = scopes.iter().collect();
-        self.admit_in(access::ACQUIRE_MANY, About::Scopes(&all), &session)?;
-        self.node.somebody_signs()?;
-        let acquire = Command::AcquireMany {
-            scopes,
-            session,
-            request_id,
-            terms,
-        };
-        let grants = loop {
-            match self.propose(acquire.clone()).await? {
-                Outcome::GrantedMany { grants, .. } => {
-                    // One may have waited for a caller, as with a single acquire.
-                    if grants.iter().all(|grant| self.claimed(grant)) {
-                        break grants;
-                    }
-                }
-                Outcome::RefusedMany { scope, refusal } => {
-                    let mut failure = Failure::from(refusal);
-                    failure.message = format!("{scope}: {}", failure.message);
-                    let scope = ("scope".to_owned(), scope.to_string());
-                    failure.details.push(scope);
-                    return Err(failure);
-                }
-                other => return Err(unexpected(&other)),
-            }
-        };
-        let certified = grants
-            .iter()
-            .map(|grant| self.granted(grant, &request.audience, signatures));
-        Ok(v1::AcquireManyResponse {
-            grants: futures::future::try_join_all(certified).await?,
-        })
-    }
-
-    pub(super) async fn cancel_wait(
-        &self,
-        request: v1::CancelWaitRequest,
-    ) -> Result<v1::CancelWaitResponse> {
-        let scope = parse::scope(&request.scope)?;
-        let session = parse::session_id(&request.session_id)?;
-        let request_id = parse::request_id(request.request_id)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::cancel_wait(leader, request).await;
-        }
-        self.admit_in(access::CANCEL_WAIT, About::Nothing, &session)?;
-        let cancel = Command::CancelWait {
-            scope,
-            session,
-            request_id,
-        };
-        match self.propose(cancel).await? {
-            Outcome::WaitCancelled { cancelled, granted } => {
-                let id = (SessionKey::from(&session), request_id);
-                self.node.queues().claimed(&id);
-                Ok(v1::CancelWaitResponse {
-                    cancelled,
-                    epoch: granted.map(u64::from),
-                })
-            }
-            other => Err(unexpected(&other)),
-        }
-    }
-
     pub(super) async fn release(&self, request: v1::ReleaseRequest) -> Result<v1::ReleaseResponse> {
         let scope = parse::scope(&request.scope)?;
         let session = parse::session_id(&request.session_id)?;
         let epoch = parse::epoch(request.epoch)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::release(leader, request).await;
-        }
-        self.admit_in(access::RELEASE, About::Nothing, &session)?;
+        forward_unless_leader!(self, request);
+        self.admit_in(&session, rpcs::RELEASE, AccessTarget::Nothing)?;
         let release = Command::Release {
             scope,
             session,
@@ -230,11 +34,9 @@ impl Api {
         let scope = parse::scope(&request.scope)?;
         let session = parse::session_id(&request.session_id)?;
         let epoch = parse::epoch(request.epoch)?;
-        let to = parse::session_hash(&request.to)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::transfer(leader, request).await;
-        }
-        self.admit_in(access::TRANSFER, About::Nothing, &session)?;
+        let to = request.to.parse().in_field("to")?;
+        forward_unless_leader!(self, request);
+        self.admit_in(&session, rpcs::TRANSFER, AccessTarget::Nothing)?;
         let transfer = Command::Transfer {
             scope,
             session,
@@ -253,22 +55,19 @@ impl Api {
     pub(super) async fn revoke(&self, request: v1::RevokeRequest) -> Result<v1::RevokeResponse> {
         let scope = parse::scope(&request.scope)?;
         let epoch = request.epoch.map(parse::epoch).transpose()?;
-        let signatures = self.signatures(request.signatures)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::revoke(leader, request).await;
+        let signatures = self.signer_count(request.signatures)?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::REVOKE, AccessTarget::Scope(&scope))?;
+        let mut revoked = self.propose(Command::Revoke { by, scope, epoch }).await;
+        // The usual message advises a worker, and would not help an operator.
+        if let Err(error) = &mut revoked
+            && error.reason == Reason::EpochSuperseded
+        {
+            error.message =
+                "the scope is not at this epoch any more; get the scope, and check whether \
+                             its current grant has to be revoked"
+                    .to_owned();
         }
-        let by = self.admit(access::REVOKE, About::Scope(&scope))?;
-        let revoked = self.propose(Command::Revoke { by, scope, epoch }).await;
-        // What it says to workers is no help to an operator.
-        let revoked = revoked.map_err(|failure| match failure.reason {
-            Reason::EpochSuperseded => Failure {
-                message: "the scope is not at this epoch any more; get the scope, and see whether \
-                          what it is at now has to be revoked"
-                    .to_owned(),
-                ..failure
-            },
-            _ => failure,
-        });
         match revoked? {
             Outcome::Revoked {
                 scope,
@@ -277,13 +76,11 @@ impl Api {
                 ended,
             } => {
                 tracing::info!(%scope, %epoch, ended, "revoked by an operator");
+                let signed = certify::holderless(&self.node, &scope, epoch, position, signatures);
                 Ok(v1::RevokeResponse {
                     scope: scope.to_string(),
                     epoch: epoch.get(),
-                    certificate: certify::holderless(
-                        &self.node, &scope, epoch, position, signatures,
-                    )
-                    .await?,
+                    certificate: signed.await?,
                 })
             }
             other => Err(unexpected(&other)),
@@ -295,20 +92,75 @@ impl Api {
         let session = parse::session_id(&request.session_id)?;
         let epoch = parse::epoch(request.epoch)?;
         parse::audience(&request.audience)?;
-        let signatures = self.signatures(request.signatures)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::certify(leader, request).await;
-        }
-        self.admit_in(access::CERTIFY, About::Scope(&scope), &session)?;
+        let signatures = self.signer_count(request.signatures)?;
+        forward_unless_leader!(self, request);
+        self.admit_in(&session, rpcs::CERTIFY, AccessTarget::Scope(&scope))?;
         self.node.reads.confirm().await?;
         let grant = self
             .node
             .state
             .read()
             .current_grant(&scope, &session, epoch)?;
-        self.claimed(&grant);
+        self.claim(&grant);
         Ok(v1::CertifyResponse {
             certificate: certify::grant(&self.node, &grant, &request.audience, signatures).await?,
         })
+    }
+
+    pub(super) async fn get(&self, request: v1::GetRequest) -> Result<v1::ScopeState> {
+        let scope = parse::scope(&request.scope)?;
+        let queue_limit = parse::rows("queue_limit", request.queue_limit)?;
+        forward_unless_leader!(self, request);
+        self.admit(rpcs::GET, AccessTarget::Scope(&scope))?;
+        self.node.reads.confirm().await?;
+        let state = self.node.state.read().scope(&scope, queue_limit);
+        Ok(scope_state(state))
+    }
+
+    pub(super) async fn list(&self, request: v1::ListRequest) -> Result<v1::ListResponse> {
+        let prefix = parse::prefix(&request.prefix)?;
+        let holder = parse::holder_filter(&request.holder)?;
+        let limit = parse::rows("limit", request.limit)?;
+        let after = page::decode(request.page.as_deref())?;
+        self.reserve_large_reply().await?;
+        forward_unless_leader!(self, request);
+        self.admit(rpcs::LIST, AccessTarget::Prefix(prefix))?;
+        self.node.reads.confirm().await?;
+        let _turn = self.node.scans.acquire().await;
+        // Take the cursor before the read: a watch from it may repeat an event, but never misses
+        // one.
+        let index = self.node.consensus.view_now().applied;
+        let state = self.node.state.read();
+        let found = state.list(prefix, holder.as_ref(), after.as_ref(), limit);
+        Ok(v1::ListResponse {
+            scopes: found.scopes.into_iter().map(scope_state).collect(),
+            next_page: found.next.as_ref().map(page::encode),
+            cursor: watch::end_of(index).to_string(),
+        })
+    }
+}
+
+fn scope_state(state: ScopeState) -> v1::ScopeState {
+    let grant = state.held;
+    v1::ScopeState {
+        scope: state.scope.to_string(),
+        held: grant.is_some(),
+        epoch: grant.as_ref().map(|grant| grant.epoch.get()),
+        holder: grant.as_ref().map(|grant| grant.holder.to_string()),
+        session: grant.as_ref().map(|grant| grant.session.to_string()),
+        position: grant.as_ref().map(|grant| position(grant.position)),
+        metadata: grant
+            .map(|grant| grant.metadata.as_str().to_owned())
+            .filter(|metadata| !metadata.is_empty()),
+        delayed: state.delayed,
+        waiting: u32::try_from(state.waiting).unwrap_or(u32::MAX),
+        queue: state
+            .queue
+            .into_iter()
+            .map(|wait| v1::QueuedWait {
+                holder: wait.holder.to_string(),
+                session: wait.session.to_string(),
+            })
+            .collect(),
     }
 }

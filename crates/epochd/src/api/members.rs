@@ -1,6 +1,6 @@
-//! Who is in the cluster: shown and changed by the leader.
+//! Listing, adding, promoting and removing members, on the leader.
 //!
-//! A change that would leave the cluster without a majority that is heard is refused.
+//! A change that would leave the cluster without a reachable majority is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,56 +10,44 @@ use epoch_core::{NodeId, Principal, Reason};
 use epoch_machine::{Command, NodeChange, NodeNeeded, Outcome, State};
 use epoch_proto::v1;
 
-use super::access::{self, About};
-use super::failure::Failure;
-use super::{Api, Result, Server, forward, unexpected};
+use super::access::AccessTarget;
+use super::{Api, ApiError, Result, rpcs, unexpected};
 use crate::addresses::{Addresses, check_wildcards};
 use crate::clock;
-use crate::join::JoinToken;
-use crate::raft::{ChangeError, Member};
+use crate::raft::Member;
+use crate::seed::JoinToken;
 
-/// Members at most: the nodes of a trust bundle.
+/// A trust bundle holds the keys of at most this many nodes.
 const MEMBERS_MAX: usize = epoch_core::BUNDLE_NODES_MAX;
-/// Entries by which a node that gets a vote may be behind: it has them before long.
-const BEHIND_MAX: u64 = 1_000;
-/// How long a new node's key may take into the trust bundle, for which the leader looks every 250 ms, and
-/// a new leader to learn how far the others' logs are.
-const SETTLED_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How many entries a node may lag and still count as caught up.
+const LAG_MAX: u64 = 1_000;
+/// How long to wait for a new node's key to enter the trust bundle (the leader checks every 250
+/// ms), or for a new leader to learn its followers' progress.
+const CONDITION_WITHIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Api {
     pub(super) async fn members(&self, request: v1::MembersRequest) -> Result<v1::MembersResponse> {
-        if let Server::Leader(leader) = self.server()? {
-            return forward::members(leader, request).await;
-        }
-        self.admit(access::MEMBERS, About::Nothing)?;
+        forward_unless_leader!(self, request);
+        self.admit(rpcs::MEMBERS, AccessTarget::Nothing)?;
         let consensus = &self.node.consensus;
-        let progress = consensus.progress().ok_or_else(super::not_leading)?;
+        let progress = consensus.progress().ok_or_else(ApiError::not_leader)?;
         let member = |(id, member): (NodeId, Member)| {
             let is_me = id == self.node.id;
-            let role = match (is_me, member.voter) {
-                (true, _) => "leader",
-                (false, true) => "voter",
-                (false, false) => "learner",
-            };
             let own = is_me.then_some(progress.last);
             v1::Member {
                 id,
                 client: member.addresses.client,
                 peer: member.addresses.peer,
                 admin: member.addresses.admin,
-                role: role.to_owned(),
+                role: role(is_me, member.voter),
                 state: consensus.state_of(id).to_owned(),
                 matched: own.or_else(|| progress.matched.get(&id).copied()),
             }
         };
+        let members = consensus.view_now().members;
         Ok(v1::MembersResponse {
-            members: consensus
-                .view_now()
-                .members
-                .into_iter()
-                .map(member)
-                .collect(),
+            members: members.into_iter().map(member).collect(),
             last: progress.last,
         })
     }
@@ -69,12 +57,10 @@ impl Api {
         request: v1::AddMemberRequest,
     ) -> Result<v1::AddMemberResponse> {
         let addresses = Addresses::parse(&request.client, &request.peer, &request.admin)
-            .map_err(|why| Failure::new(Reason::InvalidArgument, why))?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::add_member(leader, request).await;
-        }
-        let by = self.admit(access::ADD_MEMBER, About::Nothing)?;
-        self.alone(async move |api| api.add(by, addresses).await)
+            .map_err(ApiError::invalid)?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::ADD_MEMBER, AccessTarget::Nothing)?;
+        self.exclusively(async move |api| api.add(by, addresses).await)
             .await
     }
 
@@ -82,11 +68,9 @@ impl Api {
         &self,
         request: v1::PromoteMemberRequest,
     ) -> Result<v1::PromoteMemberResponse> {
-        if let Server::Leader(leader) = self.server()? {
-            return forward::promote_member(leader, request).await;
-        }
-        let by = self.admit(access::PROMOTE_MEMBER, About::Nothing)?;
-        self.alone(async move |api| api.promote(by, request).await)
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::PROMOTE_MEMBER, AccessTarget::Nothing)?;
+        self.exclusively(async move |api| api.promote(by, request).await)
             .await
     }
 
@@ -94,30 +78,28 @@ impl Api {
         &self,
         request: v1::RemoveMemberRequest,
     ) -> Result<v1::RemoveMemberResponse> {
-        if let Server::Leader(leader) = self.server()? {
-            return forward::remove_member(leader, request).await;
-        }
-        let by = self.admit(access::REMOVE_MEMBER, About::Nothing)?;
-        self.alone(async move |api| api.remove(by, request.node).await)
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::REMOVE_MEMBER, AccessTarget::Nothing)?;
+        self.exclusively(async move |api| api.remove(by, request.node).await)
             .await
     }
 
-    /// One change after another, each by what the one before has left, and to its end also when its caller
-    /// goes away.
-    async fn alone<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+    /// Runs one membership change at a time, each on the result of the previous one. The change
+    /// completes even if its caller disconnects.
+    async fn exclusively<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
         &self,
         change: impl FnOnce(Self) -> F,
     ) -> Result<T> {
         let changing = Arc::clone(&self.node);
         let change = change(self.clone());
         let changed = tokio::spawn(async move {
-            let _alone = changing.members.lock().await;
+            let _exclusive = changing.members.lock().await;
             changing.consensus.finish_change().await?;
             change.await
         });
         changed
             .await
-            .unwrap_or_else(|error| Err(Failure::new(Reason::Internal, error)))
+            .unwrap_or_else(|error| Err(ApiError::new(Reason::Internal, error)))
     }
 
     async fn add(
@@ -127,16 +109,15 @@ impl Api {
     ) -> Result<v1::AddMemberResponse> {
         let mut members = self.node.consensus.view_now().members;
         let all = members.values().map(|member| &member.addresses);
-        check_wildcards(all.chain([&addresses]))
-            .map_err(|why| Failure::new(Reason::InvalidArgument, why))?;
+        check_wildcards(all.chain([&addresses])).map_err(ApiError::invalid)?;
         let node = match added_before(&members, &addresses)? {
             Some(node) if self.node.consensus.contact().memory().is_lost(node) => {
-                return Err(has_lost_log(node));
+                return Err(lost_log(node));
             }
             Some(node) => node,
             None if members.len() >= MEMBERS_MAX => {
-                let why = format!("there are {MEMBERS_MAX} members, as many as there may be");
-                return Err(Failure::new(Reason::KeyLimit, why));
+                let why = format!("there are {MEMBERS_MAX} members, which is the limit");
+                return Err(ApiError::new(Reason::KeyLimit, why));
             }
             None => {
                 let node = self.change_node(by, NodeChange::Add).await?;
@@ -150,7 +131,9 @@ impl Api {
             voter: false,
         };
         members.insert(node, new);
-        let nodes = members.into_iter().map(|(id, its)| (id, its.addresses));
+        let nodes = members
+            .into_iter()
+            .map(|(id, member)| (id, member.addresses));
         let token = JoinToken {
             cluster_id: self.node.seed.cluster_id,
             incarnation: self.node.seed.incarnation,
@@ -170,12 +153,14 @@ impl Api {
     ) -> Result<v1::PromoteMemberResponse> {
         let v1::PromoteMemberRequest { node, replaces } = request;
         let members = self.node.consensus.view_now().members;
-        let known = members.get(&node).ok_or_else(|| no_member(node))?;
+        let unknown =
+            || ApiError::field("node", format!("there is no member {node}: add it first"));
+        let known = members.get(&node).ok_or_else(unknown)?;
         if replaces == Some(node) {
-            return Err(Failure::field("replaces", "it is the node itself"));
+            return Err(ApiError::field("replaces", "it is the node itself"));
         }
         if !known.voter {
-            self.check_ready(node)?;
+            self.check_promotable(node)?;
         }
         let mut voters = voters(&members);
         voters.insert(node);
@@ -184,17 +169,19 @@ impl Api {
         }
         self.check_majority(&voters).await?;
         if let Some(old) = replaces {
-            self.leave_the_lead_of(old).await?;
+            self.step_down_if_leader(old).await?;
         }
         self.change_node(by.clone(), NodeChange::Admit(node))
             .await?;
-        self.has_key_in_bundle(node).await;
+        // The removal below relies on the new node's key being in the trust bundle. If the key does
+        // not arrive, continue anyway: a majority for the log matters more.
+        eventually(|| has_key(&self.node.state.read(), node)).await;
         if let Some(old) = replaces {
             self.check_signers_without(old)?;
         }
         self.node.consensus.set_voters(voters).await?;
         if let Some(old) = replaces {
-            self.take_out(by, old).await?;
+            self.expel(by, old).await?;
         }
         Ok(v1::PromoteMemberResponse {
             needs_root: self.needs_root(),
@@ -210,34 +197,30 @@ impl Api {
         let mut voters = voters(&members);
         if voters.remove(&node) {
             if voters.is_empty() {
-                return Err(Failure::field("node", "it is the only one that votes"));
+                return Err(ApiError::field("node", "it is the only one that votes"));
             }
             self.check_majority(&voters).await?;
             self.check_signers_without(node)?;
-            self.leave_the_lead_of(node).await?;
+            self.step_down_if_leader(node).await?;
             self.node.consensus.set_voters(voters).await?;
         }
         let removed = members.contains_key(&node);
-        // Also where it is no member any more: the step before may have been the last one done.
-        self.take_out(by, node).await?;
+        // Also for a node that is no member: an earlier attempt may have stopped just before this
+        // step.
+        self.expel(by, node).await?;
         Ok(v1::RemoveMemberResponse {
             removed,
             needs_root: self.needs_root(),
         })
     }
 
-    /// Waits until a new node's key is in the trust bundle, which the next removal counts on.
-    /// Where that does not come about, the change goes on all the same: a majority in the log matters more.
-    async fn has_key_in_bundle(&self, node: NodeId) {
-        settled(|| has_key(&self.node.state.read(), node)).await;
-    }
-
     fn needs_root(&self) -> bool {
         !self.node.state.read().can_renew_bundle()
     }
 
-    /// A node that does not vote any more is shut out, and its keys leave the bundle in time.
-    async fn take_out(&self, by: Option<Principal>, node: NodeId) -> Result<()> {
+    /// Removes a node that no longer votes. Peers ignore it from then on, and its keys leave the
+    /// trust bundle later.
+    async fn expel(&self, by: Option<Principal>, node: NodeId) -> Result<()> {
         let consensus = &self.node.consensus;
         if consensus.view_now().members.contains_key(&node) {
             consensus.remove_learner(node).await?;
@@ -253,27 +236,28 @@ impl Api {
         }
     }
 
-    /// A leader that is to go hands the lead on first. The caller asks the new one then.
-    async fn leave_the_lead_of(&self, node: NodeId) -> Result<()> {
+    /// If `node` is this leader, transfers the leadership. The caller then retries on the new
+    /// leader.
+    async fn step_down_if_leader(&self, node: NodeId) -> Result<()> {
         if node != self.node.id {
             return Ok(());
         }
         let consensus = &self.node.consensus;
         let next = consensus.successor(None).await?;
         consensus.hand_over(next).await?;
-        Err(super::not_leading())
+        Err(ApiError::not_leader())
     }
 
-    /// Whether a node that has no vote yet can be given one.
-    fn check_ready(&self, node: NodeId) -> Result<()> {
+    /// Checks that a learner is ready to vote.
+    fn check_promotable(&self, node: NodeId) -> Result<()> {
         let consensus = &self.node.consensus;
         if consensus.contact().memory().is_lost(node) {
-            return Err(has_lost_log(node));
+            return Err(lost_log(node));
         }
-        let not_yet = |why: String| Err(Failure::new(Reason::NotReady, why));
+        let not_yet = |why: String| Err(ApiError::new(Reason::NotReady, why));
         if !consensus.contact().hears(node) {
             return not_yet(format!(
-                "node {node} is not heard: start it with the folder that epochd join made"
+                "node {node} is unreachable: start it with the folder that epochd join made"
             ));
         }
         let format = self.node.state.read().format();
@@ -283,12 +267,14 @@ impl Api {
                  version there"
             ));
         }
-        let progress = consensus.progress().ok_or_else(super::not_leading)?;
-        let has = progress.matched.get(&node).copied();
-        if has.is_none_or(|has| has.saturating_add(BEHIND_MAX) < progress.last) {
+        let progress = consensus.progress().ok_or_else(ApiError::not_leader)?;
+        let matched = progress.matched.get(&node).copied();
+        if matched.is_none_or(|matched| matched.saturating_add(LAG_MAX) < progress.last) {
             let last = progress.last;
-            return not_yet(match has {
-                Some(has) => format!("node {node} is catching up: it has entry {has} of {last}"),
+            return not_yet(match matched {
+                Some(matched) => {
+                    format!("node {node} is catching up: it has entry {matched} of {last}")
+                }
                 None => format!("node {node} is catching up: it has none of the log yet"),
             });
         }
@@ -299,35 +285,35 @@ impl Api {
         Ok(())
     }
 
-    /// Whether a majority of these follow the log. One whose disk was rolled back is heard, and does not;
-    /// one that was heard before this call may have died since.
+    /// Checks that a majority of `voters` replicates the log. Being reachable is not enough: a node
+    /// with a rolled-back disk is reachable. Only contact during this call counts, because a node
+    /// may just have died.
     async fn check_majority(&self, voters: &BTreeSet<NodeId>) -> Result<()> {
         let consensus = &self.node.consensus;
-        let asked = clock::boot();
+        let since = clock::boot();
         let follows = |id: &NodeId| {
             let Some(progress) = consensus.progress() else {
                 return false;
             };
-            let has = progress.matched.get(id);
-            let near = has.is_some_and(|has| has.saturating_add(BEHIND_MAX) >= progress.last);
-            *id == self.node.id || near && consensus.contact().has_heard(*id, asked)
+            let matched = progress.matched.get(id);
+            let near =
+                matched.is_some_and(|matched| matched.saturating_add(LAG_MAX) >= progress.last);
+            *id == self.node.id || near && consensus.contact().has_heard(*id, since)
         };
         let following = || voters.iter().filter(|id| follows(id)).count();
-        if settled(|| following() * 2 > voters.len()).await {
+        if eventually(|| following() * 2 > voters.len()).await {
             return Ok(());
         }
-        Err(Failure::new(
-            Reason::NotReady,
-            format_args!(
-                "only {} of the {} nodes that would vote follow the log: the cluster would stand still",
-                following(),
-                voters.len()
-            ),
-        ))
+        let (following, all) = (following(), voters.len());
+        let why = format!(
+            "only {following} of the {all} nodes that would vote follow the log: the cluster would \
+             lose its quorum"
+        );
+        Err(ApiError::new(Reason::NotReady, why))
     }
 
-    /// A node that runs stays while its signatures are needed, and waiting or retiring old keys helps. One
-    /// that does not run signs nothing anyway.
+    /// Refuses to remove a running node whose signatures are still needed; waiting or retiring old
+    /// keys resolves that. A node that is down signs nothing anyway.
     fn check_signers_without(&self, node: NodeId) -> Result<()> {
         if node != self.node.id && !self.node.consensus.contact().hears(node) {
             return Ok(());
@@ -335,29 +321,39 @@ impl Api {
         let why = match self.node.state.read().needed_of(node) {
             None => return Ok(()),
             Some(NodeNeeded::ToSign { until_s }) => {
-                let until = until_s.map_or_else(
-                    || "none of the others has a good key: see epochctl key list".to_owned(),
-                    |until_s| {
+                let cause = match until_s {
+                    None => "no other node has a usable key: see epochctl key list".to_owned(),
+                    Some(until_s) => {
                         let until = SystemTime::UNIX_EPOCH + Duration::from_secs(until_s);
                         let until = humantime::format_rfc3339_seconds(until);
                         format!("the others' keys are too new until {until}")
-                    },
-                );
-                format!("no node could sign certificates without node {node}: {until}")
+                    }
+                };
+                format!("no node could sign certificates without node {node}: {cause}")
             }
-            Some(NodeNeeded::ToRenew { retire }) => format!(
-                "too few nodes could sign the next trust bundle without node {node}, as the newest one still \
-                 has keys of nodes that were removed. What those have signed expires within 12 hours; not to \
-                 wait for that: {}",
-                retire
+            Some(NodeNeeded::ToRenew { retire }) => {
+                let commands = retire
                     .iter()
-                    .map(|kid| format!("epochctl key retire {kid}"))
-                    .collect::<Vec<_>>()
-                    .join("; ")
-            ),
+                    .map(|kid| format!("epochctl key retire {kid}"));
+                format!(
+                    "too few nodes could sign the next trust bundle without node {node}: the \
+                     newest one still has keys of removed nodes. Their certificates expire within \
+                     12 hours; to continue now, run: {}",
+                    commands.collect::<Vec<_>>().join("; ")
+                )
+            }
         };
-        Err(Failure::new(Reason::NotReady, why))
+        Err(ApiError::new(Reason::NotReady, why))
     }
+}
+
+pub(super) fn role(is_leader: bool, is_voter: bool) -> String {
+    let role = match (is_leader, is_voter) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "learner",
+    };
+    role.to_owned()
 }
 
 /// Whether a node has a key in the newest trust bundle.
@@ -366,14 +362,14 @@ fn has_key(state: &State, node: NodeId) -> bool {
     bundle.is_some_and(|bundle| bundle.bundle().nodes().contains(&node))
 }
 
-/// Waits a while for what comes about by itself; whether it has.
-async fn settled(has_come: impl Fn() -> bool) -> bool {
-    let until = tokio::time::Instant::now() + SETTLED_WITHIN;
-    while !has_come() {
+/// Waits briefly for a condition, and returns whether it holds.
+async fn eventually(condition: impl Fn() -> bool) -> bool {
+    let until = tokio::time::Instant::now() + CONDITION_WITHIN;
+    while !condition() {
         if tokio::time::Instant::now() >= until {
             return false;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     true
 }
@@ -383,45 +379,28 @@ fn voters(members: &BTreeMap<NodeId, Member>) -> BTreeSet<NodeId> {
     voters.map(|(id, _)| *id).collect()
 }
 
-fn has_lost_log(node: NodeId) -> Failure {
+fn lost_log(node: NodeId) -> ApiError {
     let why = format!(
-        "node {node} has lost its log, with its disk: take it out with epochctl member remove {node}, and add it \
-         anew"
+        "node {node} has lost its log: remove it with epochctl member remove {node}, and add it \
+         as a new node"
     );
-    Failure::new(Reason::InvalidArgument, why)
+    ApiError::invalid(why)
 }
 
-fn no_member(node: NodeId) -> Failure {
-    Failure::field("node", format!("there is no member {node}: add it first"))
-}
-
-/// The number that these addresses got before, by a call whose answer was lost perhaps.
+/// The id of the learner that already has these addresses, as after a call whose reply was lost.
 fn added_before(members: &BTreeMap<NodeId, Member>, new: &Addresses) -> Result<Option<NodeId>> {
-    let all = |its: &Addresses| [its.client.clone(), its.peer.clone(), its.admin.clone()];
     for (id, member) in members {
         if member.addresses == *new && !member.voter {
             return Ok(Some(*id));
         }
-        let its = all(&member.addresses);
-        if let Some(taken) = all(new).iter().find(|address| its.contains(address)) {
+        let used = member.addresses.all();
+        if let Some(taken) = new.all().iter().find(|address| used.contains(address)) {
             let why = format!(
-                "{taken} is an address of node {id}: give another one, or take that node out first, with \
-                 epochctl member remove {id}"
+                "{taken} is an address of node {id}: give another one, or remove that node first, \
+                 with epochctl member remove {id}"
             );
-            return Err(Failure::new(Reason::InvalidArgument, why));
+            return Err(ApiError::invalid(why));
         }
     }
     Ok(None)
-}
-
-impl From<ChangeError> for Failure {
-    fn from(error: ChangeError) -> Self {
-        let reason = match error {
-            ChangeError::NotLeader => Reason::NoLeader,
-            ChangeError::UnderWay => Reason::NotReady,
-            ChangeError::Refused(_) => Reason::InvalidArgument,
-            ChangeError::Unknown => Reason::NoQuorum,
-        };
-        Self::new(reason, error)
-    }
 }

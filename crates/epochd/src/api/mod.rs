@@ -1,26 +1,42 @@
-//! The public API: one implementation, reached over gRPC and JSON, on any node.
+//! The public API: one set of handlers, served over gRPC and JSON on every node.
+//!
+//! [`rpcs`] lists every RPC and dispatches it to its handler. A handler takes these steps in order:
+//!
+//! 1. [`parse`] the request, so that any node refuses a malformed one, even without a leader;
+//! 2. [`forward`] it, unless this node is the leader or any node may answer;
+//! 3. check the caller's [`access`], before any lookup;
+//! 4. [propose](Api::propose) a command, or read the state after a leadership check;
+//! 5. build the reply.
+
+/// Returns the leader's reply from the enclosing handler, unless this node is the leader.
+macro_rules! forward_unless_leader {
+    ($api:expr, $request:expr) => {
+        if let Some(leader) = $api.remote_leader(std::time::Duration::ZERO)? {
+            return leader.forward($request).await;
+        }
+    };
+}
 
 mod access;
-mod backup;
+mod acquire;
 mod body;
 mod certify;
+mod cluster;
 mod credential;
 mod deadline;
-mod failure;
-mod format;
+mod error;
 mod forward;
 mod grants;
-mod grpc;
 mod http;
-mod leader;
+mod keepalives;
 mod lockout;
 mod members;
 mod page;
 mod parse;
 mod permissions;
-mod reads;
 mod records;
 mod rollback;
+mod rpcs;
 mod sessions;
 mod trust;
 mod watches;
@@ -28,123 +44,71 @@ mod watches;
 use std::sync::Arc;
 
 use axum::http::Extensions;
-pub(crate) use deadline::Deadline;
-use epoch_core::Reason;
+use epoch_core::{Position, Reason};
 use epoch_machine::{Command, Outcome};
 use epoch_proto::v1;
-pub(crate) use grpc::public_routes;
-pub(crate) use http::{admin_router, identify_by_peer, router};
 
 use self::credential::Credential;
-use self::failure::Failure;
-use self::forward::Leader;
-use crate::connections::{LongAnswer, Place};
+pub(crate) use self::deadline::GrpcDeadline;
+use self::error::ApiError;
+pub(crate) use self::http::{admin_router, client_router, peer_router};
+use crate::connections::{ConnectionHandle, LargeReply};
 use crate::node::Node;
-use crate::raft::Line;
-use crate::tls::TlsIdentity;
+use crate::tls::ClientIdentity;
 
-type Result<T> = std::result::Result<T, Failure>;
+type Result<T> = std::result::Result<T, ApiError>;
 
-/// Where a call came from: one passed on by another node is not passed on again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
-    Client,
-    Peer,
-}
+/// The replies of a streaming gRPC method.
+type ReplyStream<T> = futures::stream::BoxStream<'static, tonic::Result<T>>;
 
-/// Who answers a call.
-enum Server {
-    Here,
-    Leader(Leader),
-}
-
-/// The calls, on this node, by one caller.
+/// The handlers' context: this node, and the caller of one request.
 #[derive(Debug, Clone)]
-pub(crate) struct Api {
+struct Api {
     node: Arc<Node>,
-    origin: Origin,
+    /// Whether a follower forwarded the request. Such a request is never forwarded again.
+    forwarded: bool,
     credential: Credential,
-    /// What the call came over, if that was a client's connection.
-    connection: Option<Arc<Place>>,
-    long: LongAnswer,
+    /// `None` for a forwarded request.
+    connection: Option<Arc<ConnectionHandle>>,
+    large_reply: LargeReply,
 }
 
 impl Api {
-    pub(crate) fn new(node: Arc<Node>, origin: Origin) -> Self {
+    fn new(node: &Arc<Node>) -> Self {
         Self {
-            node,
-            origin,
+            node: Arc::clone(node),
+            forwarded: false,
             credential: Credential::None,
             connection: None,
-            long: LongAnswer::default(),
+            large_reply: LargeReply::default(),
         }
     }
 
-    /// For the caller of a request, as its credential was put beside it when it came in.
-    fn asked_by(&self, extensions: &Extensions) -> Self {
+    /// The context of one request, from what the middleware in [`http`] put into its extensions.
+    fn for_caller(&self, extensions: &Extensions) -> Self {
+        let client = extensions.get::<ClientIdentity>();
         Self {
             node: Arc::clone(&self.node),
-            origin: self.origin,
+            forwarded: self.forwarded,
             credential: extensions.get().cloned().unwrap_or_default(),
-            connection: extensions
-                .get::<TlsIdentity>()
-                .map(|identity| Arc::clone(&identity.place)),
-            long: extensions.get().cloned().unwrap_or_default(),
+            connection: client.map(|client| Arc::clone(&client.connection)),
+            large_reply: extensions.get().cloned().unwrap_or_default(),
         }
     }
 
-    /// To be awaited before an answer of many rows is made for the caller.
-    async fn has_room(&self) -> Result<()> {
-        let Some(connection) = &self.connection else {
-            return Ok(());
-        };
-        // Judged later: who has no permission gets no such answer, and takes no place.
-        let Some(who) = self.known() else {
-            return Ok(());
-        };
-        let has_room = self.long.begin_by(connection, who).await;
-        has_room.then_some(()).ok_or_else(unread)
-    }
-
-    /// The same before one that is anybody's to ask for.
-    fn has_room_for_anybody(&self) -> Result<()> {
-        let connection = self.connection.as_ref();
-        let has_room = connection.is_none_or(|connection| self.long.begin(connection));
-        has_room.then_some(()).ok_or_else(unread)
-    }
-
-    /// This node if it serves as the leader, else the leader as far as this node knows.
-    fn server(&self) -> Result<Server> {
-        self.server_by(Line::Calls)
-    }
-
-    fn server_by(&self, line: Line) -> Result<Server> {
-        if self.node.serving().is_some() {
-            return Ok(Server::Here);
+    /// Reserves memory for a reply of many rows. Await it before building the reply.
+    async fn reserve_large_reply(&self) -> Result<()> {
+        // An unknown caller is denied later, and must not use up the quota.
+        if let Some(connection) = &self.connection
+            && let Some(caller) = self.known_caller()
+            && !self.large_reply.reserve(connection, caller.as_ref()).await
+        {
+            return Err(ApiError::unread_replies());
         }
-        let no_leader = |why: &str| Failure::new(Reason::NoLeader, why);
-        if self.origin == Origin::Peer {
-            return Err(no_leader("this node does not lead any more"));
-        }
-        let leader = self.node.consensus.leader();
-        let Some((leader, addresses)) = leader.filter(|(leader, _)| *leader != self.node.id) else {
-            return Err(self.node.why_no_leader().into());
-        };
-        let channel = self.node.consensus.channel(leader, &addresses.peer, line);
-        let channel = channel.map_err(|_address| no_leader("the leader's address is not one"))?;
-        self.prove_if_known();
-        Ok(Server::Leader(Leader {
-            channel,
-            credential: self.credential.clone(),
-        }))
+        Ok(())
     }
 
-    /// The client address of the leader, to be named in every answer.
-    pub(crate) fn leader_address(&self) -> Option<String> {
-        let (_, addresses) = self.node.consensus.leader()?;
-        Some(addresses.client)
-    }
-
+    /// Replicates and applies a command. A refusal by the state machine becomes the error.
     async fn propose(&self, command: Command) -> Result<Outcome> {
         match self.node.proposer.propose(command).await? {
             Outcome::Refused(refusal) => Err(refusal.into()),
@@ -152,41 +116,22 @@ impl Api {
         }
     }
 
-    /// Counts a refusal where it is made; one that is passed on was counted by the leader.
-    fn counted<T>(&self, result: Result<T>) -> Result<T> {
-        if let Err(failure) = &result {
-            self.node.metrics.refused(failure.reason);
-        }
-        result
+    fn count_refusal<T>(&self, result: Result<T>) -> Result<T> {
+        result.inspect_err(|error| self.node.metrics.refused(error.reason))
     }
 }
 
-fn unread() -> Failure {
-    Failure::new(Reason::Overloaded, "too many long answers wait to be read")
+fn unexpected(outcome: &Outcome) -> ApiError {
+    tracing::error!(?outcome, "the outcome does not match the command");
+    ApiError::new(Reason::Internal, "the outcome does not match the command")
 }
 
-fn not_leading() -> Failure {
-    Failure::new(Reason::NoLeader, "this node does not lead any more")
-}
-
-fn unexpected(outcome: &Outcome) -> Failure {
-    tracing::error!(?outcome, "the outcome is not of the command's kind");
-    Failure::new(Reason::Internal, "the outcome is not of the command's kind")
-}
-
-fn position(position: epoch_core::Position) -> v1::Position {
-    let epoch_core::Position {
-        group,
-        term,
-        leader,
-        index,
-        offset,
-    } = position;
+fn position(position: Position) -> v1::Position {
     v1::Position {
-        group,
-        term,
-        leader,
-        index,
-        offset,
+        group: position.group,
+        term: position.term,
+        leader: position.leader,
+        index: position.index,
+        offset: position.offset,
     }
 }

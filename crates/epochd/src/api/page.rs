@@ -1,117 +1,99 @@
-//! Where a list goes on: hidden, so that nobody builds on its form.
+//! Page tokens: where a list continues. They are opaque, so that no client relies on their form.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_core::{Principal, RequestId, Scope};
 use epoch_machine::{SessionKey, SessionPlace};
 
-use super::Result;
-use super::failure::Failure;
+use super::{ApiError, Result};
 
-pub(super) fn of_scope(scope: &Scope) -> String {
-    encode(scope.as_str())
+/// The key of a page's last row, as text.
+pub(super) trait PageKey: Sized {
+    fn to_text(&self) -> String;
+    fn from_text(text: &str) -> Option<Self>;
 }
 
-pub(super) fn scope(page: &str) -> Result<Scope> {
-    Scope::parse(&decode(page)?).map_err(|_not_a_scope| refused())
+pub(super) fn encode(last: &impl PageKey) -> String {
+    URL_SAFE_NO_PAD.encode(last.to_text())
 }
 
-pub(super) fn of_session_key(key: SessionKey) -> String {
-    encode(&format!("{}.{}", key.index, key.offset))
+/// `None` for the first page.
+pub(super) fn decode<K: PageKey>(token: Option<&str>) -> Result<Option<K>> {
+    let Some(token) = token else { return Ok(None) };
+    let bytes = URL_SAFE_NO_PAD.decode(token).ok();
+    let key = bytes.and_then(|bytes| K::from_text(str::from_utf8(&bytes).ok()?));
+    key.map(Some)
+        .ok_or_else(|| ApiError::field("page", "it is not a next_page of an earlier answer"))
 }
 
-pub(super) fn session_key(page: &str) -> Result<SessionKey> {
-    let text = decode(page)?;
-    let (index, offset) = text.split_once('.').ok_or_else(refused)?;
-    Ok(SessionKey {
-        index: index.parse().map_err(|_not_a_number| refused())?,
-        offset: offset.parse().map_err(|_not_a_number| refused())?,
-    })
-}
-
-pub(super) fn of_session_place(place: &SessionPlace) -> String {
-    encode(&match place {
-        SessionPlace::Grant(request_id, scope) => {
-            format!("g{}.{scope}", request_id.map_or(0, RequestId::get))
+macro_rules! page_key_by_display {
+    ($($key:ty),*) => {$(
+        impl PageKey for $key {
+            fn to_text(&self) -> String {
+                self.to_string()
+            }
+            fn from_text(text: &str) -> Option<Self> {
+                text.parse().ok()
+            }
         }
-        SessionPlace::Wait(request_id) => format!("w{request_id}"),
-    })
+    )*};
 }
 
-pub(super) fn session_place(page: &str) -> Result<SessionPlace> {
-    let text = decode(page)?;
-    let number = |text: &str| text.parse::<u64>().map_err(|_not_a_number| refused());
-    if let Some(wait) = text.strip_prefix('w') {
-        let request_id = RequestId::new(number(wait)?).map_err(|_range| refused())?;
-        return Ok(SessionPlace::Wait(request_id));
+page_key_by_display!(Scope, Principal, u64);
+
+impl PageKey for SessionKey {
+    fn to_text(&self) -> String {
+        format!("{}.{}", self.index, self.offset)
     }
-    let grant = text.strip_prefix('g').and_then(|rest| rest.split_once('.'));
-    let (request_id, scope) = grant.ok_or_else(refused)?;
-    let request_id = match number(request_id)? {
-        0 => None,
-        some => Some(RequestId::new(some).map_err(|_range| refused())?),
-    };
-    let scope = Scope::parse(scope).map_err(|_not_a_scope| refused())?;
-    Ok(SessionPlace::Grant(request_id, scope))
+
+    fn from_text(text: &str) -> Option<Self> {
+        let (index, offset) = text.split_once('.')?;
+        let (index, offset) = (index.parse().ok()?, offset.parse().ok()?);
+        Some(Self { index, offset })
+    }
 }
 
-pub(super) fn of_principal(principal: &Principal) -> String {
-    encode(principal.as_str())
-}
+impl PageKey for SessionPlace {
+    fn to_text(&self) -> String {
+        match self {
+            Self::Grant(id, scope) => format!("g{}.{scope}", id.map_or(0, RequestId::get)),
+            Self::Wait(id) => format!("w{id}"),
+        }
+    }
 
-pub(super) fn principal(page: &str) -> Result<Principal> {
-    Principal::parse(&decode(page)?).map_err(|_not_one| refused())
-}
-
-pub(super) fn of_number(number: u64) -> String {
-    encode(&number.to_string())
-}
-
-pub(super) fn number(page: &str) -> Result<u64> {
-    decode(page)?.parse().map_err(|_not_a_number| refused())
-}
-
-fn encode(text: &str) -> String {
-    URL_SAFE_NO_PAD.encode(text)
-}
-
-fn decode(page: &str) -> Result<String> {
-    let bytes = URL_SAFE_NO_PAD
-        .decode(page)
-        .map_err(|_not_base64| refused())?;
-    String::from_utf8(bytes).map_err(|_not_text| refused())
-}
-
-fn refused() -> Failure {
-    Failure::field("page", "it is not a next_page of an earlier answer")
+    fn from_text(text: &str) -> Option<Self> {
+        if let Some(id) = text.strip_prefix('w') {
+            return Some(Self::Wait(RequestId::new(id.parse().ok()?).ok()?));
+        }
+        let (id, scope) = text.strip_prefix('g')?.split_once('.')?;
+        let id = match id.parse().ok()? {
+            0 => None,
+            id => Some(RequestId::new(id).ok()?),
+        };
+        Some(Self::Grant(id, scope.parse().ok()?))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// A page token outlives a rolling upgrade, so its text is fixed.
+    fn round_trip<K: PageKey>(text: &str) {
+        let token = URL_SAFE_NO_PAD.encode(text);
+        assert_eq!(encode(&decode::<K>(Some(&token)).unwrap().unwrap()), token);
+    }
+
     #[test]
-    fn places_are_read_back() {
-        let scope_a = Scope::parse("a.b").unwrap();
-        let id = RequestId::new(7).unwrap();
-        for place in [
-            SessionPlace::Grant(None, scope_a.clone()),
-            SessionPlace::Grant(Some(id), scope_a.clone()),
-            SessionPlace::Wait(id),
-        ] {
-            assert_eq!(session_place(&of_session_place(&place)).unwrap(), place);
+    fn page_tokens_round_trip_and_other_text_is_refused() {
+        for text in ["g0.a.b", "g7.a.b", "w7"] {
+            round_trip::<SessionPlace>(text);
         }
-        let key = SessionKey {
-            index: 9,
-            offset: 3,
-        };
-        assert_eq!(session_key(&of_session_key(key)).unwrap(), key);
-        assert_eq!(scope(&of_scope(&scope_a)).unwrap(), scope_a);
-        for bad in ["", "!", "Zw", "dzA"] {
-            assert!(
-                session_place(bad).is_err() && session_key(bad).is_err(),
-                "{bad}"
-            );
+        round_trip::<SessionKey>("9.3");
+        round_trip::<Scope>("a.b");
+        for bad in ["", "!", "Zw", "dzA"].map(Some) {
+            assert!(decode::<SessionPlace>(bad).is_err(), "{bad:?}");
+            assert!(decode::<SessionKey>(bad).is_err(), "{bad:?}");
         }
     }
 }

@@ -1,262 +1,178 @@
-//! Requests into values that are always valid; every error names its field.
+//! Parsing request fields into types that are always valid. Every error names its field.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use std::fmt::Display;
+
 use epoch_core::{
-    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Cursor, Epoch, GrantsDigest, Holder, IntentId, KeyId,
-    OpenId, Principal, RequestId, Scope, SessionHash, SessionId, Thumbprint, is_placeholder,
+    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Epoch, Holder, IntentId, Principal, RequestId, Scope,
+    SessionId, is_placeholder,
 };
 use epoch_machine::{
-    LockDelay, Metadata, Prefix, SCOPES_MAX, Scopes, ScopesError, Terms, TokenHash, TokenLabel,
-    Ttl, Value, Verb, Verbs, VerbsError, Wait,
+    LockDelay, Metadata, Prefix, SCOPES_MAX, Scopes, ScopesError, Terms, Ttl, Verb, Verbs,
+    VerbsError, Wait,
 };
 use epoch_proto::duration;
+use prost_types::Duration;
 use uuid::Uuid;
 
-use super::failure::Failure;
+use super::{ApiError, Result};
 
-/// All audiences of one request as JSON, in bytes: a certificate with them always fits.
+/// Limit on one request's audiences as JSON, so that a certificate with them always fits.
 const AUDIENCES_JSON_BYTES_MAX: usize = 2 << 10;
-/// Longest life of a token, in milliseconds.
-const TOKEN_LIFE_MS_MAX: u64 = 366 * 24 * 3_600_000;
-/// Rows of one List when the caller does not say.
-const LIST_LIMIT_DEFAULT: usize = 100;
-/// Rows of one List at most.
-const LIST_LIMIT_MAX: u32 = 1_000;
+const TOKEN_TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
+/// Rows in one page of a list.
+const PAGE_ROWS_DEFAULT: usize = 100;
+const PAGE_ROWS_MAX: u32 = 1_000;
 
-pub(super) fn scope(text: &str) -> Result<Scope, Failure> {
-    Scope::parse(text).map_err(|error| Failure::field("scope", error))
+/// Blames an error on a field of the request.
+pub(super) trait InField<T> {
+    fn in_field(self, name: &str) -> Result<T>;
 }
 
-pub(super) fn holder(text: &str) -> Result<Holder, Failure> {
-    Holder::parse(text).map_err(|error| Failure::field("holder", error))
-}
-
-pub(super) fn session_id(text: &str) -> Result<SessionId, Failure> {
-    // The text is a secret where it is right, so a wrong one is not repeated either.
-    let form = "not of the form <open id>.<index>.<offset>, as Open returned it";
-    text.parse()
-        .map_err(|_malformed| Failure::field("session_id", form))
-}
-
-pub(super) fn open_id(text: &str) -> Result<OpenId, Failure> {
-    text.parse()
-        .map_err(|error| Failure::field("open_id", error))
-}
-
-pub(super) fn holder_key(text: Option<&str>) -> Result<Option<Thumbprint>, Failure> {
-    let parse = |text: &str| {
-        text.parse()
-            .map_err(|error| Failure::field("holder_key", error))
-    };
-    text.map(parse).transpose()
-}
-
-pub(super) fn principal(text: &str) -> Result<Principal, Failure> {
-    Principal::parse(text).map_err(|error| Failure::field("principal", error))
-}
-
-pub(super) fn permission_prefix(text: Option<&str>) -> Result<Prefix, Failure> {
-    let text = text.ok_or_else(|| {
-        Failure::field(
-            "prefix",
-            "say which scopes: \"\" is every one, and for operate",
-        )
-    })?;
-    Prefix::parse(text).map_err(|error| Failure::field("prefix", error))
-}
-
-pub(super) fn verbs(names: &[String]) -> Result<Verbs, Failure> {
-    let refused = |why: &dyn std::fmt::Display| Failure::field("verbs", why);
-    let parse = |name: &String| {
-        Verb::parse(name).ok_or_else(|| refused(&format_args!("{name:?} is none; {VerbsError}")))
-    };
-    let verbs = names.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
-    Verbs::new(verbs).map_err(|error| refused(&error))
-}
-
-pub(super) fn token_label(text: &str) -> Result<TokenLabel, Failure> {
-    TokenLabel::parse(text).map_err(|error| Failure::field("label", error))
-}
-
-/// Never the token itself: that one is for its bearer alone.
-pub(super) fn token_hash(text: &str) -> Result<TokenHash, Failure> {
-    let bytes = URL_SAFE_NO_PAD.decode(text).ok();
-    bytes
-        .and_then(|bytes| bytes.try_into().ok())
-        .map(TokenHash)
-        .ok_or_else(|| {
-            let form = "it is not a SHA-256 as base64url without padding; send the token's hash, \
-                        never the token";
-            Failure::field("hash", form)
-        })
-}
-
-/// `None` for a token that does not end by itself.
-pub(super) fn token_life_ms(ttl: Option<&prost_types::Duration>) -> Result<Option<u64>, Failure> {
-    let Some(ttl) = ttl else { return Ok(None) };
-    let ms = duration::to_ms(ttl).filter(|ms| (1_000..=TOKEN_LIFE_MS_MAX).contains(ms));
-    ms.map(Some)
-        .ok_or_else(|| Failure::field("ttl", "it must be from 1 s to 366 days"))
-}
-
-pub(super) fn kid(text: &str) -> Result<KeyId, Failure> {
-    text.parse().map_err(|error| Failure::field("kid", error))
-}
-
-pub(super) fn epoch(value: u64) -> Result<Epoch, Failure> {
-    Epoch::new(value).map_err(|error| Failure::field("epoch", error))
-}
-
-pub(super) fn request_id(value: u64) -> Result<RequestId, Failure> {
-    RequestId::new(value).map_err(|error| Failure::field("request_id", error))
-}
-
-pub(super) fn ttl(ttl: Option<&prost_types::Duration>) -> Result<Ttl, Failure> {
-    let Some(ttl) = ttl else {
-        return Err(Failure::field(
-            "ttl",
-            "it is missing; give a duration from 1 s to 24 h",
-        ));
-    };
-    let ms =
-        duration::to_ms(ttl).ok_or_else(|| Failure::field("ttl", "it must be from 1 s to 24 h"))?;
-    Ttl::from_ms(ms).map_err(|error| Failure::field("ttl", error))
-}
-
-pub(super) fn audience(audience: &[String]) -> Result<(), Failure> {
-    let refused = |message: String| Err(Failure::field("audience", message));
-    if audience.len() > AUDIENCES_MAX {
-        return refused(format!(
-            "{} are given; at most {AUDIENCES_MAX}",
-            audience.len()
-        ));
-    }
-    for one in audience {
-        if one.is_empty() || one.len() > AUDIENCE_BYTES_MAX {
-            return refused(format!(
-                "one has {} bytes; 1 to {AUDIENCE_BYTES_MAX}",
-                one.len()
-            ));
-        }
-    }
-    let json = serde_json::to_string(audience).map_or(usize::MAX, |json| json.len());
-    if json > AUDIENCES_JSON_BYTES_MAX {
-        return refused(format!(
-            "together {json} bytes; at most {AUDIENCES_JSON_BYTES_MAX}"
-        ));
-    }
-    Ok(())
-}
-
-pub(super) fn stall_limit(limit: Option<&prost_types::Duration>) -> Result<Option<Ttl>, Failure> {
-    let Some(limit) = limit else { return Ok(None) };
-    let refused = |message: &dyn std::fmt::Display| Failure::field("stall_limit", message);
-    let ms = duration::to_ms(limit).ok_or_else(|| refused(&"it must be from 1 s to 24 h"))?;
-    match Ttl::from_ms(ms) {
-        Ok(limit) => Ok(Some(limit)),
-        Err(_range) => Err(refused(&format_args!("it is {ms} ms; from 1 s to 24 h"))),
+impl<T, E: Display> InField<T> for std::result::Result<T, E> {
+    fn in_field(self, name: &str) -> Result<T> {
+        self.map_err(|error| ApiError::field(name, error))
     }
 }
 
-/// In milliseconds, rounded up; 0 when absent.
-fn ms(field: &str, duration: Option<&prost_types::Duration>) -> Result<u64, Failure> {
-    duration.map_or(Ok(0), |duration| {
-        let refused = || Failure::field(field, "it must be from 0 s to 24 h");
-        duration::to_ms(duration).ok_or_else(refused)
-    })
+/// Parses a field that may be absent.
+pub(super) fn optional<T>(name: &str, text: Option<&str>) -> Result<Option<T>>
+where
+    T: std::str::FromStr<Err: Display>,
+{
+    text.map(str::parse).transpose().in_field(name)
 }
 
-pub(super) fn wait(wait: Option<&prost_types::Duration>) -> Result<Wait, Failure> {
-    Wait::from_ms(ms("wait", wait)?).map_err(|error| Failure::field("wait", error))
+pub(super) fn scope(text: &str) -> Result<Scope> {
+    Scope::parse(text).in_field("scope")
 }
 
-pub(super) fn terms(
-    lock_delay: Option<&prost_types::Duration>,
-    metadata: &str,
-) -> Result<Terms, Failure> {
-    let lock_delay = LockDelay::from_ms(ms("lock_delay", lock_delay)?);
-    Ok(Terms {
-        lock_delay: lock_delay.map_err(|error| Failure::field("lock_delay", error))?,
-        metadata: Metadata::new(metadata).map_err(|error| Failure::field("metadata", error))?,
-    })
-}
-
-pub(super) fn scopes(names: &[String]) -> Result<Scopes, Failure> {
-    let refused = |error: &dyn std::fmt::Display| Failure::field("scopes", error);
+pub(super) fn scopes(names: &[String]) -> Result<Scopes> {
     if names.len() > SCOPES_MAX {
-        return Err(refused(&ScopesError::Count(names.len())));
+        return Err(ScopesError::Count(names.len())).in_field("scopes");
     }
-    let scopes = names.iter().map(|name| Scope::parse(name));
-    let scopes = scopes.collect::<Result<_, _>>();
-    Scopes::new(scopes.map_err(|error| refused(&error))?).map_err(|error| refused(&error))
+    let parse = |name: &String| Scope::parse(name).in_field("scopes");
+    Scopes::new(names.iter().map(parse).collect::<Result<_>>()?).in_field("scopes")
 }
 
-pub(super) fn cursor(text: &str) -> Result<Cursor, Failure> {
-    text.parse().map_err(|error| Failure::field("after", error))
+/// A prefix is empty, or the beginning of a scope.
+pub(super) fn prefix(text: &str) -> Result<&str> {
+    if !text.is_empty() {
+        Scope::parse(text).in_field("prefix")?;
+    }
+    Ok(text)
 }
 
-pub(super) fn session_hash(text: &str) -> Result<SessionHash, Failure> {
-    text.parse().map_err(|error| Failure::field("to", error))
+/// `None` for an empty field, which matches every holder.
+pub(super) fn holder_filter(text: &str) -> Result<Option<Holder>> {
+    optional("holder", Some(text).filter(|text| !text.is_empty()))
 }
 
-pub(super) fn digest(text: &str) -> Result<GrantsDigest, Failure> {
-    text.parse()
-        .map_err(|error| Failure::field("grants", error))
+pub(super) fn session_id(text: &str) -> Result<SessionId> {
+    // A session id is a secret, so the error does not quote even a malformed one.
+    let form = "not of the form <open id>.<index>.<offset>, as Open returned it";
+    text.parse().ok().ok_or(form).in_field("session_id")
 }
 
-pub(super) fn value(bytes: &[u8]) -> Result<Value, Failure> {
-    Value::new(bytes).map_err(|error| Failure::field("value", error))
+pub(super) fn epoch(value: u64) -> Result<Epoch> {
+    Epoch::new(value).in_field("epoch")
 }
 
-pub(super) fn intent_id(text: &str) -> Result<IntentId, Failure> {
+pub(super) fn request_id(value: u64) -> Result<RequestId> {
+    RequestId::new(value).in_field("request_id")
+}
+
+pub(super) fn intent_id(text: &str) -> Result<IntentId> {
     if Uuid::try_parse(text).is_ok_and(|id| is_placeholder(&id)) {
-        return Err(Failure::field(
-            "intent_id",
-            format!(
-                "{text:?} is a placeholder: two actions under it would be taken for one; make a new id for \
-                 each action"
-            ),
-        ));
+        let why = format!(
+            "{text:?} is a placeholder: two actions that use it would count as one; make a new id \
+             for each action"
+        );
+        return Err(ApiError::field("intent_id", why));
     }
-    IntentId::parse(text).map_err(|error| Failure::field("intent_id", error))
+    IntentId::parse(text).in_field("intent_id")
 }
 
-/// None when it is empty.
-pub(super) fn optional_holder(text: &str) -> Result<Option<Holder>, Failure> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    holder(text).map(Some)
+pub(super) fn principal(text: &str) -> Result<Principal> {
+    Principal::parse(text).in_field("principal")
 }
 
-pub(super) fn queue_limit(limit: u32) -> Result<usize, Failure> {
-    rows("queue_limit", limit)
+pub(super) fn permission_prefix(text: Option<&str>) -> Result<Prefix> {
+    let missing = "say which scopes: \"\" means all of them, and operate requires it";
+    Prefix::parse(text.ok_or(missing).in_field("prefix")?).in_field("prefix")
 }
 
-pub(super) fn limit(limit: u32) -> Result<usize, Failure> {
-    rows("limit", limit)
+pub(super) fn verbs(names: &[String]) -> Result<Verbs> {
+    let parse = |name: &String| {
+        let unknown = || format!("{name:?} is not a verb; {VerbsError}");
+        Verb::parse(name).ok_or_else(unknown).in_field("verbs")
+    };
+    Verbs::new(names.iter().map(parse).collect::<Result<Vec<_>>>()?).in_field("verbs")
 }
 
-fn rows(field: &str, limit: u32) -> Result<usize, Failure> {
+/// `None` for a token that never expires.
+pub(super) fn token_ttl_ms(ttl: Option<&Duration>) -> Result<Option<u64>> {
+    let Some(ttl) = ttl else { return Ok(None) };
+    let ms = duration::to_ms(ttl).filter(|ms| (1_000..=TOKEN_TTL_MS_MAX).contains(ms));
+    let ms = ms.ok_or("it must be from 1 s to 366 days");
+    ms.map(Some).in_field("ttl")
+}
+
+pub(super) fn ttl(ttl: Option<&Duration>) -> Result<Ttl> {
+    let ttl = ttl.ok_or("it is missing; give a duration from 1 s to 24 h");
+    let ms = duration::to_ms(ttl.in_field("ttl")?).ok_or("it must be from 1 s to 24 h");
+    Ttl::from_ms(ms.in_field("ttl")?).in_field("ttl")
+}
+
+pub(super) fn stall_limit(limit: Option<&Duration>) -> Result<Option<Ttl>> {
+    let Some(limit) = limit else { return Ok(None) };
+    let ms = duration::to_ms(limit).ok_or("it must be from 1 s to 24 h");
+    let ms = ms.in_field("stall_limit")?;
+    let limit = Ttl::from_ms(ms).map_err(|_range| format!("it is {ms} ms; from 1 s to 24 h"));
+    limit.map(Some).in_field("stall_limit")
+}
+
+/// Milliseconds, rounded up; 0 if the field is absent.
+fn ms_or_zero(name: &str, duration: Option<&Duration>) -> Result<u64> {
+    let ms = duration.map_or(Some(0), duration::to_ms);
+    ms.ok_or("it must be from 0 s to 24 h").in_field(name)
+}
+
+pub(super) fn wait(wait: Option<&Duration>) -> Result<Wait> {
+    Wait::from_ms(ms_or_zero("wait", wait)?).in_field("wait")
+}
+
+pub(super) fn terms(lock_delay: Option<&Duration>, metadata: &str) -> Result<Terms> {
+    let lock_delay_ms = ms_or_zero("lock_delay", lock_delay)?;
+    Ok(Terms {
+        lock_delay: LockDelay::from_ms(lock_delay_ms).in_field("lock_delay")?,
+        metadata: Metadata::new(metadata).in_field("metadata")?,
+    })
+}
+
+pub(super) fn audience(audience: &[String]) -> Result<()> {
+    let count = audience.len();
+    let mut lengths = audience.iter().map(String::len);
+    let json_bytes = || serde_json::to_string(audience).map_or(usize::MAX, |json| json.len());
+    let why = if count > AUDIENCES_MAX {
+        format!("{count} are given; at most {AUDIENCES_MAX}")
+    } else if let Some(bytes) = lengths.find(|bytes| !(1..=AUDIENCE_BYTES_MAX).contains(bytes)) {
+        format!("one has {bytes} bytes; 1 to {AUDIENCE_BYTES_MAX}")
+    } else if json_bytes() > AUDIENCES_JSON_BYTES_MAX {
+        let bytes = json_bytes();
+        format!("together {bytes} bytes; at most {AUDIENCES_JSON_BYTES_MAX}")
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::field("audience", why))
+}
+
+/// A number of rows; 0 means the default.
+pub(super) fn rows(name: &str, limit: u32) -> Result<usize> {
     match limit {
-        0 => Ok(LIST_LIMIT_DEFAULT),
-        1..=LIST_LIMIT_MAX => Ok(usize::try_from(limit).unwrap_or(LIST_LIMIT_DEFAULT)),
-        _ => Err(Failure::field(
-            field,
-            format!("it is {limit}; at most {LIST_LIMIT_MAX}"),
-        )),
+        0 => Ok(PAGE_ROWS_DEFAULT),
+        1..=PAGE_ROWS_MAX => usize::try_from(limit).in_field(name),
+        _ => Err(format!("it is {limit}; at most {PAGE_ROWS_MAX}")).in_field(name),
     }
-}
-
-/// A prefix is the beginning of a scope, or nothing.
-pub(super) fn prefix(text: &str) -> Result<&str, Failure> {
-    if text.is_empty() {
-        return Ok(text);
-    }
-    Scope::parse(text)
-        .map(|_scope| text)
-        .map_err(|error| Failure::field("prefix", error))
 }
 
 #[cfg(test)]
@@ -264,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_intent_id_that_is_an_uninitialised_uuid_is_refused() {
+    fn a_placeholder_uuid_is_refused_as_an_intent_id() {
         let refused = intent_id("00000000-0000-0000-0000-000000000000").unwrap_err();
         assert!(refused.message.contains("placeholder"), "{refused:?}");
         intent_id("publish-7").unwrap();

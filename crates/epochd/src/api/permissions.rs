@@ -1,15 +1,16 @@
-//! Who may do what, and what operators did: given, taken away and shown by operators.
+//! Permissions, tokens and limits of principals.
 
 use std::num::NonZeroU64;
 
-use epoch_core::{Principal, Reason};
-use epoch_machine::{Command, Format, Limits, Outcome, State};
+use epoch_core::Principal;
+use epoch_machine::{Command, Format, Limits, Outcome, State, TokenLabel};
 use epoch_proto::v1;
 
-use super::access::{self, About};
-use super::credential::Credential;
-use super::lockout::{self, Change};
-use super::{Api, Result, Server, forward, page, parse, unexpected};
+use super::access::AccessTarget;
+use super::lockout::AccessChange;
+use super::parse::InField as _;
+use super::{Api, Result, page, parse, rpcs, unexpected};
+use crate::{drills, token};
 
 impl Api {
     pub(super) async fn grant_permission(
@@ -19,11 +20,9 @@ impl Api {
         let principal = parse::principal(&request.principal)?;
         let prefix = parse::permission_prefix(request.prefix.as_deref())?;
         let verbs = parse::verbs(&request.verbs)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::grant_permission(leader, request).await;
-        }
-        let by = self.admit(access::GRANT_PERMISSION, About::Nothing)?;
-        self.keep_an_operator(Change::Permission(&principal, &prefix, Some(verbs)))?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::GRANT_PERMISSION, AccessTarget::Nothing)?;
+        self.prevent_lockout(AccessChange::Permission(&principal, &prefix, Some(verbs)))?;
         let command = Command::GrantPermission {
             by,
             principal,
@@ -42,11 +41,9 @@ impl Api {
     ) -> Result<v1::RevokePermissionResponse> {
         let principal = parse::principal(&request.principal)?;
         let prefix = parse::permission_prefix(request.prefix.as_deref())?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::revoke_permission(leader, request).await;
-        }
-        let by = self.admit(access::REVOKE_PERMISSION, About::Nothing)?;
-        self.keep_an_operator(Change::Permission(&principal, &prefix, None))?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::REVOKE_PERMISSION, AccessTarget::Nothing)?;
+        self.prevent_lockout(AccessChange::Permission(&principal, &prefix, None))?;
         let command = Command::RevokePermission {
             by,
             principal,
@@ -65,14 +62,16 @@ impl Api {
         request: v1::AddTokenRequest,
     ) -> Result<v1::AddTokenResponse> {
         let principal = parse::principal(&request.principal)?;
-        let label = parse::token_label(&request.label)?;
-        let hash = parse::token_hash(&request.hash)?;
-        let life_ms = parse::token_life_ms(request.ttl.as_ref())?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::add_token(leader, request).await;
-        }
-        let by = self.admit(access::ADD_TOKEN, About::Nothing)?;
-        let expires_ms = life_ms.map(|ms| self.node.now_ms().saturating_add(ms));
+        let label = TokenLabel::parse(&request.label).in_field("label")?;
+        let form = "it is not a SHA-256 as base64url without padding; send the token's hash, \
+                    never the token";
+        let hash = token::decode_hash(&request.hash)
+            .ok_or(form)
+            .in_field("hash")?;
+        let ttl_ms = parse::token_ttl_ms(request.ttl.as_ref())?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::ADD_TOKEN, AccessTarget::Nothing)?;
+        let expires_ms = ttl_ms.map(|ms| self.node.now_ms().saturating_add(ms));
         let expires_ms = expires_ms.and_then(NonZeroU64::new);
         let command = Command::AddToken {
             by,
@@ -92,12 +91,10 @@ impl Api {
         request: v1::RemoveTokenRequest,
     ) -> Result<v1::RemoveTokenResponse> {
         let principal = parse::principal(&request.principal)?;
-        let label = parse::token_label(&request.label)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::remove_token(leader, request).await;
-        }
-        let by = self.admit(access::REMOVE_TOKEN, About::Nothing)?;
-        self.keep_an_operator(Change::Token(&principal, &label))?;
+        let label = TokenLabel::parse(&request.label).in_field("label")?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::REMOVE_TOKEN, AccessTarget::Nothing)?;
+        self.prevent_lockout(AccessChange::Token(&principal, &label))?;
         let command = Command::RemoveToken {
             by,
             principal,
@@ -109,24 +106,13 @@ impl Api {
         }
     }
 
-    fn keep_an_operator(&self, change: Change<'_>) -> Result<()> {
-        let state = self.node.state.read();
-        let certified = match &self.credential {
-            Credential::Uri(_) => self.principal(&state).ok().flatten(),
-            _ => None,
-        };
-        lockout::prevent(&state, certified.as_ref(), change)
-    }
-
     pub(super) async fn set_limits(
         &self,
         request: v1::SetLimitsRequest,
     ) -> Result<v1::SetLimitsResponse> {
         let principal = parse::principal(&request.principal)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::set_limits(leader, request).await;
-        }
-        let by = self.admit(access::SET_LIMITS, About::Nothing)?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::SET_LIMITS, AccessTarget::Nothing)?;
         let limits = limits_of(request.limits.as_ref(), self.node.state.read().format());
         let command = Command::SetLimits {
             by,
@@ -143,13 +129,11 @@ impl Api {
         &self,
         request: v1::ListPermissionsRequest,
     ) -> Result<v1::ListPermissionsResponse> {
-        let limit = parse::limit(request.limit)?;
-        let after = request.page.as_deref().map(page::principal).transpose()?;
-        self.has_room().await?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::list_permissions(leader, request).await;
-        }
-        self.admit(access::LIST_PERMISSIONS, About::Nothing)?;
+        let limit = parse::rows("limit", request.limit)?;
+        let after = page::decode(request.page.as_deref())?;
+        self.reserve_large_reply().await?;
+        forward_unless_leader!(self, request);
+        self.admit(rpcs::LIST_PERMISSIONS, AccessTarget::Nothing)?;
         self.node.reads.confirm().await?;
         let state = self.node.state.read();
         let mut principals = state.principals(after.as_ref(), limit + 1);
@@ -157,85 +141,16 @@ impl Api {
         principals.truncate(limit);
         let last = principals.last().filter(|_| more);
         Ok(v1::ListPermissionsResponse {
-            next_page: last.map(page::of_principal),
+            next_page: last.map(page::encode),
             principals: principals
                 .iter()
                 .map(|principal| principal_message(&state, principal))
                 .collect(),
         })
     }
-
-    /// Answered by the node asked: denials are its own, and actions are the same on all.
-    pub(super) async fn audit(&self, request: v1::AuditRequest) -> Result<v1::AuditResponse> {
-        let limit = parse::limit(request.limit)?;
-        let before = request.page.as_deref().map(page::number).transpose()?;
-        self.has_room().await?;
-        self.admit_here(access::AUDIT, About::Nothing).await?;
-        let (records, more): (Vec<v1::AuditRecord>, bool) = if request.denials {
-            let (denials, more) = self.node.denials.latest(before, limit);
-            let records = denials.into_iter().map(|denial| v1::AuditRecord {
-                number: denial.number,
-                time_ms: denial.time_ms,
-                principal: denial.principal.map(|principal| principal.to_string()),
-                action: denial.call.to_owned(),
-                target: denial.target,
-                result: denial.reason.to_string(),
-            });
-            (records.collect(), more)
-        } else {
-            let state = self.node.state.read();
-            let page = state.audit(before, limit);
-            let more = page.next.is_some();
-            let records = page.records.into_iter().map(|record| v1::AuditRecord {
-                number: record.number,
-                time_ms: record.time_ms,
-                principal: record.principal.as_ref().map(ToString::to_string),
-                action: record.action.as_str().to_owned(),
-                target: record.target.as_str().to_owned(),
-                result: record
-                    .refused
-                    .map_or_else(|| "ok".to_owned(), |reason| reason.to_string()),
-            });
-            (records.collect(), more)
-        };
-        let last = records.last().filter(|_| more);
-        Ok(v1::AuditResponse {
-            next_page: last.map(|record| page::of_number(record.number)),
-            records,
-        })
-    }
-
-    /// As [`admit`](Self::admit), for calls that any node answers: one that is behind may not know
-    /// yet what the leader has told the caller, so it is given a moment.
-    pub(super) async fn admit_here(
-        &self,
-        call: access::Call,
-        about: About<'_>,
-    ) -> Result<Option<Principal>> {
-        const TRIES: u32 = 6;
-        const BETWEEN: std::time::Duration = std::time::Duration::from_millis(50);
-        let has_state = self.node.state.read().bundle().is_some();
-        if !has_state && matches!(self.credential, Credential::Token(_)) {
-            // It knows no token yet, so it cannot call this one wrong.
-            return Err(self.node.why_no_leader().into());
-        }
-        for _ in 1..TRIES {
-            match self.admit(call, about) {
-                Err(failure)
-                    if failure.reason == Reason::Unauthenticated
-                        && matches!(self.credential, Credential::Token(_))
-                        && self.node.serving().is_none() =>
-                {
-                    tokio::time::sleep(BETWEEN).await;
-                }
-                judged => return judged,
-            }
-        }
-        self.admit(call, about)
-    }
 }
 
-/// What is proposed may have what the leader's state has come to, and nothing later.
+/// A proposal may use only the fields of the cluster's current format.
 fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
     let Some(limits) = limits.filter(|limits| **limits != v1::Limits::default()) else {
         return Limits::default();
@@ -245,7 +160,7 @@ fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
         grants: limits.grants,
         waits: limits.waits,
         requests_per_second: limits.requests_per_second,
-        drill: (format >= Format::DRILL).then_some(format.0.into()),
+        drill: drills::limits_marker(format),
     }
 }
 

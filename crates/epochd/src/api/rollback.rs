@@ -1,27 +1,28 @@
-//! The rollback alarm: a caller's certificate of an epoch that the cluster's log does not know proves that
-//! its disks were rolled back. It changes no state and refuses nothing: the next epoch is above by time.
+//! The rollback alarm. A valid certificate of an epoch that the log does not contain proves that
+//! the cluster's disks were rolled back. The alarm changes no state and refuses nothing: the next
+//! epoch is higher anyway, because epochs contain the time.
 
 use epoch_core::{Epoch, KeySet, Reason, Scope, Verifier};
 
 use super::{Api, Result};
 
 impl Api {
-    /// Looks at the highest certificate that a caller has of a scope. One that does not verify, or is of
-    /// another scope or life, proves nothing.
+    /// Checks `seen`, the caller's highest certificate of the scope. One that does not verify, or
+    /// is of another scope or incarnation, proves nothing.
     pub(super) async fn look_for_rollback(&self, scope: &Scope, seen: &str) -> Result<()> {
         let Some(epoch) = self.lost_epoch(scope, seen) else {
             return Ok(());
         };
-        // A leader that was replaced without knowing it may lack what the next one has.
+        // A deposed leader may merely lack its successor's entries.
         self.node.reads.confirm().await?;
         if self.lost_epoch(scope, seen).is_none() {
             return Ok(());
         }
         let why = format!(
             "epoch {epoch} of {scope} was granted, and is not in the log: disks of a majority were rolled \
-             back. Epochs go on rising; sessions and records since then are lost"
+             back. Epochs keep rising; sessions and records since then are lost"
         );
-        let who = self.principal(&self.node.state.read()).ok().flatten();
+        let who = self.principal(&self.node.state.read());
         let target = format!("{scope} at {epoch}");
         let call = "a certificate that was shown";
         self.node
@@ -31,7 +32,7 @@ impl Api {
         Ok(())
     }
 
-    /// The epoch of a certificate, if this node's state does not know it.
+    /// The certificate's epoch, if this node's state does not contain it.
     fn lost_epoch(&self, scope: &Scope, seen: &str) -> Option<Epoch> {
         let verifier = {
             let state = self.node.state.read();
@@ -39,7 +40,7 @@ impl Api {
             let keys: KeySet = keys.map(|key| key.key.clone()).collect();
             Verifier::new(state.cluster_id(), keys)
         };
-        // Not under the state's lock: nothing is applied meanwhile.
+        // Verify without the state's lock, which would block applies.
         let certificate = verifier.verify(seen, self.node.now_ms()).ok()?;
         let state = self.node.state.read();
         let is_own =

@@ -1,4 +1,4 @@
-//! Trust: the bundles, the node keys, and what operators and the root key say of them.
+//! Trust bundles, the nodes' signing keys, and statements by the root key.
 
 use std::sync::Arc;
 
@@ -6,22 +6,24 @@ use epoch_core::{KeySet, Pin, Reason, SignedBundle, Statement, error_chain};
 use epoch_machine::{Command, KeyStanding, Outcome, State};
 use epoch_proto::{duration, v1};
 
-use super::access::{self, About};
-use super::failure::Failure;
-use super::{Api, Result, Server, forward, parse, unexpected};
+use super::access::AccessTarget;
+use super::parse::InField as _;
+use super::{Api, ApiError, Result, rpcs, unexpected};
 
-/// Bundles of one answer at most.
+/// The most bundles in one reply.
 const BUNDLES_MAX: usize = 32;
 
 impl Api {
-    /// Answered by the node asked: what it has applied is signed.
+    /// Any node answers, because bundles are signed.
     pub(super) async fn bundle(&self, request: v1::BundleRequest) -> Result<v1::BundleResponse> {
-        self.admit(access::BUNDLE, About::Nothing)?;
-        self.has_room_for_anybody()?;
+        self.admit(rpcs::BUNDLE, AccessTarget::Nothing)?;
+        if let Some(connection) = &self.connection
+            && !self.large_reply.reserve_public(connection)
+        {
+            return Err(ApiError::unread_replies());
+        }
         let state = self.node.state.read();
-        let Some(current) = state.bundle() else {
-            return Err(no_bundle());
-        };
+        let current = state.bundle().ok_or_else(no_bundle)?;
         let chain = state.bundles_after(request.after).take(BUNDLES_MAX);
         Ok(v1::BundleResponse {
             bundles: chain.map(SignedBundle::to_text).collect(),
@@ -30,13 +32,12 @@ impl Api {
         })
     }
 
-    /// Answered by the node asked.
+    /// Any node answers.
     pub(super) async fn keys(&self, _request: v1::KeysRequest) -> Result<v1::KeysResponse> {
-        self.admit_here(access::KEYS, About::Nothing).await?;
+        self.admit_locally(rpcs::KEYS, AccessTarget::Nothing)
+            .await?;
         let state = self.node.state.read();
-        let Some(current) = state.bundle() else {
-            return Err(no_bundle());
-        };
+        let current = state.bundle().ok_or_else(no_bundle)?;
         let keys = state
             .signing_keys()
             .into_iter()
@@ -44,7 +45,7 @@ impl Api {
                 node: key.node,
                 kid: key.key.id().to_string(),
                 x: key.key.to_base64url(),
-                state: standing(key.standing).to_owned(),
+                state: key_state(key.standing).to_owned(),
                 since_s: key.since_s,
             });
         let terms = current.bundle().terms();
@@ -57,10 +58,8 @@ impl Api {
     }
 
     pub(super) async fn rotate(&self, request: v1::RotateRequest) -> Result<v1::RotateResponse> {
-        if let Server::Leader(leader) = self.server()? {
-            return forward::rotate(leader, request).await;
-        }
-        let by = self.admit(access::ROTATE, About::Nothing)?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::ROTATE, AccessTarget::Nothing)?;
         let node = (request.node != 0).then_some(request.node);
         match self.propose(Command::RotateKeys { by, node }).await? {
             Outcome::RotationWanted { nodes } => Ok(v1::RotateResponse { nodes }),
@@ -69,11 +68,9 @@ impl Api {
     }
 
     pub(super) async fn retire(&self, request: v1::RetireRequest) -> Result<v1::RetireResponse> {
-        let kid = parse::kid(&request.kid)?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::retire(leader, request).await;
-        }
-        let by = self.admit(access::RETIRE, About::Nothing)?;
+        let kid = request.kid.parse().in_field("kid")?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::RETIRE, AccessTarget::Nothing)?;
         match self.propose(Command::RetireKey { by, kid }).await? {
             Outcome::KeyRetired { retired } => Ok(v1::RetireResponse { retired }),
             other => Err(unexpected(&other)),
@@ -85,16 +82,16 @@ impl Api {
         request: v1::PutBundleRequest,
     ) -> Result<v1::PutBundleResponse> {
         let bundle = SignedBundle::parse(&request.bundle)
-            .map_err(|error| Failure::field("bundle", error_chain(&error)))?;
-        if let Server::Leader(leader) = self.server()? {
-            return forward::put_bundle(leader, request).await;
-        }
-        let by = self.admit(access::PUT_BUNDLE, About::Nothing)?;
+            .map_err(|error| ApiError::field("bundle", error_chain(&error)))?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::PUT_BUNDLE, AccessTarget::Nothing)?;
         if !bundle.names_signer(bundle.bundle().terms().root.id()) {
-            let why = "only one that the root key has signed is taken in; nodes make the others";
-            return Err(Failure::field("bundle", why));
+            let why =
+                "it must be signed by the root key; the nodes make all other bundles themselves";
+            return Err(ApiError::field("bundle", why));
         }
-        fits(&self.node.state.read(), &bundle, self.node.now_ms() / 1_000)?;
+        let now_s = self.node.now_ms() / 1_000;
+        check_root_bundle(&self.node.state.read(), &bundle, now_s).in_field("bundle")?;
         let sequence = bundle.bundle().terms().sequence;
         let bundle = Arc::new(bundle);
         match self.propose(Command::PutBundle { by, bundle }).await? {
@@ -107,10 +104,8 @@ impl Api {
         &self,
         request: v1::PutStatementRequest,
     ) -> Result<v1::PutStatementResponse> {
-        if let Server::Leader(leader) = self.server()? {
-            return forward::put_statement(leader, request).await;
-        }
-        let by = self.admit(access::PUT_STATEMENT, About::Nothing)?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::PUT_STATEMENT, AccessTarget::Nothing)?;
         let root = {
             let state = self.node.state.read();
             let current = state.bundle().ok_or_else(no_bundle)?;
@@ -121,7 +116,7 @@ impl Api {
             root,
         };
         Statement::verify(&request.statement, &pin, self.node.now_ms())
-            .map_err(|error| Failure::field("statement", error_chain(&error)))?;
+            .map_err(|error| ApiError::field("statement", error_chain(&error)))?;
         let text = request.statement.into();
         match self.propose(Command::PutStatement { by, text }).await? {
             Outcome::StatementPut => Ok(v1::PutStatementResponse {}),
@@ -137,93 +132,73 @@ impl Api {
         keys.collect::<KeySet>().to_jwks()
     }
 
-    /// For how long the key set may be kept, in seconds: half its maximum age, so that who fetches
-    /// it through a cache has it in time, too.
-    pub(super) fn key_set_fresh_s(&self) -> u64 {
+    /// How long a cache may keep the public keys: half their maximum age, so that a resource behind
+    /// a cache still gets a new key in time.
+    pub(super) fn key_cache_age_s(&self) -> u64 {
         let state = self.node.state.read();
         state
             .bundle()
             .map_or(0, |current| current.bundle().terms().max_age_s / 2)
-    }
-
-    /// How many nodes are to sign a certificate.
-    pub(super) fn signatures(&self, asked: u32) -> Result<usize> {
-        let state = self.node.state.read();
-        let nodes = state
-            .bundle()
-            .map_or(1, |current| current.bundle().nodes().len());
-        match usize::try_from(asked.max(1)) {
-            Ok(asked) if asked <= nodes => Ok(asked),
-            _ => Err(Failure::field(
-                "signatures",
-                format!("it is {asked}; {nodes} nodes have signing keys"),
-            )),
-        }
     }
 }
 
 /// How far the clock of the machine that has the root key may be ahead, in seconds.
 const AHEAD_S_MAX: u64 = 60;
 
-/// Finds out an operator's slips with the root key, which the state machine would obey: an old
-/// bundle, one of a later time (none could follow it until then), or a key that is no node's. Nobody
-/// would sign with that one, and the cluster's own bundles would want for signatures from then on.
-fn fits(state: &State, bundle: &SignedBundle, now_s: u64) -> Result<()> {
+/// Catches an operator's mistakes that the state machine would accept: an old bundle, one from the
+/// future (no bundle could follow it until then), or a key that no node has (later bundles would
+/// lack its signature).
+fn check_root_bundle(
+    state: &State,
+    signed: &SignedBundle,
+    now_s: u64,
+) -> std::result::Result<(), String> {
     let Some(current) = state.bundle() else {
         return Ok(());
     };
     // A retry.
-    if state.bundles_after(0).any(|known| known == bundle) {
+    if state.bundles_after(0).any(|known| known == signed) {
         return Ok(());
     }
-    let current = current.bundle();
-    let (sequence, newest) = (bundle.bundle().terms().sequence, current.terms().sequence);
+    let (bundle, current) = (signed.bundle(), current.bundle());
+    let (sequence, newest) = (bundle.terms().sequence, current.terms().sequence);
     if sequence != newest.saturating_add(1) {
-        let why = format!(
+        return Err(format!(
             "it is bundle {sequence}, and the newest is {newest}: fetch the chain (epochctl key \
              bundle) and sign the one that follows it"
-        );
-        return Err(Failure::field("bundle", why));
+        ));
     }
-    // Where the clocks were wrong when the newest was issued, this one cannot be of before.
+    // If wrong clocks dated the newest bundle in the future, its successor cannot be dated earlier.
     let now_s = now_s.max(current.terms().issued_at_s);
-    let ahead_s = bundle.bundle().terms().issued_at_s.saturating_sub(now_s);
+    let ahead_s = bundle.terms().issued_at_s.saturating_sub(now_s);
     if ahead_s > AHEAD_S_MAX {
-        let why = format!(
-            "it was signed {ahead_s} s from now, and none could follow it until then: set the clock \
-             right where the root key is, and sign it again"
-        );
-        return Err(Failure::field("bundle", why));
+        return Err(format!(
+            "it was signed {ahead_s} s from now, and no bundle could follow it until then: correct \
+             the clock of the machine that has the root key, and sign it again"
+        ));
     }
     let soon_s = now_s.saturating_add(current.terms().max_age_s + AHEAD_S_MAX);
-    if !bundle
-        .bundle()
-        .keys()
-        .iter()
-        .any(|key| key.since_s <= soon_s)
-    {
-        let why = "none of its keys signs soon: there would be no certificates";
-        return Err(Failure::field("bundle", why));
+    if !bundle.keys().iter().any(|key| key.since_s <= soon_s) {
+        return Err("none of its keys signs soon: there would be no certificates".to_owned());
     }
-    for key in bundle.bundle().keys() {
+    for key in bundle.keys() {
         let (kid, node) = (key.key.id(), key.node);
-        let known = current.find(kid).is_some_and(|its| its.node == node);
-        if !known && state.offered(node) != Some(kid) {
-            let why = format!(
+        let is_known = current.find(kid).is_some_and(|known| known.node == node);
+        if !is_known && state.offered(node) != Some(kid) {
+            return Err(format!(
                 "it has the key {kid} for node {node}, which that node neither has nor offers: \
                  epochctl key list shows what nodes offer"
-            );
-            return Err(Failure::field("bundle", why));
+            ));
         }
     }
     Ok(())
 }
 
-fn no_bundle() -> Failure {
-    Failure::new(Reason::NoLeader, "this node has no trust bundle yet")
+fn no_bundle() -> ApiError {
+    ApiError::new(Reason::NoLeader, "this node has no trust bundle yet")
 }
 
-fn standing(standing: KeyStanding) -> &'static str {
+fn key_state(standing: KeyStanding) -> &'static str {
     match standing {
         KeyStanding::Offered => "offered",
         KeyStanding::Unendorsed => "unendorsed",

@@ -1,169 +1,138 @@
-//! Watch: the events of a node's own ring, as a stream. Any node answers: what it has applied was
-//! committed.
+//! The Watch RPC: a stream of events from this node's own ring. Any node serves it, because what a
+//! node has applied is committed.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use epoch_core::{Principal, Reason};
+use epoch_core::Reason;
 use epoch_machine::GrantEvent;
 use epoch_proto::v1;
-use tokio_stream::Stream;
+use futures::{Stream, TryStreamExt as _};
+use tokio::time::Instant;
 
-use super::access::{self, About};
-use super::failure::Failure;
-use super::{Api, Result, parse};
-use crate::node::Node;
-use crate::shares::Shares;
-use crate::watch::{Of, Watch};
+use super::access::AccessTarget;
+use super::{Api, ApiError, ReplyStream, Result, parse, rpcs};
+use crate::quotas::QuotaPermit;
+use crate::watch::{WatchFilter, WatchReader};
 
-/// How often a watch says how far the log has got, when there is nothing else to say.
-const SAY_WITHIN: Duration = Duration::from_secs(1);
-/// How far answers of one watch are apart at least: what happens meanwhile is told together, so that
-/// many watches of a busy prefix do not take the node up.
+/// How often an idle watch reports its cursor.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time between two replies. Events are batched meanwhile, so that many watches of a busy
+/// prefix do not saturate the node.
 const PACE: Duration = Duration::from_millis(20);
-/// How long a node that hears no leader goes on: it could be cut off from what happens.
-const ALONE_MAX: Duration = Duration::from_secs(2);
-/// How long a watch may be ahead of this node's log: longer than a node lags that hears a leader.
+/// How long a node without a leader keeps its watches. It may be partitioned, so its clients should
+/// try another node.
+const LEADERLESS_MAX: Duration = Duration::from_secs(2);
+/// How long a cursor may be ahead of this node's log. That is longer than a connected follower
+/// lags, so such a cursor is of another cluster, or from before a restore.
 const AHEAD_MAX: Duration = Duration::from_secs(10);
 
-/// A watch that counts among those of its node.
-struct Counted {
-    node: Arc<Node>,
-    /// By the caller.
+/// One running watch.
+struct WatchCall {
     api: Api,
-    principal: Option<Principal>,
-    of: Of,
-    watch: Watch,
-    /// Not before.
-    next: tokio::time::Instant,
-    /// Since when no leader has been heard from.
-    alone_since: Option<tokio::time::Instant>,
-    /// Since when the log has not come to where it began.
-    ahead_since: Option<tokio::time::Instant>,
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        watching(&self.node).give_back(self.principal.as_ref());
-    }
+    reader: WatchReader,
+    /// The earliest time of the next reply; `None` before the first.
+    not_before: Option<Instant>,
+    leaderless_since: Option<Instant>,
+    ahead_since: Option<Instant>,
+    _permit: QuotaPermit,
 }
 
 impl Api {
-    /// Begins a watch.
+    /// Starts a watch. The stream ends with its first error.
     pub(super) async fn watch(
         &self,
         request: v1::WatchRequest,
     ) -> Result<impl Stream<Item = Result<v1::WatchResponse>> + Send + use<>> {
-        let of = match (request.scope.as_str(), request.prefix.as_str()) {
-            ("", prefix) => Of::Prefix(parse::prefix(prefix)?.to_owned()),
-            (scope, "") => Of::Scope(parse::scope(scope)?),
+        let filter = match (request.scope.as_str(), request.prefix.as_str()) {
+            ("", prefix) => WatchFilter::Prefix(parse::prefix(prefix)?.to_owned()),
+            (scope, "") => WatchFilter::Scope(parse::scope(scope)?),
             _ => {
-                return Err(Failure::field(
+                return Err(ApiError::field(
                     "prefix",
-                    "it stands beside a scope; give one of the two",
+                    "give a scope or a prefix, not both",
                 ));
             }
         };
-        let after = request.after.as_deref().map(parse::cursor).transpose()?;
-        let principal = self.admit_here(access::WATCH, about(&of)).await?;
+        let after = parse::optional("after", request.after.as_deref())?;
+        let caller = self.admit_locally(rpcs::WATCH, target(&filter)).await?;
         self.node.leader()?;
-        let has_place = watching(&self.node).take(principal.as_ref());
-        let counted = has_place.then(|| Counted {
-            watch: self.node.watches.watch(of.clone(), after),
-            of,
+        let Some(permit) = self.node.watch_quota.try_acquire(caller.as_ref()) else {
+            let why = "this node is at its limit of watches, or this principal has half of them";
+            return Err(ApiError::new(Reason::WatchLimit, why));
+        };
+        let call = WatchCall {
             api: self.clone(),
-            principal,
-            node: Arc::clone(&self.node),
-            next: tokio::time::Instant::now(),
-            alone_since: None,
+            reader: self.node.watches.watch(filter, after),
+            not_before: None,
+            leaderless_since: None,
             ahead_since: None,
-        });
-        let counted = counted.ok_or_else(|| {
-            Failure::new(
-                Reason::WatchLimit,
-                "this node serves as many watches as it can, or half of them for this principal",
-            )
-        })?;
-        // The first answer comes at once, and says where the watch begins.
-        let first = true;
-        Ok(futures::stream::unfold(
-            Some((counted, first)),
-            |state| async move {
-                let (mut counted, first) = state?;
-                let said = counted.said(first).await;
-                let next = said.is_ok().then_some((counted, false));
-                Some((said, next))
-            },
-        ))
+            _permit: permit,
+        };
+        Ok(futures::stream::unfold(Some(call), |call| async {
+            let mut call = call?;
+            let reply = call.next_reply().await;
+            let reply = call.api.count_refusal(reply);
+            let call = reply.is_ok().then_some(call);
+            Some((reply, call))
+        }))
+    }
+
+    pub(super) async fn watch_stream(
+        &self,
+        request: v1::WatchRequest,
+    ) -> Result<ReplyStream<v1::WatchResponse>> {
+        Ok(Box::pin(self.watch(request).await?.err_into()))
     }
 }
 
-fn about(of: &Of) -> About<'_> {
-    match of {
-        Of::Scope(scope) => About::Scope(scope),
-        Of::Prefix(prefix) => About::Prefix(prefix),
+fn target(filter: &WatchFilter) -> AccessTarget<'_> {
+    match filter {
+        WatchFilter::Scope(scope) => AccessTarget::Scope(scope),
+        WatchFilter::Prefix(prefix) => AccessTarget::Prefix(prefix),
     }
 }
 
-/// Who watches on a node.
-fn watching(node: &Node) -> MutexGuard<'_, Shares> {
-    node.watching.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Counted {
-    async fn said(&mut self, first: bool) -> Result<v1::WatchResponse> {
-        let until = tokio::time::Instant::now() + SAY_WITHIN;
-        tokio::time::sleep_until(self.next).await;
+impl WatchCall {
+    /// The first reply comes at once, and gives the cursor at which the watch begins.
+    async fn next_reply(&mut self) -> Result<v1::WatchResponse> {
+        let until = Instant::now() + PROGRESS_INTERVAL;
+        if let Some(not_before) = self.not_before {
+            tokio::time::sleep_until(not_before).await;
+        }
         loop {
-            let said = self
-                .watch
-                .say()
-                .map_err(|compacted| Failure::new(Reason::WatchCompacted, compacted))?;
-            // The permission may have been taken away meanwhile, or the token have ended.
-            self.api.still_admits(access::WATCH, about(&self.of))?;
-            self.check_alone()?;
-            self.check_ahead(said.ahead)?;
-            let now = tokio::time::Instant::now();
-            if first || !said.events.is_empty() || now >= until {
-                self.next = if said.more { now } else { now + PACE };
+            let batch = self.reader.read();
+            let batch = batch.map_err(|gone| ApiError::new(Reason::WatchCompacted, gone))?;
+            // The permission may have been revoked meanwhile, or the token may have expired.
+            self.api.readmit(rpcs::WATCH, target(&self.reader.filter))?;
+            let is_leaderless = self.api.node.leader().is_err();
+            if duration_of(is_leaderless, &mut self.leaderless_since) > LEADERLESS_MAX {
+                return Err(ApiError::new(
+                    Reason::NoLeader,
+                    "this node has lost contact with the leader",
+                ));
+            }
+            if duration_of(batch.ahead, &mut self.ahead_since) > AHEAD_MAX {
+                let why = "this cursor is beyond the end of the log";
+                return Err(ApiError::new(Reason::WatchCompacted, why));
+            }
+            let now = Instant::now();
+            if self.not_before.is_none() || !batch.events.is_empty() || now >= until {
+                self.not_before = Some(if batch.more { now } else { now + PACE });
                 return Ok(v1::WatchResponse {
-                    events: said.events.iter().map(|event| message(event)).collect(),
-                    cursor: said.cursor.to_string(),
+                    events: batch.events.iter().map(|event| message(event)).collect(),
+                    cursor: batch.cursor.to_string(),
                 });
             }
-            // It is over when the time is, too.
-            let _ = tokio::time::timeout_at(until, self.watch.more()).await;
+            // After a time-out, the next round reports the cursor.
+            let _ = tokio::time::timeout_at(until, self.reader.changed()).await;
         }
     }
+}
 
-    /// A node that has heard from no leader for a while ends its watches, so that clients look for
-    /// one that has.
-    fn check_alone(&mut self) -> Result<()> {
-        let now = tokio::time::Instant::now();
-        if self.node.leader().is_ok() {
-            self.alone_since = None;
-        } else if now - *self.alone_since.get_or_insert(now) > ALONE_MAX {
-            return Err(Failure::new(
-                Reason::NoLeader,
-                "this node hears from no leader",
-            ));
-        }
-        Ok(())
-    }
-
-    /// A place that the log does not come to is of another cluster, or from before a restore.
-    fn check_ahead(&mut self, ahead: bool) -> Result<()> {
-        let now = tokio::time::Instant::now();
-        if !ahead {
-            self.ahead_since = None;
-        } else if now - *self.ahead_since.get_or_insert(now) > AHEAD_MAX {
-            return Err(Failure::new(
-                Reason::WatchCompacted,
-                "the log does not come to this cursor",
-            ));
-        }
-        Ok(())
-    }
+/// For how long `condition` has held without a break. `since` keeps the start between calls.
+fn duration_of(condition: bool, since: &mut Option<Instant>) -> Duration {
+    *since = condition.then(|| since.unwrap_or_else(Instant::now));
+    since.map_or(Duration::ZERO, |since| since.elapsed())
 }
 
 fn message(event: &GrantEvent) -> v1::Event {

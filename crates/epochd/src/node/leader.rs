@@ -191,7 +191,7 @@ mod tests {
 
     use super::*;
     use crate::addresses::Addresses;
-    use crate::init::{InitOptions, write_seeds};
+    use crate::offline::init::{InitOptions, write_seeds};
     use crate::settings::{Settings, Tuning};
 
     async fn start(

@@ -39,10 +39,10 @@ use tonic::transport::{Channel, Error as ChannelError};
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
+use crate::quotas::Quota;
 use crate::raft::{Consensus, Happenings, Line, SharedState};
 use crate::seed::Seed;
 use crate::settings::Settings;
-use crate::shares::Shares;
 use crate::watch::Watches;
 
 pub(crate) use checks::{CheckError, Checks};
@@ -84,7 +84,7 @@ pub(crate) struct Node {
     /// To streams of keepalives.
     pub(crate) notices: Notices,
     /// How many watches it serves.
-    pub(crate) watching: Mutex<Shares>,
+    pub(crate) watch_quota: Quota,
     /// Whose turn it is to read many rows: one after another, so that heartbeats get theirs.
     pub(crate) scans: Semaphore,
     leases: Mutex<Leases>,
@@ -163,7 +163,7 @@ impl Node {
             keepalives,
             watches,
             notices,
-            watching: Mutex::new(Shares::new(WATCHES_MAX)),
+            watch_quota: Quota::new(WATCHES_MAX),
             scans: Semaphore::new(1),
             leases: Mutex::default(),
             renewals: Mutex::new(Renewals::new(begun)),

@@ -63,7 +63,7 @@ pub(super) async fn run(node: Arc<Node>) {
             continue;
         }
         let clock = node.clock_status();
-        node.metrics.clock.set(&clock);
+        node.metrics.set_clock(&clock);
         tell(&node, &said, &clock);
         said = clock;
     }

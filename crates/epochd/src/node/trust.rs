@@ -30,7 +30,7 @@ pub(super) async fn run(node: Arc<Node>) {
     loop {
         tick.tick().await;
         let now = trust_now(&node);
-        node.metrics.trust.set(&now);
+        node.metrics.set_trust(&now);
         node.consensus.contact().set_signs(now.signs);
         let why = tend(&node).await.err();
         if let Some(why) = why.as_ref().filter(|why| said.as_ref() != Some(*why)) {

@@ -32,7 +32,7 @@ impl Happenings {
 
     /// Everything that the entry at `index` brought about, in order.
     pub(super) fn tell(&self, index: u64, events: Vec<Event>) {
-        self.notices.tell(&events);
+        self.notices.publish(&events);
         let mut grants = Vec::new();
         for event in events {
             match event {

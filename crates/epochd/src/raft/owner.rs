@@ -154,7 +154,7 @@ mod tests {
 
     use super::*;
     use crate::addresses::Addresses;
-    use crate::first_trust::FirstTrust;
+    use crate::seed::FirstTrust;
 
     fn seed(node: NodeId, cluster: u128) -> Seed {
         let nodes = BTreeMap::from([(1, Addresses::default()), (2, Addresses::default())]);

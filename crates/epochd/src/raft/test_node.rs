@@ -16,14 +16,14 @@ use super::identity::Identity;
 use super::types::{AppliedMeta, LeaderId, LogId, ProcessId, StoredMembership};
 use crate::addresses::Addresses;
 use crate::connections::Connections;
-use crate::first_trust::FirstTrust;
-use crate::init::PeerCa;
-use crate::inspect::copy_folder;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
+use crate::offline::inspect::copy_folder;
 use crate::raft::Happenings;
+use crate::seed::FirstTrust;
 use crate::seed::Seed;
 use crate::settings::{Storage, Timing};
+use crate::tls::PeerCa;
 use crate::tls::{PeerCertificates, PeerName, PeerTls, incoming};
 use crate::watch::Watches;
 

@@ -1,4 +1,4 @@
-//! Connections to peers.
+//! Dialling a peer.
 
 use std::io;
 use std::pin::Pin;
@@ -9,20 +9,21 @@ use epoch_core::NodeId;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 
 use super::peer::PeerTls;
-use super::verify::dialled;
+use super::verify::dial_name;
 
-/// To one address, once its name is looked up.
+/// For one address, after the DNS lookup.
 const CONNECT_WITHIN: Duration = Duration::from_millis(250);
 /// One round trip, and a moment for the signatures.
 const HANDSHAKE_WITHIN: Duration = Duration::from_millis(500);
 
-/// Connects to one peer: whoever else answers at its address is refused.
+/// Connects to one peer, and refuses any other server at its address.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerConnector {
     tls: PeerTls,
@@ -37,35 +38,26 @@ impl PeerConnector {
     async fn connect(self, uri: Uri) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
         let no_address = || io::Error::other("the peer's address has no host and port");
         let address = uri.authority().ok_or_else(no_address)?.as_str();
-        let stream = reach(address).await?;
+        let stream = connect_tcp(address).await?;
         stream.set_nodelay(true)?;
-        let name = ServerName::try_from(dialled(self.node)).map_err(io::Error::other)?;
+        let name = ServerName::try_from(dial_name(self.node)).map_err(io::Error::other)?;
         let connector = TlsConnector::from(self.tls.client_config());
-        let stream = in_time(HANDSHAKE_WITHIN, connector.connect(name, stream)).await?;
+        let stream = timeout(HANDSHAKE_WITHIN, connector.connect(name, stream)).await??;
         Ok(TokioIo::new(stream))
     }
 }
 
 /// Tries each of a host's addresses in turn.
-async fn reach(address: &str) -> io::Result<TcpStream> {
+async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
     let mut failure = io::Error::other("the peer's host has no address");
     for address in tokio::net::lookup_host(address).await? {
-        match in_time(CONNECT_WITHIN, TcpStream::connect(address)).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
+        match timeout(CONNECT_WITHIN, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => failure = error,
+            Err(elapsed) => failure = elapsed.into(),
         }
     }
     Err(failure)
-}
-
-async fn in_time<T>(
-    within: Duration,
-    future: impl Future<Output = io::Result<T>>,
-) -> io::Result<T> {
-    match tokio::time::timeout(within, future).await {
-        Ok(done) => done,
-        Err(_elapsed) => Err(io::ErrorKind::TimedOut.into()),
-    }
 }
 
 impl Service<Uri> for PeerConnector {

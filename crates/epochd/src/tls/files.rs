@@ -1,81 +1,100 @@
-//! Certificates and keys as PEM files.
+//! Certificates and keys as PEM files, and why they may be unusable.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
-use epoch_store::{RealFs, read_bounded, write_durably};
+use epoch_store::{RealFs, read_bounded};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::error::TlsError;
-
-/// Largest file that is read: more certificates than any chain or set of CAs has.
+/// Larger than any chain or set of CAs.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// A file's contents.
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let bytes =
-        read_bounded(&RealFs, path, FILE_BYTES_MAX).map_err(|source| TlsError::Unreadable {
-            path: path.to_path_buf(),
-            source,
-        })?;
+/// Why certificates cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsError {
+    #[error(
+        "{0} is missing: nodes speak to each other over TLS only. Put the file back, or issue the \
+         node a certificate with the cluster's peer CA (docs/tls.md says how). If an earlier \
+         version's `epochd dev` made this folder, use another --data-dir"
+    )]
+    Missing(PathBuf),
+    #[error("{0} cannot be read: check the path and the file's owner")]
+    Unreadable(PathBuf, #[source] io::Error),
+    #[error("{0} has no certificate in PEM (BEGIN CERTIFICATE), or a damaged one")]
+    NoCertificate(PathBuf),
+    #[error("{0} has no unencrypted private key in PEM (BEGIN PRIVATE KEY)")]
+    NoKey(PathBuf),
+    #[error("{0} has a certificate that cannot be trusted as a CA's")]
+    Root(PathBuf, #[source] rustls::Error),
+    #[error("{0} cannot be used with {1}: are both of the same pair?")]
+    Pair(PathBuf, PathBuf, #[source] rustls::Error),
+    #[error(
+        "the other nodes would refuse {path}: {why}, by the CA in {ca}. If it is about time, check \
+         this machine's clock. Otherwise put the right files back, or issue the node another \
+         certificate"
+    )]
+    Refused {
+        path: PathBuf,
+        ca: PathBuf,
+        why: String,
+    },
+    #[error("{0} cannot be used to verify clients")]
+    Verifier(PathBuf, #[source] rustls::server::VerifierBuilderError),
+    #[error("TLS 1.3 cannot be set up")]
+    Protocol(#[source] rustls::Error),
+}
+
+/// The files of one end of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// Its certificate, with the chain.
+    pub(crate) cert: PathBuf,
+    pub(crate) key: PathBuf,
+    /// The CAs of the other end's certificates. Without them, none is requested.
+    pub(crate) ca: Option<PathBuf>,
+}
+
+impl TlsFiles {
+    pub(super) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.cert, &self.key].into_iter().chain(&self.ca)
+    }
+
+    pub(super) fn read_pair(
+        &self,
+    ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
+        let chain = certificates(&self.cert)?;
+        // The parser's error could reveal parts of the key.
+        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
+            .map_err(|_not_a_key| TlsError::NoKey(self.key.clone()))?;
+        Ok((chain, key))
+    }
+
+    pub(super) fn mismatch(&self, source: rustls::Error) -> TlsError {
+        TlsError::Pair(self.cert.clone(), self.key.clone(), source)
+    }
+}
+
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let bytes = read_bounded(&RealFs, path, FILE_BYTES_MAX)
+        .map_err(|source| TlsError::Unreadable(path.into(), source))?;
     Ok(epoch_core::without_bom(&bytes).to_vec())
 }
 
-/// Writes a file that nobody else can read.
-pub(crate) fn write(path: &Path, text: &str) -> Result<(), TlsError> {
-    let unwritable = |source| TlsError::Unwritable {
-        path: path.to_path_buf(),
-        source,
-    };
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(unwritable)?;
-    }
-    write_durably(&RealFs, path, text.as_bytes()).map_err(unwritable)
-}
-
-/// Certificates: a chain from its end, or CAs.
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certificates = CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>();
-    match certificates {
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) | Err(_) => Err(TlsError::NoCertificate(path.to_path_buf())),
+        Ok(_) | Err(_) => Err(TlsError::NoCertificate(path.into())),
     }
 }
 
-pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    // What exactly is wrong would only tell of the key.
-    PrivateKeyDer::from_pem_slice(&read(path)?)
-        .map_err(|_not_a_key| TlsError::NoKey(path.to_path_buf()))
-}
-
-/// The CAs of a file, each as good as the other: with two of them, one can take the other's place.
+/// Trusts every CA in the file equally, so that a new CA can overlap with the old one.
 pub(super) fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|source| TlsError::Root {
-            path: path.to_path_buf(),
-            source,
-        })?;
+        let added = roots.add(certificate);
+        added.map_err(|source| TlsError::Root(path.into(), source))?;
     }
     Ok(roots)
-}
-
-/// Where certificate, key and CA are.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Places {
-    pub(super) chain: PathBuf,
-    pub(super) key: PathBuf,
-    pub(super) ca: Option<PathBuf>,
-}
-
-impl Places {
-    /// All of them.
-    pub(super) fn all(&self) -> Vec<PathBuf> {
-        let ca = self.ca.iter().cloned();
-        [self.chain.clone(), self.key.clone()]
-            .into_iter()
-            .chain(ca)
-            .collect()
-    }
 }

@@ -1,15 +1,16 @@
-//! Making certificates.
+//! Issuing TLS certificates.
 
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use anyhow::{Context as _, Result};
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
 
-use super::error::TlsError;
 use super::files;
 use super::name::PeerName;
 
@@ -17,29 +18,25 @@ const DAY: Duration = Duration::from_secs(86_400);
 const AUTHORITY_DAYS: u32 = 20 * 365;
 const CERTIFICATE_DAYS: u32 = 10 * 365;
 
-/// A CA that signs.
+/// A CA with its private key.
 #[derive(Debug)]
-pub(crate) struct Authority {
+pub(super) struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     /// Its certificate, as PEM.
-    pub(crate) certificate: String,
+    pub(super) certificate: String,
 }
 
 /// A certificate and its key, as PEM.
-pub(crate) struct Issued {
-    pub(crate) certificate: String,
-    pub(crate) key: String,
+pub(super) struct IssuedCertificate {
+    pub(super) certificate: String,
+    pub(super) key: String,
 }
 
-impl Authority {
-    /// A new one; good for 20 years.
-    ///
-    /// # Errors
-    /// The system gives no randomness.
-    pub(crate) fn make(name: &str) -> Result<Self, TlsError> {
+impl CertificateAuthority {
+    pub(super) fn generate(name: &str) -> Result<Self> {
         let key = KeyPair::generate()?;
         let mut params = params(name, AUTHORITY_DAYS);
-        // It signs ends of chains and nothing else.
+        // It signs only leaf certificates.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?.pem();
@@ -49,22 +46,20 @@ impl Authority {
         })
     }
 
-    /// One that there is.
-    ///
-    /// # Errors
-    /// The files cannot be read, or are not a CA's certificate and key.
-    pub(crate) fn read(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+    pub(super) fn read(certificate: &Path, key: &Path) -> Result<Self> {
         let text = |path: &Path| {
-            String::from_utf8(files::read(path)?)
-                .map_err(|_not_text| TlsError::NoCertificate(path.to_path_buf()))
+            let text = String::from_utf8(files::read(path)?).ok();
+            anyhow::Ok(text.ok_or_else(|| files::TlsError::NoCertificate(path.into()))?)
         };
-        let unusable = |source| TlsError::Authority {
-            path: certificate.to_path_buf(),
-            source,
-        };
-        let (pem, key_pem) = (text(certificate)?, text(key)?);
-        let key = KeyPair::from_pem(&key_pem).map_err(unusable)?;
-        let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(unusable)?;
+        let (pem, key) = (text(certificate)?, text(key)?);
+        let issuer = KeyPair::from_pem(&key).and_then(|key| Issuer::from_ca_cert_pem(&pem, key));
+        let issuer = issuer.with_context(|| {
+            format!(
+                "{} and its key cannot sign certificates: give a CA's certificate and the key that \
+                 belongs to it",
+                certificate.display()
+            )
+        })?;
         Ok(Self {
             issuer,
             certificate: pem,
@@ -72,60 +67,54 @@ impl Authority {
     }
 
     /// Its key, as PEM.
-    pub(crate) fn key(&self) -> String {
+    pub(super) fn key(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// A node's, for both ends of a connection to another.
-    ///
-    /// # Errors
-    /// The system gives no randomness.
-    pub(crate) fn peer(&self, name: PeerName) -> Result<Issued, TlsError> {
-        let mut params = params(&format!("epochd node {}", name.node), CERTIFICATE_DAYS);
-        params.subject_alt_names = vec![SanType::URI(name.to_string().try_into()?)];
-        params.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
-        self.issue(params)
+    /// A node's certificate, for both ends of a connection to a peer.
+    pub(super) fn peer(&self, name: PeerName) -> Result<IssuedCertificate> {
+        let uri = SanType::URI(name.to_string().try_into()?);
+        let subject = format!("epochd node {}", name.node);
+        self.issue(&subject, vec![uri], &[ServerAuth, ClientAuth])
     }
 
-    /// A server's, for these hosts: names and addresses.
-    ///
-    /// # Errors
-    /// A host cannot stand in a certificate, or the system gives no randomness.
-    pub(crate) fn server(&self, hosts: &[&str]) -> Result<Issued, TlsError> {
-        let mut params = params("epochd", CERTIFICATE_DAYS);
+    /// A server's certificate for these host names and addresses.
+    pub(super) fn server(&self, hosts: &[&str]) -> Result<IssuedCertificate> {
+        let mut names = Vec::new();
         for host in hosts {
-            let bare = host.trim_start_matches('[').trim_end_matches(']');
-            let name = match bare.parse::<IpAddr>() {
+            let name = match host
+                .trim_start_matches('[')
+                .trim_end_matches(']')
+                .parse::<IpAddr>()
+            {
                 Ok(address) => SanType::IpAddress(address),
                 Err(_not_an_address) => SanType::DnsName((*host).try_into()?),
             };
-            if !params.subject_alt_names.contains(&name) {
-                params.subject_alt_names.push(name);
+            if !names.contains(&name) {
+                names.push(name);
             }
         }
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        self.issue(params)
+        self.issue("epochd", names, &[ServerAuth])
     }
 
-    /// A client's, who is `uri`.
-    ///
-    /// # Errors
-    /// The URI is not ASCII, or the system gives no randomness.
-    pub(crate) fn client(&self, uri: &str) -> Result<Issued, TlsError> {
-        let mut params = params(uri, CERTIFICATE_DAYS);
-        params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(params)
+    /// A client's certificate for the principal `uri`.
+    pub(super) fn client(&self, uri: &str) -> Result<IssuedCertificate> {
+        self.issue(uri, vec![SanType::URI(uri.try_into()?)], &[ClientAuth])
     }
 
-    fn issue(&self, params: CertificateParams) -> Result<Issued, TlsError> {
+    fn issue(
+        &self,
+        subject: &str,
+        names: Vec<SanType>,
+        usages: &[ExtendedKeyUsagePurpose],
+    ) -> Result<IssuedCertificate> {
+        let mut params = params(subject, CERTIFICATE_DAYS);
+        params.subject_alt_names = names;
+        params.extended_key_usages = usages.to_vec();
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
         let key = key.serialize_pem();
-        Ok(Issued { certificate, key })
+        Ok(IssuedCertificate { certificate, key })
     }
 }
 
@@ -136,7 +125,7 @@ fn params(name: &str, days: u32) -> CertificateParams {
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
     let now = SystemTime::now();
-    // Nodes' clocks differ.
+    // Backdated, because the nodes' clocks may differ.
     params.not_before = (now - DAY).into();
     params.not_after = (now + DAY * days).into();
     params

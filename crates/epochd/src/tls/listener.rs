@@ -1,4 +1,4 @@
-//! Connections, handed on once their handshake is done, and ended when they lose their place.
+//! Accepting connections, completing their handshakes, and closing those that are evicted.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -20,50 +20,50 @@ use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::either::Either;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::{Connected, TcpIncoming};
 
 use super::verify::refusal;
-use crate::connections::{Connections, Held, Place};
+use crate::connections::{ConnectionGuard, ConnectionHandle, Connections};
 
-/// Connections that are done and wait to be served: a moment's worth.
+/// Connections that have completed the handshake and wait to be served.
 const READY_MAX: usize = 64;
-/// After a failure that is the system's (no more files, say), and not a connection's.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Failures are counted; in this time each cause is logged once.
+/// The pause after an accept error that is not one connection's, such as running out of files.
+const ACCEPT_RETRY_AFTER: Duration = Duration::from_millis(100);
+/// Every failure is counted, but each cause is logged only once in this interval.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// The most causes that are logged in that time.
+/// The most causes that are logged in one interval.
 const REPORTS_MAX: usize = 8;
-/// How soon a connection is found to be dead that says nothing.
+/// Idle time after which TCP probes whether the other end is alive.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// How connections to a listener are made, and what is known of who made one.
-pub(crate) trait Terms: Clone + Send + Sync + 'static {
+/// How a listener secures its connections and identifies their callers.
+pub(crate) trait ListenerTls: Clone + Send + Sync + 'static {
     /// Goes into the extensions of each request of the connection.
     type Identity: Clone + Send + Sync + Unpin + 'static;
 
-    /// What new connections go by; none for plaintext.
+    /// The configuration for new connections; `None` for plaintext.
     fn server_config(&self) -> Option<Arc<ServerConfig>>;
 
-    /// Who it is by the verified certificate, if one was shown. None is nobody who is served. Where
-    /// that is all there is to know of a caller, the connection is proven by it.
-    fn identity(
-        &self,
+    /// Identifies the caller by its verified certificate, if it presented one. `None` refuses the
+    /// connection. If the certificate alone admits the caller, this also proves the connection.
+    fn identify(
         certificate: Option<&CertificateDer<'_>>,
-        place: &Arc<Place>,
+        connection: &Arc<ConnectionHandle>,
     ) -> Option<Self::Identity>;
 }
 
-/// Connections that are ready to be served. Ends accepting when dropped.
-pub(crate) fn incoming<T: Terms>(
+/// A stream of connections that are ready to be served. Dropping it stops the listener.
+pub(crate) fn incoming<T: ListenerTls>(
     listener: TcpListener,
-    terms: T,
+    tls: T,
     connections: Arc<Connections>,
     failed: Counter,
-) -> impl Stream<Item = io::Result<Connection<T::Identity>>> + Send + 'static {
+) -> impl Stream<Item = io::Result<AcceptedConnection<T::Identity>>> + Send + 'static {
     let (ready, incoming) = mpsc::channel(READY_MAX);
     let acceptor = Acceptor {
-        terms,
+        tls,
         connections,
         failed,
         reported: Arc::default(),
@@ -74,22 +74,22 @@ pub(crate) fn incoming<T: Terms>(
 }
 
 #[derive(Clone)]
-struct Acceptor<T: Terms> {
-    terms: T,
+struct Acceptor<T: ListenerTls> {
+    tls: T,
     connections: Arc<Connections>,
     failed: Counter,
-    reported: Arc<Mutex<Reported>>,
-    ready: mpsc::Sender<Connection<T::Identity>>,
+    reported: Arc<Mutex<RecentCauses>>,
+    ready: mpsc::Sender<AcceptedConnection<T::Identity>>,
 }
 
-impl<T: Terms> Acceptor<T> {
+impl<T: ListenerTls> Acceptor<T> {
     async fn run(self, listener: TcpListener) {
         let ready = self.ready.clone();
         let connections = Arc::clone(&self.connections);
         tokio::select! {
             () = self.accept(listener) => {}
             () = connections.sweep() => {}
-            // Nobody serves any more. Handshakes under way end with their set.
+            // The server has stopped. Pending handshakes end with their `JoinSet`.
             () = ready.closed() => {}
         }
     }
@@ -102,10 +102,10 @@ impl<T: Terms> Acceptor<T> {
         loop {
             let stream = match incoming.next().await {
                 Some(Ok(stream)) => stream,
-                Some(Err(error)) if is_of_one_connection(&error) => continue,
+                Some(Err(error)) if is_connection_error(&error) => continue,
                 Some(Err(error)) => {
                     self.report(None, &format!("accepting: {error}"));
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_AFTER).await;
                     continue;
                 }
                 None => return,
@@ -113,16 +113,14 @@ impl<T: Terms> Acceptor<T> {
             while handshakes.try_join_next().is_some() {}
             let acceptor = self.clone();
             let from = stream.peer_addr().ok();
-            let Some(held) = self.connections.open() else {
-                self.report(
-                    from,
-                    "no room: too many connections of known callers are open",
-                );
+            let Some(guard) = self.connections.open() else {
+                let why = "no room: too many connections of known callers are open";
+                self.report(from, why);
                 continue;
             };
             handshakes.spawn(async move {
-                match acceptor.secure(stream, held).await {
-                    // Nobody serves any more.
+                match acceptor.handshake(stream, guard).await {
+                    // The send fails only if the server has stopped.
                     Ok(connection) => drop(acceptor.ready.send(connection).await),
                     Err(why) => {
                         acceptor.failed.increment(1);
@@ -133,37 +131,41 @@ impl<T: Terms> Acceptor<T> {
         }
     }
 
-    async fn secure(
+    async fn handshake(
         &self,
         stream: TcpStream,
-        held: Held,
-    ) -> Result<Connection<T::Identity>, String> {
-        let nobody = || "the certificate names nobody who is served here".to_owned();
-        let Some(config) = self.terms.server_config() else {
-            let identity = self.terms.identity(None, held.place());
-            let identity = identity.ok_or_else(nobody)?;
-            return Ok(Connection::new(Transport::Plain(stream), identity, held));
+        guard: ConnectionGuard,
+    ) -> Result<AcceptedConnection<T::Identity>, String> {
+        let stream = match self.tls.server_config() {
+            None => Either::Left(stream),
+            Some(config) => {
+                let handshake = TlsAcceptor::from(config).accept(stream);
+                let done = guard.0.closing.run_until_cancelled(handshake).await;
+                let done = done.ok_or("the handshake took too long, or its slot was needed")?;
+                let describe = |error| refusal(&error).unwrap_or_else(|| error_chain(&error));
+                Either::Right(Box::new(done.map_err(describe)?))
+            }
         };
-        let handshake = TlsAcceptor::from(config).accept(stream);
-        let stream = match held.closing().run_until_cancelled(handshake).await {
-            Some(Ok(stream)) => stream,
-            Some(Err(error)) => return Err(refusal(&error).unwrap_or_else(|| error_chain(&error))),
-            None => return Err("the handshake took too long, or its place was needed".to_owned()),
+        let chain = match &stream {
+            Either::Left(_plaintext) => None,
+            Either::Right(tls) => tls.get_ref().1.peer_certificates(),
         };
-        let (_, session) = stream.get_ref();
-        let certificate = session.peer_certificates().and_then(<[_]>::first);
-        let identity = self.terms.identity(certificate, held.place());
-        let identity = identity.ok_or_else(nobody)?;
-        let stream = Transport::Tls(Box::new(stream));
-        Ok(Connection::new(stream, identity, held))
+        let identity = T::identify(chain.and_then(<[_]>::first), &guard.0);
+        Ok(AcceptedConnection {
+            stream,
+            identity: identity
+                .ok_or("the certificate names no caller that this listener serves")?,
+            closing: Box::pin(guard.0.closing.clone().cancelled_owned()),
+            _guard: guard,
+        })
     }
 
-    /// Says why a connection was refused, though not so often that strangers fill the log.
+    /// Logs why a connection was refused, at a rate at which strangers cannot fill the log.
     fn report(&self, from: Option<SocketAddr>, why: &str) {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         if reported.is_due(why, Instant::now()) {
             tracing::warn!(
-                listener = self.connections.listener(),
+                listener = self.connections.metrics.listener,
                 from = from.map(tracing::field::display),
                 why,
                 "a connection was refused"
@@ -172,12 +174,12 @@ impl<T: Terms> Acceptor<T> {
     }
 }
 
-/// The causes that were logged last, and when.
+/// The causes that were logged recently, and when.
 #[derive(Default)]
-struct Reported(Vec<(String, Instant)>);
+struct RecentCauses(Vec<(String, Instant)>);
 
-impl Reported {
-    /// Whether a cause is to be logged now: a frequent one must not hide a rare one.
+impl RecentCauses {
+    /// Whether to log a cause now. A frequent cause must not hide a rare one.
     fn is_due(&mut self, why: &str, now: Instant) -> bool {
         self.0
             .retain(|(_, last)| now.duration_since(*last) < REPORT_INTERVAL);
@@ -189,7 +191,7 @@ impl Reported {
     }
 }
 
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(
         error.kind(),
@@ -197,32 +199,27 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     )
 }
 
-/// A connection, and who made it. Once it has to close, its reads say that this is the end, and
-/// nothing is waited for any more.
+/// A connection and its caller. Once it must close, reads return end-of-file, and writes no longer
+/// wait.
 #[derive(Debug)]
-pub(crate) struct Connection<I> {
+pub(crate) struct AcceptedConnection<I> {
     stream: Transport,
     identity: I,
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
-    _held: Held,
+    _guard: ConnectionGuard,
 }
 
-impl<I> Connection<I> {
-    fn new(stream: Transport, identity: I, held: Held) -> Self {
-        Self {
-            stream,
-            identity,
-            closing: Box::pin(held.closing().clone().cancelled_owned()),
-            _held: held,
-        }
-    }
+type Transport = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-    /// What has been written may still leave; but one who reads nothing must not keep it open.
-    fn unless_closing<T>(
+impl<I> AcceptedConnection<I> {
+    /// Polls a write. A closing connection may still write, but fails instead of waiting: a client
+    /// that reads nothing must not keep it open.
+    fn write_unless_closing<T>(
         &mut self,
         cx: &mut Context<'_>,
-        written: Poll<io::Result<T>>,
+        write: impl FnOnce(Pin<&mut Transport>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
+        let written = write(Pin::new(&mut self.stream), cx);
         if written.is_pending() && self.closing.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
@@ -230,13 +227,7 @@ impl<I> Connection<I> {
     }
 }
 
-#[derive(Debug)]
-enum Transport {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
-impl<I: Clone + Send + Sync + 'static> Connected for Connection<I> {
+impl<I: Clone + Send + Sync + 'static> Connected for AcceptedConnection<I> {
     type ConnectInfo = I;
 
     fn connect_info(&self) -> I {
@@ -244,7 +235,7 @@ impl<I: Clone + Send + Sync + 'static> Connected for Connection<I> {
     }
 }
 
-impl<I: Unpin> AsyncRead for Connection<I> {
+impl<I: Unpin> AsyncRead for AcceptedConnection<I> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -254,43 +245,28 @@ impl<I: Unpin> AsyncRead for Connection<I> {
         if connection.closing.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Ok(()));
         }
-        match &mut connection.stream {
-            Transport::Plain(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_read(cx, buffer),
-        }
+        Pin::new(&mut connection.stream).poll_read(cx, buffer)
     }
 }
 
-impl<I: Unpin> AsyncWrite for Connection<I> {
+impl<I: Unpin> AsyncWrite for AcceptedConnection<I> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let connection = self.get_mut();
-        let written = match &mut connection.stream {
-            Transport::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
-        };
-        connection.unless_closing(cx, written)
+        self.get_mut()
+            .write_unless_closing(cx, |stream, cx| stream.poll_write(cx, bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let connection = self.get_mut();
-        let written = match &mut connection.stream {
-            Transport::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(cx),
-        };
-        connection.unless_closing(cx, written)
+        self.get_mut()
+            .write_unless_closing(cx, Transport::poll_flush)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let connection = self.get_mut();
-        let written = match &mut connection.stream {
-            Transport::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
-        };
-        connection.unless_closing(cx, written)
+        self.get_mut()
+            .write_unless_closing(cx, Transport::poll_shutdown)
     }
 
     fn poll_write_vectored(
@@ -298,19 +274,12 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let connection = self.get_mut();
-        let written = match &mut connection.stream {
-            Transport::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(cx, slices),
-        };
-        connection.unless_closing(cx, written)
+        self.get_mut()
+            .write_unless_closing(cx, |stream, cx| stream.poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.stream {
-            Transport::Plain(stream) => stream.is_write_vectored(),
-            Transport::Tls(stream) => stream.is_write_vectored(),
-        }
+        self.stream.is_write_vectored()
     }
 }
 
@@ -320,9 +289,9 @@ mod tests {
 
     #[test]
     fn a_frequent_cause_hides_no_other_and_fills_no_log() {
-        let mut reported = Reported::default();
+        let mut reported = RecentCauses::default();
         let start = Instant::now();
-        let logged = |reported: &mut Reported, why: &str, ms| {
+        let logged = |reported: &mut RecentCauses, why: &str, ms| {
             reported.is_due(why, start + Duration::from_millis(ms))
         };
         assert!(logged(&mut reported, "hung up", 0));

@@ -1,49 +1,66 @@
 //! TLS: who is at the other end of a connection.
 //!
-//! - Between nodes it is always mutual ([`peer`]): both show a certificate of the peers' CA whose
-//!   URI names cluster and node ([`name`]), and both check it ([`verify`]).
-//! - Clients and metrics ([`client`]): the server shows a certificate; clients may.
-//! - [`listener`]: connections are handed on once their handshake is done. [`connector`]: the other
-//!   end, to a peer.
-//! - [`reload`]: new files are taken up without a restart.
-//! - [`issue`]: making certificates. [`first`]: those of a new cluster.
+//! - [`peer`]: between nodes it is always mutual. Each presents a certificate of the peer CA whose
+//!   URI names its cluster and node ([`name`]), and checks the other's ([`verify`]).
+//! - [`client`]: on the client and admin listeners, a client certificate is optional.
+//! - [`listener`] accepts connections, and [`connector`] dials peers.
+//! - [`files`] reads the certificates, and [`reload`] picks up new ones without a restart.
+//! - [`issue`] makes certificates, and [`provision`] writes those of new nodes.
 
 mod client;
 mod connector;
-mod error;
 mod files;
-mod first;
 mod issue;
 mod listener;
 mod name;
 mod peer;
+mod provision;
 mod reload;
 mod verify;
 
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{ServerConfig, version};
 
-pub(crate) use client::{ClientTls, TlsIdentity};
+pub(crate) use client::{ClientIdentity, ClientTls};
 pub(crate) use connector::PeerConnector;
-pub(crate) use error::TlsError;
-pub(crate) use first::{CA_KEY_FILE, DevCertificates, PeerCertificates};
-pub(crate) use listener::{Terms, incoming};
+pub(crate) use files::TlsError;
+pub use files::TlsFiles;
+pub(crate) use listener::{ListenerTls, incoming};
 pub(crate) use name::PeerName;
 pub(crate) use peer::PeerTls;
-pub(crate) use reload::watch;
+pub(crate) use provision::{DevCertificates, PeerCa, PeerCertificates, write_private};
+pub(crate) use reload::reload_on_change;
 pub(crate) use verify::refusal;
 
-/// Where a node's certificates are, in its data folder.
+/// The folder of a node's certificates, in its data folder.
 pub(crate) const FOLDER: &str = "tls";
 
-/// gRPC.
+/// For gRPC.
 const ALPN_H2: &[u8] = b"h2";
-/// JSON, for those who do not speak HTTP/2.
+/// For JSON clients without HTTP/2.
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-/// The one cryptography provider, named wherever TLS is set up: nothing depends on a default that
-/// a process has to install first.
+/// Named wherever TLS is set up, so that nothing depends on a process-wide default.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+/// A TLS 1.3 server that presents the certificate in `files`.
+fn server_config(
+    files: &TlsFiles,
+    verifier: Arc<dyn ClientCertVerifier>,
+    protocols: &[&[u8]],
+) -> Result<ServerConfig, TlsError> {
+    let (chain, key) = files.read_pair()?;
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&version::TLS13])
+        .map_err(TlsError::Protocol)?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain, key)
+        .map_err(|source| files.mismatch(source))?;
+    config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+    Ok(config)
 }

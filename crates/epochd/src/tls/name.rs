@@ -7,18 +7,16 @@ use epoch_core::{ClusterId, NodeId};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-/// What a node's certificate says of it, as one URI: `epochd://<cluster id>/node/<node id>`.
+/// The URI in a node's certificate: `epochd://<cluster id>/node/<node id>`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PeerName {
-    /// The cluster.
     pub(crate) cluster_id: ClusterId,
-    /// The node.
     pub(crate) node: NodeId,
 }
 
 /// Why a certificate does not name a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NameError {
+pub(crate) enum PeerNameError {
     #[error("it is not a certificate: {0}")]
     Certificate(webpki::Error),
     #[error("it names no node (a URI of the form epochd://<cluster id>/node/<node id>)")]
@@ -37,15 +35,15 @@ const SCHEME: &str = "epochd://";
 const NODE: &str = "/node/";
 
 impl PeerName {
-    /// The node that a certificate names. Nothing else of it is checked.
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Self, NameError> {
+    /// Reads the node's name from a certificate, without verifying the certificate.
+    pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Self, PeerNameError> {
         let mut names = uris(certificate)?
             .into_iter()
             .filter_map(|uri| uri.parse().ok());
         match (names.next(), names.next()) {
             (Some(name), None) => Ok(name),
-            (None, _) => Err(NameError::None),
-            (Some(_), Some(_)) => Err(NameError::Several),
+            (None, _) => Err(PeerNameError::None),
+            (Some(_), Some(_)) => Err(PeerNameError::Several),
         }
     }
 }
@@ -57,33 +55,30 @@ impl fmt::Display for PeerName {
 }
 
 impl FromStr for PeerName {
-    type Err = NameError;
+    type Err = PeerNameError;
 
-    fn from_str(uri: &str) -> Result<Self, NameError> {
-        let rest = uri.strip_prefix(SCHEME).ok_or(NameError::None)?;
-        let (cluster_id, node) = rest.split_once(NODE).ok_or(NameError::None)?;
-        let name = Self {
-            cluster_id: cluster_id.parse().map_err(|_not_an_id| NameError::None)?,
-            node: node.parse().map_err(|_not_an_id| NameError::None)?,
+    fn from_str(uri: &str) -> Result<Self, PeerNameError> {
+        let parse = || {
+            let (cluster_id, node) = uri.strip_prefix(SCHEME)?.split_once(NODE)?;
+            let (cluster_id, node) = (cluster_id.parse().ok()?, node.parse().ok()?);
+            Some(Self { cluster_id, node })
         };
-        // One way to write each: what is compared as text elsewhere is the same here.
-        if name.to_string() == uri {
-            Ok(name)
-        } else {
-            Err(NameError::None)
-        }
+        // Accept only the canonical spelling, because other tools compare the URI as text.
+        parse()
+            .filter(|name| name.to_string() == uri)
+            .ok_or(PeerNameError::None)
     }
 }
 
-/// Whether a URI is in the form that is the nodes', of whatever cluster, and also if malformed.
-pub(super) fn is_of_a_peer(uri: &str) -> bool {
+/// Whether a URI resembles a node's name, of any cluster, even a malformed one.
+pub(super) fn looks_like_peer(uri: &str) -> bool {
     let head = uri.get(..SCHEME.len());
     head.is_some_and(|head| head.eq_ignore_ascii_case(SCHEME)) && uri.contains(NODE)
 }
 
 /// The URIs among a certificate's subject alternative names.
-pub(super) fn uris(certificate: &CertificateDer<'_>) -> Result<Vec<String>, NameError> {
-    let certificate = EndEntityCert::try_from(certificate).map_err(NameError::Certificate)?;
+pub(super) fn uris(certificate: &CertificateDer<'_>) -> Result<Vec<String>, PeerNameError> {
+    let certificate = EndEntityCert::try_from(certificate).map_err(PeerNameError::Certificate)?;
     Ok(certificate.valid_uri_names().map(str::to_owned).collect())
 }
 
@@ -91,45 +86,27 @@ pub(super) fn uris(certificate: &CertificateDer<'_>) -> Result<Vec<String>, Name
 mod tests {
     use super::*;
 
-    const CLUSTER: &str = "01890a5d-ac96-474b-bcce-b302099a8057";
-
     #[test]
-    fn a_name_is_a_uri_and_is_read_back() {
+    fn only_the_canonical_uri_is_a_name_but_lookalikes_are_recognised() {
+        const CLUSTER: &str = "01890a5d-ac96-474b-bcce-b302099a8057";
         let uri = format!("epochd://{CLUSTER}/node/2");
         let name: PeerName = uri.parse().unwrap();
-        assert_eq!((name.node, name.to_string()), (2, uri));
-    }
-
-    #[test]
-    fn what_is_written_otherwise_is_no_name() {
-        for uri in [
-            String::new(),
-            "epochd-user:operator".to_owned(),
-            format!("epochd://{CLUSTER}/node/"),
-            format!("epochd://{CLUSTER}/node/02"),
-            format!("epochd://{CLUSTER}/node/+2"),
-            format!("epochd://{CLUSTER}/node/2/"),
-            format!("epochd://{}/node/2", CLUSTER.to_uppercase()),
-            format!("EPOCHD://{CLUSTER}/node/2"),
-            format!("https://{CLUSTER}/node/2"),
-        ] {
-            assert!(uri.parse::<PeerName>().is_err(), "{uri}");
+        assert_eq!((name.node, &name.to_string()), (2, &uri));
+        let nodes = ["/", "/02", "/+2", "/2/"].map(|node| uri.replace("/2", node));
+        let clusters = [&CLUSTER.to_uppercase(), "x", ""].map(|id| uri.replace(CLUSTER, id));
+        let scheme = uri.replace("epochd", "EPOCHD");
+        for uri in nodes.iter().chain(&clusters).chain([&scheme]) {
+            assert!(
+                uri.parse::<PeerName>().is_err() && looks_like_peer(uri),
+                "{uri}"
+            );
         }
-    }
-
-    #[test]
-    fn the_form_of_a_peer_is_known_also_where_it_is_malformed() {
-        for uri in ["epochd://x/node/1", "EPOCHD://x/node/", "epochd:///node/x"] {
-            assert!(is_of_a_peer(uri), "{uri}");
-        }
-        for uri in [
-            "epochd-user:operator",
-            "epochd://x",
-            "",
-            "spiffe://x/node/1",
-            "é",
-        ] {
-            assert!(!is_of_a_peer(uri), "{uri}");
+        let https = uri.replace("epochd", "https");
+        for uri in ["", "é", "epochd-user:operator", "epochd://x", &https] {
+            assert!(
+                uri.parse::<PeerName>().is_err() && !looks_like_peer(uri),
+                "{uri}"
+            );
         }
     }
 }

@@ -1,36 +1,37 @@
-//! Who is accepted at the other end. A chain to the CA is checked by rustls; the names are ours.
+//! Which certificates are accepted. rustls checks the chain to the CA; this module checks the
+//! names.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use epoch_core::{ClusterId, NodeId};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
     SignatureScheme,
 };
 
-use super::name::{NameError, PeerName, is_of_a_peer, uris};
+use super::name::{PeerName, PeerNameError, looks_like_peer, uris};
+use super::{TlsError, files, provider};
 
-fn refused(why: NameError) -> Error {
+fn refused(why: PeerNameError) -> Error {
     CertificateError::Other(OtherError(Arc::new(why))).into()
 }
 
-/// What either side has against the other's certificate, if that is why something failed.
+/// Describes the TLS error among the causes of `failure`, if there is one.
 pub(crate) fn refusal(failure: &(dyn std::error::Error + 'static)) -> Option<String> {
     let mut cause = Some(failure);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref() {
-            return Some(said(error));
+            return Some(describe(error));
         }
-        // An I/O error hides the one that it is made of, and names that one's source as its own.
+        // An I/O error's `source` skips the error that it wraps.
         cause = match error.downcast_ref::<io::Error>() {
             Some(error) => error.get_ref().map(|inner| inner as _),
             None => error.source(),
@@ -39,8 +40,8 @@ pub(crate) fn refusal(failure: &(dyn std::error::Error + 'static)) -> Option<Str
     None
 }
 
-/// In words: rustls itself shows reasons that are not its own as code.
-pub(super) fn said(error: &Error) -> String {
+/// rustls would print this module's own errors in their `Debug` form.
+pub(super) fn describe(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(CertificateError::Other(OtherError(why))) => {
             format!("the certificate is refused: {why}")
@@ -49,12 +50,12 @@ pub(super) fn said(error: &Error) -> String {
     }
 }
 
-/// The name under which a node is dialled. It is never looked up nor sent.
-pub(super) fn dialled(node: NodeId) -> String {
+/// The server name that tells the verifier which node was dialled. It is never resolved or sent.
+pub(super) fn dial_name(node: NodeId) -> String {
     format!("node-{node}")
 }
 
-/// The other way round.
+/// The inverse of [`dial_name`].
 fn node_of(dialled: &ServerName<'_>) -> Option<NodeId> {
     let ServerName::DnsName(name) = dialled else {
         return None;
@@ -71,32 +72,39 @@ fn node_of_cluster(
     if name.cluster_id == cluster_id {
         Ok(name.node)
     } else {
-        Err(refused(NameError::Cluster(name.node)))
+        Err(refused(PeerNameError::Cluster(name.node)))
     }
 }
 
-/// The server's side of a connection between nodes: any node of the cluster may call.
+/// Verifies the certificate of a connection's caller.
 #[derive(Debug)]
-pub(super) struct CallingPeers {
-    cluster_id: ClusterId,
+pub(super) struct CallerVerifier {
     chain: Arc<dyn ClientCertVerifier>,
+    peers_of: Option<ClusterId>,
 }
 
-impl CallingPeers {
-    pub(super) fn new(
-        cluster_id: ClusterId,
-        roots: RootCertStore,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<Self, VerifierBuilderError> {
-        let chain = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-        Ok(Self {
-            cluster_id,
-            chain: chain.build()?,
-        })
+impl CallerVerifier {
+    /// With `peers_of`, for the peer listener: requires a certificate of a node of that cluster.
+    /// Without, for the client listener: a certificate is optional, and must not be a node's, even
+    /// if one CA signs both kinds.
+    pub(super) fn new(ca: &Path, peers_of: Option<ClusterId>) -> Result<Self, TlsError> {
+        let roots = Arc::new(files::roots(ca)?);
+        let mut chain = WebPkiClientVerifier::builder_with_provider(roots, provider());
+        if peers_of.is_none() {
+            chain = chain.allow_unauthenticated();
+        }
+        let chain = chain
+            .build()
+            .map_err(|source| TlsError::Verifier(ca.into(), source))?;
+        Ok(Self { chain, peers_of })
     }
 }
 
-impl ClientCertVerifier for CallingPeers {
+impl ClientCertVerifier for CallerVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.chain.client_auth_mandatory()
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.chain.root_hint_subjects()
     }
@@ -107,10 +115,19 @@ impl ClientCertVerifier for CallingPeers {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self
-            .chain
-            .verify_client_cert(end_entity, intermediates, now)?;
-        node_of_cluster(self.cluster_id, end_entity).map(|_node| verified)
+        let verify_chain = || {
+            self.chain
+                .verify_client_cert(end_entity, intermediates, now)
+        };
+        if let Some(cluster_id) = self.peers_of {
+            let verified = verify_chain()?;
+            return node_of_cluster(cluster_id, end_entity).map(|_node| verified);
+        }
+        let uris = uris(end_entity).map_err(refused)?;
+        if uris.iter().any(|uri| looks_like_peer(uri)) {
+            return Err(refused(PeerNameError::Peer));
+        }
+        verify_chain()
     }
 
     fn verify_tls12_signature(
@@ -136,29 +153,25 @@ impl ClientCertVerifier for CallingPeers {
     }
 }
 
-/// The caller's side of a connection between nodes: it must be the one that was dialled.
+/// Verifies that a peer's certificate is that of the node that was dialled.
 #[derive(Debug)]
-pub(super) struct DialledPeer {
+pub(super) struct PeerVerifier {
     cluster_id: ClusterId,
     roots: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl DialledPeer {
-    pub(super) fn new(
-        cluster_id: ClusterId,
-        roots: RootCertStore,
-        provider: &CryptoProvider,
-    ) -> Self {
+impl PeerVerifier {
+    pub(super) fn new(cluster_id: ClusterId, roots: RootCertStore) -> Self {
         Self {
             cluster_id,
             roots,
-            algorithms: provider.signature_verification_algorithms,
+            algorithms: provider().signature_verification_algorithms,
         }
     }
 }
 
-impl ServerCertVerifier for DialledPeer {
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -182,7 +195,7 @@ impl ServerCertVerifier for DialledPeer {
         if found == wanted {
             Ok(ServerCertVerified::assertion())
         } else {
-            Err(refused(NameError::Node { found, wanted }))
+            Err(refused(PeerNameError::Node { found, wanted }))
         }
     }
 
@@ -206,70 +219,5 @@ impl ServerCertVerifier for DialledPeer {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
-    }
-}
-
-/// The client listener's side: whoever shows a certificate of the clients' CA, or none; but no
-/// node, even where one CA is used for both.
-#[derive(Debug)]
-pub(super) struct Clients {
-    chain: Arc<dyn ClientCertVerifier>,
-}
-
-impl Clients {
-    pub(super) fn new(
-        roots: RootCertStore,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<Self, VerifierBuilderError> {
-        let chain = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-        Ok(Self {
-            chain: chain.allow_unauthenticated().build()?,
-        })
-    }
-}
-
-impl ClientCertVerifier for Clients {
-    fn client_auth_mandatory(&self) -> bool {
-        self.chain.client_auth_mandatory()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let uris = uris(end_entity).map_err(refused)?;
-        if uris.iter().any(|uri| is_of_a_peer(uri)) {
-            return Err(refused(NameError::Peer));
-        }
-        self.chain
-            .verify_client_cert(end_entity, intermediates, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
     }
 }

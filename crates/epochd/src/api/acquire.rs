@@ -1,0 +1,190 @@
+//! Acquiring scopes, and waiting in a scope's queue.
+
+use std::time::Duration;
+
+use epoch_core::{RequestId, Scope, SessionId};
+use epoch_machine::{Command, Grant, Outcome, Refusal, Requested, SessionKey, Terms, Wait};
+use epoch_proto::v1;
+
+use super::access::AccessTarget;
+use super::{Api, ApiError, Result, certify, parse, position, rpcs, unexpected};
+use crate::node::Attached;
+
+impl Api {
+    pub(super) async fn acquire(&self, request: v1::AcquireRequest) -> Result<v1::Grant> {
+        let scope = parse::scope(&request.scope)?;
+        let session = parse::session_id(&request.session_id)?;
+        let request_id = parse::request_id(request.request_id)?;
+        let wait = parse::wait(request.wait.as_ref())?;
+        let terms = parse::terms(request.lock_delay.as_ref(), &request.metadata)?;
+        parse::audience(&request.audience)?;
+        let signatures = self.signer_count(request.signatures)?;
+        if let Some(leader) = self.remote_leader(Duration::from_millis(wait.ms()))? {
+            return leader.forward(request).await;
+        }
+        self.admit_in(&session, rpcs::ACQUIRE, AccessTarget::Scope(&scope))?;
+        self.node.somebody_signs()?;
+        if let Some(seen) = &request.seen {
+            self.look_for_rollback(&scope, seen).await?;
+        }
+        let acquire = Command::Acquire {
+            scope: scope.clone(),
+            session,
+            request_id,
+            terms: terms.clone(),
+            wait,
+            reissue: request.reissue,
+        };
+        let grant = loop {
+            match self.propose(acquire.clone()).await? {
+                Outcome::Granted { grant, .. } if self.claim(&grant) => break grant,
+                // The grant timed out unclaimed and is being released. Propose again to learn the
+                // outcome.
+                Outcome::Granted { .. } => {}
+                Outcome::Waiting => {
+                    let wait = self.wait_in_queue(&scope, &session, request_id, &terms, wait);
+                    break wait.await?;
+                }
+                other => return Err(unexpected(&other)),
+            }
+        };
+        self.grant_reply(&grant, &request.audience, signatures)
+            .await
+    }
+
+    /// Waits until the queued acquire is granted, cancelled or timed out. If the call is cut off,
+    /// the wait keeps its position in the queue for the retry.
+    async fn wait_in_queue(
+        &self,
+        scope: &Scope,
+        session: &SessionId,
+        request_id: RequestId,
+        terms: &Terms,
+        wait: Wait,
+    ) -> Result<Grant> {
+        let leadership = self.node.serving();
+        let id = (SessionKey::from(session), request_id);
+        let attached = Attached::new(&self.node, id, wait);
+        loop {
+            let mut woken = std::pin::pin!(attached.woken());
+            woken.as_mut().enable();
+            if leadership.is_none() || self.node.serving() != leadership {
+                return Err(ApiError::not_leader());
+            }
+            let requested = self
+                .node
+                .state
+                .read()
+                .request(scope, session, request_id, terms);
+            let ended = match requested {
+                Ok(Requested::Waiting) => {
+                    woken.await;
+                    continue;
+                }
+                Ok(Requested::Granted(grant)) => Ok(*grant),
+                // A wait that has ended leaves its request id spent.
+                Ok(Requested::New) => Err(Refusal::WaitExpired),
+                Err(refusal) => Err(refusal),
+            };
+            attached.heard();
+            return Ok(ended?);
+        }
+    }
+
+    /// Records that the session knows of this grant, so that it is not released as unclaimed.
+    /// Returns false if that release has already begun.
+    pub(super) fn claim(&self, grant: &Grant) -> bool {
+        grant.request_id.is_none_or(|request_id| {
+            let id = (SessionKey::from(&grant.session), request_id);
+            self.node.queues().claimed(&id)
+        })
+    }
+
+    async fn grant_reply(
+        &self,
+        grant: &Grant,
+        audience: &[String],
+        signatures: usize,
+    ) -> Result<v1::Grant> {
+        Ok(v1::Grant {
+            scope: grant.scope.to_string(),
+            epoch: grant.epoch.get(),
+            holder: grant.holder.to_string(),
+            session_id: grant.session.to_string(),
+            certificate: certify::grant(&self.node, grant, audience, signatures).await?,
+            incarnation: self.node.seed.incarnation.to_string(),
+            position: Some(position(grant.position)),
+        })
+    }
+
+    pub(super) async fn acquire_many(
+        &self,
+        request: v1::AcquireManyRequest,
+    ) -> Result<v1::AcquireManyResponse> {
+        let scopes = parse::scopes(&request.scopes)?;
+        let session = parse::session_id(&request.session_id)?;
+        let request_id = parse::request_id(request.request_id)?;
+        let terms = parse::terms(request.lock_delay.as_ref(), &request.metadata)?;
+        parse::audience(&request.audience)?;
+        let signatures = self.signer_count(request.signatures)?;
+        forward_unless_leader!(self, request);
+        let all: Vec<_> = scopes.iter().collect();
+        self.admit_in(&session, rpcs::ACQUIRE_MANY, AccessTarget::Scopes(&all))?;
+        self.node.somebody_signs()?;
+        let acquire = Command::AcquireMany {
+            scopes,
+            session,
+            request_id,
+            terms,
+        };
+        let grants = loop {
+            match self.propose(acquire.clone()).await? {
+                Outcome::GrantedMany { grants, .. } => {
+                    // As in `acquire`, propose again if a grant timed out unclaimed.
+                    if grants.iter().all(|grant| self.claim(grant)) {
+                        break grants;
+                    }
+                }
+                Outcome::RefusedMany { scope, refusal } => {
+                    let mut error = ApiError::from(refusal);
+                    error.message = format!("{scope}: {}", error.message);
+                    return Err(error.with_detail("scope", scope));
+                }
+                other => return Err(unexpected(&other)),
+            }
+        };
+        let certified = grants
+            .iter()
+            .map(|grant| self.grant_reply(grant, &request.audience, signatures));
+        Ok(v1::AcquireManyResponse {
+            grants: futures::future::try_join_all(certified).await?,
+        })
+    }
+
+    pub(super) async fn cancel_wait(
+        &self,
+        request: v1::CancelWaitRequest,
+    ) -> Result<v1::CancelWaitResponse> {
+        let scope = parse::scope(&request.scope)?;
+        let session = parse::session_id(&request.session_id)?;
+        let request_id = parse::request_id(request.request_id)?;
+        forward_unless_leader!(self, request);
+        self.admit_in(&session, rpcs::CANCEL_WAIT, AccessTarget::Nothing)?;
+        let cancel = Command::CancelWait {
+            scope,
+            session,
+            request_id,
+        };
+        match self.propose(cancel).await? {
+            Outcome::WaitCancelled { cancelled, granted } => {
+                let id = (SessionKey::from(&session), request_id);
+                self.node.queues().claimed(&id);
+                Ok(v1::CancelWaitResponse {
+                    cancelled,
+                    epoch: granted.map(u64::from),
+                })
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+}

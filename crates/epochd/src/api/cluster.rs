@@ -1,0 +1,197 @@
+//! Operating the cluster: status, leader transfer, format raise, audit and backup.
+
+use std::io;
+
+use bytes::Bytes;
+use epoch_core::Reason;
+use epoch_machine::{Command, Format, Outcome};
+use epoch_proto::v1;
+use futures::StreamExt as _;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::access::AccessTarget;
+use super::members::role;
+use super::{Api, ApiError, ReplyStream, Result, page, parse, rpcs, unexpected};
+
+/// Chunks of a backup, 256 KiB each, that are read ahead of the connection.
+const BACKUP_READ_AHEAD: usize = 4;
+
+impl Api {
+    /// Any node answers, so that an operator sees each node's own view.
+    pub(super) async fn status(&self, _request: v1::StatusRequest) -> Result<v1::StatusResponse> {
+        self.admit_locally(rpcs::STATUS, AccessTarget::Nothing)
+            .await?;
+        let consensus = &self.node.consensus;
+        let view = consensus.view_now();
+        let nodes = view.members.iter().map(|(id, member)| v1::Node {
+            id: *id,
+            client: member.addresses.client.clone(),
+            peer: member.addresses.peer.clone(),
+            admin: member.addresses.admin.clone(),
+            role: role(view.leader == Some(*id), member.voter),
+            stalled: consensus.contact().is_stalled(*id),
+            state: consensus.state_of(*id).to_owned(),
+            formats: consensus.readable_by(*id).map(|readable| v1::FormatRange {
+                lowest: readable.lowest.0.into(),
+                highest: readable.highest.0.into(),
+            }),
+        });
+        // Release the state's lock before `readiness` takes it again: with an apply queued between
+        // two read locks, the node would deadlock.
+        let format = self.node.state.read().format();
+        Ok(v1::StatusResponse {
+            cluster_id: self.node.seed.cluster_id.to_string(),
+            incarnation: self.node.seed.incarnation.to_string(),
+            term: view.term,
+            leader: view.leader,
+            applied: view.applied,
+            nodes: nodes.collect(),
+            node: self.node.id,
+            clock: Some(self.node.clock_status()),
+            rollback: self.node.rollback(),
+            format: format.0.into(),
+            not_ready: self.node.readiness().err().map(|why| why.to_string()),
+        })
+    }
+
+    pub(super) async fn transfer_leader(
+        &self,
+        request: v1::TransferLeaderRequest,
+    ) -> Result<v1::TransferLeaderResponse> {
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::TRANSFER_LEADER, AccessTarget::Nothing)?;
+        let wanted = (request.node != 0).then_some(request.node);
+        let node = self.node.consensus.successor(wanted).await?;
+        if node == self.node.id {
+            return Ok(v1::TransferLeaderResponse {
+                leader: node,
+                transferred: false,
+            });
+        }
+        // Write the audit record first: after the transfer this node cannot write.
+        match self.propose(Command::TransferLeader { by, node }).await? {
+            Outcome::LeaderTransferNoted => {}
+            other => return Err(unexpected(&other)),
+        }
+        Ok(v1::TransferLeaderResponse {
+            leader: self.node.consensus.hand_over(node).await?,
+            transferred: true,
+        })
+    }
+
+    pub(super) async fn raise_format(
+        &self,
+        request: v1::RaiseFormatRequest,
+    ) -> Result<v1::RaiseFormatResponse> {
+        let to = u8::try_from(request.format).ok().filter(|to| *to > 0);
+        let to = to.map(Format);
+        let to = to.ok_or_else(|| ApiError::field("format", "it is from 1 to 255"))?;
+        forward_unless_leader!(self, request);
+        let by = self.admit(rpcs::RAISE_FORMAT, AccessTarget::Nothing)?;
+        self.check_readable_by_all(to)?;
+        match self.propose(Command::RaiseFormat { by, to }).await? {
+            Outcome::FormatRaised { raised } => Ok(v1::RaiseFormatResponse { raised }),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Checks that every member has recently reported that it can read `format`. A node that cannot
+    /// would stop at the raise.
+    fn check_readable_by_all(&self, format: Format) -> Result<()> {
+        let consensus = &self.node.consensus;
+        let members = consensus.view_now().members;
+        let cannot = consensus.cannot_read(format, members.into_keys());
+        if cannot.is_empty() {
+            return Ok(());
+        }
+        let cannot = cannot.into_iter().map(|(node, readable)| match readable {
+            Some(readable) => format!("node {node} reads {readable}"),
+            None => format!("node {node} is unreachable"),
+        });
+        let cannot: Vec<_> = cannot.collect();
+        let why = format!(
+            "not every node can read format {format}: {}; upgrade those nodes first",
+            cannot.join(", ")
+        );
+        Err(ApiError::new(Reason::NotReady, why))
+    }
+
+    /// Any node answers: denials are local to each node, and actions are replicated.
+    pub(super) async fn audit(&self, request: v1::AuditRequest) -> Result<v1::AuditResponse> {
+        let limit = parse::rows("limit", request.limit)?;
+        let before = page::decode(request.page.as_deref())?;
+        self.reserve_large_reply().await?;
+        self.admit_locally(rpcs::AUDIT, AccessTarget::Nothing)
+            .await?;
+        let (records, more): (Vec<v1::AuditRecord>, bool) = if request.denials {
+            let (denials, more) = self.node.denials.latest(before, limit);
+            let records = denials.into_iter().map(|denial| v1::AuditRecord {
+                number: denial.number,
+                time_ms: denial.time_ms,
+                principal: denial.principal.map(|principal| principal.to_string()),
+                action: denial.call.to_owned(),
+                target: denial.target,
+                result: denial.reason.to_string(),
+            });
+            (records.collect(), more)
+        } else {
+            let state = self.node.state.read();
+            let page = state.audit(before, limit);
+            let more = page.next.is_some();
+            let records = page.records.into_iter().map(|record| v1::AuditRecord {
+                number: record.number,
+                time_ms: record.time_ms,
+                principal: record.principal.as_ref().map(ToString::to_string),
+                action: record.action.as_str().to_owned(),
+                target: record.target.as_str().to_owned(),
+                result: record
+                    .refused
+                    .map_or_else(|| "ok".to_owned(), |reason| reason.to_string()),
+            });
+            (records.collect(), more)
+        };
+        let last = records.last().filter(|_| more);
+        Ok(v1::AuditResponse {
+            next_page: last.map(|record| page::encode(&record.number)),
+            records,
+        })
+    }
+
+    /// Returns the size and the bytes of a snapshot of this node's state. Any node answers, even
+    /// without a leader: its state may then be the best one left.
+    pub(super) async fn backup(&self) -> Result<(u64, ReceiverStream<io::Result<Bytes>>)> {
+        self.admit_locally(rpcs::BACKUP, AccessTarget::Nothing)
+            .await?;
+        let stored = self.node.consensus.backup().await?;
+        let opened = tokio::task::spawn_blocking(move || stored.chunks()).await;
+        let mut chunks = opened
+            .map_err(io::Error::other)
+            .flatten()
+            .map_err(|error| {
+                let why = format!("the snapshot was replaced meanwhile: {error}");
+                ApiError::new(Reason::Overloaded, why)
+            })?;
+        let total_bytes = chunks.total_bytes();
+        let (sender, receiver) = tokio::sync::mpsc::channel(BACKUP_READ_AHEAD);
+        // Stops early if the caller disconnects.
+        tokio::task::spawn_blocking(move || {
+            chunks.all(|chunk| sender.blocking_send(chunk).is_ok())
+        });
+        Ok((total_bytes, ReceiverStream::new(receiver)))
+    }
+
+    pub(super) async fn backup_stream(
+        &self,
+        _request: v1::BackupRequest,
+    ) -> Result<ReplyStream<v1::BackupResponse>> {
+        let (total_bytes, chunks) = self.backup().await?;
+        Ok(Box::pin(chunks.map(move |chunk| match chunk {
+            Ok(data) => Ok(v1::BackupResponse {
+                data: data.into(),
+                total_bytes,
+            }),
+            Err(error) => Err(Status::internal(error.to_string())),
+        })))
+    }
+}

@@ -1,0 +1,238 @@
+//! Keepalives: renewing sessions' leases in batches, and the gRPC stream that also reports losses.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use epoch_core::{GrantsDigest, Reason, SessionId};
+use epoch_machine::{Leadership, Refusal, SessionKey, State};
+use epoch_proto::{duration, v1};
+use futures::stream::{self, StreamExt as _};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::access::{AccessTarget, check_session_owner};
+use super::{Api, ApiError, ReplyStream, Result, parse, rpcs};
+use crate::clock;
+use crate::node::{Leases, RenewError, Renewal};
+use crate::notices::{Notice, NoticeSubscription};
+
+/// Keepalives of one stream that are handled as one batch, if that many have arrived.
+const BATCH_MAX: usize = 512;
+/// Batches of one stream in flight. Further keepalives wait in the connection.
+const BATCHES_IN_FLIGHT_MAX: usize = 16;
+
+impl Api {
+    pub(super) async fn keep_alive_stream(
+        &self,
+        requests: tonic::Streaming<v1::KeepAliveRequest>,
+    ) -> Result<ReplyStream<v1::KeepAliveResponse>> {
+        // End after the first decoding error, which tonic's stream would repeat forever.
+        let requests = requests.scan(false, |ended, received| {
+            let item = (!*ended).then_some(received);
+            *ended = !matches!(item, Some(Ok(_)));
+            ready(item)
+        });
+        let (subscription, notices) = self.node.notices.subscribe();
+        let (api, subscription) = (self.clone(), Arc::new(subscription));
+        // Replies keep the order of the requests. A follower that forwards relies on that.
+        let replies = requests
+            .map(|received| received.map(Keepalive::try_from))
+            .ready_chunks(BATCH_MAX)
+            .map(move |batch| api.clone().stream_replies(batch, Arc::clone(&subscription)))
+            .buffered(BATCHES_IN_FLIGHT_MAX)
+            .flat_map(stream::iter);
+        let notices = ReceiverStream::new(notices).map(|notice| Ok(notice_reply(notice)));
+        let notices = notices.chain(stream::once(async {
+            let why = "this node may have missed a loss; begin another stream";
+            Err(ApiError::new(Reason::NoLeader, why).into())
+        }));
+        // The stream ends when the requests end, or with that error when the notices do.
+        let replies = replies.map(Some).chain(stream::once(ready(None)));
+        let all = stream::select(replies, notices.map(Some));
+        Ok(Box::pin(all.scan((), |(), reply| ready(reply))))
+    }
+
+    /// Answers one batch of a stream. A refusal is a reply; only a decoding error ends the stream.
+    async fn stream_replies(
+        self,
+        batch: Vec<tonic::Result<Result<Keepalive>>>,
+        subscription: Arc<NoticeSubscription>,
+    ) -> Vec<tonic::Result<v1::KeepAliveResponse>> {
+        let mut keepalives = Vec::with_capacity(batch.len());
+        let mut accept = |keepalive: Keepalive| {
+            let session = keepalive.session;
+            if keepalive.notify {
+                subscription.add(session);
+            }
+            keepalives.push(keepalive);
+            session
+        };
+        let sessions: Vec<_> = batch
+            .into_iter()
+            .map(|received| received.map(|parsed| parsed.map(&mut accept)))
+            .collect();
+        let mut results = self.renew_all(keepalives).await.into_iter();
+        let replies = sessions.into_iter().map(|session| {
+            // A malformed id is not echoed: it may be long, or part of a real one.
+            let (session, result) = match session? {
+                Ok(session) => (Some(session), results.next().unwrap_or_else(missing_reply)),
+                Err(malformed) => (None, Err(malformed)),
+            };
+            Ok(self.count_refusal(result).unwrap_or_else(|error| {
+                if let (Some(session), Reason::SessionExpired) = (&session, error.reason) {
+                    subscription.remove(session);
+                }
+                refusal_reply(session, error)
+            }))
+        });
+        replies.collect()
+    }
+
+    pub(super) async fn keep_alive(
+        &self,
+        request: v1::KeepAliveRequest,
+    ) -> Result<v1::KeepAliveResponse> {
+        let reply = self.renew_all(vec![request.try_into()?]).await.pop();
+        reply.unwrap_or_else(missing_reply)
+    }
+
+    /// Renews a batch of sessions. Returns one result for each keepalive, in the same order.
+    async fn renew_all(&self, keepalives: Vec<Keepalive>) -> Vec<Result<v1::KeepAliveResponse>> {
+        if keepalives.is_empty() {
+            return Vec::new();
+        }
+        let arrived = clock::boot();
+        let refused = |error: ApiError| keepalives.iter().map(|_| Err(error.clone())).collect();
+        match self.remote_leader(Duration::ZERO) {
+            Ok(None) => {}
+            Ok(Some(leader)) => {
+                let requests = keepalives.into_iter().map(|keepalive| keepalive.request);
+                return leader.forward_keepalives(requests).await;
+            }
+            Err(error) => return refused(error),
+        }
+        let principal = match self.admit(rpcs::KEEP_ALIVE, AccessTarget::Nothing) {
+            Ok(principal) => principal,
+            Err(error) => return refused(error),
+        };
+        let Some(leadership) = self.node.serving() else {
+            return refused(ApiError::not_leader());
+        };
+        // Renew first, so that no session expires while a majority records the renewal. Acknowledge
+        // only after that.
+        let results: Vec<_> = {
+            let state = self.node.state.read();
+            let mut leases = self.node.leases();
+            let renew = |keepalive: &Keepalive| {
+                let (session, progress) = (&keepalive.session, keepalive.request.progress);
+                check_session_owner(&state, principal.as_ref(), session).ok()?;
+                renew(&state, &mut leases, leadership, session, progress, arrived)
+            };
+            keepalives.iter().map(renew).collect()
+        };
+        let renewed = keepalives.iter().zip(&results);
+        let renewed = renewed.filter(|(_, result)| matches!(result, Some(Ok(()))));
+        let renewed = renewed.map(|(keepalive, _)| (SessionKey::from(&keepalive.session), arrived));
+        match self.node.keepalives.confirm(renewed.collect()).await {
+            Ok(confirmed) if confirmed == leadership => {}
+            Ok(_) => return refused(ApiError::not_leader()),
+            Err(error) => return refused(error.into()),
+        }
+        let state = self.node.state.read();
+        let mut queues = self.node.queues();
+        let replies = keepalives
+            .into_iter()
+            .zip(results)
+            .map(|(keepalive, result)| {
+                let id = keepalive.session;
+                check_session_owner(&state, principal.as_ref(), &id)?;
+                let session = state.session(&id).ok_or(Refusal::SessionExpired)?;
+                // `None`: the session was unknown here until the leadership was confirmed.
+                result.ok_or_else(ApiError::not_leader)??;
+                let grants_differ = keepalive.grants.map(|grants| grants != session.digest());
+                if grants_differ == Some(false) {
+                    queues.all_claimed(SessionKey::from(&id));
+                }
+                Ok(v1::KeepAliveResponse {
+                    session_id: keepalive.request.session_id,
+                    ttl: Some(duration::from_ms(session.ttl.ms())),
+                    grants_differ: grants_differ.unwrap_or(false),
+                    ..v1::KeepAliveResponse::default()
+                })
+            });
+        replies.collect()
+    }
+}
+
+/// Every keepalive gets a reply, so this would be a bug.
+fn missing_reply() -> Result<v1::KeepAliveResponse> {
+    Err(ApiError::new(Reason::Internal, "a keepalive got no reply"))
+}
+
+fn refusal_reply(session: Option<SessionId>, error: ApiError) -> v1::KeepAliveResponse {
+    v1::KeepAliveResponse {
+        session_id: session.map_or_else(String::new, |id| id.to_string()),
+        reason: Some(error.reason.to_string()),
+        message: Some(error.message),
+        ..v1::KeepAliveResponse::default()
+    }
+}
+
+/// An unsolicited reply that reports a loss.
+fn notice_reply(notice: Notice) -> v1::KeepAliveResponse {
+    match notice {
+        Notice::Session(id) => refusal_reply(Some(id), Refusal::SessionExpired.into()),
+        Notice::Grant(id, scope, epoch, kind) => v1::KeepAliveResponse {
+            session_id: id.to_string(),
+            lost: vec![v1::LostGrant {
+                scope: scope.to_string(),
+                epoch: epoch.get(),
+                kind: kind.as_str().to_owned(),
+            }],
+            ..v1::KeepAliveResponse::default()
+        },
+    }
+}
+
+/// A parsed keepalive. A malformed one is never forwarded: it is malformed without a leader too,
+/// and may be long.
+#[derive(Debug)]
+struct Keepalive {
+    session: SessionId,
+    grants: Option<GrantsDigest>,
+    /// Whether the stream wants notices of this session's losses.
+    notify: bool,
+    /// The request to forward. `notify` is cleared in it: each node notifies its own clients.
+    request: v1::KeepAliveRequest,
+}
+
+impl TryFrom<v1::KeepAliveRequest> for Keepalive {
+    type Error = ApiError;
+    fn try_from(mut request: v1::KeepAliveRequest) -> Result<Self> {
+        Ok(Self {
+            notify: std::mem::take(&mut request.notify),
+            session: parse::session_id(&request.session_id)?,
+            grants: parse::optional("grants", request.grants.as_deref())?,
+            request,
+        })
+    }
+}
+
+/// Renews a session's lease. Returns `None` if the session does not exist.
+pub(super) fn renew(
+    state: &State,
+    leases: &mut Leases,
+    leadership: Leadership,
+    id: &SessionId,
+    progress: Option<u64>,
+    arrived: Duration,
+) -> Option<std::result::Result<(), RenewError>> {
+    let session = state.session(id)?;
+    let renewal = Renewal {
+        ttl: session.ttl,
+        stall_limit: session.stall_limit,
+        progress,
+        arrived,
+    };
+    Some(leases.renew(leadership, SessionKey::from(id), renewal))
+}

@@ -1,0 +1,257 @@
+//! The table of RPCs. Each row yields the gRPC method, the JSON route, the call by which a follower
+//! forwards the request, and the access rule.
+//!
+//! To add an RPC: declare it in the proto, add a row here, and write its handler as a method of
+//! [`Api`] in the file of its subject.
+
+use axum::Router;
+use axum::routing::{delete, get, post, put};
+use epoch_machine::Verb::{Acquire, Operate, Read, Revoke};
+use epoch_proto::v1::*;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tonic::service::Routes;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Streaming};
+
+use super::access::Needs::{self, AnyPermission, Nothing, OwnSession, Verb};
+use super::{Api, ReplyStream, Result, http};
+
+/// The largest gRPC request: every field fits at its longest, as in JSON.
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
+/// What the access check knows of an RPC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Rpc {
+    /// `Service.Method`, or the path of a route that is not in the proto.
+    pub(super) name: &'static str,
+    pub(super) needs: Needs,
+}
+
+/// The request of an RPC that has one request and one reply.
+pub(super) trait Unary: DeserializeOwned + Send + 'static {
+    type Reply: Serialize;
+
+    /// Runs the handler on this node.
+    fn handle(self, api: &Api) -> impl Future<Output = Result<Self::Reply>> + Send;
+
+    /// Sends the request to another node.
+    fn send(
+        request: Request<Self>,
+        to: Channel,
+    ) -> impl Future<Output = tonic::Result<Response<Self::Reply>>> + Send;
+}
+
+/// Expands the table below. A row reads:
+///
+/// ```text
+/// CONSTANT "Method" tonic_method(Request) -> Reply [as StreamType]
+///     => handler, what the caller needs, HTTP method "path" JSON form;
+/// ```
+///
+/// The JSON form is `body`, `query`, or the name of a function in [`http`].
+macro_rules! rpcs {
+    ($($service:ident in $server_mod:ident::$server:ident, $client:ty {$(
+        $rpc:ident $name:literal $method:ident($request:ty) -> $reply:ty $(as $stream:ident)?
+            => $handler:ident, $needs:expr, $http_method:ident $path:literal $json:ident;
+    )*})*) => {
+        $($(
+            pub(super) const $rpc: Rpc = Rpc {
+                name: concat!(stringify!($service), ".", $name),
+                needs: $needs,
+            };
+            rpcs!(@unary $($stream)? ($request) -> $reply, $handler, $client, $method);
+        )*)*
+
+        $(#[tonic::async_trait]
+        impl $server_mod::$service for Api {$(
+            $(type $stream = $reply;)?
+
+            async fn $method(&self, request: Request<$request>) -> tonic::Result<Response<$reply>> {
+                let (_metadata, extensions, request) = request.into_parts();
+                let api = self.for_caller(&extensions);
+                let reply = Api::$handler(&api, request).await;
+                Ok(Response::new(api.count_refusal(reply)?))
+            }
+        )*})*
+
+        /// Adds the public gRPC services. Clients call them, and so do followers that forward.
+        pub(super) fn grpc_routes(api: &Api, routes: Routes) -> Routes {
+            routes$(.add_service(
+                $server_mod::$server::new(api.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
+            ))*
+        }
+
+        fn rpc_json_routes() -> Router<Api> {
+            Router::new()$($(.route($path, $http_method(rpcs!(@json $json $request))))*)*
+        }
+
+        #[cfg(test)]
+        const ALL: &[Rpc] = &[$($($rpc,)*)*];
+    };
+    (@unary $stream:ident $($not_unary:tt)*) => {};
+    (@unary ($request:ty) -> $reply:ty, $handler:ident, $client:ty, $method:ident) => {
+        impl Unary for $request {
+            type Reply = $reply;
+
+            fn handle(self, api: &Api) -> impl Future<Output = Result<$reply>> + Send {
+                Api::$handler(api, self)
+            }
+
+            async fn send(request: Request<Self>, to: Channel) -> tonic::Result<Response<$reply>> {
+                <$client>::new(to).$method(request).await
+            }
+        }
+    };
+    (@json body $request:ty) => { http::from_body::<$request> };
+    (@json query $request:ty) => { http::from_query::<$request> };
+    (@json $own:ident $request:ty) => { http::$own };
+}
+
+rpcs! {
+    SessionService in session_service_server::SessionServiceServer,
+        session_service_client::SessionServiceClient<_>
+    {
+        OPEN "Open" open(OpenRequest) -> Session
+            => open, Verb(Acquire), post "/v1/sessions" body;
+        KEEP_ALIVE "KeepAlive" keep_alive(Streaming<KeepAliveRequest>)
+            -> ReplyStream<KeepAliveResponse> as KeepAliveStream
+            => keep_alive_stream, OwnSession, post "/v1/sessions/{id}/keepalive" keep_alive;
+        CLOSE "Close" close(CloseRequest) -> CloseResponse
+            => close, OwnSession, delete "/v1/sessions/{id}" close;
+        GET_SESSION "Get" get(GetSessionRequest) -> SessionState
+            => get_session, OwnSession, get "/v1/sessions/{id}" get_session;
+        LIST_SESSIONS "List" list(ListSessionsRequest) -> ListSessionsResponse
+            => list_sessions, AnyPermission, get "/v1/sessions" query;
+    }
+
+    EpochService in epoch_service_server::EpochServiceServer,
+        epoch_service_client::EpochServiceClient<_>
+    {
+        ACQUIRE "Acquire" acquire(AcquireRequest) -> Grant
+            => acquire, Verb(Acquire), post "/v1/acquire" body;
+        ACQUIRE_MANY "AcquireMany" acquire_many(AcquireManyRequest) -> AcquireManyResponse
+            => acquire_many, Verb(Acquire), post "/v1/acquire-many" body;
+        CANCEL_WAIT "CancelWait" cancel_wait(CancelWaitRequest) -> CancelWaitResponse
+            => cancel_wait, OwnSession, post "/v1/cancel-wait" body;
+        RELEASE "Release" release(ReleaseRequest) -> ReleaseResponse
+            => release, OwnSession, post "/v1/release" body;
+        TRANSFER "Transfer" transfer(TransferRequest) -> TransferResponse
+            => transfer, OwnSession, post "/v1/transfer" body;
+        REVOKE "Revoke" revoke(RevokeRequest) -> RevokeResponse
+            => revoke, Verb(Revoke), post "/v1/revoke" body;
+        CERTIFY "Certify" certify(CertifyRequest) -> CertifyResponse
+            => certify, Verb(Acquire), post "/v1/certify" body;
+        GET "Get" get(GetRequest) -> ScopeState
+            => get, Verb(Read), get "/v1/scope" query;
+        LIST "List" list(ListRequest) -> ListResponse
+            => list, Verb(Read), get "/v1/scopes" query;
+        WATCH "Watch" watch(WatchRequest) -> ReplyStream<WatchResponse> as WatchStream
+            => watch_stream, Verb(Read), get "/v1/watch" watch;
+    }
+
+    RecordService in record_service_server::RecordServiceServer,
+        record_service_client::RecordServiceClient<_>
+    {
+        GET_RECORD "Get" get(GetRecordRequest) -> Record
+            => get_record, Verb(Read), get "/v1/record" query;
+        PUT_RECORD "Put" put(PutRecordRequest) -> PutRecordResponse
+            => put_record, Verb(Acquire), put "/v1/record" put_record;
+        DELETE_RECORD "Delete" delete(DeleteRecordRequest) -> DeleteRecordResponse
+            => delete_record, Verb(Acquire), delete "/v1/record" delete_record;
+    }
+
+    TrustService in trust_service_server::TrustServiceServer,
+        trust_service_client::TrustServiceClient<_>
+    {
+        BUNDLE "Bundle" bundle(BundleRequest) -> BundleResponse
+            => bundle, Nothing, get "/v1/bundle" bundle;
+        KEYS "Keys" keys(KeysRequest) -> KeysResponse
+            => keys, AnyPermission, get "/v1/keys" query;
+        ROTATE "Rotate" rotate(RotateRequest) -> RotateResponse
+            => rotate, Verb(Operate), post "/v1/keys/rotate" body;
+        RETIRE "Retire" retire(RetireRequest) -> RetireResponse
+            => retire, Verb(Operate), post "/v1/keys/retire" body;
+        PUT_BUNDLE "PutBundle" put_bundle(PutBundleRequest) -> PutBundleResponse
+            => put_bundle, Verb(Operate), post "/v1/bundle" body;
+        PUT_STATEMENT "PutStatement" put_statement(PutStatementRequest) -> PutStatementResponse
+            => put_statement, Verb(Operate), post "/v1/statement" body;
+    }
+
+    PermissionService in permission_service_server::PermissionServiceServer,
+        permission_service_client::PermissionServiceClient<_>
+    {
+        GRANT_PERMISSION "Grant" grant(GrantPermissionRequest) -> GrantPermissionResponse
+            => grant_permission, Verb(Operate), post "/v1/permissions/grant" body;
+        REVOKE_PERMISSION "Revoke" revoke(RevokePermissionRequest) -> RevokePermissionResponse
+            => revoke_permission, Verb(Operate), post "/v1/permissions/revoke" body;
+        LIST_PERMISSIONS "List" list(ListPermissionsRequest) -> ListPermissionsResponse
+            => list_permissions, Verb(Operate), get "/v1/permissions" query;
+        ADD_TOKEN "AddToken" add_token(AddTokenRequest) -> AddTokenResponse
+            => add_token, Verb(Operate), post "/v1/tokens/add" body;
+        REMOVE_TOKEN "RemoveToken" remove_token(RemoveTokenRequest) -> RemoveTokenResponse
+            => remove_token, Verb(Operate), post "/v1/tokens/remove" body;
+        SET_LIMITS "SetLimits" set_limits(SetLimitsRequest) -> SetLimitsResponse
+            => set_limits, Verb(Operate), post "/v1/limits" body;
+    }
+
+    ClusterService in cluster_service_server::ClusterServiceServer,
+        cluster_service_client::ClusterServiceClient<_>
+    {
+        STATUS "Status" status(StatusRequest) -> StatusResponse
+            => status, AnyPermission, get "/v1/cluster" status;
+        AUDIT "Audit" audit(AuditRequest) -> AuditResponse
+            => audit, Verb(Operate), get "/v1/audit" query;
+        BACKUP "Backup" backup(BackupRequest) -> ReplyStream<BackupResponse> as BackupStream
+            => backup_stream, Verb(Operate), get "/v1/backup" backup;
+        MEMBERS "Members" members(MembersRequest) -> MembersResponse
+            => members, Verb(Operate), get "/v1/members" query;
+        ADD_MEMBER "AddMember" add_member(AddMemberRequest) -> AddMemberResponse
+            => add_member, Verb(Operate), post "/v1/members/add" body;
+        PROMOTE_MEMBER "PromoteMember" promote_member(PromoteMemberRequest) -> PromoteMemberResponse
+            => promote_member, Verb(Operate), post "/v1/members/promote" body;
+        REMOVE_MEMBER "RemoveMember" remove_member(RemoveMemberRequest) -> RemoveMemberResponse
+            => remove_member, Verb(Operate), post "/v1/members/remove" body;
+        TRANSFER_LEADER "TransferLeader" transfer_leader(TransferLeaderRequest)
+            -> TransferLeaderResponse
+            => transfer_leader, Verb(Operate), post "/v1/leader/transfer" body;
+        RAISE_FORMAT "RaiseFormat" raise_format(RaiseFormatRequest) -> RaiseFormatResponse
+            => raise_format, Verb(Operate), post "/v1/format/raise" body;
+    }
+}
+
+/// The JSON routes of the client listener: those of the table, and those that are not in the proto.
+pub(super) fn json_routes() -> Router<Api> {
+    rpc_json_routes()
+        .route("/.well-known/jwks.json", get(http::jwks))
+        .route("/livez", get(|| async { "ok" }))
+        .route("/readyz", get(http::ready))
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::{ALL, BUNDLE, Nothing};
+
+    #[test]
+    fn the_table_names_each_method_of_the_proto_once() {
+        let set = prost_types::FileDescriptorSet::decode(epoch_proto::PUBLIC_DESCRIPTORS).unwrap();
+        let files = set.file.iter().filter(|file| file.package() == "epochd.v1");
+        let mut in_proto = Vec::new();
+        for service in files.flat_map(|file| &file.service) {
+            let methods = service.method.iter();
+            in_proto.extend(methods.map(|method| format!("{}.{}", service.name(), method.name())));
+        }
+        let mut in_table: Vec<_> = ALL.iter().map(|rpc| rpc.name).collect();
+        in_table.sort_unstable();
+        in_proto.sort_unstable();
+        assert_eq!(in_table, in_proto);
+    }
+
+    #[test]
+    fn only_the_signed_trust_bundle_is_served_without_a_credential() {
+        let public: Vec<_> = ALL.iter().filter(|rpc| rpc.needs == Nothing).collect();
+        assert_eq!(public, [&BUNDLE]);
+    }
+}

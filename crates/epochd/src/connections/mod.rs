@@ -1,0 +1,161 @@
+//! Limits on the connections of a listener.
+//!
+//! A connection is *unproven* until a call on it has been admitted. Until then it may belong to a
+//! stranger who opens many and sends nothing. So unproven connections are limited in number, and
+//! stay open only while they complete requests. At the limit, a new one evicts the one that has
+//! been idle longest, so that strangers cannot lock out real clients.
+//!
+//! - [`table`]: which connections are open, and which to close.
+//! - [`large_reply`]: limits on replies that take much memory.
+//! - [`reply_body`]: holding a request's reservations until its reply is sent.
+
+mod large_reply;
+mod reply_body;
+mod table;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use epoch_core::Principal;
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::large_reply::LargeReply;
+pub(crate) use self::reply_body::ReplyBody;
+use self::table::ConnectionTable;
+use crate::metrics::ConnectionMetrics;
+use crate::quotas::Quota;
+
+/// The most connections of a listener, if the process may open twice as many files.
+const OPEN_MAX: usize = 16_384;
+/// How often idle unproven connections are closed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The connections of one listener.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    table: Mutex<ConnectionTable>,
+    large_replies: Quota,
+    pub(crate) metrics: ConnectionMetrics,
+}
+
+impl Connections {
+    pub(crate) fn new(metrics: ConnectionMetrics) -> Arc<Self> {
+        // The other half of the process's files is for its disk and its peers.
+        let files = getrlimit(Resource::Nofile).current;
+        let half = files.and_then(|files| usize::try_from(files / 2).ok());
+        let open_max = half.map_or(OPEN_MAX, |half| half.clamp(1, OPEN_MAX));
+        Arc::new(Self {
+            table: Mutex::new(ConnectionTable::new(open_max)),
+            large_replies: Quota::new(large_reply::PER_LISTENER_MAX),
+            metrics,
+        })
+    }
+
+    /// Registers a new connection. `None` if the listener is full of proven ones.
+    pub(crate) fn open(self: &Arc<Self>) -> Option<ConnectionGuard> {
+        let Some(slot) = self.update(|table| table.open(Instant::now())) else {
+            self.metrics.turned_away.increment(1);
+            return None;
+        };
+        self.metrics.displaced.increment(slot.displaced.into());
+        Some(ConnectionGuard(Arc::new(ConnectionHandle {
+            id: slot.id,
+            connections: Arc::clone(self),
+            proven: AtomicBool::new(false),
+            large_replies: Arc::new(Semaphore::new(large_reply::PER_CONNECTION_MAX)),
+            closing: slot.closing,
+        })))
+    }
+
+    /// Closes idle unproven connections. Never returns.
+    pub(crate) async fn sweep(&self) {
+        let mut ticks = tokio::time::interval(SWEEP_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let closed = self.update(|table| table.close_idle(Instant::now()));
+            self.metrics.silent.increment(closed as u64);
+        }
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut ConnectionTable) -> T) -> T {
+        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut table);
+        self.metrics.unproven.set(table.unproven() as f64);
+        result
+    }
+}
+
+/// Owned by the socket. Removes the connection from the table when dropped.
+#[derive(Debug)]
+pub(crate) struct ConnectionGuard(pub(crate) Arc<ConnectionHandle>);
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.0.connections.update(|table| table.remove(self.0.id));
+    }
+}
+
+/// A connection as its requests see it.
+#[derive(Debug)]
+pub(crate) struct ConnectionHandle {
+    id: u64,
+    connections: Arc<Connections>,
+    /// A copy of the table's state, so that requests on proven connections take no lock.
+    proven: AtomicBool,
+    large_replies: Arc<Semaphore>,
+    /// Cancelled when the connection must close.
+    pub(crate) closing: CancellationToken,
+}
+
+impl ConnectionHandle {
+    pub(crate) fn is_proven(&self) -> bool {
+        self.proven.load(Ordering::Relaxed)
+    }
+
+    /// Lets the connection stay open for as long as its caller wants, within the caller's quota.
+    pub(crate) fn prove(&self, who: Option<&Principal>) {
+        if !self.is_proven() && self.connections.update(|table| table.prove(self.id, who)) {
+            self.proven.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts a request as in flight. Requests on a proven connection are not counted.
+    pub(crate) fn begin_request(self: &Arc<Self>) -> Option<UnprovenRequest> {
+        if self.is_proven() {
+            return None;
+        }
+        let displaced = self.connections.update(|table| table.begin(self.id));
+        self.connections
+            .metrics
+            .displaced
+            .increment(displaced.into());
+        Some(UnprovenRequest {
+            connection: Arc::clone(self),
+            completed: false,
+        })
+    }
+}
+
+/// A request on an unproven connection. It is in flight until this is dropped.
+#[derive(Debug)]
+pub(crate) struct UnprovenRequest {
+    connection: Arc<ConnectionHandle>,
+    completed: bool,
+}
+
+impl Drop for UnprovenRequest {
+    fn drop(&mut self) {
+        let connection = &self.connection;
+        if !connection.is_proven() {
+            let (id, now) = (connection.id, Instant::now());
+            connection
+                .connections
+                .update(|table| table.end(id, self.completed, now));
+        }
+    }
+}

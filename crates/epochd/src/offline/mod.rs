@@ -1,0 +1,20 @@
+//! Commands that work on data folders while no node runs in them.
+
+pub mod backup;
+mod first_trust;
+mod folders;
+pub mod init;
+pub mod inspect;
+pub mod join;
+pub mod restore;
+
+use std::path::PathBuf;
+
+/// The result of a command that creates nodes' folders.
+#[derive(Debug)]
+pub struct CreatedFolders {
+    /// The new data folders.
+    pub folders: Vec<PathBuf>,
+    /// What the operator must know or do next, a line each.
+    pub advice: Vec<String>,
+}
