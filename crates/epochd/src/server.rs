@@ -19,7 +19,7 @@ use tonic::service::Routes;
 use crate::api;
 use crate::connections::Connections;
 use crate::metrics::ConnectionMetrics;
-use crate::node::{LeaseNotes, Node, Voucher, WATCHES_MAX};
+use crate::node::{Cosigner, Node, RenewalServer, WATCHES_MAX};
 use crate::raft::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES};
 use crate::seed::Seed;
 use crate::settings::{Settings, SettingsError};
@@ -198,8 +198,8 @@ impl Server {
     }
 
     fn serve_peers(&self, listener: TcpListener) {
-        let voucher = VouchServiceServer::new(Voucher(Arc::clone(&self.node)));
-        let notes = LeaseServiceServer::new(LeaseNotes(Arc::clone(&self.node)))
+        let voucher = VouchServiceServer::new(Cosigner(Arc::clone(&self.node)));
+        let notes = LeaseServiceServer::new(RenewalServer(Arc::clone(&self.node)))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let routes = Routes::new(self.node.consensus.peer_service())
             .add_service(voucher)

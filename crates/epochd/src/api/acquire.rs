@@ -23,7 +23,7 @@ impl Api {
             return leader.forward(request).await;
         }
         self.admit_in(&session, rpcs::ACQUIRE, AccessTarget::Scope(&scope))?;
-        self.node.somebody_signs()?;
+        self.node.check_signer_reachable()?;
         if let Some(seen) = &request.seen {
             self.look_for_rollback(&scope, seen).await?;
         }
@@ -86,7 +86,7 @@ impl Api {
                 Ok(Requested::New) => Err(Refusal::WaitExpired),
                 Err(refusal) => Err(refusal),
             };
-            attached.heard();
+            attached.answered();
             return Ok(ended?);
         }
     }
@@ -130,7 +130,7 @@ impl Api {
         forward_unless_leader!(self, request);
         let all: Vec<_> = scopes.iter().collect();
         self.admit_in(&session, rpcs::ACQUIRE_MANY, AccessTarget::Scopes(&all))?;
-        self.node.somebody_signs()?;
+        self.node.check_signer_reachable()?;
         let acquire = Command::AcquireMany {
             scopes,
             session,

@@ -144,7 +144,7 @@ async fn cosign(
         envelope: Some(node.consensus.envelope(peer)),
         payload: payload.to_owned(),
     };
-    let mut client = node.voucher(peer, &address).ok()?;
+    let mut client = node.cosigner(peer, &address).ok()?;
     let reply = tokio::time::timeout(SIGN_WITHIN, client.certify(request))
         .await
         .ok()?;

@@ -30,7 +30,7 @@ impl Api {
             peer: member.addresses.peer.clone(),
             admin: member.addresses.admin.clone(),
             role: role(view.leader == Some(*id), member.voter),
-            stalled: consensus.contact().is_stalled(*id),
+            stalled: consensus.liveness().is_stalled(*id),
             state: consensus.state_of(*id).to_owned(),
             formats: consensus.readable_by(*id).map(|readable| v1::FormatRange {
                 lowest: readable.lowest.0.into(),

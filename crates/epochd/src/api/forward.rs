@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 
 use super::rpcs::Unary;
 use super::{Api, ApiError, Credential, Result};
-use crate::raft::Line;
+use crate::raft::Traffic;
 
 /// Longer than a proposal may take on the leader, so that the leader's own reply arrives.
 const TIMEOUT: Duration = Duration::from_secs(6);
@@ -36,11 +36,15 @@ impl Api {
         let Some((leader, addresses)) = leader.filter(|(leader, _)| *leader != self.node.id) else {
             return Err(self.node.why_no_leader().into());
         };
-        let line = match wait.is_zero() {
-            true => Line::Calls,
-            false => Line::Waits,
+        let traffic = match wait.is_zero() {
+            true => Traffic::Calls,
+            false => Traffic::Waits,
         };
-        let Ok(channel) = self.node.consensus.channel(leader, &addresses.peer, line) else {
+        let Ok(channel) = self
+            .node
+            .consensus
+            .channel(leader, &addresses.peer, traffic)
+        else {
             let why = "the leader's peer address is invalid";
             return Err(ApiError::new(Reason::NoLeader, why));
         };

@@ -111,7 +111,7 @@ impl Api {
         let all = members.values().map(|member| &member.addresses);
         check_wildcards(all.chain([&addresses])).map_err(ApiError::invalid)?;
         let node = match added_before(&members, &addresses)? {
-            Some(node) if self.node.consensus.contact().memory().is_lost(node) => {
+            Some(node) if self.node.consensus.liveness().is_lost(node) => {
                 return Err(lost_log(node));
             }
             Some(node) => node,
@@ -251,11 +251,11 @@ impl Api {
     /// Checks that a learner is ready to vote.
     fn check_promotable(&self, node: NodeId) -> Result<()> {
         let consensus = &self.node.consensus;
-        if consensus.contact().memory().is_lost(node) {
+        if consensus.liveness().is_lost(node) {
             return Err(lost_log(node));
         }
         let not_yet = |why: String| Err(ApiError::new(Reason::NotReady, why));
-        if !consensus.contact().hears(node) {
+        if !consensus.liveness().is_reachable(node) {
             return not_yet(format!(
                 "node {node} is unreachable: start it with the folder that epochd join made"
             ));
@@ -298,7 +298,7 @@ impl Api {
             let matched = progress.matched.get(id);
             let near =
                 matched.is_some_and(|matched| matched.saturating_add(LAG_MAX) >= progress.last);
-            *id == self.node.id || near && consensus.contact().has_heard(*id, since)
+            *id == self.node.id || near && consensus.liveness().answered_since(*id, since)
         };
         let following = || voters.iter().filter(|id| follows(id)).count();
         if eventually(|| following() * 2 > voters.len()).await {
@@ -315,7 +315,7 @@ impl Api {
     /// Refuses to remove a running node whose signatures are still needed; waiting or retiring old
     /// keys resolves that. A node that is down signs nothing anyway.
     fn check_signers_without(&self, node: NodeId) -> Result<()> {
-        if node != self.node.id && !self.node.consensus.contact().hears(node) {
+        if node != self.node.id && !self.node.consensus.liveness().is_reachable(node) {
             return Ok(());
         }
         let why = match self.node.state.read().needed_of(node) {

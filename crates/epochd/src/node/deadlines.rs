@@ -1,24 +1,23 @@
-//! Things that are due at some time of the leader's, by `CLOCK_BOOTTIME`. Held in memory: a new
-//! leader begins anew.
+//! A set of deadlines by the leader's `CLOCK_BOOTTIME`. Kept in memory only: each leader builds its
+//! own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Due ones in one batch at most.
+/// Keys that one tick returns at most, so that they fit into one batch.
 pub(crate) const DUE_MAX: usize = 1_024;
 
 #[derive(Debug, Clone, Copy)]
-struct Deadline {
+struct KeyDeadline {
     at: Duration,
-    /// What is due is under way, and cannot be called back.
+    /// Its end has been proposed, and cannot be withdrawn.
     ending: bool,
 }
 
-/// Things that are due at some time.
 #[derive(Debug)]
 pub(crate) struct Deadlines<K> {
-    all: BTreeMap<K, Deadline>,
-    /// By time, without those whose end is under way.
+    all: BTreeMap<K, KeyDeadline>,
+    /// Ordered by time, without those that are ending.
     due: BTreeSet<(Duration, K)>,
     last_tick: Duration,
 }
@@ -34,7 +33,7 @@ impl<K> Default for Deadlines<K> {
 }
 
 impl<K: Ord + Clone> Deadlines<K> {
-    /// Begins anew at `now`, with nothing.
+    /// Clears all deadlines, and counts pauses from `now`.
     pub(crate) fn begin(&mut self, now: Duration) {
         *self = Self {
             last_tick: now,
@@ -42,28 +41,21 @@ impl<K: Ord + Clone> Deadlines<K> {
         };
     }
 
-    /// When it is due, and whether it is ending.
+    /// The key's deadline, and whether it is ending.
     pub(crate) fn get(&self, key: &K) -> Option<(Duration, bool)> {
         let deadline = self.all.get(key)?;
         Some((deadline.at, deadline.ending))
     }
 
-    /// Makes it due at `at`, whatever it was before.
+    /// Sets the key's deadline, replacing any earlier one.
     pub(crate) fn set(&mut self, key: K, at: Duration) {
         self.remove(&key);
         let ending = false;
-        self.all.insert(key.clone(), Deadline { at, ending });
+        self.all.insert(key.clone(), KeyDeadline { at, ending });
         self.due.insert((at, key));
     }
 
-    /// What was due has ended. Should it have been made due anew meanwhile, that stands.
-    pub(crate) fn ended(&mut self, key: &K) {
-        if self.all.get(key).is_some_and(|deadline| deadline.ending) {
-            self.remove(key);
-        }
-    }
-
-    /// Those from `first` on, in order.
+    /// The keys from `first` on, in order.
     pub(crate) fn from(&self, first: &K) -> impl Iterator<Item = &K> {
         self.all.range(first..).map(|(key, _)| key)
     }
@@ -74,9 +66,11 @@ impl<K: Ord + Clone> Deadlines<K> {
         }
     }
 
-    /// Those that are due at `now`; they are ending from here on. A gap of more than `gap_max`
-    /// since the last call means that this process was paused: nobody could do anything about them
-    /// in it, so it is added to every deadline first. How long it was.
+    /// Returns the keys that are due at `now`, and marks them as ending. Also returns the length of
+    /// a pause, if there was one.
+    ///
+    /// A gap of more than `gap_max` since the last call means that this process was paused. Nobody
+    /// could renew anything meanwhile, so the gap is first added to every deadline.
     pub(crate) fn tick(&mut self, now: Duration, gap_max: Duration) -> (Vec<K>, Option<Duration>) {
         let gap = now.saturating_sub(self.last_tick);
         self.last_tick = now;
@@ -100,12 +94,15 @@ impl<K: Ord + Clone> Deadlines<K> {
         (due, paused)
     }
 
-    /// What was due did not take effect: it is due again at once. It stays ending, since it may
-    /// still take effect.
-    pub(crate) fn failed(&mut self, keys: &[K]) {
+    /// Records the result of proposing these keys' ends. If they took effect, the keys are removed,
+    /// unless they have a new deadline by now. If not, they are due again at once, and stay marked
+    /// as ending, because the proposal may still take effect.
+    pub(crate) fn settle(&mut self, keys: &[K], took_effect: bool) {
         for key in keys {
-            if let Some(deadline) = self.all.get(key) {
-                self.due.insert((deadline.at, key.clone()));
+            match self.all.get(key) {
+                Some(deadline) if !took_effect => drop(self.due.insert((deadline.at, key.clone()))),
+                Some(deadline) if deadline.ending => self.remove(key),
+                Some(_) | None => {}
             }
         }
     }
@@ -122,12 +119,9 @@ impl<K: Ord + Clone> Deadlines<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::test_values::ms;
 
     const GAP_MAX: Duration = Duration::from_millis(500);
-
-    fn ms(ms: u64) -> Duration {
-        Duration::from_millis(ms)
-    }
 
     fn two() -> Deadlines<&'static str> {
         let mut deadlines = Deadlines::default();
@@ -138,18 +132,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_comes_once_and_in_order() {
+    fn due_keys_are_returned_once_and_in_order() {
         let mut deadlines = two();
         assert_eq!(deadlines.tick(ms(99), GAP_MAX).0, [""; 0]);
         assert_eq!(deadlines.tick(ms(400), GAP_MAX).0, ["early", "late"]);
         assert_eq!(deadlines.get(&"early"), Some((ms(100), true)));
         assert_eq!(deadlines.tick(ms(500), GAP_MAX).0, [""; 0]);
-        deadlines.failed(&["early"]);
+        deadlines.settle(&["early"], false);
         assert_eq!(deadlines.tick(ms(600), GAP_MAX).0, ["early"]);
     }
 
     #[test]
-    fn what_is_set_again_is_due_at_the_new_time_only() {
+    fn a_new_deadline_replaces_the_old_one() {
         let mut deadlines = two();
         deadlines.set("early", ms(350));
         assert_eq!(deadlines.tick(ms(300), GAP_MAX).0, ["late"]);
@@ -158,12 +152,11 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_due_anew_while_its_end_was_under_way_stands() {
+    fn a_deadline_set_while_the_key_is_ending_survives_that_end() {
         let mut deadlines = two();
         assert_eq!(deadlines.tick(ms(400), GAP_MAX).0, ["early", "late"]);
         deadlines.set("early", ms(600));
-        deadlines.ended(&"early");
-        deadlines.ended(&"late");
+        deadlines.settle(&["early", "late"], true);
         assert_eq!(deadlines.get(&"late"), None);
         assert_eq!(deadlines.tick(ms(600), GAP_MAX).0, ["early"]);
     }
@@ -171,10 +164,8 @@ mod tests {
     #[test]
     fn a_pause_is_added_to_every_deadline() {
         let mut deadlines = two();
-        assert_eq!(
-            deadlines.tick(ms(10_000), GAP_MAX),
-            (vec![], Some(ms(10_000)))
-        );
+        let pause = ms(10_000);
+        assert_eq!(deadlines.tick(pause, GAP_MAX), (vec![], Some(pause)));
         assert_eq!(deadlines.tick(ms(10_100), GAP_MAX).0, ["early"]);
     }
 
@@ -182,7 +173,7 @@ mod tests {
     fn an_end_that_failed_is_tried_again_after_a_pause() {
         let mut deadlines = two();
         assert_eq!(deadlines.tick(ms(100), GAP_MAX).0, ["early"]);
-        deadlines.failed(&["early"]);
+        deadlines.settle(&["early"], false);
         assert_eq!(deadlines.tick(ms(10_000), GAP_MAX).0, ["early"]);
     }
 }

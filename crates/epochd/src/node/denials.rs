@@ -1,4 +1,4 @@
-//! Calls that were denied, for operators: in the log, and the latest in memory.
+//! Denied calls, for operators: logged, and the latest kept in memory.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -11,20 +11,19 @@ use crate::clock;
 
 /// Denials remembered at most.
 const KEPT_MAX: usize = 1_024;
-/// Of what a denied call names, so many bytes are remembered.
+/// Bytes kept of a denied call's target.
 const TARGET_BYTES_MAX: usize = 256;
-/// Lines in the log a second at most, so that nobody can fill a disk by asking.
+/// Bounds the log lines, so that callers cannot fill the disk.
 const LOGGED_PER_SECOND: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
 
-/// One denial.
 #[derive(Debug, Clone)]
 pub(crate) struct Denial {
-    /// Rises by one with each, from 1 at the process's start.
+    /// Counts from 1 in each process.
     pub(crate) number: u64,
     pub(crate) time_ms: u64,
     pub(crate) principal: Option<Principal>,
     pub(crate) call: &'static str,
-    /// What it was about, as far as it named something; cut at [`TARGET_BYTES_MAX`].
+    /// What the call named, if anything, truncated to [`TARGET_BYTES_MAX`].
     pub(crate) target: String,
     pub(crate) reason: Reason,
 }
@@ -32,16 +31,9 @@ pub(crate) struct Denial {
 /// The latest denials of this node.
 #[derive(Debug)]
 pub(crate) struct Denials {
-    kept: Mutex<Kept>,
-    logged: DefaultDirectRateLimiter,
-}
-
-#[derive(Debug, Default)]
-struct Kept {
     /// Oldest first.
-    denials: VecDeque<Denial>,
-    /// How many there have been.
-    count: u64,
+    kept: Mutex<VecDeque<Denial>>,
+    logged: DefaultDirectRateLimiter,
 }
 
 impl Default for Denials {
@@ -54,8 +46,8 @@ impl Default for Denials {
 }
 
 impl Denials {
-    /// Of calls that come too fast, one after another of one principal, only the first is kept: they
-    /// would push out all else.
+    /// Of consecutive rate-limited calls by one principal, only the first is kept: they would push
+    /// out everything else.
     pub(crate) fn record(
         &self,
         principal: Option<&Principal>,
@@ -70,7 +62,7 @@ impl Denials {
             tracing::warn!(audit = true, principal, call, about = target, %reason, "denied");
         }
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        let again = kept.denials.back().is_some_and(|last| {
+        let again = kept.back().is_some_and(|last| {
             last.reason == Reason::RateLimited
                 && reason == Reason::RateLimited
                 && last.principal.as_ref() == principal
@@ -78,26 +70,25 @@ impl Denials {
         if again {
             return;
         }
-        kept.count += 1;
+
         let denial = Denial {
-            number: kept.count,
+            number: kept.back().map_or(1, |last| last.number + 1),
             time_ms: clock::wall_ms(),
             principal: principal.cloned(),
             call,
             target,
             reason,
         };
-        if kept.denials.len() == KEPT_MAX {
-            kept.denials.pop_front();
+        if kept.len() == KEPT_MAX {
+            kept.pop_front();
         }
-        kept.denials.push_back(denial);
+        kept.push_back(denial);
     }
 
-    /// The newest, those below the number `before` if it is given; whether there are more.
+    /// A page of denials numbered below `before`, newest first, and whether there are more.
     pub(crate) fn latest(&self, before: Option<u64>, limit: usize) -> (Vec<Denial>, bool) {
         let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         let mut older = kept
-            .denials
             .iter()
             .rev()
             .filter(|denial| before.is_none_or(|before| denial.number < before));
@@ -126,19 +117,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_is_cut_and_a_burst_of_one_caller_is_one_denial() {
+    fn targets_are_truncated_and_a_burst_of_one_caller_is_one_denial() {
         let denials = Denials::default();
         let [a, b] = ["a", "b"].map(|name| Principal::parse(name).unwrap());
-        let limited = |who| {
-            denials.record(
-                Some(who),
-                "EpochService.Get",
-                "x".to_owned(),
-                Reason::RateLimited,
-            );
-        };
         for who in [&a, &a, &b, &b, &a] {
-            limited(who);
+            denials.record(Some(who), "Get", "x".to_owned(), Reason::RateLimited);
         }
         let long = "é".repeat(200);
         denials.record(Some(&a), "EpochService.Get", long, Reason::PermissionDenied);

@@ -1,8 +1,9 @@
-//! The node's own signing keys: made here, readable by nobody else, erased once they sign no more.
+//! The node's signing keys: generated here, readable by nobody else, and erased once they no longer
+//! sign.
 //!
-//! The state says which of them counts: it holds the trust bundle, which names every node's keys and
-//! since when each signs. Time is the replicated one, which never goes back: a key that has begun to
-//! sign never stops in favour of the one before it, so that one can be erased.
+//! The trust bundle in the state lists every node's keys, and when each starts to sign. That is
+//! measured in replicated time, which never goes back. So once a key signs, its predecessor is
+//! never needed again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,42 +18,23 @@ use epoch_store::{FileSystem as _, RealFs, read_bounded, write_durably};
 const FOLDER: &str = "keys";
 const EXTENSION: &str = "p8";
 const KEY_BYTES_MAX: usize = 1 << 10;
-/// A node has the one that signs, the one that will, and perhaps one that did.
+/// Generous: a node has the current key, the next one, and perhaps the previous one.
 const KEYS_MAX: usize = 16;
 
-/// Why the signing keys cannot be had.
+/// Why the signing keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeysError {
-    /// A file cannot be read or written.
-    #[error("{} cannot be read or written", .path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// A file is not a key. It is never replaced by itself: certificates under it are out.
-    #[error("{} is not a signing key: restore the file, or move it away to have the node go on \
-             without that key", .path.display())]
-    Malformed {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        source: SigningKeyError,
-    },
-    /// A file is another key than its name says.
-    #[error("{} is the key {found}: name it after that, or restore the file", .path.display())]
-    Misnamed {
-        /// The file.
-        path: PathBuf,
-        /// The key in it.
-        found: KeyId,
-    },
-    /// More files than a node ever has.
+    #[error("{} cannot be read or written", .0.display())]
+    Io(PathBuf, #[source] io::Error),
+    /// Such a file is never replaced automatically: certificates signed with it are in use.
+    #[error("{} is not a signing key: restore the file, or move it away to let the node continue \
+             without that key", .0.display())]
+    Malformed(PathBuf, #[source] SigningKeyError),
+    #[error("{} is the key {}: name it after that, or restore the file", .0.display(), .1)]
+    Misnamed(PathBuf, KeyId),
     #[error("{} has more than {KEYS_MAX} keys: move away those that `epochctl key list` does not \
              name", .0.display())]
     TooMany(PathBuf),
-    /// The system has no randomness to give.
     #[error("the system gave no random bytes for a new key")]
     NoRandomness,
 }
@@ -66,10 +48,7 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Reads the keys of a node's data folder.
-    ///
-    /// # Errors
-    /// A file cannot be read or is not a key.
+    /// Reads the keys in a node's data folder.
     pub(crate) fn open(data_dir: &Path, node: NodeId) -> Result<Self, KeysError> {
         let folder = data_dir.join(FOLDER);
         let mut keys = BTreeMap::new();
@@ -77,7 +56,7 @@ impl Keys {
             let key = read(&path)?;
             let found = key.id();
             if path.file_stem() != Some(found.to_string().as_ref()) {
-                return Err(KeysError::Misnamed { path, found });
+                return Err(KeysError::Misnamed(path, found));
             }
             keys.insert(found, Arc::new(key));
             if keys.len() > KEYS_MAX {
@@ -99,10 +78,7 @@ impl Keys {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes another key, and has it on the disk.
-    ///
-    /// # Errors
-    /// It cannot be written, or there is no randomness.
+    /// Generates another key, and stores it durably.
     pub(crate) fn make(&self) -> Result<Arc<SigningKey>, KeysError> {
         let key = make(&self.folder)?;
         tracing::info!(node = self.node, kid = %key.id(), "signing key made");
@@ -117,13 +93,13 @@ impl Keys {
         self.newest(state, |key| key.since_s <= now_s)
     }
 
-    /// The key that signs the next bundle: the newest of the bundle of now.
+    /// The key that signs the next bundle: this node's newest in the current bundle.
     pub(crate) fn voter(&self, state: &State) -> Option<Arc<SigningKey>> {
         self.newest(state, |_key| true)
     }
 
-    /// Of those that this node has. Keys before the one that signs now are spent: who finds them
-    /// here again has been given an older folder.
+    /// The newest usable key that `fits`. Keys older than the one that should sign now are spent,
+    /// even if a restored folder has brought them back.
     fn newest(&self, state: &State, fits: impl Fn(&BundleKey) -> bool) -> Option<Arc<SigningKey>> {
         let own = self.lock();
         let bundle = state.bundle()?.bundle();
@@ -152,10 +128,7 @@ impl Keys {
         pending.next().map(|(_, key)| Arc::clone(key))
     }
 
-    /// Erases what signs no more: retired keys, and those before the one that signs now.
-    ///
-    /// # Errors
-    /// A file cannot be removed.
+    /// Erases the keys that no longer sign: retired ones, and those older than the current signer.
     pub(crate) fn erase_spent(&self, state: &State) -> Result<(), KeysError> {
         let signer = self.signer(state).map(|key| key.id());
         let since = |kid: KeyId| {
@@ -181,7 +154,7 @@ impl Keys {
             match removed {
                 Ok(()) => tracing::info!(node = self.node, %kid, "signing key erased"),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(source) => return Err(KeysError::Io { path, source }),
+                Err(source) => return Err(KeysError::Io(path, source)),
             }
             self.lock().remove(&kid);
         }
@@ -189,10 +162,7 @@ impl Keys {
     }
 }
 
-/// Makes the first key of a node that is still to start.
-///
-/// # Errors
-/// It cannot be written, or there is no randomness.
+/// Generates the first key of a node that has not started yet.
 pub(crate) fn make_first(data_dir: &Path) -> Result<SigningKey, KeysError> {
     make(&data_dir.join(FOLDER))
 }
@@ -201,12 +171,9 @@ fn file(folder: &Path, kid: KeyId) -> PathBuf {
     folder.join(format!("{kid}.{EXTENSION}"))
 }
 
-/// The key files of a folder that need not exist.
+/// The key files in `folder`, which need not exist.
 fn files(folder: &Path) -> Result<Vec<PathBuf>, KeysError> {
-    let io = |source| KeysError::Io {
-        path: folder.to_path_buf(),
-        source,
-    };
+    let io = |source| KeysError::Io(folder.to_owned(), source);
     let listed = match std::fs::read_dir(folder) {
         Ok(listed) => listed,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -224,35 +191,19 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>, KeysError> {
 }
 
 fn read(path: &Path) -> Result<SigningKey, KeysError> {
-    let bytes = read_bounded(&RealFs, path, KEY_BYTES_MAX).map_err(|source| KeysError::Io {
-        path: path.to_path_buf(),
-        source,
-    })?;
-    SigningKey::from_pkcs8(&bytes).map_err(|source| KeysError::Malformed {
-        path: path.to_path_buf(),
-        source,
-    })
+    let bytes = read_bounded(&RealFs, path, KEY_BYTES_MAX)
+        .map_err(|source| KeysError::Io(path.to_owned(), source))?;
+    SigningKey::from_pkcs8(&bytes).map_err(|source| KeysError::Malformed(path.to_owned(), source))
 }
 
 fn make(folder: &Path) -> Result<SigningKey, KeysError> {
-    let key = draw(folder)?;
-    let path = file(folder, key.id());
-    let document = key.to_pkcs8().map_err(|source| KeysError::Malformed {
-        path: path.clone(),
-        source,
-    })?;
-    std::fs::create_dir_all(folder)
-        .and_then(|()| write_durably(&RealFs, &path, &document))
-        .map_err(|source| KeysError::Io { path, source })?;
-    Ok(key)
-}
-
-/// A key of fresh randomness; `path` is for what is said if it cannot be.
-pub(crate) fn draw(path: &Path) -> Result<SigningKey, KeysError> {
     let mut seed = [0; 32];
     rand::fill(&mut seed).map_err(|_unspecified| KeysError::NoRandomness)?;
-    SigningKey::from_seed(&seed).map_err(|source| KeysError::Malformed {
-        path: path.to_path_buf(),
-        source,
-    })
+    let malformed = |source| KeysError::Malformed(folder.to_owned(), source);
+    let key = SigningKey::from_seed(&seed).map_err(malformed)?;
+    let (path, document) = (file(folder, key.id()), key.to_pkcs8().map_err(malformed)?);
+    std::fs::create_dir_all(folder)
+        .and_then(|()| write_durably(&RealFs, &path, &document))
+        .map_err(|source| KeysError::Io(path, source))?;
+    Ok(key)
 }

@@ -1,23 +1,23 @@
-//! Taking up and giving up leadership.
+//! Starts and ends this node's service as leader.
 //!
 //! A leadership serves only once an empty batch of its own is applied and the state has a trust
-//! bundle; leaderships are told apart by the whole leader id, never by role or term alone.
+//! bundle. Leaderships are compared by the whole leader id, never by role or term alone.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_machine::{Batch, Leadership, Outcome};
+use epoch_machine::{Leadership, Outcome};
 
-use super::renewals::Source;
-use super::{Node, lease_notes};
+use super::renewals::NoteSource;
+use super::{Node, renewal_service};
 use crate::{clock, fatal};
 
-/// A leader that cannot serve makes room once no follower has taken in anything for so long.
+/// A leader that cannot serve yet steps down once no voter has made progress for this long.
 const SERVE_WITHIN: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Never ends.
+/// Never returns.
 pub(super) async fn run(node: Arc<Node>) {
     let mut changes = node.consensus.changes();
     let mut current: Option<Leadership> = None;
@@ -30,40 +30,38 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         let view = node.consensus.view_now();
         if let Some(why) = view.fatal {
-            fatal::stop(&format!(
-                "the consensus core of node {} has ended: {why}",
-                node.id
-            ));
+            let id = node.id;
+            fatal::stop(&format!("Raft has failed on node {id}: {why}"));
         }
         node.metrics.term.set(view.term as f64);
         let is_served = node.leader().is_ok();
         if was_served && !is_served {
-            // It may be cut off from the others: what happens there is not applied here.
+            // This node may be partitioned from the others, and then misses their events.
             node.notices.end_all();
         }
         was_served = is_served;
         if view.leading != current {
             if let Some(ended) = current {
                 tracing::info!(node = node.id, term = ended.term, "no longer leading");
-                give_up(&node);
+                stop_serving(&node);
             }
             if let Some(begun) = view.leading {
                 tracing::info!(node = node.id, term = begun.term, "leading");
                 node.renewals().elected(begun);
-                tokio::spawn(take_up(Arc::clone(&node), begun));
+                tokio::spawn(start_serving(Arc::clone(&node), begun));
             }
             current = view.leading;
         }
         if let Some(leadership) = current
-            && !node.consensus.contact().may_speak(leadership)
+            && !node.consensus.liveness().may_lead(leadership)
         {
-            give_up(&node);
+            stop_serving(&node);
             node.consensus.step_down(leadership).await;
         }
     }
 }
 
-fn give_up(node: &Node) {
+fn stop_serving(node: &Node) {
     node.serving.send_replace(None);
     node.leases().end();
     node.queues().end();
@@ -71,11 +69,11 @@ fn give_up(node: &Node) {
     node.metrics.is_leader.set(0.0);
 }
 
-/// Makes a leadership serve, or ends it.
-async fn take_up(node: Arc<Node>, leadership: Leadership) {
+/// Prepares a new leadership and starts serving, or steps down.
+async fn start_serving(node: Arc<Node>, leadership: Leadership) {
     tokio::select! {
         () = establish(&node, leadership) => {}
-        () = stands_still(&node) => {
+        () = wait_for_standstill(&node) => {
             tracing::warn!(
                 node = node.id,
                 term = leadership.term,
@@ -92,8 +90,8 @@ async fn take_up(node: Arc<Node>, leadership: Leadership) {
     if !still_leads(&node, leadership) {
         return;
     }
-    let known = lease_notes::recall(&node, leadership).await;
-    let source = Source {
+    let known = renewal_service::recall(&node, leadership).await;
+    let source = NoteSource {
         leadership,
         membership: node.consensus.view_now().membership,
     };
@@ -114,9 +112,10 @@ async fn take_up(node: Arc<Node>, leadership: Leadership) {
         node.delays().begin(now, delays);
     }
     node.serving.send_replace(Some(leadership));
-    // The leadership may have ended just before: whoever ended it has not seen it serve.
+    // If the leadership ended just now, `run` has already given up, before it was marked as
+    // serving.
     if !still_leads(&node, leadership) {
-        give_up(&node);
+        stop_serving(&node);
         return;
     }
     node.metrics.is_leader.set(1.0);
@@ -124,8 +123,8 @@ async fn take_up(node: Arc<Node>, leadership: Leadership) {
     finish_change(&node, leadership).await;
 }
 
-/// Ends a change of the voters that the leader before has left half done: until then a majority of
-/// those before is needed as well as one of those to come.
+/// Completes a change of voters that the previous leader left half done. Until then, majorities of
+/// both the old and the new voters are needed.
 async fn finish_change(node: &Node, leadership: Leadership) {
     while still_leads(node, leadership) {
         let finished = {
@@ -134,19 +133,24 @@ async fn finish_change(node: &Node, leadership: Leadership) {
         };
         match finished {
             Ok(()) => return,
-            Err(error) => tracing::debug!(%error, "the change of the voters is not finished yet"),
+            Err(error) => tracing::debug!(%error, "the change of voters is not finished yet"),
         }
         tokio::time::sleep(RETRY).await;
     }
 }
 
-/// Returns once no voter has taken in entries or a part of a snapshot for [`SERVE_WITHIN`]. A quorum
-/// may need a follower that has to catch up first, which another leader would have to begin anew.
-async fn stands_still(node: &Node) {
+/// Returns once no voter has accepted entries or a snapshot chunk for [`SERVE_WITHIN`]. The quorum
+/// may depend on a follower that is catching up, and another leader would have to start that over.
+async fn wait_for_standstill(node: &Node) {
     let mut since = clock::boot();
     while let Some(left) = (since + SERVE_WITHIN).checked_sub(clock::boot()) {
         tokio::time::sleep(left.max(TICK)).await;
-        since = since.max(node.consensus.contact().last_advance().unwrap_or_default());
+        since = since.max(
+            node.consensus
+                .liveness()
+                .last_progress()
+                .unwrap_or_default(),
+        );
     }
 }
 
@@ -154,24 +158,19 @@ fn still_leads(node: &Node, leadership: Leadership) -> bool {
     node.consensus.leading() == Some(leadership)
 }
 
-/// Returns once an empty batch is applied, and what the seed begins with, or the leadership has
-/// ended.
+/// Commits an empty batch, and then the seed's first commands if the state has no trust bundle.
+/// Returns early if the leadership ends.
 async fn establish(node: &Node, leadership: Leadership) {
     let mut commands = Vec::new();
     while still_leads(node, leadership) {
-        let batch = Batch {
-            leadership,
-            wall_ms: node.known_ms(),
-            commands: commands.clone(),
-        };
-        match node.consensus.write(&batch).await {
+        match node.commit(leadership, commands.clone()).await {
             Ok(Ok(outcomes)) => {
                 if node.state.read().bundle().is_some() {
                     return;
                 }
                 for outcome in &outcomes {
                     if let Outcome::Refused(refusal) = outcome {
-                        tracing::error!(%refusal, "what the seed begins with is refused");
+                        tracing::error!(%refusal, "one of the seed's first commands was refused");
                     }
                 }
                 commands = node.seed.first_commands();
@@ -216,7 +215,7 @@ mod tests {
         node
     }
 
-    /// Until `is_so` of one of the nodes, which it returns.
+    /// Waits until `is_so` holds for one of the nodes, and returns that node.
     async fn one_of(nodes: &[Arc<Node>], is_so: impl Fn(&Node) -> bool) -> Arc<Node> {
         loop {
             if let Some(node) = nodes.iter().find(|node| is_so(node)) {
@@ -254,7 +253,7 @@ mod tests {
         let voters = BTreeSet::from([leader.id, others[0].id]);
         leader.consensus.half_change_voters(voters.clone());
         let sets = |node: &Node| node.consensus.view_now().voters.sets().to_vec();
-        // Whoever has it is the next leader.
+        // Whichever node leads next must have the joint configuration.
         for other in others {
             one_of(&[Arc::clone(other)], |node| sets(node).len() == 2).await;
         }

@@ -1,36 +1,38 @@
-//! One node: consensus, and what the leader does besides.
+//! One node: consensus, and the leader's work on top of it.
 
-mod checks;
 mod deadlines;
-mod delays;
 mod denials;
 mod keepalives;
 mod keys;
 mod leader;
-mod lease_notes;
+mod leadership_checks;
 #[cfg(test)]
-mod lease_runs;
+mod lease_sim_tests;
 mod leases;
+mod lock_delays;
 mod note_sequence;
-mod pings;
+mod renewal_service;
+
+mod clock_status;
+mod cosigning;
 mod proposer;
 mod queues;
-mod rates;
+mod rate_limits;
 mod readiness;
 mod renewals;
-mod time;
+#[cfg(test)]
+pub(crate) mod test_values;
 mod timers;
 mod trust;
-mod vouch;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
 use epoch_core::NodeId;
-use epoch_machine::Leadership;
+use epoch_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome};
 use epoch_proto::raft::vouch_service_client::VouchServiceClient;
 use epoch_store::{FolderLock, RealFs};
-use futures::future::BoxFuture;
+use futures::FutureExt as _;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -40,24 +42,24 @@ use crate::clock;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
 use crate::quotas::Quota;
-use crate::raft::{Consensus, Happenings, Line, SharedState};
+use crate::raft::{CommitError, Consensus, EventSink, SharedState, Traffic};
 use crate::seed::Seed;
 use crate::settings::Settings;
 use crate::watch::Watches;
 
-pub(crate) use checks::{CheckError, Checks};
-use delays::Delays;
 pub(crate) use denials::Denials;
-use keepalives::Keepalives;
+pub(crate) use leadership_checks::{CheckError, LeadershipChecks};
+use lock_delays::LockDelays;
+
+pub(crate) use cosigning::{Cosigner, verified};
 pub(crate) use keys::{Keys, make_first};
-pub(crate) use lease_notes::LeaseNotes;
 pub(crate) use leases::{Leases, RenewError, Renewal};
 pub(crate) use proposer::{ProposeError, Proposer};
 pub(crate) use queues::{Attached, Queues};
-pub(crate) use rates::Rates;
+pub(crate) use rate_limits::Rates;
 pub(crate) use readiness::Unready;
-use renewals::Renewals;
-pub(crate) use vouch::{Voucher, verified};
+pub(crate) use renewal_service::RenewalServer;
+use renewals::{RenewalTable, RenewalTimes};
 
 /// Watches on one node at most.
 pub(crate) const WATCHES_MAX: usize = 10_000;
@@ -69,53 +71,33 @@ pub(crate) struct Node {
     pub(crate) seed: Seed,
     pub(crate) consensus: Consensus,
     pub(crate) state: SharedState,
-    /// Its signing keys.
     pub(crate) keys: Keys,
-    /// Calls that were denied here.
     pub(crate) denials: Denials,
-    /// Of requests.
     pub(crate) rates: Rates,
     pub(crate) metrics: Metrics,
     pub(crate) proposer: Proposer,
     /// Leadership checks for reads.
-    pub(crate) reads: Checks,
-    pub(crate) keepalives: Keepalives,
+    pub(crate) reads: LeadershipChecks<()>,
+    /// Leadership checks for keepalives, which also replicate the renewals.
+    pub(crate) keepalives: LeadershipChecks<RenewalTimes>,
     pub(crate) watches: Watches,
-    /// To streams of keepalives.
+    /// Notifies keepalive streams of lost grants.
     pub(crate) notices: Notices,
-    /// How many watches it serves.
     pub(crate) watch_quota: Quota,
-    /// Whose turn it is to read many rows: one after another, so that heartbeats get theirs.
+    /// Serializes reads of many rows, so that they cannot starve heartbeats.
     pub(crate) scans: Semaphore,
     leases: Mutex<Leases>,
-    /// To be locked before the state is read, where both are.
-    renewals: Mutex<Renewals>,
+    /// If both are needed, lock this before the state.
+    renewals: Mutex<RenewalTable>,
     queues: Mutex<Queues>,
-    delays: Mutex<Delays>,
-    /// Held while members are changed: one change at a time.
+    delays: Mutex<LockDelays>,
+    /// Held during a membership change: one at a time.
     pub(crate) members: tokio::sync::Mutex<()>,
-    /// What proves that the cluster's disks were rolled back, if anything has.
+    /// The proof that the cluster's disks were rolled back, if there is one.
     rollback: Mutex<Option<String>>,
-    /// This node's own leadership, once it serves in it.
+    /// This node's own leadership, once it serves.
     serving: watch::Sender<Option<Leadership>>,
     _lock: FolderLock,
-}
-
-/// Runs one of a node's own tasks until the node stops.
-fn spawn(
-    tasks: &TaskTracker,
-    stop: CancellationToken,
-    name: &'static str,
-    task: BoxFuture<'static, ()>,
-) {
-    tasks.spawn(async move {
-        tokio::select! {
-            // First: what a stop ends must not be taken for a failure.
-            biased;
-            () = stop.cancelled() => {}
-            () = task => tracing::error!(name, "a task that never ends has ended"),
-        }
-    });
 }
 
 impl Node {
@@ -133,27 +115,27 @@ impl Node {
         let metrics = Metrics::new(seed.node);
         let watches = Watches::default();
         let notices = Notices::default();
-        let (happenings, events) = Happenings::new(watches.clone(), notices.clone());
-        let (consensus, state) = Consensus::start(
+        let (event_sink, events) = EventSink::new(watches.clone(), notices.clone());
+        let (consensus, consensus_tasks) = Consensus::start(
             folder,
             seed.clone(),
             settings.timing,
             settings.storage,
             metrics.clone(),
-            happenings,
+            event_sink,
             begun,
         )
         .await
         .with_context(|| format!("node {} in {}", seed.node, folder.display()))?;
         let (serving, is_serving) = watch::channel(None);
         let (proposer, proposals) = Proposer::new();
-        let (reads, read_queue) = Checks::new();
-        let (keepalives, keepalive_queue) = Keepalives::new();
+        let (reads, read_queue) = LeadershipChecks::new();
+        let (keepalives, keepalive_queue) = LeadershipChecks::new();
         let node = Arc::new(Self {
             id: seed.node,
             seed,
+            state: consensus.state.clone(),
             consensus,
-            state,
             keys,
             denials: Denials::default(),
             rates: Rates::default(),
@@ -166,7 +148,7 @@ impl Node {
             watch_quota: Quota::new(WATCHES_MAX),
             scans: Semaphore::new(1),
             leases: Mutex::default(),
-            renewals: Mutex::new(Renewals::new(begun)),
+            renewals: Mutex::new(RenewalTable::new(begun)),
             queues: Mutex::default(),
             delays: Mutex::default(),
             members: tokio::sync::Mutex::default(),
@@ -174,59 +156,72 @@ impl Node {
             serving,
             _lock: lock,
         });
-        let spawn = |name, task| spawn(tasks, stop.clone(), name, task);
-        let metrics = node.metrics.clone();
-        spawn(
-            "metrics",
-            Box::pin(async move { metrics.keep_bounded().await }),
-        );
-        spawn("pings", Box::pin(pings::run(Arc::clone(&node))));
-        spawn("leader", Box::pin(leader::run(Arc::clone(&node))));
-        spawn("time", Box::pin(time::run(Arc::clone(&node))));
-        spawn("trust", Box::pin(trust::run(Arc::clone(&node))));
-        spawn("timers", Box::pin(timers::run(Arc::clone(&node), events)));
-        let watching = node.consensus.clone();
-        let watching = async move { watching.watch_vm_generation().await };
-        spawn("vm generation", Box::pin(watching));
-        let consensus = node.consensus.clone();
-        spawn("upkeep", Box::pin(async move { consensus.tend().await }));
-        spawn(
-            "proposer",
-            Box::pin(proposer::run(
-                node.consensus.clone(),
-                is_serving.clone(),
-                proposals,
-                node.metrics.clone(),
-            )),
-        );
-        let read_checks = checks::run(node.consensus.clone(), is_serving.clone(), read_queue);
-        spawn("read checks", Box::pin(read_checks));
-        let keeping = keepalives::run(Arc::clone(&node), is_serving, keepalive_queue);
-        spawn("keepalives", Box::pin(keeping));
+        let (consensus, metrics) = (|| node.consensus.clone(), node.metrics.clone());
+        let proposing = proposer::run(consensus(), is_serving.clone(), proposals, metrics.clone());
+        let checking = leadership_checks::run(consensus(), is_serving.clone(), read_queue);
+        let renewing = keepalives::run(Arc::clone(&node), is_serving, keepalive_queue);
+        let bounding = async move { metrics.keep_bounded().await };
+        let own_tasks = [
+            ("metrics", bounding.boxed()),
+            ("leader", leader::run(Arc::clone(&node)).boxed()),
+            ("clock status", clock_status::run(Arc::clone(&node)).boxed()),
+            ("trust", trust::run(Arc::clone(&node)).boxed()),
+            ("timers", timers::run(Arc::clone(&node), events).boxed()),
+            ("proposer", proposing.boxed()),
+            ("read checks", checking.boxed()),
+            ("keepalives", renewing.boxed()),
+        ];
+        for (name, task) in consensus_tasks.into_iter().chain(own_tasks) {
+            let stop = stop.clone();
+            tasks.spawn(async move {
+                tokio::select! {
+                    // Checked first, so that a task ended by the stop is not logged as a failure.
+                    biased;
+                    () = stop.cancelled() => {}
+                    () = task => tracing::error!(name, "a task that never ends has ended"),
+                }
+            });
+        }
         Ok(node)
     }
 
-    /// What a peer is asked to sign through.
-    pub(crate) fn voucher(
+    /// Commits a batch of the leader's own, past the proposer's queue. It is void under any other
+    /// leadership.
+    async fn commit(
+        &self,
+        leadership: Leadership,
+        commands: Vec<Command>,
+    ) -> Result<Result<Vec<Outcome>, ForeignLeadership>, CommitError> {
+        let wall_ms = self.known_ms();
+        let batch = Batch {
+            leadership,
+            wall_ms,
+            commands,
+        };
+        self.consensus.write(&batch).await
+    }
+
+    /// A client for a peer's cosigning service.
+    pub(crate) fn cosigner(
         &self,
         peer: NodeId,
         address: &str,
     ) -> Result<VouchServiceClient<Channel>, ChannelError> {
-        let channel = self.consensus.channel(peer, address, Line::Calls)?;
+        let channel = self.consensus.channel(peer, address, Traffic::Calls)?;
         Ok(VouchServiceClient::new(channel))
     }
 
-    /// Real time as well as this node can tell, in milliseconds since 1970.
+    /// The best guess of real time, in milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.consensus.contact().likely_ms()
+        self.consensus.liveness().likely_ms()
     }
 
     /// Real time in milliseconds since 1970, if this node knows it.
     pub(crate) fn known_ms(&self) -> Option<u64> {
-        self.consensus.contact().known_ms()
+        self.consensus.liveness().known_ms()
     }
 
-    /// This node's leadership, once it serves in it.
+    /// This node's own leadership, once it serves.
     pub(crate) fn serving(&self) -> Option<Leadership> {
         *self.serving.borrow()
     }
@@ -235,12 +230,13 @@ impl Node {
         self.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a leader after `leadership` serves, and has sent this node the renewals of all sessions.
+    /// Whether a leader after `leadership` serves, and has sent this node the renewals of all
+    /// sessions.
     pub(crate) fn is_succeeded(&self, leadership: Leadership) -> bool {
         self.renewals().leadership() > Some(leadership)
     }
 
-    fn renewals(&self) -> MutexGuard<'_, Renewals> {
+    fn renewals(&self) -> MutexGuard<'_, RenewalTable> {
         self.renewals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -248,7 +244,7 @@ impl Node {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What has proved that the cluster's disks were rolled back, since this process began.
+    /// The proof that the cluster's disks were rolled back, if this process has seen one.
     pub(crate) fn rollback(&self) -> Option<String> {
         let known = self.rollback.lock();
         known.unwrap_or_else(PoisonError::into_inner).clone()
@@ -263,7 +259,7 @@ impl Node {
         }
     }
 
-    fn delays(&self) -> MutexGuard<'_, Delays> {
+    fn delays(&self) -> MutexGuard<'_, LockDelays> {
         self.delays.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,16 +1,17 @@
-//! Which of a leader's notes a follower has received.
+//! Tracks which of a leader's notes (messages with renewals) a follower has received.
 //!
-//! A restarted node has forgotten the renewals that it noted. A follower that received every note sent
-//! before that restart has them all, so a new leader need not assume that every session was renewed then.
+//! A restarted node has forgotten the renewals that it noted. A follower that received every note
+//! sent before that restart has them all, so a new leader need not assume that every session was
+//! renewed then.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use epoch_core::NodeId;
 
-/// A note's place among those of its leader.
+/// A note's position in its leader's sequence.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct NoteSequence {
     /// One more than that of the previous note.
     pub(crate) number: u64,
     /// The leader had the receiver's answer to the previous note before it began this one.
@@ -19,18 +20,18 @@ pub(crate) struct Place {
 
 /// The leader's latest note.
 #[derive(Debug, Default)]
-pub(crate) struct Sent {
+pub(crate) struct SentNotes {
     number: u64,
     /// The nodes whose answers to it have arrived.
     pub(crate) noted_by: BTreeSet<NodeId>,
 }
 
-impl Sent {
-    /// Begins the next note, and returns its place for each receiver.
-    pub(crate) fn begin(&mut self) -> impl Fn(NodeId) -> Place + use<> {
+impl SentNotes {
+    /// Begins the next note, and returns its sequence for each receiver.
+    pub(crate) fn begin(&mut self) -> impl Fn(NodeId) -> NoteSequence + use<> {
         self.number += 1;
         let (number, answered) = (self.number, std::mem::take(&mut self.noted_by));
-        move |peer| Place {
+        move |peer| NoteSequence {
             number,
             after_answer: answered.contains(&peer),
         }
@@ -39,14 +40,14 @@ impl Sent {
 
 /// A node has every note that its source began between these times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Complete {
-    /// Never earlier than the truth. `None`: from the first note on.
+pub(crate) struct CompleteSpan {
+    /// Never earlier than the true time. `None` means from the first note on.
     pub(crate) from: Option<Duration>,
-    /// Never later than the truth.
+    /// Never later than the true time.
     pub(crate) until: Duration,
 }
 
-impl Complete {
+impl CompleteSpan {
     /// What the source itself has.
     pub(crate) const ALL: Self = Self {
         from: None,
@@ -54,9 +55,9 @@ impl Complete {
     };
 }
 
-/// The notes that a follower has received from one source, the first of which was a whole one.
+/// The notes that a follower has received from one source, starting with a whole one.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedNotes {
     /// The highest number, and when that note arrived.
     latest: Option<(u64, Duration)>,
     /// The highest number that was skipped, and when a later note arrived.
@@ -65,27 +66,28 @@ pub(crate) struct Received {
     until: Option<Duration>,
 }
 
-impl Received {
+impl ReceivedNotes {
     /// Records a note that arrives at `now`. A `whole` one includes all before it.
-    pub(crate) fn record(&mut self, place: Place, whole: bool, now: Duration) {
-        let (latest, arrived) = *self.latest.get_or_insert((place.number, now));
-        if place.number > latest {
-            if place.number - latest > 1 {
-                self.gap = Some((place.number - 1, now));
-            } else if place.after_answer {
-                // Not `now`: this note may have been delayed, and later ones acknowledged meanwhile.
+    pub(crate) fn record(&mut self, sequence: NoteSequence, whole: bool, now: Duration) {
+        let (latest, arrived) = *self.latest.get_or_insert((sequence.number, now));
+        if sequence.number > latest {
+            if sequence.number - latest > 1 {
+                self.gap = Some((sequence.number - 1, now));
+            } else if sequence.after_answer {
+                // Not `now`: this note may have been delayed, and later ones acknowledged
+                // meanwhile.
                 self.until = Some(arrived);
             }
-            self.latest = Some((place.number, now));
+            self.latest = Some((sequence.number, now));
         }
         if whole {
-            self.gap.take_if(|(skipped, _)| *skipped <= place.number);
+            self.gap.take_if(|(skipped, _)| *skipped <= sequence.number);
         }
     }
 
     /// `None` until a note has followed an answer of this node.
-    pub(crate) fn complete(&self) -> Option<Complete> {
-        Some(Complete {
+    pub(crate) fn complete(&self) -> Option<CompleteSpan> {
+        Some(CompleteSpan {
             from: self.gap.map(|(_, at)| at),
             until: self.until?,
         })
@@ -98,22 +100,19 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
+    use crate::node::test_values::ms;
 
     const FOLLOWER: NodeId = 2;
 
-    fn ms(ms: u64) -> Duration {
-        Duration::from_millis(ms)
-    }
-
     #[test]
     fn a_whole_note_closes_only_the_gaps_before_it() {
-        let mut received = Received::default();
+        let mut received = ReceivedNotes::default();
         let mut record = |number, whole, now| {
-            let place = Place {
+            let sequence = NoteSequence {
                 number,
                 after_answer: true,
             };
-            received.record(place, whole, ms(now));
+            received.record(sequence, whole, ms(now));
             received.complete().map(|it| (it.from, it.until))
         };
         assert_eq!(record(7, true, 10), None);
@@ -124,36 +123,39 @@ mod tests {
         assert_eq!(record(12, false, 60), Some((None, ms(30))));
     }
 
-    /// Sends notes over a link that drops, delays and reorders them. Whether the follower ever claims a
-    /// note that it lacks; `bend` may change a place, given how many notes have arrived before.
-    fn claims_too_much(seed: u64, bend: fn(&mut Place, u64)) -> bool {
+    /// Sends notes over a link that drops, delays and reorders them, and returns whether the
+    /// follower ever claims a note that it lacks. `bend` plants a bug, given how many notes have
+    /// arrived.
+    fn claims_too_much(seed: u64, bend: fn(&mut NoteSequence, u64)) -> bool {
         let mut random = StdRng::seed_from_u64(seed);
-        let (mut sent, mut received) = (Sent::default(), Received::default());
-        let (mut under_way, mut lacking) = (Vec::new(), Vec::new());
+        let (mut sent, mut received) = (SentNotes::default(), ReceivedNotes::default());
+        let (mut pending, mut lacking) = (Vec::new(), Vec::new());
         let mut arrived = 0;
         (1..200).map(ms).any(|now| {
-            if under_way.is_empty() || random.random_ratio(1, 3) {
-                let place = sent.begin()(FOLLOWER);
-                lacking.push((place.number, now));
-                under_way.extend(random.random_ratio(9, 10).then_some(place));
+            if pending.is_empty() || random.random_ratio(1, 3) {
+                let sequence = sent.begin()(FOLLOWER);
+                lacking.push((sequence.number, now));
+                pending.extend(random.random_ratio(9, 10).then_some(sequence));
                 return false;
             }
-            let mut place = under_way.remove(random.random_range(0..under_way.len()));
+            let mut sequence = pending.remove(random.random_range(0..pending.len()));
             let whole = arrived == 0 || random.random_ratio(1, 10);
             lacking.retain(|(number, _)| match whole {
-                true => *number > place.number,
-                false => *number != place.number,
+                true => *number > sequence.number,
+                false => *number != sequence.number,
             });
-            if place.number == sent.number {
+            if sequence.number == sent.number {
                 sent.noted_by.insert(FOLLOWER);
             }
-            bend(&mut place, arrived);
+            bend(&mut sequence, arrived);
             arrived += 1;
-            received.record(place, whole, now);
-            received.complete().is_some_and(|Complete { from, until }| {
-                let mut begun = lacking.iter().map(|(_, begun)| *begun);
-                begun.any(|begun| from < Some(begun) && begun < until)
-            })
+            received.record(sequence, whole, now);
+            received
+                .complete()
+                .is_some_and(|CompleteSpan { from, until }| {
+                    let mut begun = lacking.iter().map(|(_, begun)| *begun);
+                    begun.any(|begun| from < Some(begun) && begun < until)
+                })
         })
     }
 
@@ -161,8 +163,8 @@ mod tests {
     fn a_follower_never_claims_a_note_that_it_lacks() {
         let failing = |bend| (0..1_000).find(|seed| claims_too_much(*seed, bend));
         assert_eq!(failing(|_, _| {}), None);
-        // Planted bugs: delays go unseen, and gaps do.
-        assert!(failing(|place, _| place.after_answer = true).is_some());
-        assert!(failing(|place, arrived| place.number = arrived).is_some());
+        // Planted bugs: delays go unnoticed, and gaps go unnoticed.
+        assert!(failing(|sequence, _| sequence.after_answer = true).is_some());
+        assert!(failing(|sequence, arrived| sequence.number = arrived).is_some());
     }
 }

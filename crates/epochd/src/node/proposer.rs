@@ -8,7 +8,7 @@ use epoch_store::codec::{BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, command_bytes};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::metrics::Metrics;
-use crate::raft::{Consensus, WriteError};
+use crate::raft::{CommitError, Consensus};
 
 /// Commands that wait at most; more are refused at once rather than after their callers have
 /// given up.
@@ -134,13 +134,13 @@ async fn propose(
         .unzip();
     let batch = Batch {
         leadership,
-        wall_ms: consensus.contact().known_ms(),
+        wall_ms: consensus.liveness().known_ms(),
         commands,
     };
     let written = tokio::select! {
         written = consensus.write(&batch) => written,
         // On a deposed leader a proposal can hang: it may still be committed by the next one.
-        _ = serving.wait_for(|serving| *serving != Some(leadership)) => Err(WriteError::Unknown),
+        _ = serving.wait_for(|serving| *serving != Some(leadership)) => Err(CommitError::Unknown),
     };
     let fail = |error: ProposeError| {
         move |(_, sender): (usize, oneshot::Sender<Answer>)| {
@@ -164,8 +164,8 @@ async fn propose(
                 })
                 .collect();
         }
-        Err(WriteError::NotLeader) => answers.into_iter().for_each(fail(ProposeError::NotLeader)),
-        Err(WriteError::Unknown) => answers.into_iter().for_each(fail(ProposeError::Unknown)),
+        Err(CommitError::NotLeader) => answers.into_iter().for_each(fail(ProposeError::NotLeader)),
+        Err(CommitError::Unknown) => answers.into_iter().for_each(fail(ProposeError::Unknown)),
     }
     Vec::new()
 }

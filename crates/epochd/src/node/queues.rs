@@ -1,5 +1,5 @@
-//! The leader's side of waits: until when each lasts, and who stands behind it. Held in memory by
-//! the leader alone; the queues themselves are replicated.
+//! The leader's timers for queued acquires: when each wait times out, and whether a call is
+//! attached to it. The queues themselves are replicated; this is only in the leader's memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use super::Node;
 use super::deadlines::Deadlines;
 use crate::clock;
 
-/// How long a wait, or a grant that came of it, is kept for a caller that was cut off.
+/// How long a wait, or the grant that it led to, is kept for a disconnected caller.
 pub(crate) const REATTACH_WITHIN: Duration = Duration::from_secs(10);
 
 /// A wait: its session and its request id.
 pub(crate) type WaitId = (SessionKey, RequestId);
 
-/// Calls that stand behind one wait.
+/// The calls attached to one wait.
 #[derive(Debug, Default)]
 struct Callers {
     count: usize,
@@ -30,18 +30,18 @@ struct Callers {
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
     leads: bool,
-    /// What happened up to this log index is in what the leadership began with.
+    /// Events up to this log index are already part of the state that the leadership began with.
     begun_at: u64,
-    /// Until when each wait lasts.
-    deadlines: Deadlines<WaitId>,
-    /// Until when somebody has to stand behind a wait, or behind the grant that came of it.
-    deserted: Deadlines<WaitId>,
+    /// When each wait times out.
+    pub(super) deadlines: Deadlines<WaitId>,
+    /// When each wait or unclaimed grant without an attached call is given up.
+    pub(super) abandoned: Deadlines<WaitId>,
     callers: BTreeMap<WaitId, Callers>,
 }
 
 impl Queues {
-    /// Begins a leadership at `now` with the waits of log index `index`. Every wait lasts anew; its
-    /// caller has to come to this node.
+    /// Starts a leadership at `now` with the waits at log index `index`. Every wait's time-out
+    /// starts over, and its caller must reattach to this node.
     pub(crate) fn begin(
         &mut self,
         index: u64,
@@ -52,13 +52,13 @@ impl Queues {
         self.leads = true;
         self.begun_at = index;
         self.deadlines.begin(now);
-        self.deserted.begin(now);
+        self.abandoned.begin(now);
         for (session, request_id, wait) in waits {
             self.begun((session, request_id), wait, now);
         }
     }
 
-    /// Ends the leadership. Whoever stands behind a wait is to look for another leader.
+    /// Ends the leadership, and wakes the attached calls so that they look for the next leader.
     pub(crate) fn end(&mut self) {
         for callers in self.callers.values() {
             callers.wake.notify_waiters();
@@ -67,15 +67,14 @@ impl Queues {
     }
 
     fn begun(&mut self, id: WaitId, wait: Wait, now: Duration) {
-        self.deadlines
-            .set(id, now + Duration::from_millis(wait.ms()));
+        let timeout = now + Duration::from_millis(wait.ms());
+        self.deadlines.set(id, timeout);
         if !self.callers.contains_key(&id) {
-            self.deserted.set(id, now + REATTACH_WITHIN);
+            self.abandoned.set(id, now + REATTACH_WITHIN);
         }
     }
 
-    /// Takes note of what the log says at `index`.
-    pub(crate) fn note(&mut self, index: u64, event: &Event, now: Duration) {
+    pub(crate) fn on_event(&mut self, index: u64, event: &Event, now: Duration) {
         if !self.leads || index <= self.begun_at {
             return;
         }
@@ -87,7 +86,7 @@ impl Queues {
                 ..
             } => {
                 let id = (*session, *request_id);
-                // Its caller may have come before, and set it.
+                // Its call may have attached first and set the deadline.
                 if self.deadlines.get(&id).is_none() {
                     self.begun(id, *wait, now);
                 }
@@ -101,104 +100,80 @@ impl Queues {
                 let id = (*session, *request_id);
                 self.deadlines.remove(&id);
                 if *end != WaitEnd::Granted {
-                    self.deserted.remove(&id);
-                } else if self.deserted.get(&id).is_some() {
-                    // Whoever it was granted to has the whole time to hear of it.
-                    self.deserted.set(id, now + REATTACH_WITHIN);
+                    self.abandoned.remove(&id);
+                } else if self.abandoned.get(&id).is_some() {
+                    // The caller gets the full time to come back for the grant.
+                    self.abandoned.set(id, now + REATTACH_WITHIN);
                 }
                 if let Some(callers) = self.callers.get(&id) {
                     callers.wake.notify_waiters();
                 }
             }
-            Event::SessionOpened { .. }
-            | Event::SessionEnded { .. }
-            | Event::Grant(_)
-            | Event::DelayBegun { .. }
-            | Event::DelayEnded { .. } => {}
+            _ => {}
         }
     }
 
-    /// A call comes to stand behind a wait, which lasts for `wait` from `now`.
+    /// Attaches a call to a wait, whose time-out starts over.
     fn attach(&mut self, id: WaitId, wait: Wait, now: Duration) -> Arc<Notify> {
-        self.deserted.remove(&id);
-        self.deadlines
-            .set(id, now + Duration::from_millis(wait.ms()));
+        self.abandoned.remove(&id);
+        let timeout = now + Duration::from_millis(wait.ms());
+        self.deadlines.set(id, timeout);
         let callers = self.callers.entry(id).or_default();
         callers.count += 1;
         Arc::clone(&callers.wake)
     }
 
-    /// A call stands behind it no longer; `heard` when it has an answer to give.
-    fn detach(&mut self, id: WaitId, heard: bool, now: Duration) {
+    /// Detaches a call. `answered` means that it delivers the wait's result to its caller.
+    fn detach(&mut self, id: WaitId, answered: bool, now: Duration) {
         let Some(callers) = self.callers.get_mut(&id) else {
             return;
         };
         callers.count = callers.count.saturating_sub(1);
         if callers.count == 0 {
             self.callers.remove(&id);
-            if !heard {
-                self.deserted.set(id, now + REATTACH_WITHIN);
+            if !answered {
+                self.abandoned.set(id, now + REATTACH_WITHIN);
             }
         }
     }
 
-    /// The grant of this request id is known to its session. False when it is too late: it is being
-    /// given back.
+    /// Records that the session knows of this request's grant. Returns false if that is too late:
+    /// the grant timed out unclaimed and is being released.
     pub(crate) fn claimed(&mut self, id: &WaitId) -> bool {
-        let ending = self.deserted.get(id).is_some_and(|(_, ending)| ending);
+        let ending = self.abandoned.get(id).is_some_and(|(_, ending)| ending);
         if !ending {
-            self.deserted.remove(id);
+            self.abandoned.remove(id);
         }
         !ending
     }
 
-    /// All grants of a session are known to it.
+    /// Records that a session knows of all its grants.
     pub(crate) fn all_claimed(&mut self, session: SessionKey) {
         let first = (session, RequestId::FIRST);
-        let own = self.deserted.from(&first);
+        let own = self.abandoned.from(&first);
         let own = own.take_while(|(other, _)| *other == session);
-        // One that still waits has not been granted.
+        // A wait that still has a deadline has not been granted.
         let granted = own.filter(|id| self.deadlines.get(id).is_none()).copied();
         for id in granted.collect::<Vec<_>>() {
             self.claimed(&id);
         }
     }
 
-    /// Waits whose time is over, and those whose callers are gone.
+    /// Returns the waits that timed out, and those that their callers abandoned.
     pub(crate) fn tick(&mut self, now: Duration, gap_max: Duration) -> (Vec<WaitId>, Vec<WaitId>) {
         let (over, _) = self.deadlines.tick(now, gap_max);
-        let (gone, _) = self.deserted.tick(now, gap_max);
+        let (gone, _) = self.abandoned.tick(now, gap_max);
         (over, gone)
-    }
-
-    /// The ends of these waits have taken effect.
-    pub(crate) fn ended(&mut self, waits: &[WaitId]) {
-        waits.iter().for_each(|id| self.deadlines.ended(id));
-    }
-
-    /// They have not.
-    pub(crate) fn end_failed(&mut self, waits: &[WaitId]) {
-        self.deadlines.failed(waits);
-    }
-
-    /// What nobody stood behind has ended.
-    pub(crate) fn left(&mut self, waits: &[WaitId]) {
-        waits.iter().for_each(|id| self.deserted.ended(id));
-    }
-
-    /// It has not.
-    pub(crate) fn leave_failed(&mut self, waits: &[WaitId]) {
-        self.deserted.failed(waits);
     }
 }
 
-/// A call that stands behind a wait.
+/// A call that is attached to a wait. Dropping it detaches the call.
 #[derive(Debug)]
 pub(crate) struct Attached<'a> {
     node: &'a Node,
     id: WaitId,
     wake: Arc<Notify>,
-    heard: bool,
+    answered: bool,
 }
 
 impl<'a> Attached<'a> {
@@ -208,45 +183,35 @@ impl<'a> Attached<'a> {
             node,
             id,
             wake,
-            heard: false,
+            answered: false,
         }
     }
 
-    /// To be asked for before one looks whether the wait is over, and awaited after.
+    /// Call this before checking whether the wait is over, and await it afterwards.
     pub(crate) fn woken(&self) -> tokio::sync::futures::OwnedNotified {
         Arc::clone(&self.wake).notified_owned()
     }
 
-    /// The caller is told how the wait has ended.
-    pub(crate) fn heard(mut self) {
-        self.heard = true;
+    /// Detaches a call that delivers the wait's result to its caller.
+    pub(crate) fn answered(mut self) {
+        self.answered = true;
     }
 }
 
 impl Drop for Attached<'_> {
     fn drop(&mut self) {
-        self.node
-            .queues()
-            .detach(self.id, self.heard, clock::boot());
+        let mut queues = self.node.queues();
+        queues.detach(self.id, self.answered, clock::boot());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::test_values::{SESSION, s};
 
     const GAP_MAX: Duration = Duration::from_secs(3_600);
-    const ID: WaitId = (
-        SessionKey {
-            index: 7,
-            offset: 0,
-        },
-        RequestId::FIRST,
-    );
-
-    fn s(s: u64) -> Duration {
-        Duration::from_secs(s)
-    }
+    const ID: WaitId = (SESSION, RequestId::FIRST);
 
     fn minute() -> Wait {
         Wait::from_ms(60_000).unwrap()
@@ -276,18 +241,26 @@ mod tests {
         queues
     }
 
-    #[test]
-    fn a_wait_lasts_from_its_last_call_on() {
+    /// A wait whose only call attached at 100 s and was disconnected at `at`.
+    fn disconnected(at: u64) -> Queues {
         let mut queues = queues();
         let _wake = queues.attach(ID, minute(), s(100));
-        queues.note(4, &begun(), s(101));
+        queues.detach(ID, false, s(at));
+        queues
+    }
+
+    #[test]
+    fn a_wait_times_out_counted_from_its_latest_call() {
+        let mut queues = queues();
+        let _wake = queues.attach(ID, minute(), s(100));
+        queues.on_event(4, &begun(), s(101));
         let _wake = queues.attach(ID, minute(), s(130));
         assert_eq!(queues.tick(s(189), GAP_MAX), (vec![], vec![]));
         assert_eq!(queues.tick(s(190), GAP_MAX), (vec![ID], vec![]));
     }
 
     #[test]
-    fn a_wait_whose_calls_are_all_cut_off_is_left_after_ten_seconds() {
+    fn a_wait_is_abandoned_ten_seconds_after_its_last_call_disconnects() {
         let mut queues = queues();
         let _wake = queues.attach(ID, minute(), s(100));
         let _wake = queues.attach(ID, minute(), s(101));
@@ -300,37 +273,33 @@ mod tests {
 
     #[test]
     fn a_call_that_comes_back_in_time_keeps_the_wait() {
-        let mut queues = queues();
-        let _wake = queues.attach(ID, minute(), s(100));
-        queues.detach(ID, false, s(102));
+        let mut queues = disconnected(102);
         let _wake = queues.attach(ID, minute(), s(111));
         assert_eq!(queues.tick(s(140), GAP_MAX), (vec![], vec![]));
     }
 
     #[test]
-    fn a_grant_that_no_call_has_heard_of_is_left_and_one_that_was_claimed_is_not() {
+    fn only_an_unclaimed_grant_is_abandoned() {
         for claimed in [false, true] {
-            let mut queues = queues();
-            let _wake = queues.attach(ID, minute(), s(100));
-            queues.detach(ID, false, s(102));
-            queues.note(4, &ended(WaitEnd::Granted), s(108));
+            let mut queues = disconnected(102);
+            queues.on_event(4, &ended(WaitEnd::Granted), s(108));
             if claimed {
                 assert!(queues.claimed(&ID));
             }
             let left = if claimed { vec![] } else { vec![ID] };
             assert_eq!(queues.tick(s(117), GAP_MAX), (vec![], vec![]));
             assert_eq!(queues.tick(s(118), GAP_MAX), (vec![], left));
-            assert_eq!(queues.claimed(&ID), claimed, "it is being given back");
+            assert_eq!(queues.claimed(&ID), claimed, "it is being released");
         }
         let mut queues = queues();
         let _wake = queues.attach(ID, minute(), s(100));
-        queues.note(4, &ended(WaitEnd::Granted), s(103));
+        queues.on_event(4, &ended(WaitEnd::Granted), s(103));
         queues.detach(ID, true, s(103));
         assert_eq!(queues.tick(s(150), GAP_MAX), (vec![], vec![]));
     }
 
     #[test]
-    fn a_session_that_knows_its_grants_keeps_those_and_waits_for_the_others_go_on() {
+    fn claiming_all_grants_affects_neither_open_waits_nor_other_sessions() {
         let waiting = (ID.0, RequestId::new(2).unwrap());
         let other = (SessionKey { index: 8, ..ID.0 }, RequestId::FIRST);
         let mut queues = queues();
@@ -338,36 +307,32 @@ mod tests {
             let _wake = queues.attach(id, minute(), s(100));
             queues.detach(id, false, s(100));
         }
-        queues.note(4, &ended(WaitEnd::Granted), s(101));
+        queues.on_event(4, &ended(WaitEnd::Granted), s(101));
         queues.all_claimed(ID.0);
         assert_eq!(queues.tick(s(150), GAP_MAX), (vec![], vec![waiting, other]));
     }
 
     #[test]
-    fn a_wait_that_is_granted_while_it_is_being_left_is_asked_about_anew() {
-        let mut queues = queues();
-        let _wake = queues.attach(ID, minute(), s(100));
-        queues.detach(ID, false, s(100));
+    fn a_wait_that_is_granted_while_it_is_being_ended_gets_a_new_deadline() {
+        let mut queues = disconnected(100);
         assert_eq!(queues.tick(s(110), GAP_MAX), (vec![], vec![ID]));
-        queues.note(4, &ended(WaitEnd::Granted), s(110));
-        queues.left(&[ID]);
+        queues.on_event(4, &ended(WaitEnd::Granted), s(110));
+        queues.abandoned.settle(&[ID], true);
         assert_eq!(queues.tick(s(120), GAP_MAX), (vec![], vec![ID]));
     }
 
     #[test]
-    fn what_happened_before_the_leadership_is_not_noted() {
+    fn events_from_before_the_leadership_are_ignored() {
         let mut queues = queues();
-        queues.note(3, &begun(), s(101));
-        queues.note(3, &ended(WaitEnd::Granted), s(101));
+        queues.on_event(3, &begun(), s(101));
+        queues.on_event(3, &ended(WaitEnd::Granted), s(101));
         assert_eq!(queues.tick(s(200), GAP_MAX), (vec![], vec![]));
     }
 
     #[test]
     fn a_wait_that_has_ended_without_a_grant_is_forgotten() {
-        let mut queues = queues();
-        let _wake = queues.attach(ID, minute(), s(100));
-        queues.detach(ID, false, s(102));
-        queues.note(4, &ended(WaitEnd::Cancelled), s(103));
+        let mut queues = disconnected(102);
+        queues.on_event(4, &ended(WaitEnd::Cancelled), s(103));
         assert_eq!(queues.tick(s(159), GAP_MAX), (vec![], vec![]));
         assert_eq!(queues.tick(s(200), GAP_MAX), (vec![], vec![]));
     }
@@ -378,13 +343,13 @@ mod tests {
         queues.begin(3, s(200), [(ID.0, ID.1, minute())].into_iter());
         assert_eq!(queues.tick(s(209), GAP_MAX), (vec![], vec![]));
         assert_eq!(queues.tick(s(210), GAP_MAX), (vec![], vec![ID]));
-        queues.leave_failed(&[ID]);
+        queues.abandoned.settle(&[ID], false);
         assert_eq!(queues.tick(s(211), GAP_MAX), (vec![], vec![ID]));
         assert_eq!(queues.tick(s(260), GAP_MAX), (vec![ID], vec![]));
     }
 
     #[tokio::test]
-    async fn those_who_wait_are_woken_when_the_leadership_ends() {
+    async fn attached_calls_are_woken_when_the_leadership_ends() {
         let mut queues = queues();
         let woken = queues.attach(ID, minute(), s(100)).notified_owned();
         queues.end();

@@ -1,44 +1,40 @@
-//! Whether an acquire through this node would succeed now: what load balancers and operators are told, and
-//! what the acquire itself goes by.
+//! Whether an acquire through this node would succeed now. Load balancers, operators and the
+//! acquire itself all use this.
 
 use std::time::Duration;
 
 use epoch_core::{NodeId, Reason};
 
 use super::Node;
-use super::time::real_ms;
+use super::clock_status::real_ms;
 use crate::clock;
-use crate::raft::Unfit;
+use crate::raft::CannotLead;
 
-/// A node that has answered no ping for so long is taken for out of reach. Pings go out ten times a second:
-/// a busy node misses some, and readiness is not to change with that.
+/// A node counts as unreachable after this long without answering a ping. Pings go out ten times a
+/// second; a busy node misses some, and readiness must not flap with that.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Why an acquire through a node would fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unready {
-    /// It serves nobody for a second.
     #[error("this node has just started, or its clock has jumped")]
     Quiet,
-    /// It has no say any more.
     #[error("this node's disk was wiped or rolled back")]
     Lost,
-    /// Nobody leads, as far as it knows.
     #[error("no leader is known")]
     NoLeader,
-    /// Nobody can be elected.
     #[error("no leader can be elected, because a majority of the voters is down or out of reach")]
     NoMajority,
-    /// It cannot pass calls on.
+    /// This node cannot forward calls.
     #[error("the leader, node {0}, does not answer this node")]
     Unreachable(NodeId),
-    /// Certificates say when they were issued.
+    /// A certificate needs its issue time.
     #[error("the leader does not know the time: no majority of the clocks agrees")]
     TimeUnknown,
-    /// No epoch is given until real time has caught up.
+    /// No epoch is issued until real time has caught up.
     #[error("the cluster's time is far ahead of real time")]
     TimeAhead,
-    /// A grant would be of no use.
+    /// A grant without a certificate would be useless.
     #[error(
         "no node that can be reached has a key that signs certificates: start those that have one, or wait \
          until a new key is old enough (epochctl key list)"
@@ -47,7 +43,7 @@ pub(crate) enum Unready {
 }
 
 impl Unready {
-    /// As which the acquire would be refused.
+    /// The reason that the acquire would be refused with.
     pub(crate) fn reason(self) -> Reason {
         match self {
             Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority => Reason::NoLeader,
@@ -59,17 +55,17 @@ impl Unready {
 }
 
 impl Node {
-    /// Whether an acquire through this node would succeed now, as far as it can tell without asking anybody.
+    /// Whether an acquire through this node would succeed now, judged without contacting a peer.
     pub(crate) fn readiness(&self) -> Result<(), Unready> {
         let leader = self.leader()?;
-        let contact = self.consensus.contact();
-        let time = contact.time();
+        let liveness = self.consensus.liveness();
+        let time = liveness.time();
         if leader != self.id {
             let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
-            match contact.could_lead(leader, answered) {
+            match liveness.could_lead(leader, answered) {
                 Ok(()) => {}
-                Err(Unfit::Clock) => return Err(Unready::TimeUnknown),
-                Err(Unfit::Silent | Unfit::Quiet | Unfit::Lost) => {
+                Err(CannotLead::Clock) => return Err(Unready::TimeUnknown),
+                Err(CannotLead::Silent | CannotLead::Quiet | CannotLead::Lost) => {
                     return Err(Unready::Unreachable(leader));
                 }
             }
@@ -79,19 +75,12 @@ impl Node {
         if real_ms(&time).is_some_and(|real_ms| self.state.read().is_poisoned(real_ms)) {
             return Err(Unready::TimeAhead);
         }
-        self.somebody_signs()
+        self.check_signer_reachable()
     }
 
-    /// Who answers calls that arrive here: this node, once it serves as the leader, or the leader that it
-    /// hears from.
+    /// The node that answers calls arriving here: this one if it serves, or else the live leader.
     pub(crate) fn leader(&self) -> Result<NodeId, Unready> {
-        let contact = self.consensus.contact();
-        if contact.quiet_left().is_some() {
-            return Err(Unready::Quiet);
-        }
-        if contact.own_loss().is_some() {
-            return Err(Unready::Lost);
-        }
+        self.check_active()?;
         if self.serving().is_some() {
             return Ok(self.id);
         }
@@ -103,25 +92,30 @@ impl Node {
 
     /// Why this node knows no leader.
     pub(crate) fn why_no_leader(&self) -> Unready {
-        let contact = self.consensus.contact();
-        if contact.quiet_left().is_some() {
-            Unready::Quiet
-        } else if contact.own_loss().is_some() {
-            Unready::Lost
-        } else if contact.hears_quorum() {
-            Unready::NoLeader
-        } else {
-            Unready::NoMajority
+        match self.check_active() {
+            Err(why) => why,
+            Ok(()) if self.consensus.liveness().reaches_quorum() => Unready::NoLeader,
+            Ok(()) => Unready::NoMajority,
         }
     }
 
+    fn check_active(&self) -> Result<(), Unready> {
+        let liveness = self.consensus.liveness();
+        if liveness.quiet_left().is_some() {
+            return Err(Unready::Quiet);
+        }
+        liveness
+            .own_loss()
+            .map_or(Ok(()), |_why| Err(Unready::Lost))
+    }
+
     /// Whether this node, or one that it can reach, has a key that signs certificates now.
-    pub(crate) fn somebody_signs(&self) -> Result<(), Unready> {
+    pub(crate) fn check_signer_reachable(&self) -> Result<(), Unready> {
         if self.keys.signer(&self.state.read()).is_some() {
             return Ok(());
         }
         let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
-        let signs = self.consensus.contact().a_peer_signs(answered);
+        let signs = self.consensus.liveness().a_peer_signs(answered);
         signs.then_some(()).ok_or(Unready::NobodySigns)
     }
 }

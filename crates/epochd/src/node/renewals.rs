@@ -1,8 +1,9 @@
 //! When each session was last renewed, as one node remembers it.
 //!
-//! The leader acknowledges a keepalive only once a majority has noted the renewal, so that a new leader,
-//! who asks a majority, knows of every acknowledged one: a dead holder's session does not begin anew with
-//! each leader. In memory only: a node that has restarted says since when it can know.
+//! The leader acknowledges a keepalive only after a majority has noted the renewal. A new leader
+//! asks a majority, and so learns of every acknowledged one: a dead holder's session does not start
+//! over with each leader. Notes are kept in memory only, so a restarted node reports when it
+//! started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,27 +11,26 @@ use std::time::Duration;
 use epoch_core::NodeId;
 use epoch_machine::{Event, Leadership, SessionKey};
 
-use super::note_sequence::{Complete, Place, Received};
+use super::note_sequence::{CompleteSpan, NoteSequence, ReceivedNotes};
 
-/// Sources say something at least this often.
+/// A serving leader sends a note at least this often.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 
-/// A leader that has renewals noted, and the members of which a majority notes them.
+/// The leader that sends notes, and the membership whose majority stores them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Source {
+pub(crate) struct NoteSource {
     pub(crate) leadership: Leadership,
     /// The log index of the membership.
     pub(crate) membership: u64,
 }
 
 /// Sessions, and when each was renewed.
-pub(crate) type Renewed = Vec<(SessionKey, Duration)>;
+pub(crate) type RenewalTimes = Vec<(SessionKey, Duration)>;
 
-/// What became of renewals that a node was to note.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Noted {
+pub(crate) enum NoteResult {
     Yes,
-    /// It lacks the others of that source: it has to be told all.
+    /// This node lacks the source's earlier notes, and needs the renewals of all sessions.
     WantsWhole,
     /// There is a later leadership.
     Superseded,
@@ -38,33 +38,34 @@ pub(crate) enum Noted {
 
 /// What one node remembers. Times are by its own `CLOCK_BOOTTIME`.
 #[derive(Debug, Clone)]
-pub(crate) struct Renewals {
-    /// Who told of them; none since the process began.
-    source: Option<Source>,
-    /// The oldest leadership that may still have renewals noted.
+pub(crate) struct RenewalTable {
+    /// `None` if this process has noted nothing yet.
+    source: Option<NoteSource>,
+    /// Notes from leaderships before this one are refused.
     oldest: Option<Leadership>,
     /// The first leadership of this process.
     first_elected: Option<Leadership>,
     begun: Duration,
     /// When the source sent its latest message.
-    heard: Duration,
-    /// When the latest message that was not delayed was sent, by the source's clock, and when it arrived.
+    source_alive: Duration,
+    /// The latest note that was not delayed: when it was sent, by the source's clock, and when it
+    /// arrived.
     prompt: Option<(Duration, Duration)>,
-    received: Received,
-    /// Never earlier than the truth.
+    received: ReceivedNotes,
+    /// Never earlier than the true times.
     renewed: BTreeMap<SessionKey, Duration>,
 }
 
-impl Renewals {
+impl RenewalTable {
     pub(crate) fn new(begun: Duration) -> Self {
         Self {
             source: None,
             oldest: None,
             first_elected: None,
             begun,
-            heard: begun,
+            source_alive: begun,
             prompt: None,
-            received: Received::default(),
+            received: ReceivedNotes::default(),
             renewed: BTreeMap::new(),
         }
     }
@@ -81,8 +82,9 @@ impl Renewals {
 
     /// The first of `led` that may have served.
     ///
-    /// The winner of a contested election can be deposed before it serves, and its first batch still
-    /// commits later. This process knows that of its own leaderships: one that serves becomes the source.
+    /// The winner of a contested election can be deposed before it serves, and its first batch can
+    /// still commit later. This process can tell for its own leaderships: one that serves becomes
+    /// the source.
     pub(crate) fn last_to_serve(&self, led: &[Leadership]) -> Option<Leadership> {
         let is_own = |led: Leadership| {
             let first = self.first_elected;
@@ -92,8 +94,8 @@ impl Renewals {
         led.find(|led| !is_own(*led) || Some(*led) <= self.leadership())
     }
 
-    /// This node begins to lead, and knows of all sessions when they were last renewed.
-    pub(crate) fn lead(&mut self, source: Source, renewed: BTreeMap<SessionKey, Duration>) {
+    /// This node starts to serve, with the last renewal of every session.
+    pub(crate) fn lead(&mut self, source: NoteSource, renewed: BTreeMap<SessionKey, Duration>) {
         if self.oldest > Some(source.leadership) {
             // That leadership has ended already, and must not replace what a later one has noted.
             return;
@@ -103,10 +105,10 @@ impl Renewals {
         self.renewed = renewed;
     }
 
-    /// Notes renewals of this node's own. False if it does not lead as `source` says.
+    /// Notes the leader's own renewals. Returns false if this node no longer leads as `source`.
     pub(crate) fn note_own(
         &mut self,
-        source: Source,
+        source: NoteSource,
         renewed: &[(SessionKey, Duration)],
         now: Duration,
     ) -> bool {
@@ -116,53 +118,54 @@ impl Renewals {
         }
         // The members may have changed.
         self.source = Some(source);
-        self.heard = now;
+        self.source_alive = now;
         self.merge(renewed);
         true
     }
 
-    /// Notes renewals that a leader sent at `sent`, by its clock, and that arrive at `now`; `whole` if they are
-    /// those of all sessions.
+    /// Handles a note that was sent at `sent`, by the leader's clock, and arrives at `now`. A
+    /// `whole` note has the renewals of all sessions.
     pub(crate) fn note(
         &mut self,
-        source: Source,
-        place: Place,
+        source: NoteSource,
+        sequence: NoteSequence,
         whole: bool,
         renewed: &[(SessionKey, Duration)],
         (sent, now): (Duration, Duration),
-    ) -> Noted {
+    ) -> NoteResult {
         if self.oldest > Some(source.leadership) {
-            return Noted::Superseded;
+            return NoteResult::Superseded;
         }
         if self.source != Some(source) {
             if !whole {
-                return Noted::WantsWhole;
+                return NoteResult::WantsWhole;
             }
             self.oldest = Some(source.leadership);
             self.source = Some(source);
             self.prompt = None;
-            self.received = Received::default();
+            self.received = ReceivedNotes::default();
             self.renewed.clear();
         }
-        self.hear(sent, now);
-        self.received.record(place, whole, now);
+        self.track_source(sent, now);
+        self.received.record(sequence, whole, now);
         self.merge(renewed);
-        Noted::Yes
+        NoteResult::Yes
     }
 
-    /// A message may be delayed, as when this process was stopped: its arrival then does not show that the
-    /// source served until now. Each prompt message is the measure for the next one, as clocks drift.
-    fn hear(&mut self, sent: Duration, now: Duration) {
+    /// Estimates when the source was last alive. A note may be delayed, for example while this
+    /// process is paused, so its arrival proves nothing. Delay is measured against the previous
+    /// prompt note, because clocks drift.
+    fn track_source(&mut self, sent: Duration, now: Duration) {
         let (last_sent, last_arrived) = *self.prompt.get_or_insert((sent, now));
         let Some(there) = sent.checked_sub(last_sent) else {
-            // An older message has been overtaken.
+            // An older note that was overtaken.
             return;
         };
         let delay = now.saturating_sub(last_arrived).saturating_sub(there);
         if delay <= SILENCE_MAX {
             self.prompt = Some((sent, now));
         }
-        self.heard = self.heard.max(now.saturating_sub(delay));
+        self.source_alive = self.source_alive.max(now.saturating_sub(delay));
     }
 
     fn merge(&mut self, renewed: &[(SessionKey, Duration)]) {
@@ -172,8 +175,7 @@ impl Renewals {
         }
     }
 
-    /// Sessions come and go with the log.
-    pub(crate) fn apply(&mut self, event: &Event, now: Duration) {
+    pub(crate) fn on_event(&mut self, event: &Event, now: Duration) {
         match event {
             Event::SessionOpened { session, .. } => {
                 self.renewed.entry(*session).or_insert(now);
@@ -181,65 +183,63 @@ impl Renewals {
             Event::SessionEnded { session, .. } => {
                 self.renewed.remove(session);
             }
-            Event::Grant(_)
-            | Event::WaitBegun { .. }
-            | Event::WaitEnded { .. }
-            | Event::DelayBegun { .. }
-            | Event::DelayEnded { .. } => {}
+            _ => {}
         }
     }
 
     /// The renewals of all sessions.
-    pub(crate) fn whole(&self) -> Renewed {
+    pub(crate) fn whole(&self) -> RenewalTimes {
         self.renewed.iter().map(|(key, at)| (*key, *at)).collect()
     }
 
-    /// A new leader asks `node`, which this is: from now on nothing is noted for an older one. `None` if
-    /// there is a later one.
-    pub(crate) fn recall(&mut self, node: NodeId, leadership: Leadership) -> Option<Recalled> {
+    /// Answers a new leader on behalf of `node`, this node, and refuses older leaders from now on.
+    /// Returns `None` if there is a later leadership.
+    pub(crate) fn recall(&mut self, node: NodeId, leadership: Leadership) -> Option<RecallAnswer> {
         if self.oldest > Some(leadership) {
             return None;
         }
         self.oldest = Some(leadership);
         let complete = match self.leadership() {
-            Some(source) if source.node == node => Some(Complete::ALL),
+            Some(source) if source.node == node => Some(CompleteSpan::ALL),
             _ => self.received.complete(),
         };
-        Some(Recalled {
+        Some(RecallAnswer {
             node,
             source: self.source,
             begun: self.begun,
-            heard: self.heard,
+            source_alive: self.source_alive,
             complete,
             renewed: self.whole(),
         })
     }
 }
 
-/// What a node answers to a new leader, by that one's clock.
+/// A node's answer to a new leader, with times converted to that leader's clock.
 #[derive(Debug, Clone)]
-pub(crate) struct Recalled {
+pub(crate) struct RecallAnswer {
     pub(crate) node: NodeId,
-    /// Who told it of them, if anybody has since its process began.
-    pub(crate) source: Option<Source>,
+    /// `None` if its process has noted nothing yet.
+    pub(crate) source: Option<NoteSource>,
     /// When its process began.
     pub(crate) begun: Duration,
-    /// When it last heard from the source.
-    pub(crate) heard: Duration,
+    /// When the source was last known to be alive.
+    pub(crate) source_alive: Duration,
     /// Which notes of the source it is sure to have.
-    pub(crate) complete: Option<Complete>,
-    pub(crate) renewed: Renewed,
+    pub(crate) complete: Option<CompleteSpan>,
+    pub(crate) renewed: RenewalTimes,
 }
 
-/// When each session was last renewed, from the answers of a majority to a new leader: never earlier than
-/// the last acknowledged renewal. Sessions that are not among them may have been renewed until now, and all
-/// may if there is no answer of `last`, which is the leadership that served before, with the same members.
+/// Computes each session's last renewal from a majority's answers to a new leader. The result is
+/// never earlier than the last acknowledged renewal. Time without a leader is not counted against a
+/// session, since nobody could renew it.
 ///
-/// The time without a leader, in which nobody could renew a session, counts for none.
+/// A session that is missing from the result may have been renewed just now. The result is empty
+/// unless some answer comes from `last`: the previous leadership that served, with the same
+/// membership.
 pub(crate) fn last_renewed(
-    answers: &[Recalled],
+    answers: &[RecallAnswer],
     is_majority: impl Fn(&BTreeSet<NodeId>) -> bool,
-    last: Source,
+    last: NoteSource,
     now: Duration,
 ) -> BTreeMap<SessionKey, Duration> {
     let mut sources = answers.iter().filter_map(|answer| answer.source);
@@ -248,14 +248,15 @@ pub(crate) fn last_renewed(
         return BTreeMap::new();
     }
     let informed = || answers.iter().filter(|answer| answer.source == Some(last));
-    let Some(heard) = informed().map(|answer| answer.heard).max() else {
+    let Some(source_alive) = informed().map(|answer| answer.source_alive).max() else {
         return BTreeMap::new();
     };
-    // Of a majority that noted a renewal, at least one is among these. It knows of it still, was told all
-    // since, or has restarted: the fewer of those are needed, the better, and the older the better.
-    let (told, restarted): (Vec<_>, Vec<_>) =
+    // Every majority that noted a renewal overlaps with the answers. The common node still has the
+    // renewal, has received a whole note since, or has restarted. Use as few restarted nodes as
+    // possible, earliest restart first.
+    let (noted_at, restarted): (Vec<_>, Vec<_>) =
         answers.iter().partition(|answer| answer.source.is_some());
-    let mut asked: BTreeSet<_> = told.iter().map(|answer| answer.node).collect();
+    let mut asked: BTreeSet<_> = noted_at.iter().map(|answer| answer.node).collect();
     let mut begun: Vec<_> = restarted.iter().map(|one| (one.begun, one.node)).collect();
     begun.sort_unstable();
     let mut begun = begun.into_iter();
@@ -272,7 +273,7 @@ pub(crate) fn last_renewed(
         .filter_map(|answer| answer.complete)
         .filter(|complete| known_from < Some(complete.until))
         .fold(known_from, |from, complete| from.min(complete.from));
-    let leaderless = now.saturating_sub(heard).saturating_sub(SILENCE_MAX);
+    let leaderless = now.saturating_sub(source_alive).saturating_sub(SILENCE_MAX);
     let mut renewed = BTreeMap::new();
     for (session, at) in informed().flat_map(|answer| &answer.renewed) {
         let at = now.min(known_from.map_or(*at, |from| from.max(*at)) + leaderless);
@@ -283,266 +284,4 @@ pub(crate) fn last_renewed(
 }
 
 #[cfg(test)]
-mod tests {
-    use epoch_machine::Ttl;
-
-    use super::*;
-
-    const SESSION: SessionKey = SessionKey {
-        index: 7,
-        offset: 0,
-    };
-    const OTHER: SessionKey = SessionKey {
-        index: 8,
-        offset: 0,
-    };
-    const FIRST: Source = Source {
-        leadership: Leadership { term: 3, node: 3 },
-        membership: 2,
-    };
-    const PLACE: Place = Place {
-        number: 1,
-        after_answer: false,
-    };
-
-    fn ms(ms: u64) -> Duration {
-        Duration::from_millis(ms)
-    }
-
-    /// A message that took no time.
-    fn at(at: u64) -> (Duration, Duration) {
-        (ms(at), ms(at))
-    }
-
-    fn told(told: u64) -> Renewals {
-        let mut renewals = Renewals::new(ms(0));
-        let noted = renewals.note(FIRST, PLACE, true, &[(SESSION, ms(told))], at(told));
-        assert_eq!(noted, Noted::Yes);
-        renewals
-    }
-
-    fn next(term: u64) -> Leadership {
-        Leadership { term, node: 2 }
-    }
-
-    fn of_three(asked: &BTreeSet<NodeId>) -> bool {
-        asked.len() >= 2
-    }
-
-    fn from(node: NodeId, renewals: &mut Renewals) -> Recalled {
-        renewals.recall(node, next(4)).unwrap()
-    }
-
-    #[test]
-    fn a_node_that_does_not_know_all_wants_to_be_told_all() {
-        let mut renewals = Renewals::new(ms(0));
-        let one = [(SESSION, ms(10))];
-        assert_eq!(
-            renewals.note(FIRST, PLACE, false, &one, at(10)),
-            Noted::WantsWhole
-        );
-        assert_eq!(renewals.whole(), []);
-        assert_eq!(renewals.note(FIRST, PLACE, true, &one, at(10)), Noted::Yes);
-        assert_eq!(renewals.note(FIRST, PLACE, false, &one, at(20)), Noted::Yes);
-        let changed = Source {
-            membership: 9,
-            ..FIRST
-        };
-        assert_eq!(
-            renewals.note(changed, PLACE, false, &one, at(30)),
-            Noted::WantsWhole
-        );
-    }
-
-    #[test]
-    fn notes_that_arrive_late_never_make_a_renewal_earlier() {
-        let mut renewals = told(20);
-        renewals.note(FIRST, PLACE, false, &[(SESSION, ms(10))], at(30));
-        renewals.note(FIRST, PLACE, true, &[(SESSION, ms(15))], at(30));
-        assert_eq!(renewals.whole(), [(SESSION, ms(20))]);
-    }
-
-    #[test]
-    fn once_a_new_leader_has_asked_nothing_is_noted_for_an_older_one() {
-        let mut renewals = told(20);
-        assert!(renewals.recall(1, next(4)).is_some());
-        let noted = renewals.note(FIRST, PLACE, false, &[(SESSION, ms(30))], at(30));
-        assert_eq!(noted, Noted::Superseded);
-        assert!(renewals.recall(1, next(3)).is_none());
-    }
-
-    #[test]
-    fn the_latest_renewal_that_any_has_noted_counts_and_the_time_without_a_leader_does_not() {
-        let (mut one, mut other) = (told(1_000), told(2_000));
-        let answers = vec![from(1, &mut one), from(2, &mut other)];
-        let renewed = last_renewed(&answers, of_three, FIRST, ms(5_000));
-        // 3 s after the last word, of which the leader may have been silent for half a second.
-        assert_eq!(renewed[&SESSION], ms(2_000 + 2_500));
-    }
-
-    #[test]
-    fn a_message_that_waited_does_not_shorten_the_time_without_a_leader() {
-        // The leader's clock is 7 s behind.
-        let mut renewals = Renewals::new(ms(0));
-        for (sent, arrives) in [(1_000, 8_050), (1_500, 8_510), (2_000, 9_020)] {
-            let renewed = [(SESSION, ms(8_000))];
-            renewals.note(FIRST, PLACE, true, &renewed, (ms(sent), ms(arrives)));
-        }
-        // This one arrived while the process was stopped for 6 s.
-        renewals.note(FIRST, PLACE, false, &[], (ms(2_100), ms(15_000)));
-        let recalled = from(2, &mut renewals);
-        assert_eq!(recalled.heard, ms(9_120));
-        let renewed = last_renewed(
-            &[recalled, from(1, &mut told(1))],
-            of_three,
-            FIRST,
-            ms(15_110),
-        );
-        assert_eq!(renewed[&SESSION], ms(8_000 + 5_490));
-    }
-
-    #[test]
-    fn clocks_that_drift_apart_do_not_make_messages_look_delayed() {
-        let mut renewals = told(0);
-        for step in 1..=10_000 {
-            // This node's clock gains 100 ppm: 10 s in all.
-            renewals.note(
-                FIRST,
-                PLACE,
-                false,
-                &[],
-                (ms(step * 10_000), ms(step * 10_001)),
-            );
-        }
-        assert_eq!(from(2, &mut renewals).heard, ms(10_000 * 10_001 - 1));
-    }
-
-    #[test]
-    fn of_a_node_that_has_restarted_nobody_knows_what_it_had_noted_until_then() {
-        let mut whole = told(1_000);
-        let mut restarted = Renewals::new(ms(1_300));
-        let mut answers = vec![from(1, &mut whole), from(2, &mut restarted)];
-        let renewed = last_renewed(&answers, of_three, FIRST, ms(1_400));
-        assert_eq!(renewed[&SESSION], ms(1_300));
-        answers.push(from(3, &mut told(1_000)));
-        let renewed = last_renewed(&answers, of_three, FIRST, ms(1_400));
-        assert_eq!(renewed[&SESSION], ms(1_000), "the others are a majority");
-    }
-
-    /// When the session counts as renewed, if the rest of the majority is a node that restarted at 1.3 s.
-    fn beside_a_restarted_node(informed: Recalled) -> Duration {
-        let restarted = from(2, &mut Renewals::new(ms(1_300)));
-        last_renewed(&[informed, restarted], of_three, FIRST, ms(1_600))[&SESSION]
-    }
-
-    #[test]
-    fn a_restart_renews_nothing_if_a_follower_has_every_note_from_before_it() {
-        for (notes, renewed) in [
-            ([(2, 1_200), (3, 1_400), (4, 1_500)], 1_000),
-            // Note 5 may have been sent before the restart.
-            ([(2, 1_100), (3, 1_200), (4, 1_500)], 1_300),
-            // Note 2 is missing.
-            ([(3, 1_200), (4, 1_400), (5, 1_500)], 1_200),
-            ([(3, 1_350), (4, 1_400), (5, 1_500)], 1_300),
-        ] {
-            let mut follower = told(1_000);
-            for (number, arrives) in notes {
-                let place = Place {
-                    number,
-                    after_answer: true,
-                };
-                follower.note(FIRST, place, false, &[], at(arrives));
-            }
-            let found = beside_a_restarted_node(from(1, &mut follower));
-            assert_eq!(found, ms(renewed), "{notes:?}");
-        }
-    }
-
-    #[test]
-    fn a_restart_renews_nothing_if_the_last_leader_answers() {
-        let mut leader = Renewals::new(ms(0));
-        leader.lead(FIRST, BTreeMap::from([(SESSION, ms(1_000))]));
-        assert!(leader.note_own(FIRST, &[], ms(1_200)));
-        assert_eq!(beside_a_restarted_node(from(3, &mut leader)), ms(1_000));
-    }
-
-    #[test]
-    fn without_word_of_the_last_leader_nothing_is_known() {
-        let mut one = told(1_000);
-        let mut answers = vec![from(1, &mut one), from(2, &mut one)];
-        let last = Source {
-            leadership: next(4),
-            ..FIRST
-        };
-        assert!(last_renewed(&answers, of_three, last, ms(1_000)).is_empty());
-        answers.pop();
-        assert!(last_renewed(&answers, of_three, FIRST, ms(1_000)).is_empty());
-    }
-
-    #[test]
-    fn a_node_passes_over_its_own_leaderships_that_never_served() {
-        let first = FIRST.leadership;
-        let led = [next(7), next(5), first];
-        let elected = |mut renewals: Renewals, leadership| {
-            renewals.elected(leadership);
-            renewals.elected(Leadership {
-                term: 9,
-                ..leadership
-            });
-            renewals
-        };
-        let restarted = || Renewals::new(ms(0));
-        let mut renewals = elected(told(20), next(5));
-        assert_eq!(renewals.last_to_serve(&led), Some(first));
-        assert_eq!(renewals.last_to_serve(&led[..2]), None);
-        assert_eq!(
-            elected(restarted(), next(5)).last_to_serve(&led),
-            Some(first)
-        );
-        // It cannot know whether an earlier process or another node has served.
-        assert_eq!(
-            elected(restarted(), next(7)).last_to_serve(&led),
-            Some(next(5))
-        );
-        let other = elected(told(20), Leadership { term: 4, node: 1 });
-        assert_eq!(other.last_to_serve(&led), Some(next(7)));
-
-        let source = |term| Source {
-            leadership: next(term),
-            ..FIRST
-        };
-        renewals.lead(source(5), BTreeMap::new());
-        assert_eq!(renewals.last_to_serve(&led), Some(next(5)));
-        renewals.lead(source(7), BTreeMap::new());
-        // A leadership that is taken up late hides no later one.
-        renewals.lead(source(5), BTreeMap::new());
-        assert_eq!(renewals.last_to_serve(&led), Some(next(7)));
-    }
-
-    #[test]
-    fn nothing_is_known_if_a_later_leadership_than_the_last_has_served() {
-        let later = Source {
-            leadership: next(4),
-            ..FIRST
-        };
-        let mut other = told(1_000);
-        other.note(later, PLACE, true, &[(SESSION, ms(1_100))], at(1_100));
-        let answers = [from(1, &mut told(1_000)), from(3, &mut other)];
-        assert!(last_renewed(&answers, of_three, FIRST, ms(1_200)).is_empty());
-    }
-
-    #[test]
-    fn sessions_come_and_go_with_the_log() {
-        let mut renewals = told(20);
-        for session in [SESSION, OTHER] {
-            let ttl = Ttl::from_ms(1_000).unwrap();
-            let new = true;
-            renewals.apply(&Event::SessionOpened { session, ttl, new }, ms(50));
-        }
-        assert_eq!(renewals.whole(), [(SESSION, ms(20)), (OTHER, ms(50))]);
-        let session = SESSION;
-        let expired = true;
-        renewals.apply(&Event::SessionEnded { session, expired }, ms(60));
-        assert_eq!(renewals.whole(), [(OTHER, ms(50))]);
-    }
-}
+mod tests;

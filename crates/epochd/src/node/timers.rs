@@ -1,41 +1,40 @@
-//! The leader's clockwork: leases, waits and lock delays follow the log, and what has run out is
-//! proposed to end.
+//! The leader's timers. Applied events update leases, waits and lock delays; when one runs out, its
+//! end is proposed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_machine::{Batch, Command, Event, Leadership, SessionKey};
+use epoch_machine::{Command, Event, Leadership, SessionKey};
 use tokio::sync::mpsc;
 
 use super::Node;
 use super::queues::WaitId;
 use crate::clock;
+use crate::raft::ticks;
 
 const TICK: Duration = Duration::from_millis(50);
-/// Ticks further apart than this mean that the process was paused. Well below the silence after
-/// which a paused leader is deposed anyway.
+/// A longer gap between ticks means that the process was paused. Well below the silence after which
+/// a paused leader is deposed anyway.
 const GAP_MAX: Duration = Duration::from_millis(250);
 
-/// Never ends.
+/// Never returns.
 pub(super) async fn run(node: Arc<Node>, mut events: mpsc::UnboundedReceiver<(u64, Event)>) {
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut tick = ticks(TICK);
     loop {
         tokio::select! {
             biased;
-            Some((index, event)) = events.recv() => note(&node, index, &event),
+            Some((index, event)) = events.recv() => on_event(&node, index, &event),
             _ = tick.tick() => end_due(&node),
         }
     }
 }
 
-/// Takes note of what the log says at `index`.
-fn note(node: &Node, index: u64, event: &Event) {
+fn on_event(node: &Node, index: u64, event: &Event) {
     let now = clock::boot();
-    node.leases().note(event, now);
-    node.renewals().apply(event, now);
-    node.queues().note(index, event, now);
-    node.delays().note(event, now);
+    node.leases().on_event(event, now);
+    node.renewals().on_event(event, now);
+    node.queues().on_event(index, event, now);
+    node.delays().on_event(event, now);
 }
 
 fn end_due(node: &Arc<Node>) {
@@ -44,37 +43,37 @@ fn end_due(node: &Arc<Node>) {
     };
     let now = clock::boot();
     let sessions = node.leases().tick(now, GAP_MAX);
-    let (waits, gone) = node.queues().tick(now, GAP_MAX);
+    let (waits, abandoned) = node.queues().tick(now, GAP_MAX);
     let scopes = node.delays().tick(now, GAP_MAX);
-    let spawn = |what: Due| {
+    let spawn = |what: DueTimers| {
         if !what.is_empty() {
             tokio::spawn(end(Arc::clone(node), leadership, what));
         }
     };
-    spawn(Due::Sessions(sessions));
-    spawn(Due::Waits(waits));
-    spawn(Due::Callers(gone));
-    spawn(Due::Delays(scopes));
+    spawn(DueTimers::Sessions(sessions));
+    spawn(DueTimers::Waits(waits));
+    spawn(DueTimers::Abandoned(abandoned));
+    spawn(DueTimers::LockDelays(scopes));
 }
 
-/// What has run out.
-enum Due {
+/// Timers of one kind that have run out.
+enum DueTimers {
     /// Sessions without keepalives.
     Sessions(Vec<SessionKey>),
-    /// Waits whose time is over.
+    /// Waits that timed out.
     Waits(Vec<WaitId>),
-    /// Waits whose callers went away, granted or not.
-    Callers(Vec<WaitId>),
+    /// Waits that their callers abandoned, granted or not.
+    Abandoned(Vec<WaitId>),
     /// Lock delays that are over.
-    Delays(Vec<Arc<str>>),
+    LockDelays(Vec<Arc<str>>),
 }
 
-impl Due {
+impl DueTimers {
     fn is_empty(&self) -> bool {
         match self {
             Self::Sessions(sessions) => sessions.is_empty(),
-            Self::Waits(waits) | Self::Callers(waits) => waits.is_empty(),
-            Self::Delays(scopes) => scopes.is_empty(),
+            Self::Waits(waits) | Self::Abandoned(waits) => waits.is_empty(),
+            Self::LockDelays(scopes) => scopes.is_empty(),
         }
     }
 
@@ -90,8 +89,8 @@ impl Due {
                 .map(|session| Command::Expire { session: *session })
                 .collect(),
             Self::Waits(waits) => waits.iter().map(end_wait).collect(),
-            // A grant that nobody has heard of is given back.
-            Self::Callers(waits) => waits
+            // An unclaimed grant is released.
+            Self::Abandoned(waits) => waits
                 .iter()
                 .map(|wait| match state.granted(wait.0, wait.1) {
                     Some(grant) => Command::Release {
@@ -102,7 +101,7 @@ impl Due {
                     None => end_wait(wait),
                 })
                 .collect(),
-            Self::Delays(scopes) => scopes
+            Self::LockDelays(scopes) => scopes
                 .iter()
                 .filter_map(|name| {
                     let (scope, epoch) = state.delay(name)?;
@@ -112,45 +111,24 @@ impl Due {
         }
     }
 
-    fn ended(self, node: &Node) {
+    fn settle(&self, node: &Node, leadership: Leadership, took_effect: bool) {
         match self {
-            Self::Sessions(sessions) => {
-                let mut leases = node.leases();
-                sessions.into_iter().for_each(|one| leases.ended(one));
-            }
-            Self::Waits(waits) => node.queues().ended(&waits),
-            Self::Callers(waits) => node.queues().left(&waits),
-            Self::Delays(scopes) => node.delays().ended(&scopes),
-        }
-    }
-
-    fn failed(&self, node: &Node, leadership: Leadership) {
-        // Under another leadership all of it begins anew.
-        if node.serving() != Some(leadership) {
-            return;
-        }
-        match self {
-            Self::Sessions(sessions) => node.leases().expire_failed(leadership, sessions),
-            Self::Waits(waits) => node.queues().end_failed(waits),
-            Self::Callers(waits) => node.queues().leave_failed(waits),
-            Self::Delays(scopes) => node.delays().failed(scopes),
+            Self::Sessions(sessions) => node.leases().settle(leadership, sessions, took_effect),
+            Self::Waits(waits) => node.queues().deadlines.settle(waits, took_effect),
+            Self::Abandoned(waits) => node.queues().abandoned.settle(waits, took_effect),
+            Self::LockDelays(scopes) => node.delays().settle(scopes, took_effect),
         }
     }
 }
 
-/// Proposes ends in a batch of their own, stamped with the leadership whose clock they ran out by:
-/// under any other leadership it is void, since only this one knows of its keepalives and callers.
-async fn end(node: Arc<Node>, leadership: Leadership, due: Due) {
-    let batch = Batch {
-        leadership,
-        wall_ms: node.known_ms(),
-        commands: due.commands(&node),
-    };
-    if batch.commands.is_empty() {
-        return due.ended(&node);
-    }
-    match node.consensus.write(&batch).await {
-        Ok(Ok(_outcomes)) => due.ended(&node),
-        Ok(Err(_)) | Err(_) => due.failed(&node, leadership),
+/// Proposes the ends in a batch of their own, under the leadership whose timers ran out. Under any
+/// other the batch is void, because only this one knows its keepalives and callers.
+async fn end(node: Arc<Node>, leadership: Leadership, due: DueTimers) {
+    let commands = due.commands(&node);
+    let took_effect =
+        commands.is_empty() || matches!(node.commit(leadership, commands).await, Ok(Ok(_)));
+    // Another leadership has built its own timers.
+    if took_effect || node.serving() == Some(leadership) {
+        due.settle(&node, leadership, took_effect);
     }
 }

@@ -1,46 +1,47 @@
-//! Keeping the trust bundle as it should be: every node sees to its own keys, and the leader gathers
-//! what the next bundle needs.
+//! Maintains the trust bundle: every node looks after its own keys, and the leader collects the
+//! signatures for the next bundle.
 //!
-//! The next bundle follows from the state and the time it is issued at, so each node that is asked to
-//! sign makes it anew and signs what it made: what does not fit its own state gets no signature.
+//! The next bundle follows from the state and its issue time. So each node builds it itself before
+//! signing, and never signs one that does not match its own state.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::{Bundle, KeyId, KeyOffer, NodeId, Signature, SignedBundle, TextKind, error_chain};
-use epoch_machine::{BUNDLES_MAX, Batch, Command, Leadership, Outcome};
+use anyhow::{Result, bail};
+use epoch_core::{Bundle, KeyId, KeyOffer, NodeId, Signature, SignedBundle, TextKind};
+use epoch_machine::{BUNDLES_MAX, Command, Leadership, Outcome};
 use epoch_proto::raft::{OfferKeyRequest, SignBundleRequest};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
 use super::Node;
-use super::vouch::{own_vote, verified};
+use super::cosigning::{own_signature, verified};
 use crate::metrics::TrustNow;
+use crate::raft::ticks;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long peers have to sign.
 const SIGN_WITHIN: Duration = Duration::from_secs(2);
 
-/// Never ends.
+/// Never returns.
 pub(super) async fn run(node: Arc<Node>) {
-    let mut tick = tokio::time::interval(INTERVAL);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    // What goes wrong is tried again, so it is said once.
-    let mut said = None;
+    let mut tick = ticks(INTERVAL);
+    // Failures are retried, so each is logged only once.
+    let mut logged = None;
     loop {
         tick.tick().await;
         let now = trust_now(&node);
         node.metrics.set_trust(&now);
-        node.consensus.contact().set_signs(now.signs);
-        let why = tend(&node).await.err();
-        if let Some(why) = why.as_ref().filter(|why| said.as_ref() != Some(*why)) {
+        node.consensus.liveness().set_signs(now.signs);
+        let why = maintain(&node).await.err().map(|it| format!("{it:#}"));
+        if let Some(why) = why.as_ref().filter(|why| logged.as_ref() != Some(*why)) {
             tracing::warn!(node = node.id, "trust: {why}");
         }
-        said = why;
+        logged = why;
     }
 }
 
-/// How this node could sign, and for how long resources trust anybody.
+/// Whether this node can sign, and how long the bundle remains valid.
 fn trust_now(node: &Node) -> TrustNow {
     let state = node.state.read();
     let bundle = state.bundle().map(|current| current.bundle().terms());
@@ -51,26 +52,21 @@ fn trust_now(node: &Node) -> TrustNow {
     }
 }
 
-async fn tend(node: &Arc<Node>) -> Result<(), String> {
+async fn maintain(node: &Arc<Node>) -> Result<()> {
     if node.leader().is_err() {
         return Ok(());
     }
-    node.keys
-        .erase_spent(&node.state.read())
-        .map_err(|error| error_chain(&error))?;
+    node.keys.erase_spent(&node.state.read())?;
     if let Some(offer) = wanted_offer(node)? {
         offer_key(node, offer).await?;
     }
     if let Some(leadership) = node.serving() {
         renew_bundle(node, leadership).await?;
         let now_ms = node.known_ms();
-        let is_late = node
-            .state
-            .read()
-            .next_key_ms()
-            .is_some_and(|at| now_ms.is_some_and(|now_ms| at <= now_ms));
-        if is_late {
-            pass_time(node, leadership).await?;
+        let next_key_ms = node.state.read().next_key_ms();
+        if next_key_ms.is_some_and(|at| Some(at) <= now_ms) {
+            // A new key waits for replicated time, which only batches advance.
+            let _applied = node.commit(leadership, Vec::new()).await?;
         }
     }
     // A new node's key waits for its promotion, not for the root key.
@@ -81,37 +77,24 @@ async fn tend(node: &Arc<Node>) -> Result<(), String> {
         .filter(|_| is_voter && state.has_lost_keys(node.id));
     let is_nearly_full = state.bundles_after(0).count() > BUNDLES_MAX / 4 * 3;
     match unendorsed {
-        None if is_nearly_full => Err(format!(
+        None if is_nearly_full => bail!(
             "the chain of trust bundles is nearly full: have the root key sign the next one (epochctl \
              key sign) before it has {BUNDLES_MAX}, after which none can follow"
-        )),
-        Some(kid) if node.keys.voter(&state).is_some() => Err(format!(
-            "this node has its keys again, and still offers {kid}: have that forgotten (epochctl key \
+        ),
+        Some(kid) if node.keys.voter(&state).is_some() => bail!(
+            "this node has its keys again, and still offers {kid}: withdraw that offer (epochctl key \
              retire {kid})"
-        )),
-        Some(kid) => Err(format!(
+        ),
+        Some(kid) => bail!(
             "this node has no signing key in the trust bundle: the one that it offers, {kid}, counts \
              once the root key has signed a bundle with it (epochctl key list, key sign --add)"
-        )),
+        ),
         None => Ok(()),
     }
 }
 
-/// Moves the replicated time on where nothing else does: a key waits for it to be old enough.
-async fn pass_time(node: &Node, leadership: Leadership) -> Result<(), String> {
-    let batch = Batch {
-        leadership,
-        wall_ms: node.known_ms(),
-        commands: Vec::new(),
-    };
-    match node.consensus.write(&batch).await {
-        Ok(_applied) => Ok(()),
-        Err(error) => Err(error_chain(&error)),
-    }
-}
-
-/// What this node has to offer: a key that it was asked for, or one in place of those it has lost.
-fn wanted_offer(node: &Node) -> Result<Option<KeyOffer>, String> {
+/// The key that this node should offer, if a rotation was requested or it has lost its keys.
+fn wanted_offer(node: &Node) -> Result<Option<KeyOffer>> {
     let state = node.state.read();
     let Some(bundle) = state.bundle() else {
         return Ok(None);
@@ -119,24 +102,25 @@ fn wanted_offer(node: &Node) -> Result<Option<KeyOffer>, String> {
     let offered = state.offered(node.id);
     let voter = node.keys.voter(&state);
     let is_wanted = state.is_rotation_wanted(node.id) || voter.is_none();
-    let is_kept = |kid: KeyId| {
-        let pending = node.keys.pending(&state);
-        pending.is_some_and(|pending| pending.id() == kid)
-    };
-    if !is_wanted || offered.is_some_and(is_kept) {
+    let pending = node.keys.pending(&state);
+    if !is_wanted
+        || pending
+            .as_ref()
+            .is_some_and(|key| offered == Some(key.id()))
+    {
         return Ok(None);
     }
-    let pending = match node.keys.pending(&state) {
+    let pending = match pending {
         Some(pending) => pending,
-        None => node.keys.make().map_err(|error| error_chain(&error))?,
+        None => node.keys.make()?,
     };
     let terms = bundle.bundle().terms();
     let offer = pending.offer(terms.cluster, terms.incarnation, node.id, voter.as_deref());
-    offer.map(Some).map_err(|error| error_chain(&error))
+    Ok(Some(offer?))
 }
 
-/// Has the leader propose it.
-async fn offer_key(node: &Node, offer: KeyOffer) -> Result<(), String> {
+/// Proposes the offer, through the leader if necessary.
+async fn offer_key(node: &Node, offer: KeyOffer) -> Result<()> {
     if node.serving().is_some() {
         return propose_offer(node, offer).await;
     }
@@ -144,97 +128,76 @@ async fn offer_key(node: &Node, offer: KeyOffer) -> Result<(), String> {
     let Some((leader, addresses)) = leader.filter(|(leader, _)| *leader != node.id) else {
         return Ok(());
     };
-    let mut client = node
-        .voucher(leader, &addresses.peer)
-        .map_err(|error| error_chain(&error))?;
+    let mut client = node.cosigner(leader, &addresses.peer)?;
     let request = OfferKeyRequest {
         envelope: Some(node.consensus.envelope(leader)),
         offer: offer.to_text().to_owned(),
     };
     match tokio::time::timeout(SIGN_WITHIN, client.offer_key(request)).await {
         Ok(Ok(_taken)) => Ok(()),
-        Ok(Err(status)) => Err(format!("the leader takes no key: {}", status.message())),
-        Err(_elapsed) => Err("the leader has not answered the offer of a key".to_owned()),
+        Ok(Err(status)) => bail!("the leader refused the key offer: {}", status.message()),
+        Err(_elapsed) => bail!("the leader has not answered the key offer"),
     }
 }
 
 /// Proposes an offer, on the leader.
-pub(super) async fn propose_offer(node: &Node, offer: KeyOffer) -> Result<(), String> {
-    match node
-        .proposer
-        .propose(Command::OfferKey(Arc::new(offer)))
-        .await
-    {
-        Ok(Outcome::KeyOffered) => Ok(()),
-        Ok(other) => Err(format!("the offer of a key came to {other:?}")),
-        Err(error) => Err(error_chain(&error)),
+pub(super) async fn propose_offer(node: &Node, offer: KeyOffer) -> Result<()> {
+    let command = Command::OfferKey(Arc::new(offer));
+    match node.proposer.propose(command).await? {
+        Outcome::KeyOffered => Ok(()),
+        other => bail!("the key offer had the outcome {other:?}"),
     }
 }
 
-/// Makes the next bundle if it is due, has a majority of nodes sign it, and proposes it.
-async fn renew_bundle(node: &Arc<Node>, leadership: Leadership) -> Result<(), String> {
+/// If the next bundle is due, collects a majority's signatures for it and proposes it.
+async fn renew_bundle(node: &Arc<Node>, leadership: Leadership) -> Result<()> {
     let Some(now_ms) = node.known_ms() else {
         return Ok(());
     };
     let issued_at_s = now_ms / 1_000;
     let (next, needed, nodes) = {
         let state = node.state.read();
-        let Some(next) = state.due_bundle(issued_at_s) else {
-            return Ok(());
-        };
-        let Some(current) = state.bundle() else {
+        let Some((next, current)) = state.due_bundle(issued_at_s).zip(state.bundle()) else {
             return Ok(());
         };
         (next, current.bundle().majority(), current.bundle().nodes())
     };
-    let mut votes: Vec<(KeyId, Signature)> = Vec::new();
-    votes.extend(own_vote(node, &next));
-    let peers = node.consensus.view_now().members.into_iter();
-    let peers = peers.filter(|(peer, _)| *peer != node.id && nodes.contains(peer));
+    let mut signatures: Vec<(KeyId, Signature)> = Vec::new();
+    signatures.extend(own_signature(node, &next));
+    let mut peers = node.consensus.other_members();
+    peers.retain(|peer, _| nodes.contains(peer));
     let mut asked: FuturesUnordered<_> = peers
-        .map(|(peer, member)| {
-            let (node, next) = (Arc::clone(node), &next);
-            async move {
-                let vote = ask_vote(&node, peer, &member.addresses.peer, next);
-                tokio::time::timeout(SIGN_WITHIN, vote).await.ok().flatten()
-            }
-        })
+        .iter()
+        .map(|(peer, member)| ask_for_signature(node, *peer, &member.addresses.peer, &next))
+        .map(|signature| tokio::time::timeout(SIGN_WITHIN, signature))
         .collect();
-    while votes.len() < needed
-        && let Some(vote) = asked.next().await
+    while signatures.len() < needed
+        && let Some(signature) = asked.next().await
     {
-        votes.extend(vote);
+        signatures.extend(signature.ok().flatten());
     }
     drop(asked);
-    if votes.len() < needed {
-        return Err(format!(
-            "bundle {} has {} of the {needed} signatures it needs",
-            next.terms().sequence,
-            votes.len()
-        ));
+    let (sequence, count) = (next.terms().sequence, signatures.len());
+    if count < needed {
+        bail!("bundle {sequence} has {count} of the {needed} signatures it needs");
     }
     if node.serving() != Some(leadership) {
         return Ok(());
     }
-    let sequence = next.terms().sequence;
-    let bundle =
-        SignedBundle::from_parts(next.to_json(), votes).map_err(|error| error_chain(&error))?;
+    let bundle = SignedBundle::from_parts(next.to_json(), signatures)?;
     let put = Command::PutBundle {
         by: None,
         bundle: Arc::new(bundle),
     };
-    match node.proposer.propose(put).await {
-        Ok(Outcome::BundlePut) => {
-            tracing::info!(node = node.id, sequence, "trust bundle renewed");
-            Ok(())
-        }
-        Ok(other) => Err(format!("bundle {sequence} came to {other:?}")),
-        Err(error) => Err(error_chain(&error)),
+    match node.proposer.propose(put).await? {
+        Outcome::BundlePut => tracing::info!(node = node.id, sequence, "trust bundle renewed"),
+        other => bail!("bundle {sequence} had the outcome {other:?}"),
     }
+    Ok(())
 }
 
-/// A peer's signature of the bundle, if it is one.
-async fn ask_vote(
+/// A peer's verified signature of the bundle.
+async fn ask_for_signature(
     node: &Node,
     peer: NodeId,
     address: &str,
@@ -245,7 +208,12 @@ async fn ask_vote(
         sequence: next.terms().sequence,
         issued_at_s: next.terms().issued_at_s,
     };
-    match node.voucher(peer, address).ok()?.sign_bundle(request).await {
+    match node
+        .cosigner(peer, address)
+        .ok()?
+        .sign_bundle(request)
+        .await
+    {
         Ok(vouched) => {
             let payload = next.to_json();
             verified(node, peer, TextKind::Bundle, &payload, vouched.get_ref())

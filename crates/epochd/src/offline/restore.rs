@@ -108,7 +108,12 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
     };
     let restored = state.restored(&start)?;
     let folders = folders.write_seeds(&trust, |folder, seed| {
-        Ok(raft::begin_with(folder, seed, &restored, start.index)?)
+        Ok(raft::write_restored_folder(
+            folder,
+            seed,
+            &restored,
+            start.index,
+        )?)
     })?;
 
     let as_of =

@@ -1,16 +1,16 @@
-//! What every peer message says of its sender.
+//! The envelope of every peer message: who sends it, and whom it is for.
 
 use bytes::Bytes;
 use epoch_core::{ClusterId, Incarnation, NodeId};
 use epoch_proto::raft::Envelope;
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::types::ProcessId;
 use crate::tls::PeerName;
 
-/// What every peer message says of its sender.
+/// This process, as its messages identify it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Identity {
+pub(crate) struct NodeIdentity {
     pub(crate) cluster_id: ClusterId,
     pub(crate) incarnation: Incarnation,
     pub(crate) group: u32,
@@ -18,7 +18,7 @@ pub(crate) struct Identity {
     pub(crate) process: ProcessId,
 }
 
-impl Identity {
+impl NodeIdentity {
     pub(crate) fn envelope(&self, to: NodeId, body: Bytes) -> Envelope {
         Envelope {
             cluster_id: Bytes::copy_from_slice(self.cluster_id.0.as_bytes()),
@@ -31,46 +31,40 @@ impl Identity {
         }
     }
 
-    /// Whether an envelope is for this node, and from the one whose certificate `sender` is.
-    pub(crate) fn check_from(
+    /// Checks that an envelope is for this node, and that its sender is the node in the
+    /// connection's certificate.
+    pub(crate) fn check_from<'a, T>(
         &self,
-        sender: Option<&PeerName>,
-        envelope: &Envelope,
-    ) -> Result<(), Status> {
+        request: &Request<T>,
+        envelope: impl Into<Option<&'a Envelope>>,
+    ) -> Result<&'a Envelope, Status> {
+        let envelope = envelope
+            .into()
+            .ok_or_else(|| Status::invalid_argument("no envelope"))?;
         self.check(envelope)?;
-        if sender.is_some_and(|sender| sender.node == envelope.from) {
-            Ok(())
-        } else {
-            Err(Status::permission_denied(
-                "the certificate is not of the node that the message says it is from",
-            ))
+        match request.extensions().get::<PeerName>() {
+            Some(sender) if sender.node == envelope.from => Ok(envelope),
+            Some(_) | None => Err(Status::permission_denied(
+                "the message's sender is not the node in the connection's certificate",
+            )),
         }
     }
 
-    /// Whether an envelope is for this node, and from another one of its cluster.
+    /// Checks that an envelope is for this node, and from another node of its cluster.
     pub(crate) fn check(&self, envelope: &Envelope) -> Result<(), Status> {
-        let refused = |what: &str| {
-            Err(Status::permission_denied(format!(
-                "this node is of another {what}"
-            )))
+        let why = if *envelope.cluster_id != *self.cluster_id.0.as_bytes() {
+            "this node is of another cluster"
+        } else if *envelope.incarnation != *self.incarnation.0.as_bytes() {
+            "this node is of another incarnation"
+        } else if envelope.group != self.group {
+            "this node is of another group"
+        } else if envelope.to != self.me {
+            "this node has another node id"
+        } else if envelope.from == self.me {
+            "another process runs under this node's id"
+        } else {
+            return Ok(());
         };
-        if *envelope.cluster_id != *self.cluster_id.0.as_bytes() {
-            return refused("cluster");
-        }
-        if *envelope.incarnation != *self.incarnation.0.as_bytes() {
-            return refused("incarnation");
-        }
-        if envelope.group != self.group {
-            return refused("group");
-        }
-        if envelope.to != self.me {
-            return refused("node id");
-        }
-        if envelope.from == self.me {
-            return Err(Status::permission_denied(
-                "another process runs under this node's id",
-            ));
-        }
-        Ok(())
+        Err(Status::permission_denied(why))
     }
 }

@@ -1,65 +1,63 @@
-//! Who is in the cluster, and changing it. One change at a time; a voter that comes or goes does so by a
-//! joint configuration, so that at every moment two majorities have a node in common.
+//! Membership changes, one at a time. Voters change by joint consensus, so any two majorities
+//! overlap at every moment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use epoch_core::NodeId;
 use epoch_proto::raft::Disk;
-use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, Raft};
+use openraft::ChangeMembers;
+use openraft::error::ChangeMembershipError::InProgress;
+use openraft::error::ClientWriteError::{ChangeMembershipError, ForwardToLeader};
+use openraft::error::RaftError;
 
-use super::contact::Contact;
-use super::types::TypeConfig;
 use super::{ANSWER_TIMEOUT, Consensus};
 use crate::addresses::Addresses;
 
-/// Why the members were not changed, as far as this node knows.
+/// Why a membership change failed, as far as this node knows.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChangeError {
     #[error("this node does not lead")]
     NotLeader,
-    #[error("another change of the members is under way")]
+    #[error("another membership change is in progress")]
     UnderWay,
-    #[error("the members cannot be changed so: {0}")]
+    #[error("the membership change is invalid: {0}")]
     Refused(String),
     #[error("the outcome is unknown")]
     Unknown,
 }
 
-/// How far each node's log has come, as the leader knows it.
+/// Replication progress, as the leader knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Progress {
+pub(crate) struct ReplicationProgress {
     pub(crate) last: u64,
-    /// Without those of which nothing is known yet.
+    /// The last index that each node is known to have. Nodes with unknown progress are absent.
     pub(crate) matched: BTreeMap<NodeId, u64>,
 }
 
-type Refused = RaftError<NodeId, ClientWriteError<NodeId, Addresses>>;
-
-/// What this node knows to be wrong with its own disk.
-pub(super) fn own_disk(raft: &Raft<TypeConfig>, contact: &Contact) -> Disk {
-    if contact.memory().is_own_loss() {
-        Disk::Lost
-    } else if raft.metrics().borrow().last_log_index.is_none() {
-        Disk::Empty
-    } else {
-        Disk::Unspecified
-    }
-}
-
 impl Consensus {
+    /// The state of this node's own disk, as pings report it.
+    pub(super) fn own_disk(&self) -> Disk {
+        if self.liveness.detector().is_self_lost() {
+            Disk::Lost
+        } else if self.raft.metrics().borrow().last_log_index.is_none() {
+            Disk::Empty
+        } else {
+            Disk::Unspecified
+        }
+    }
+
     /// A node's state as `epochctl status` and `member list` show it.
     pub(crate) fn state_of(&self, node: NodeId) -> &'static str {
-        let contact = &self.contact;
-        let (disk, is_heard) = match node == self.identity.me {
-            true => (Some(own_disk(&self.raft, contact)), true),
-            false => (contact.disk_of(node), contact.hears(node)),
+        let liveness = &self.liveness;
+        let (disk, is_reachable) = match node == self.identity.me {
+            true => (Some(self.own_disk()), true),
+            false => (liveness.disk_of(node), liveness.is_reachable(node)),
         };
-        if disk == Some(Disk::Lost) || contact.memory().is_lost(node) {
+        if disk == Some(Disk::Lost) || liveness.is_lost(node) {
             "lost"
-        } else if !is_heard {
+        } else if !is_reachable {
             "unheard"
-        } else if contact.is_stalled(node) {
+        } else if liveness.is_stalled(node) {
             "stalled"
         } else if disk == Some(Disk::Empty) {
             "empty"
@@ -68,19 +66,18 @@ impl Consensus {
         }
     }
 
-    /// `None` where this node does not lead.
-    pub(crate) fn progress(&self) -> Option<Progress> {
+    /// `None` unless this node leads.
+    pub(crate) fn progress(&self) -> Option<ReplicationProgress> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let replication = metrics.replication.as_ref()?.iter();
         let matched = replication.filter_map(|(node, last)| Some((*node, last.as_ref()?.index)));
-        Some(Progress {
+        Some(ReplicationProgress {
             last: metrics.last_log_index.unwrap_or(0),
             matched: matched.collect(),
         })
     }
 
-    /// Has a node follow the log, without a vote.
     pub(crate) async fn add_learner(
         &self,
         node: NodeId,
@@ -90,50 +87,42 @@ impl Consensus {
         self.change(ChangeMembers::AddNodes(nodes)).await
     }
 
-    /// Has exactly these vote. Those that did before are members no more.
+    /// Makes exactly these nodes the voters. Other voters are removed from the cluster.
     pub(crate) async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), ChangeError> {
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
     }
 
-    /// Ends a change of the voters that was cut off after its first step, as by the end of its leader:
-    /// from then on those to come vote alone.
+    /// Completes a change of voters that was interrupted in the joint configuration, for example by
+    /// the death of its leader. Afterwards only the new voters vote.
     pub(crate) async fn finish_change(&self) -> Result<(), ChangeError> {
         if self.view_now().voters.sets().len() < 2 {
             return Ok(());
         }
-        // Those to come, and nobody else.
+        // An empty change moves on to the new voters alone.
         let change = ChangeMembers::AddVoterIds(BTreeSet::new());
         self.change(change).await
     }
 
-    /// Takes out nodes that do not vote.
     pub(crate) async fn remove_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         self.change(ChangeMembers::RemoveNodes([node].into())).await
     }
 
-    /// Runs to its end once begun, even if the returned future is dropped.
+    /// Runs to completion even if the returned future is dropped.
     async fn change(&self, change: ChangeMembers<NodeId, Addresses>) -> Result<(), ChangeError> {
-        let leading = self.leading().ok_or(ChangeError::NotLeader)?;
-        if !self.contact.may_speak(leading) {
+        if !self.leading().is_some_and(|it| self.liveness.may_lead(it)) {
             return Err(ChangeError::NotLeader);
         }
         let raft = self.raft.clone();
         let changing = tokio::spawn(async move { raft.change_membership(change, false).await });
-        match tokio::time::timeout(ANSWER_TIMEOUT, changing).await {
-            Ok(Ok(Ok(_changed))) => Ok(()),
-            Ok(Ok(Err(refused))) => Err(change_error(refused)),
-            Ok(Err(_)) | Err(_) => Err(ChangeError::Unknown),
-        }
-    }
-}
-
-fn change_error(refused: Refused) -> ChangeError {
-    match refused {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ChangeError::NotLeader,
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
-            ChangeMembershipError::InProgress(_) => ChangeError::UnderWay,
-            other => ChangeError::Refused(other.to_string()),
-        },
-        RaftError::Fatal(_) => ChangeError::Unknown,
+        let refusal = match tokio::time::timeout(ANSWER_TIMEOUT, changing).await {
+            Ok(Ok(Ok(_changed))) => return Ok(()),
+            Ok(Ok(Err(RaftError::APIError(refusal)))) => refusal,
+            Ok(Ok(Err(RaftError::Fatal(_))) | Err(_)) | Err(_) => return Err(ChangeError::Unknown),
+        };
+        Err(match refusal {
+            ForwardToLeader(_) => ChangeError::NotLeader,
+            ChangeMembershipError(InProgress(_)) => ChangeError::UnderWay,
+            ChangeMembershipError(other) => ChangeError::Refused(other.to_string()),
+        })
     }
 }

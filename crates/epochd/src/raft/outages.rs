@@ -1,4 +1,4 @@
-//! Names the peers that do not answer pings in the log, with address and cause.
+//! Logs the peers that do not answer pings, with address and cause.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,10 +8,15 @@ use epoch_core::NodeId;
 
 use crate::clock;
 
-/// Shorter outages are not reported: nodes start one after another, and a busy one misses a ping.
+/// Shorter outages are not logged: nodes start one after another, and a busy one misses a ping.
 const REPORTED_AFTER: Duration = Duration::from_secs(1);
-/// An outage that lasts is reported again, so that the end of a log names it.
+/// A lasting outage is logged again, so that the tail of the log shows it.
 const REPEATED_AFTER: Duration = Duration::from_secs(60);
+
+const UNREACHABLE: &str =
+    "a peer does not answer: check that it runs, and that this node can reach its address";
+const REFUSED: &str =
+    "this node and a peer do not accept each other: check the seeds and certificates of both";
 
 /// Why a ping failed.
 #[derive(Debug)]
@@ -25,7 +30,7 @@ pub(super) enum PingFailure {
 #[derive(Debug)]
 struct Outage {
     since: Duration,
-    /// When it was last reported, and whether as a refusal.
+    /// When it was last logged, and whether as a refusal.
     reported: Option<(Duration, bool)>,
 }
 
@@ -42,15 +47,12 @@ impl Outages {
         Self { me, of_peers }
     }
 
-    /// Takes in the result of one ping.
+    /// Records the result of one ping.
     pub(super) fn pinged(&self, peer: NodeId, address: &str, result: Result<(), PingFailure>) {
         let (node, now) = (self.me, clock::boot());
         let mut outages = self.of_peers.lock().unwrap_or_else(PoisonError::into_inner);
         let Err(failure) = result else {
-            if outages
-                .remove(&peer)
-                .is_some_and(|ended| ended.reported.is_some())
-            {
+            if outages.remove(&peer).and_then(|it| it.reported).is_some() {
                 tracing::info!(node, peer, address, "a peer answers again");
             }
             return;
@@ -68,21 +70,10 @@ impl Outages {
             return;
         }
         outage.reported = Some((now, is_refusal));
-        match failure {
-            PingFailure::Unreachable(why) => tracing::warn!(
-                node,
-                peer,
-                address,
-                why,
-                "a peer does not answer: check that it runs, and that this node can reach its address"
-            ),
-            PingFailure::Refused(why) => tracing::warn!(
-                node,
-                peer,
-                address,
-                why,
-                "this node and a peer do not accept each other: check the seeds and certificates of both"
-            ),
-        }
+        let (why, advice) = match failure {
+            PingFailure::Unreachable(why) => (why, UNREACHABLE),
+            PingFailure::Refused(why) => (why, REFUSED),
+        };
+        tracing::warn!(node, peer, address, why, "{advice}");
     }
 }

@@ -7,10 +7,12 @@ use epoch_machine::State;
 use epoch_store::RealFs;
 use epoch_store::checkpoint::Base;
 use epoch_store::snapshot::{self, Chunks, ReadSnapshotError, SnapshotFile, WriteSnapshotError};
+use openraft::storage::Snapshot;
 
-use super::types::{AppliedMeta, SnapshotMeta};
+use super::types::{AppliedMeta, LogId, RaftSnapshotMeta, TypeConfig};
+use crate::clock;
 
-/// Why a snapshot was not read, written or taken in.
+/// Why a snapshot was not read, written or received.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
     #[error(transparent)]
@@ -21,7 +23,7 @@ pub(crate) enum SnapshotError {
     Meta(#[from] postcard::Error),
 }
 
-/// A snapshot on the disk, and the state it holds where that is at hand.
+/// A snapshot file, with its state if that is already in memory.
 #[derive(Debug, Clone)]
 pub(crate) struct StoredSnapshot {
     file: SnapshotFile,
@@ -39,12 +41,11 @@ impl StoredSnapshot {
         })
     }
 
-    /// What openraft knows of it.
-    pub(crate) fn meta(&self) -> SnapshotMeta {
+    pub(crate) fn meta(&self) -> RaftSnapshotMeta {
         openraft_meta(&self.applied, &self.file.meta)
     }
 
-    /// The state it holds. Blocks.
+    /// The snapshot's state. Blocks.
     pub(crate) fn load(self) -> Result<(State, AppliedMeta), SnapshotError> {
         let state = match self.state {
             Some(state) => state,
@@ -53,18 +54,27 @@ impl StoredSnapshot {
         Ok((state, self.applied))
     }
 
-    /// Its bytes, to be sent. Blocks.
+    /// The file's bytes, for sending. Blocks.
     pub(crate) fn chunks(&self) -> std::io::Result<Chunks> {
         snapshot::chunks(&RealFs, &self.file)
     }
 }
 
-/// What of openraft's is kept with a snapshot or a checkpoint.
+impl From<StoredSnapshot> for Snapshot<TypeConfig> {
+    fn from(stored: StoredSnapshot) -> Self {
+        Self {
+            meta: stored.meta(),
+            snapshot: Box::new(stored),
+        }
+    }
+}
+
+/// Decodes openraft's part of the metadata of a snapshot or checkpoint.
 pub(super) fn applied_of(meta: &snapshot::SnapshotMeta) -> Result<AppliedMeta, postcard::Error> {
     postcard::from_bytes(&meta.opaque)
 }
 
-/// The other way round.
+/// The inverse of [`applied_of`].
 pub(super) fn meta_of(applied: &AppliedMeta) -> Result<snapshot::SnapshotMeta, postcard::Error> {
     let last = applied.last_log_id;
     Ok(snapshot::SnapshotMeta {
@@ -74,8 +84,8 @@ pub(super) fn meta_of(applied: &AppliedMeta) -> Result<snapshot::SnapshotMeta, p
     })
 }
 
-fn openraft_meta(applied: &AppliedMeta, meta: &snapshot::SnapshotMeta) -> SnapshotMeta {
-    SnapshotMeta {
+fn openraft_meta(applied: &AppliedMeta, meta: &snapshot::SnapshotMeta) -> RaftSnapshotMeta {
+    RaftSnapshotMeta {
         last_log_id: applied.last_log_id,
         last_membership: applied.membership.clone(),
         snapshot_id: format!("{:020}-{}", meta.index, meta.term),
@@ -84,13 +94,13 @@ fn openraft_meta(applied: &AppliedMeta, meta: &snapshot::SnapshotMeta) -> Snapsh
 
 /// The node's snapshots.
 #[derive(Debug, Clone)]
-pub(crate) struct Snapshots {
+pub(crate) struct SnapshotStore {
     stored: snapshot::Snapshots,
-    /// Whether a peer needs one that is not there.
+    /// Whether a peer needs a snapshot that does not exist yet.
     wanted: Arc<AtomicBool>,
 }
 
-impl Snapshots {
+impl SnapshotStore {
     pub(crate) fn new(snapshots: snapshot::Snapshots) -> Self {
         Self {
             stored: snapshots,
@@ -98,20 +108,19 @@ impl Snapshots {
         }
     }
 
-    #[cfg(test)]
-    pub(super) fn open(folder: &std::path::Path) -> Result<Self, snapshot::FolderError> {
-        let opened = snapshot::Snapshots::open(RealFs::shared(), folder)?;
-        Ok(Self::new(opened))
-    }
-
     /// The newest snapshot, without its state.
     pub(crate) fn newest(&self) -> Option<StoredSnapshot> {
-        // Its meta was written by this program and the file's hash fits; if it does not decode
-        // all the same, there is none, and the log's purge point refuses the start.
+        // The file's hash matched, so the metadata should decode. If it does not, there is no
+        // snapshot, and the log's purge point prevents the start.
         StoredSnapshot::new(self.stored.newest()?, None).ok()
     }
 
-    /// What a chain of the checkpoint's can begin at.
+    /// The last entry in the newest snapshot.
+    pub(super) fn last_log_id(&self) -> Option<LogId> {
+        self.newest()?.applied.last_log_id
+    }
+
+    /// The snapshot that a new chain of checkpoints begins at.
     pub(super) fn base(&self) -> Option<Base> {
         self.stored.newest().map(|file| Base::from(&file.meta))
     }
@@ -120,42 +129,37 @@ impl Snapshots {
     pub(crate) fn write(
         &self,
         state: &State,
-        applied: AppliedMeta,
+        applied: &AppliedMeta,
         pace: &mut dyn FnMut(),
     ) -> Result<StoredSnapshot, SnapshotError> {
-        let begun = crate::clock::boot();
-        let written = self.stored.write(state, &meta_of(&applied)?, pace)?;
+        let begun = clock::boot();
+        let written = self.stored.write(state, &meta_of(applied)?, pace)?;
         tracing::info!(
             index = written.file.meta.index,
             bytes = written.plain_bytes,
-            elapsed_ms = u64::try_from(crate::clock::boot().saturating_sub(begun).as_millis()).ok(),
+            elapsed_ms = clock::ms(clock::boot().saturating_sub(begun)),
             "snapshot written"
         );
-        Ok(StoredSnapshot {
-            file: written.file,
-            applied,
-            state: None,
-        })
+        Ok(StoredSnapshot::new(written.file, None)?)
     }
 
-    /// A peer needs one that is newer than the newest, or whole where that is not.
+    /// Requests a new snapshot: a peer needs a newer one, or the newest is damaged.
     pub(crate) fn want_another(&self) {
         self.wanted.store(true, Ordering::Release);
     }
 
-    /// Whether another was wanted since this was asked last.
+    /// Whether another snapshot was requested since the last call.
     pub(super) fn take_wanted(&self) -> bool {
         self.wanted.swap(false, Ordering::AcqRel)
     }
 
-    /// Reads the newest again, from its file. Blocks.
+    /// Rereads and verifies the newest file. Blocks.
     pub(super) fn verify_newest(&self) -> Result<(), ReadSnapshotError> {
         self.stored.verify_newest()
     }
 
-    /// Begins to take one in.
-    pub(crate) fn receive(&self) -> Result<Incoming, SnapshotError> {
-        Ok(Incoming(self.stored.receive()?))
+    pub(crate) fn receive(&self) -> Result<IncomingSnapshot, SnapshotError> {
+        Ok(IncomingSnapshot(self.stored.receive()?))
     }
 
     /// The index up to which the log may be purged.
@@ -164,18 +168,21 @@ impl Snapshots {
     }
 }
 
-/// A snapshot that is arriving. Dropped before its end, it leaves nothing.
+/// A snapshot that is being received. If it is dropped unfinished, its file is removed.
 #[derive(Debug)]
-pub(crate) struct Incoming(snapshot::Incoming);
+pub(crate) struct IncomingSnapshot(snapshot::Incoming);
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Adds bytes. Blocks.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         Ok(self.0.append(bytes)?)
     }
 
-    /// Checks every byte, and that it is the one announced, and makes it durable. Blocks.
-    pub(crate) fn finish(self, announced: &SnapshotMeta) -> Result<StoredSnapshot, SnapshotError> {
+    /// Verifies every byte and that this is the announced snapshot, and makes it durable. Blocks.
+    pub(crate) fn finish(
+        self,
+        announced: &RaftSnapshotMeta,
+    ) -> Result<StoredSnapshot, SnapshotError> {
         let is_announced = |meta: &snapshot::SnapshotMeta, _: &State| {
             applied_of(meta).is_ok_and(|applied| openraft_meta(&applied, meta) == *announced)
         };

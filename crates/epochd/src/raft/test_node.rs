@@ -1,4 +1,4 @@
-//! Nodes of one cluster in one process: consensus and a peer listener, nothing else.
+//! Test fixtures: nodes of one cluster in one process, with only consensus and a peer listener.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,22 +7,25 @@ use std::sync::OnceLock;
 use epoch_core::{ClusterId, Incarnation, NodeId};
 use epoch_machine::State;
 use futures::FutureExt as _;
+use openraft::EntryPayload;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use uuid::Uuid;
 
-use super::Consensus;
-use super::identity::Identity;
-use super::types::{AppliedMeta, LeaderId, LogId, ProcessId, StoredMembership};
+use super::identity::NodeIdentity;
+use super::peer_link::PeerLink;
+use super::rollback_detection::RollbackDetector;
+use super::types::{AppliedMeta, DiskPosition, LeaderId, LogEntry, LogId, ProcessId};
+use super::{Consensus, EventSink, Liveness, QUIET};
 use crate::addresses::Addresses;
+use crate::clock;
 use crate::connections::Connections;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
 use crate::offline::inspect::copy_folder;
-use crate::raft::Happenings;
 use crate::seed::FirstTrust;
 use crate::seed::Seed;
-use crate::settings::{Storage, Timing};
+use crate::settings::Tuning;
 use crate::tls::PeerCa;
 use crate::tls::{PeerCertificates, PeerName, PeerTls, incoming};
 use crate::watch::Watches;
@@ -31,9 +34,40 @@ const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
 const INCARNATION: Incarnation = Incarnation(Uuid::from_u128(2));
 const NODES: NodeId = 3;
 
-/// As one of the nodes would say it of itself.
-pub(super) fn identity(me: NodeId) -> Identity {
-    Identity {
+pub(crate) fn empty_state() -> State {
+    State::new(CLUSTER, INCARNATION, 0)
+}
+
+/// An entry of node 1's leadership in `term`.
+pub(super) fn log_id(term: u64, index: u64) -> LogId {
+    LogId::new(LeaderId::new(term, 1), index)
+}
+
+pub(super) fn blank(term: u64, index: u64) -> LogEntry {
+    LogEntry {
+        log_id: log_id(term, index),
+        payload: EntryPayload::Blank,
+    }
+}
+
+/// The detector of a new process that starts with `start` on its disk, and has no `peers.json`.
+pub(super) fn new_detector(id: NodeId, start: DiskPosition) -> RollbackDetector {
+    RollbackDetector::open(Path::new("/nonexistent"), id, ProcessId::draw(), start).unwrap()
+}
+
+/// The liveness of a new process that is past its quiet second.
+pub(super) fn new_liveness(id: NodeId, start: DiskPosition) -> Liveness {
+    Liveness::new(id, new_detector(id, start), clock::boot() - QUIET)
+}
+
+pub(super) fn seed(id: NodeId, cluster: ClusterId) -> Seed {
+    let nodes: BTreeMap<_, _> = (1..=NODES).map(|id| (id, Addresses::default())).collect();
+    let trust = FirstTrust::of_test(cluster, INCARNATION, nodes.keys().copied());
+    Seed::new(id, nodes, &trust)
+}
+
+pub(super) fn identity(me: NodeId) -> NodeIdentity {
+    NodeIdentity {
         cluster_id: CLUSTER,
         incarnation: INCARNATION,
         group: 0,
@@ -42,7 +76,7 @@ pub(super) fn identity(me: NodeId) -> Identity {
     }
 }
 
-/// The certificates of the node `id`, in its data folder.
+/// Writes the certificates of node `id` into `folder`.
 fn certify(id: NodeId, folder: &Path) {
     static PEERS: OnceLock<PeerCertificates> = OnceLock::new();
     let peers = PEERS.get_or_init(|| {
@@ -52,7 +86,6 @@ fn certify(id: NodeId, folder: &Path) {
     peers.write(id, folder).unwrap();
 }
 
-/// As which the node `id` connects, and is connected to.
 pub(super) fn tls(id: NodeId) -> PeerTls {
     let folder = tempfile::tempdir().unwrap();
     certify(id, folder.path());
@@ -75,7 +108,7 @@ impl Consensus {
         tokio::spawn(serving);
     }
 
-    /// Takes the first step to other voters, and not the second, as if the leader ended in between.
+    /// Enters the joint configuration and stays there, as if the leader died halfway.
     pub(crate) fn half_change_voters(&self, voters: BTreeSet<NodeId>) {
         let changing = self.raft.change_membership(voters, false);
         assert!(changing.now_or_never().is_none());
@@ -90,7 +123,7 @@ pub(super) struct TestNode {
 }
 
 impl TestNode {
-    /// A node on an empty disk, in its quiet second.
+    /// A node on an empty disk, already past its quiet second.
     pub(super) async fn start(id: NodeId) -> Self {
         let folder = tempfile::tempdir().unwrap();
         certify(id, folder.path());
@@ -105,30 +138,13 @@ impl TestNode {
     }
 
     async fn start_in(folder: TempDir, id: NodeId) -> Self {
-        let nodes: BTreeMap<_, _> = (1..=NODES).map(|id| (id, Addresses::default())).collect();
-        let trust = FirstTrust::of_test(CLUSTER, INCARNATION, nodes.keys().copied());
-        let seed = Seed::new(id, nodes, &trust);
-        let timing = Timing {
-            heartbeat_ms: 60,
-            election_min_ms: 300,
-            election_max_ms: 600,
-        };
-        let storage = Storage {
-            snapshot_log_bytes: None,
-            log_segment_bytes: 1 << 20,
-        };
-        let (happenings, _) = Happenings::new(Watches::default(), Notices::default());
-        let started = Consensus::start(
-            folder.path(),
-            seed,
-            timing,
-            storage,
-            Metrics::new(id),
-            happenings,
-            crate::clock::boot(),
-        )
-        .await;
-        let (consensus, _) = started.unwrap();
+        let (seed, metrics, tuning) = (seed(id, CLUSTER), Metrics::new(id), Tuning::default());
+        let (timing, storage) = (tuning.timing().unwrap(), tuning.storage().unwrap());
+        let (events, _) = EventSink::new(Watches::default(), Notices::default());
+        let begun = clock::boot() - QUIET;
+        let started =
+            Consensus::start(folder.path(), seed, timing, storage, metrics, events, begun);
+        let (consensus, _) = started.await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = Addresses {
             peer: listener.local_addr().unwrap().to_string(),
@@ -143,25 +159,36 @@ impl TestNode {
         }
     }
 
-    pub(super) async fn quiet_second_over(&self) {
-        while let Some(left) = self.consensus.contact.quiet_left() {
-            tokio::time::sleep(left).await;
-        }
+    /// Nodes 1 and 2, which have verified each other.
+    pub(super) async fn pair() -> (Self, Self) {
+        let (one, two) = (Self::start(1).await, Self::start(2).await);
+        one.ping(&two).await;
+        one.ping(&two).await;
+        (one, two)
+    }
+
+    pub(super) fn detector(&self) -> &RollbackDetector {
+        self.consensus.liveness.detector()
     }
 
     pub(super) async fn ping(&self, other: &Self) {
         self.consensus.ping(other.id, &other.addresses.peer).await;
     }
 
-    /// Gives it a snapshot, of an empty state, that reaches `index` of a leader of term 2.
+    pub(super) fn link_to(&self, other: &Self) -> PeerLink {
+        let address = other.addresses.peer.clone();
+        PeerLink::new(self.consensus.peers.clone(), other.id, address)
+    }
+
+    /// Writes a snapshot of an empty state at `index` of term 2.
     pub(super) fn make_snapshot(&self, index: u64) {
+        let (snapshots, state) = (&self.consensus.snapshots, empty_state());
+        let (last_log_id, membership) = (Some(log_id(2, index)), Default::default());
         let applied = AppliedMeta {
-            last_log_id: Some(LogId::new(LeaderId::new(2, 1), index)),
-            membership: StoredMembership::default(),
+            last_log_id,
+            membership,
         };
-        let state = State::new(CLUSTER, INCARNATION, 0);
-        let snapshots = &self.consensus.snapshots;
-        snapshots.write(&state, applied, &mut || ()).unwrap();
+        snapshots.write(&state, &applied, &mut || ()).unwrap();
     }
 
     /// Flips a bit in the middle of its snapshot.

@@ -1,6 +1,6 @@
-//! Notices that the virtual machine under this process was rolled back or cloned: its hypervisor
-//! then changes the VM's generation id. Linux 6.8 told of it by a uevent; releases after it do not,
-//! but kernels of distributions may.
+//! Detects that the virtual machine was rolled back or cloned: the hypervisor then changes its
+//! generation id. Linux 6.8 reports that in a uevent. Later releases do not, but distribution
+//! kernels may.
 
 use std::convert::Infallible;
 use std::io::{Error, Result};
@@ -11,37 +11,37 @@ use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, bind, recvf
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 
-use super::contact::Contact;
+use super::liveness::Liveness;
 
-/// The kernel's own messages, not those that udev passes on.
+/// The netlink group of the kernel's own messages, as opposed to udev's.
 const FROM_KERNEL: u32 = 1;
 /// Linux writes no larger uevent.
 const UEVENT_BYTES_MAX: usize = 8 << 10;
 
-/// Keeps the node quiet for a second after each change. Ends only where nothing can be heard.
-pub(crate) async fn run(contact: &Contact) {
-    let Err(error) = listen(contact).await;
-    tracing::info!(%error, "a rollback of the virtual machine would be told by its clock alone");
+/// Restarts the quiet second after each change. Never returns, even if uevents are unavailable.
+pub(crate) async fn run(liveness: Liveness) {
+    let Err(error) = listen(&liveness).await;
+    tracing::info!(%error, "no uevents: only a clock jump can reveal a rollback of this VM");
     std::future::pending::<()>().await;
 }
 
-async fn listen(contact: &Contact) -> Result<Infallible> {
-    // Of another family than its type says: only waiting for it to be readable is asked of it.
+async fn listen(liveness: &Liveness) -> Result<Infallible> {
+    // Really a netlink socket. `UnixDatagram` is only used to wait until it is readable.
     let socket = UnixDatagram::from_std(open()?.into())?;
     let mut buffer = vec![0; UEVENT_BYTES_MAX];
     loop {
-        let heard = socket.async_io(Interest::READABLE, || hear(&socket, &mut buffer));
-        match heard.await {
+        let changed = socket.async_io(Interest::READABLE, || read_uevent(&socket, &mut buffer));
+        match changed.await {
             Ok(true) => {
                 tracing::warn!(
                     "the generation id of this virtual machine has changed: it was rolled back or \
-                     cloned, so this node keeps quiet for a second"
+                     cloned, so this node pauses for a second"
                 );
-                contact.fall_quiet();
+                liveness.restart_quiet_second();
             }
             Ok(false) => {}
-            // Told of too much at once: some is lost. A host where that happens often must not
-            // keep its node quiet for good.
+            // The socket overflowed and uevents were lost. Assume no change: a host where that
+            // happens often must not keep its node quiet forever.
             Err(error) if error.raw_os_error() == Some(NO_BUFFERS) => {}
             Err(error) => return Err(error),
         }
@@ -58,19 +58,19 @@ fn open() -> Result<OwnedFd> {
     Ok(socket)
 }
 
-/// Takes the next message: whether it tells of a change.
-fn hear(socket: &UnixDatagram, buffer: &mut [u8]) -> Result<bool> {
+/// Reads the next uevent, and returns whether it reports a change.
+fn read_uevent(socket: &UnixDatagram, buffer: &mut [u8]) -> Result<bool> {
     let (message, _, from) = recvfrom(socket, &mut *buffer, RecvFlags::empty())?;
     let from = from.and_then(|from| SocketAddrNetlink::try_from(from).ok());
-    let from = from.ok_or_else(|| Error::other("a message from nowhere"))?;
-    let told = buffer.get(..message).unwrap_or_default();
-    Ok(from.pid() == 0 && is_change(told))
+    let from = from.ok_or_else(|| Error::other("a uevent without a sender"))?;
+    let fields = buffer.get(..message).unwrap_or_default();
+    Ok(from.pid() == 0 && is_change(fields))
 }
 
 /// `ACTION@path`, then `KEY=VALUE`, each ended by a zero byte.
 fn is_change(uevent: &[u8]) -> bool {
-    let mut told = uevent.split(|byte| *byte == 0);
-    told.any(|one| one == b"NEW_VMGENID=1")
+    let mut fields = uevent.split(|byte| *byte == 0);
+    fields.any(|one| one == b"NEW_VMGENID=1")
 }
 
 #[cfg(test)]
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_change_of_the_generation_id_is_one() {
+    fn only_a_new_generation_id_counts_as_a_change() {
         let change = b"change@/devices/x\0ACTION=change\0NEW_VMGENID=1\0SEQNUM=9\0";
         assert!(is_change(change));
         for other in [

@@ -1,4 +1,4 @@
-//! Who votes, and what a majority of them is.
+//! The voters, and what counts as their majority.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,8 @@ use openraft::Membership;
 
 use crate::addresses::Addresses;
 
-/// The voters. While they are being changed there are two sets, those before and those to come, and
-/// a majority is one of each: so the consensus library elects and commits.
+/// The voters. During a change there are two sets, old and new, and a majority needs a majority of
+/// each, as in openraft's elections and commits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Voters(Vec<BTreeSet<NodeId>>);
 
@@ -22,12 +22,12 @@ impl Voters {
         &self.0
     }
 
-    /// Whether a node has a vote, now or before long.
+    /// Whether a node is in either set.
     pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.0.iter().any(|set| set.contains(&node))
     }
 
-    /// Whether those that count are a majority.
+    /// Whether the voters for which `counts` is true form a majority.
     pub(crate) fn has_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         let is_majority = |set: &BTreeSet<NodeId>| {
             let counting = set.iter().filter(|voter| counts(**voter)).count();
@@ -52,7 +52,6 @@ impl<const N: usize> From<[NodeId; N]> for Voters {
 
 #[cfg(test)]
 impl Voters {
-    /// While the first ones are being replaced by the others.
     pub(crate) fn joint<const N: usize, const M: usize>(
         before: [NodeId; N],
         to_come: [NodeId; M],
@@ -81,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_an_even_number_is_none_nor_are_voters_that_are_not_known() {
+    fn half_of_the_voters_or_an_empty_set_is_no_majority() {
         assert!(!Voters::from([1, 2]).has_majority(|node| node == 1));
         assert!(!Voters::default().has_majority(|_| true));
     }

@@ -1,0 +1,121 @@
+//! Pings, sent and answered. Every node pings every other one all the time. Pings show who is
+//! reachable and has a leader, compare the clocks, and carry the `gossip`.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use epoch_core::{NodeId, error_chain};
+use epoch_proto::raft::peer_service_client::PeerServiceClient;
+use epoch_proto::raft::{Envelope, Introduction, PingRequest, PingResponse};
+use tonic::Status;
+
+use super::Consensus;
+use super::clocks::ROUND_TRIP_MAX;
+use super::network::Traffic;
+use super::outages::PingFailure;
+use super::peer_service::{internal, raft_status};
+use super::types::{ProcessId, decode, encode};
+use crate::{clock, tls};
+
+impl Consensus {
+    /// Pings a peer with this node's introduction, and records the answer.
+    pub(crate) async fn ping(&self, node: NodeId, address: &str) {
+        if let Ok(introduction) = self.peers.gossip.introduction_for(node) {
+            let result = self.call_ping(node, address, Some(introduction)).await;
+            self.peers.outages.pinged(node, address, result);
+        }
+    }
+
+    /// Asks a peer for its status between the regular pings. Carries no handshake, because
+    /// unanswered handshakes are counted to decide that a process has ended.
+    pub(super) async fn ask_status(&self, node: NodeId, address: &str) {
+        let result = self.call_ping(node, address, None).await;
+        self.peers.outages.pinged(node, address, result);
+    }
+
+    async fn call_ping(
+        &self,
+        node: NodeId,
+        address: &str,
+        introduction: Option<Introduction>,
+    ) -> Result<(), PingFailure> {
+        let channel = self.channel(node, address, Traffic::Peer);
+        let channel = channel.map_err(|error| PingFailure::Unreachable(error_chain(&error)))?;
+        let mut client = PeerServiceClient::new(channel);
+        let request = PingRequest {
+            envelope: Some(self.envelope(node)),
+            introduction,
+        };
+        let sent = clock::boot();
+        let answer = tokio::time::timeout(ROUND_TRIP_MAX, client.ping(request)).await;
+        let answered = clock::boot();
+        let late =
+            |_elapsed| PingFailure::Unreachable(format!("no answer within {ROUND_TRIP_MAX:?}"));
+        let answer = answer.map_err(late)?.map_err(failure)?.into_inner();
+        if answer.node != node {
+            let why = format!("it answers as node {}", answer.node);
+            return Err(PingFailure::Refused(why));
+        }
+        let wall = Duration::from_millis(answer.wall_ms);
+        self.liveness.record_clock(node, wall, sent, answered);
+        if let Some(introduction) = &answer.introduction
+            && let Err(error) =
+                self.peers
+                    .gossip
+                    .record(node, ProcessId(answer.process), introduction)
+        {
+            tracing::debug!(peer = node, %error, "an introduction does not parse");
+        }
+        if let Some(Ok(remembered)) = answer.remembered.as_deref().map(decode) {
+            self.liveness.detector().mark_self_lost(node, &remembered);
+        }
+        self.liveness.record_answer(answer);
+        Ok(())
+    }
+
+    /// Answers a ping, also in the quiet second and when this node is lost.
+    pub(super) async fn answer_ping(
+        &self,
+        envelope: &Envelope,
+        introduction: Option<&Introduction>,
+    ) -> Result<PingResponse, Status> {
+        let (gossip, liveness, from) = (&self.peers.gossip, &self.liveness, envelope.from);
+        if let Some(introduction) = introduction {
+            let recorded = gossip.record(from, ProcessId(envelope.process), introduction);
+            recorded.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        }
+        let initialized = self.raft.is_initialized().await;
+        let remembered = liveness.detector().remembered_of_lost(from);
+        let remembered = remembered.as_ref().map(encode).transpose();
+        let introduction = introduction
+            .map(|_| gossip.introduction_for(from))
+            .transpose();
+        let leads = || self.leading().is_some_and(|own| liveness.may_lead(own));
+        Ok(PingResponse {
+            node: self.identity.me,
+            initialized: initialized.map_err(raft_status)?,
+            has_leader: liveness.has_leader() || leads(),
+            process: self.identity.process.0,
+            introduction: introduction.map_err(internal)?,
+            remembered: remembered.map_err(internal)?,
+            wall_ms: clock::wall_ms(),
+            knows_time: liveness.clock_allows_leading(),
+            quiet: liveness.quiet_left().is_some(),
+            stalled: liveness.stalled_followers(),
+            cannot_sign: !liveness.signs(),
+            disk: self.own_disk().into(),
+        })
+    }
+}
+
+fn failure(status: Status) -> PingFailure {
+    if status.code() == tonic::Code::PermissionDenied {
+        return PingFailure::Refused(status.message().to_owned());
+    }
+    if let Some(why) = tls::refusal(&status) {
+        return PingFailure::Refused(why);
+    }
+    // The errors above the root cause only say "transport error".
+    let root = std::iter::successors(status.source(), |error| (*error).source()).last();
+    PingFailure::Unreachable(root.map_or_else(|| status.message().to_owned(), ToString::to_string))
+}
