@@ -52,7 +52,10 @@ pub(crate) struct FailoverCaller {
 
 impl FailoverCaller {
     pub(crate) fn new(cluster: &Cluster, grpc: bool) -> Result<Self> {
-        let json = cluster.clients().into_iter().map(|node| node.impatient());
+        let json = cluster
+            .clients()
+            .into_iter()
+            .map(|node| node.without_retries());
         let nodes = json.zip(channels(cluster)?).collect();
         Ok(Self { nodes, grpc })
     }

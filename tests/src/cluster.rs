@@ -19,7 +19,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub use self::process::LeaderChange;
-use crate::command_line::{Ran, run_epochctl};
+use crate::command_line::{ProcessOutput, run_epochctl};
 use crate::json_client::JsonClient;
 use crate::ports::Ports;
 use crate::scale;
@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Runs `epochctl` against all nodes.
-    pub async fn epochctl(&self, arguments: &[&str]) -> Result<Ran> {
+    pub async fn epochctl(&self, arguments: &[&str]) -> Result<ProcessOutput> {
         run_epochctl(&self.endpoints(), arguments).await
     }
 

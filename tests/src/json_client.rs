@@ -1,29 +1,31 @@
-//! A client of the JSON surface that hides nothing: every answer with status, type and body.
+//! A client of the JSON API that returns every response whole: status, content type and body.
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, ensure};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
+
+use crate::cluster::text;
 
 /// The longest a single call may take.
 const CALL_BOUND: Duration = Duration::from_secs(15);
 
-/// Between two tries of one call.
+/// The pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
-/// One node's client listener.
+/// A client of one listener of one node.
 #[derive(Debug, Clone)]
 pub struct JsonClient {
     base: String,
     http: reqwest::Client,
-    patient: bool,
+    retries: bool,
     token: Option<String>,
 }
 
-/// What came back.
+/// A response, successful or not.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The HTTP status.
     pub status: u16,
     /// The media type.
@@ -34,7 +36,7 @@ pub struct Answer {
     pub text: String,
 }
 
-impl Answer {
+impl HttpResponse {
     /// The reason of a problem document.
     #[must_use]
     pub fn reason(&self) -> Option<&str> {
@@ -44,46 +46,73 @@ impl Answer {
     /// The body of a success.
     ///
     /// # Errors
-    /// It was none.
+    /// The status is not 200.
     pub fn ok(self) -> Result<Value> {
-        let body = self.body.clone();
-        self.ok_text().map(|_text| body)
+        ensure!(self.status == 200, "status {}: {}", self.status, self.text);
+        Ok(self.body)
     }
 
     /// The body of a success, as text.
     ///
     /// # Errors
-    /// It was none.
+    /// The status is not 200.
     pub fn ok_text(self) -> Result<String> {
-        if self.status == 200 {
-            return Ok(self.text);
-        }
-        bail!("status {}: {}", self.status, self.text)
+        ensure!(self.status == 200, "status {}: {}", self.status, self.text);
+        Ok(self.text)
+    }
+
+    /// Checks that this is a complete problem document with this status and reason.
+    ///
+    /// # Errors
+    /// It is anything else.
+    pub fn is_problem(&self, status: u16, reason: &str) -> Result<()> {
+        let is_complete = self.content_type == "application/problem+json"
+            && self.body["status"] == status
+            && self.body["title"].is_string()
+            && self.body["detail"].is_string();
+        ensure!(
+            is_complete && self.status == status && self.reason() == Some(reason),
+            "expected {status} {reason}: {self:?}"
+        );
+        Ok(())
     }
 }
 
 impl JsonClient {
-    /// A client of the node at `host:port`. Where the node has no leader to ask, it asks again, as
-    /// every client has to: elections come when a busy machine wants them.
+    /// A client of the node at `host:port`. It retries while there is no leader, as every client
+    /// must: a busy machine can cause an election at any time.
     ///
     /// # Errors
     /// The HTTP library cannot be set up.
     pub fn new(address: &str) -> Result<Self> {
-        // A proxy from the environment has no business on loopback.
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .timeout(CALL_BOUND)
-            .tls_certs_only([])
-            .build()?;
+        let http = reqwest::Client::builder().tls_certs_only([]);
+        Self::build(format!("http://{address}"), http)
+    }
+
+    /// As [`new`](Self::new), over TLS. `ca` and the client's `certificate` with its key are PEM.
+    ///
+    /// # Errors
+    /// One of them is malformed.
+    pub fn over_tls(address: &str, ca: &[u8], certificate: Option<&[u8]>) -> Result<Self> {
+        let ca = reqwest::Certificate::from_pem(ca)?;
+        let mut http = reqwest::Client::builder().tls_certs_only([ca]);
+        if let Some(certificate) = certificate {
+            http = http.identity(reqwest::Identity::from_pem(certificate)?);
+        }
+        Self::build(format!("https://{address}"), http)
+    }
+
+    fn build(base: String, http: reqwest::ClientBuilder) -> Result<Self> {
         Ok(Self {
-            base: format!("http://{address}"),
-            http,
-            patient: true,
+            base,
+            // Loopback must not go through a proxy from the environment.
+            http: http.no_proxy().timeout(CALL_BOUND).build()?,
+            retries: true,
             token: None,
         })
     }
 
-    /// The same, for the bearer of a token.
+    /// The same client with a bearer token, or without one.
     #[must_use]
     pub fn with_token(&self, token: Option<&str>) -> Self {
         Self {
@@ -92,53 +121,11 @@ impl JsonClient {
         }
     }
 
-    /// Status and, if it is a refusal, problem of a GET whose answer may have no end.
-    ///
-    /// # Errors
-    /// No HTTP answer came.
-    pub async fn head_of(&self, path: &str) -> Result<(u16, Value)> {
-        let request = self.http.get(format!("{}{path}", self.base));
-        let answer = self.with_bearer(request).send().await?;
-        let status = answer.status().as_u16();
-        if status == 200 {
-            return Ok((status, Value::Null));
-        }
-        Ok((status, answer.json().await?))
-    }
-
-    fn with_bearer(&self, request: RequestBuilder) -> RequestBuilder {
-        match &self.token {
-            Some(token) => request.bearer_auth(token),
-            None => request,
-        }
-    }
-
-    /// As [`new`](Self::new), over TLS: with the node's CA, and a client certificate with its key
-    /// if there is one, all as PEM.
-    ///
-    /// # Errors
-    /// They are not what they should be.
-    pub fn over_tls(address: &str, ca: &[u8], certificate: Option<&[u8]>) -> Result<Self> {
-        let mut http = reqwest::Client::builder()
-            .no_proxy()
-            .timeout(CALL_BOUND)
-            .tls_certs_only([reqwest::Certificate::from_pem(ca)?]);
-        if let Some(certificate) = certificate {
-            http = http.identity(reqwest::Identity::from_pem(certificate)?);
-        }
-        Ok(Self {
-            base: format!("https://{address}"),
-            http: http.build()?,
-            patient: true,
-            token: None,
-        })
-    }
-
-    /// The same, but giving every answer as it comes.
+    /// The same client without retries.
     #[must_use]
-    pub fn impatient(&self) -> Self {
+    pub fn without_retries(&self) -> Self {
         Self {
-            patient: false,
+            retries: false,
             ..self.clone()
         }
     }
@@ -155,101 +142,102 @@ impl JsonClient {
         format!("{}/.well-known/jwks.json", self.base)
     }
 
-    /// Any call, its body as text under any content type.
+    /// A request with this client's token, for a caller that adds headers or reads a stream.
     ///
     /// # Errors
-    /// No HTTP answer came.
+    /// `method` is malformed.
+    pub fn request(&self, method: &str, path: &str) -> Result<RequestBuilder> {
+        let url = format!("{}{path}", self.base);
+        let request = self.http.request(method.parse::<Method>()?, url);
+        Ok(match &self.token {
+            Some(token) => request.bearer_auth(token),
+            None => request,
+        })
+    }
+
+    /// Sends any bytes as the body, without a content type.
+    ///
+    /// # Errors
+    /// No response arrived.
     pub async fn raw(
         &self,
         method: &str,
         path: &str,
-        content_type: Option<&str>,
-        body: Vec<u8>,
-    ) -> Result<Answer> {
-        let method = Method::from_bytes(method.as_bytes())?;
-        let mut request = self
-            .http
-            .request(method, format!("{}{path}", self.base))
-            .body(body);
-        if let Some(content_type) = content_type {
-            request = request.header("content-type", content_type);
-        }
-        self.send(request).await
+        body: impl AsRef<[u8]>,
+    ) -> Result<HttpResponse> {
+        let request = self.request(method, path)?;
+        self.send(request.body(body.as_ref().to_vec())).await
     }
 
-    async fn send(&self, request: RequestBuilder) -> Result<Answer> {
-        let request = self.with_bearer(request);
-        if !self.patient {
-            return send(request).await;
+    /// Sends a request, and repeats it while there is no leader or quorum.
+    ///
+    /// # Errors
+    /// No response arrived.
+    pub async fn send(&self, request: RequestBuilder) -> Result<HttpResponse> {
+        if !self.retries {
+            return send_once(request).await;
         }
         let mut last = None;
-        let asking = async {
+        let retrying = async {
             loop {
-                let again = request
-                    .try_clone()
-                    .context("the body cannot be sent twice")?;
-                let answer = send(again).await?;
-                if !matches!(answer.reason(), Some("NO_LEADER" | "NO_QUORUM")) {
-                    return Ok(answer);
+                let copy = request.try_clone().context("a streamed body")?;
+                let response = send_once(copy).await?;
+                if !matches!(response.reason(), Some("NO_LEADER" | "NO_QUORUM")) {
+                    return Ok(response);
                 }
-                last = Some(answer);
+                last = Some(response);
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         };
-        let answered = tokio::time::timeout(CALL_BOUND, asking).await;
-        answered.or_else(|elapsed| last.map(Ok).ok_or(elapsed))?
+        let response = tokio::time::timeout(CALL_BOUND, retrying).await;
+        response.or_else(|elapsed| last.map(Ok).ok_or(elapsed))?
     }
 
     /// A POST of a JSON document.
     ///
     /// # Errors
-    /// No HTTP answer came.
-    pub async fn post(&self, path: &str, body: &Value) -> Result<Answer> {
-        self.raw(
-            "POST",
-            path,
-            Some("application/json"),
-            body.to_string().into_bytes(),
-        )
-        .await
+    /// No response arrived.
+    pub async fn post(&self, path: &str, body: &Value) -> Result<HttpResponse> {
+        self.send(self.request("POST", path)?.json(body)).await
     }
 
     /// A GET.
     ///
     /// # Errors
-    /// No HTTP answer came.
-    pub async fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer> {
-        self.send(self.http.get(format!("{}{path}", self.base)).query(query))
-            .await
+    /// No response arrived.
+    pub async fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<HttpResponse> {
+        self.send(self.request("GET", path)?.query(query)).await
     }
 
-    /// Opens a session; its id.
+    /// Opens a session, and returns its id.
     ///
     /// # Errors
-    /// Refused, or no answer came.
+    /// The call was refused, or no response arrived.
     pub async fn open(&self, holder: &str, ttl: &str) -> Result<String> {
         let body = json!({ "holder": holder, "ttl": ttl });
         let session = self.post("/v1/sessions", &body).await?.ok()?;
-        let id = session["session_id"]
-            .as_str()
-            .context("the answer has no session_id")?;
-        Ok(id.to_owned())
+        Ok(text(&session, "session_id")?.to_owned())
     }
 
-    /// One try to take a scope.
+    /// Acquires a scope without waiting.
     ///
     /// # Errors
-    /// No answer came.
-    pub async fn acquire(&self, scope: &str, session: &str, request_id: u64) -> Result<Answer> {
+    /// No response arrived.
+    pub async fn acquire(
+        &self,
+        scope: &str,
+        session: &str,
+        request_id: u64,
+    ) -> Result<HttpResponse> {
         let body = json!({ "scope": scope, "session_id": session, "request_id": request_id });
         self.post("/v1/acquire", &body).await
     }
 
-    /// Gives a grant back.
+    /// Releases a grant.
     ///
     /// # Errors
-    /// No answer came.
-    pub async fn release(&self, scope: &str, session: &str, epoch: u64) -> Result<Answer> {
+    /// No response arrived.
+    pub async fn release(&self, scope: &str, session: &str, epoch: u64) -> Result<HttpResponse> {
         let body = json!({ "scope": scope, "session_id": session, "epoch": epoch });
         self.post("/v1/release", &body).await
     }
@@ -257,15 +245,15 @@ impl JsonClient {
     /// The state of a scope.
     ///
     /// # Errors
-    /// Refused, or no answer came.
+    /// The call was refused, or no response arrived.
     pub async fn scope(&self, scope: &str) -> Result<Value> {
         self.get("/v1/scope", &[("scope", scope)]).await?.ok()
     }
 
-    /// Every held scope, page by page, in the order given.
+    /// Every held scope under a prefix, read in pages of `limit`.
     ///
     /// # Errors
-    /// Refused, or no answer came.
+    /// The call was refused, or no response arrived.
     pub async fn scopes(&self, prefix: &str, limit: u32) -> Result<Vec<Value>> {
         let limit = limit.to_string();
         let mut scopes = Vec::new();
@@ -276,10 +264,7 @@ impl JsonClient {
                 query.push(("page", page));
             }
             let mut answer = self.get("/v1/scopes", &query).await?.ok()?;
-            let rows = answer["scopes"]
-                .as_array_mut()
-                .context("the answer has no scopes")?;
-            scopes.append(rows);
+            scopes.append(answer["scopes"].as_array_mut().context("no scopes")?);
             match answer["next_page"].as_str() {
                 Some(next) => page = Some(next.to_owned()),
                 None => return Ok(scopes),
@@ -290,23 +275,20 @@ impl JsonClient {
     /// The cluster as this node sees it.
     ///
     /// # Errors
-    /// Refused, or no answer came.
+    /// The call was refused, or no response arrived.
     pub async fn cluster(&self) -> Result<Value> {
         self.get("/v1/cluster", &[]).await?.ok()
     }
 }
 
-async fn send(request: RequestBuilder) -> Result<Answer> {
+async fn send_once(request: RequestBuilder) -> Result<HttpResponse> {
     let response = request.send().await?;
     let status = response.status().as_u16();
     let header = response.headers().get("content-type");
-    let content_type = header
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or("")
-        .to_owned();
+    let content_type = header.map_or(Ok(""), |value| value.to_str())?.to_owned();
     let text = response.text().await?;
     let body = serde_json::from_str(&text).unwrap_or(Value::Null);
-    Ok(Answer {
+    Ok(HttpResponse {
         status,
         content_type,
         body,

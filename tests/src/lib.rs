@@ -7,7 +7,6 @@
 pub mod agent;
 pub mod binaries;
 pub mod caller;
-pub mod certificates;
 pub mod clock;
 pub mod cluster;
 pub mod command_line;

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::{NamedTempFile, TempDir};
 use tokio::process::Command;
 
-use crate::command_line::{Ran, run};
+use crate::command_line::{ProcessOutput, run};
 use crate::ports::Ports;
 use crate::wait;
 
@@ -23,18 +23,18 @@ const NOBODY: u32 = 65_534;
 /// A PostgreSQL server with the superuser `test`, and without passwords or `fsync`.
 #[derive(Debug)]
 pub struct Postgres {
-    server: Server,
+    server: Daemon,
 }
 
 /// PgBouncer in transaction mode, for the users `test` and `app`.
 #[derive(Debug)]
 pub struct PgBouncer {
-    server: Server,
+    server: Daemon,
 }
 
 /// A process that listens on a port. Dropping it stops it.
 #[derive(Debug)]
-struct Server {
+struct Daemon {
     child: Child,
     stop: Signal,
     ports: Ports,
@@ -70,7 +70,7 @@ fn open_folder() -> Result<TempDir> {
     Ok(folder)
 }
 
-impl Server {
+impl Daemon {
     async fn start(
         mut command: process::Command,
         stop: Signal,
@@ -88,8 +88,8 @@ impl Server {
         };
         let ready = async || {
             let mut probe = Command::new(program("pg_isready"));
-            let ran = run(probe.args(["-d", &server.url("test", "postgres")])).await?;
-            ensure!(ran.code == Some(0), "{}", server.log()?);
+            let output = run(probe.args(["-d", &server.url("test", "postgres")])).await?;
+            ensure!(output.code == Some(0), "{}", server.log()?);
             Ok(())
         };
         wait::until("the server is ready", ready).await?;
@@ -106,7 +106,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for Daemon {
     fn drop(&mut self) {
         if kill_process(Pid::from_child(&self.child), self.stop).is_ok() {
             drop(self.child.wait());
@@ -132,8 +132,7 @@ impl Postgres {
         let url = self.url("test", "postgres");
         let copy = ["-d", &url, "--checkpoint=fast", "--write-recovery-conf"];
         let standby = Self::start_from("pg_basebackup", &copy).await?;
-        let promoted = standby.psql("test", "postgres", "SELECT pg_promote()");
-        promoted.await?.says(0, &[])?;
+        standby.sql("postgres", "SELECT pg_promote()").await?;
         Ok(standby)
     }
 
@@ -142,16 +141,16 @@ impl Postgres {
         let mut make = Command::from(unprivileged(&program(maker), &folder));
         let made = run(make.args(["--pgdata=data", "--no-sync"]).args(args)).await;
         let made = made.context("PostgreSQL is needed: run scripts/prerequisites")?;
-        made.says(0, &[])?;
+        made.exits(0, &[])?;
         let mut server = unprivileged(&program("postgres"), &folder);
         server.args(["-D", "data", "-F", "-h", "127.0.0.1", "-k", "", "-p"]);
         server.arg(ports.client().to_string());
         // Unlike SIGKILL, this lets PostgreSQL end its children and free its shared memory.
-        let server = Server::start(server, Signal::QUIT, ports, folder).await?;
+        let server = Daemon::start(server, Signal::QUIT, ports, folder).await?;
         Ok(Self { server })
     }
 
-    /// Where to connect.
+    /// The connection URL.
     #[must_use]
     pub fn url(&self, user: &str, database: &str) -> String {
         self.server.url(user, database)
@@ -163,17 +162,26 @@ impl Postgres {
         self.server.ports.client()
     }
 
-    /// Runs a script in `psql` up to its first error. Rows come bare, with `|` between columns.
+    /// Runs a script as the superuser, up to its first error. Rows have `|` between their columns.
     ///
     /// # Errors
     /// `psql` cannot be run. An SQL error is exit code 3.
-    pub async fn psql(&self, user: &str, database: &str, sql: &str) -> Result<Ran> {
+    pub async fn psql(&self, database: &str, sql: &str) -> Result<ProcessOutput> {
         let script = NamedTempFile::new()?;
         fs::write(&script, sql)?;
         let mut psql = Command::new(program("psql"));
         psql.args(["-XAtq", "-vON_ERROR_STOP=1", "-vVERBOSITY=verbose"]);
-        psql.args(["-d", &self.url(user, database), "-f"]);
+        psql.args(["-d", &self.url("test", database), "-f"]);
         run(psql.arg(script.path()).env("PGCLIENTENCODING", "UTF8")).await
+    }
+
+    /// Runs a script as the superuser, and returns its rows as [`psql`](Self::psql) prints them.
+    ///
+    /// # Errors
+    /// A statement fails.
+    pub async fn sql(&self, database: &str, sql: &str) -> Result<String> {
+        let output = self.psql(database, sql).await?;
+        output.exits(0, &[]).map(|()| output.stdout)
     }
 
     /// Creates a database with the guard, which trusts `chain`. It belongs to `guard_owner`, a role
@@ -193,7 +201,7 @@ impl Postgres {
             SELECT epoch_guard.pin('{pin}'), epoch_guard.allow('app');
             SELECT epoch_guard.import_bundles('{chain}');"
         );
-        self.psql("test", "postgres", &script).await?.says(0, &[])
+        self.sql("postgres", &script).await.map(drop)
     }
 
     /// Starts PgBouncer in front of this server.
@@ -227,13 +235,13 @@ ignore_startup_parameters = extra_float_digits
         let program = Some(debian).filter(|path| path.exists());
         let mut server = unprivileged(program.unwrap_or(Path::new("pgbouncer")), &folder);
         server.arg("pgbouncer.ini");
-        let server = Server::start(server, Signal::KILL, ports, folder).await?;
+        let server = Daemon::start(server, Signal::KILL, ports, folder).await?;
         Ok(PgBouncer { server })
     }
 }
 
 impl PgBouncer {
-    /// Where to connect.
+    /// The connection URL.
     #[must_use]
     pub fn url(&self, user: &str, database: &str) -> String {
         self.server.url(user, database)

@@ -1,4 +1,4 @@
-//! Any gRPC call by its name, with its request as JSON: for tests that make every call there is.
+//! Makes any gRPC call by its name, with a message that is built from JSON or is any bytes.
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -10,11 +10,11 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// Takes messages as they are on the wire.
+/// A codec that leaves messages encoded.
 #[derive(Debug, Default, Clone, Copy)]
-struct AsIs;
+struct RawCodec;
 
-impl Codec for AsIs {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -27,7 +27,7 @@ impl Codec for AsIs {
     }
 }
 
-impl Encoder for AsIs {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
     fn encode(&mut self, item: Bytes, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
@@ -36,7 +36,7 @@ impl Encoder for AsIs {
     }
 }
 
-impl Decoder for AsIs {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
@@ -51,19 +51,16 @@ fn encoded<T: Message + DeserializeOwned>(json: Value) -> Result<Bytes> {
 
 macro_rules! requests {
     ($($call:literal => $request:ident;)*) => {
-        /// A call's request, from JSON with the proto's names.
+        /// Encodes the request of a call from JSON with the proto's field names.
         ///
         /// # Errors
-        /// No such call, or the JSON does not fit.
+        /// The call is unknown, or the JSON is not its request.
         pub fn request(call: &str, json: Value) -> Result<Bytes> {
             match call {
                 $($call => encoded::<v1::$request>(json),)*
                 _ => Err(anyhow!("no call {call}")),
             }
         }
-
-        /// Every call.
-        pub const CALLS: &[&str] = &[$($call,)*];
     };
 }
 
@@ -100,14 +97,19 @@ requests! {
     "PermissionService.SetLimits" => SetLimitsRequest;
     "ClusterService.Status" => StatusRequest;
     "ClusterService.Audit" => AuditRequest;
+    "ClusterService.Backup" => BackupRequest;
+    "ClusterService.Members" => MembersRequest;
+    "ClusterService.AddMember" => AddMemberRequest;
+    "ClusterService.PromoteMember" => PromoteMemberRequest;
+    "ClusterService.RemoveMember" => RemoveMemberRequest;
     "ClusterService.TransferLeader" => TransferLeaderRequest;
     "ClusterService.RaiseFormat" => RaiseFormatRequest;
 }
 
-/// Makes a call; its first answer, as it is on the wire, or the refusal.
+/// Calls `Service.Method`. Returns the first response message, still encoded, or the error status.
 ///
 /// # Errors
-/// The call cannot be made at all.
+/// The request cannot be sent.
 pub async fn call(
     channel: &Channel,
     name: &str,
@@ -123,14 +125,13 @@ pub async fn call(
     }
     let mut client = tonic::client::Grpc::new(channel.clone());
     client.ready().await?;
-    // A call of one answer is a stream of one to its client.
-    let answered = client.streaming(request, path, AsIs).await;
-    let mut answers = match answered {
-        Ok(answers) => answers.into_inner(),
-        Err(refused) => return Ok(Err(refused)),
-    };
-    Ok(match answers.message().await {
-        Ok(first) => Ok(first.unwrap_or_default()),
-        Err(refused) => Err(refused),
+    // On the wire, a unary call is a stream of one message.
+    Ok(match client.streaming(request, path, RawCodec).await {
+        Ok(mut stream) => stream
+            .get_mut()
+            .message()
+            .await
+            .map(Option::unwrap_or_default),
+        Err(status) => Err(status),
     })
 }

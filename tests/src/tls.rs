@@ -1,96 +1,74 @@
-//! A caller that trusts everybody, to see whom a listener trusts.
+//! A TLS client that trusts every server, to find out which clients a listener accepts.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use rustls::ClientConfig;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use rustls::{ClientConfig, DigitallySignedStruct};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::wait;
 
-/// How every HTTP/2 connection begins: the preface, and settings without any.
+/// The start of every HTTP/2 connection: the preface and an empty SETTINGS frame.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// What an HTTP/2 server answers first: settings.
+/// The type of the frame that an HTTP/2 server sends first.
 const SETTINGS: u8 = 4;
 
-/// A certificate and its key, as files.
-#[derive(Debug, Clone, Copy)]
-pub struct Shown<'a> {
-    /// The certificate, with its chain.
-    pub certificate: &'a Path,
-    /// Its key.
-    pub key: &'a Path,
-}
-
-/// Begins HTTP/2 over TLS with a listener, showing it a certificate or none.
+/// Opens an HTTP/2 connection over TLS. With an `identity` of `path/name`, the client presents
+/// `path/name.pem` and `path/name-key.pem`.
 ///
 /// # Errors
-/// The listener does not go on after the handshake; or what is shown cannot be read.
-pub async fn knock(port: u16, shown: Option<Shown<'_>>) -> Result<()> {
+/// The listener rejects the connection, or the files cannot be read.
+pub async fn connect_tls(port: u16, identity: Option<&Path>) -> Result<()> {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let trusting = Arc::new(Trusting(Arc::clone(&provider)));
+    let verifier = Arc::new(AnyServer(Arc::clone(&provider)));
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(trusting);
-    let mut config = match shown {
+        .with_custom_certificate_verifier(verifier);
+    let mut config = match identity.map(Path::display) {
         None => config.with_no_client_auth(),
-        Some(shown) => {
-            let chain = fs::read(shown.certificate)?;
-            let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<_, _>>()?;
-            let key = PrivateKeyDer::from_pem_slice(&fs::read(shown.key)?)?;
-            config.with_client_auth_cert(chain, key)?
+        Some(name) => {
+            let chain = CertificateDer::pem_file_iter(format!("{name}.pem"))?;
+            let key = PrivateKeyDer::from_pem_file(format!("{name}-key.pem"))?;
+            config.with_client_auth_cert(chain.collect::<Result<_, _>>()?, key)?
         }
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
     let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    let beginning = async {
-        let name = ServerName::try_from("whoever")?;
-        let connector = TlsConnector::from(Arc::new(config));
-        let mut stream = connector.connect(name, stream).await?;
-        stream.write_all(PREFACE).await?;
-        let mut frame = [0; 9];
-        // A client's certificate is refused after its own side of the handshake.
-        stream.read_exact(&mut frame).await?;
-        ensure!(frame[3] == SETTINGS, "not settings: {frame:?}");
-        Ok(())
-    };
-    timeout(wait::BOUND, beginning)
-        .await
-        .context("nothing came")?
+    let handshake = TlsConnector::from(Arc::new(config)).connect("any".try_into()?, stream);
+    // A client learns that its certificate was rejected only after its side of the handshake.
+    exchange_settings(timeout(wait::BOUND, handshake).await??).await
 }
 
-/// Begins HTTP/2 without TLS.
+/// Opens an HTTP/2 connection without TLS.
 ///
 /// # Errors
-/// The listener does not go on.
-pub async fn knock_in_plaintext(port: u16) -> Result<()> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    let beginning = async {
-        stream.write_all(PREFACE).await?;
-        let mut frame = [0; 9];
-        stream.read_exact(&mut frame).await?;
-        ensure!(frame[3] == SETTINGS, "not settings: {frame:?}");
-        Ok(())
-    };
-    timeout(wait::BOUND, beginning)
-        .await
-        .context("nothing came")?
+/// The listener rejects the connection.
+pub async fn connect_plaintext(port: u16) -> Result<()> {
+    exchange_settings(TcpStream::connect(("127.0.0.1", port)).await?).await
+}
+
+async fn exchange_settings(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<()> {
+    stream.write_all(PREFACE).await?;
+    let mut frame = [0; 9];
+    let read = timeout(wait::BOUND, stream.read_exact(&mut frame)).await;
+    read.context("no frame arrived")??;
+    ensure!(frame[3] == SETTINGS, "not a SETTINGS frame: {frame:?}");
+    Ok(())
 }
 
 #[derive(Debug)]
-struct Trusting(Arc<CryptoProvider>);
+struct AnyServer(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Trusting {
+impl ServerCertVerifier for AnyServer {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -106,7 +84,7 @@ impl ServerCertVerifier for Trusting {
         &self,
         _message: &[u8],
         _cert: &CertificateDer<'_>,
-        _dss: &rustls::DigitallySignedStruct,
+        _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         Ok(HandshakeSignatureValid::assertion())
     }
@@ -115,7 +93,7 @@ impl ServerCertVerifier for Trusting {
         &self,
         _message: &[u8],
         _cert: &CertificateDer<'_>,
-        _dss: &rustls::DigitallySignedStruct,
+        _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         Ok(HandshakeSignatureValid::assertion())
     }

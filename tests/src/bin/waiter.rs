@@ -1,15 +1,13 @@
 //! An agent that waits for one scope and then holds it.
 //!
-//! It reports each step as a line of JSON, and reads two commands from stdin: `release`, and
-//! `put VALUE`, which writes the scope's record even if the grant is lost.
+//! It reports each step as a line of JSON. The line `release` on stdin releases the scope.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Parser;
-use epoch_client::{Client, Grant};
-use epoch_core::{Holder, Reason, Scope};
-use epoch_proto::v1::PutRecordRequest;
+use epoch_client::Grant;
+use epoch_core::{Holder, Scope};
 use epoch_tests::agent::report_step;
 use epoch_tests::{clock, scale};
 use serde_json::json;
@@ -36,13 +34,13 @@ async fn main() -> Result<()> {
     report_step("opened", &json!({}));
     let grant = session.request(&arguments.scope).wait(WAIT).send().await?;
     report_step("granted", &json!({ "epoch": grant.epoch().get() }));
-    hold(&client, &grant).await?;
+    hold(&grant).await?;
     session.close().await?;
     Ok(())
 }
 
 /// Runs commands until the grant is released or stdin is closed. Reports a loss once.
-async fn hold(client: &Client, grant: &Grant) -> Result<()> {
+async fn hold(grant: &Grant) -> Result<()> {
     let (sender, mut commands) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
         std::io::stdin()
@@ -67,33 +65,13 @@ async fn hold(client: &Client, grant: &Grant) -> Result<()> {
             );
             loss_reported = true;
         }
-        match command.split_once(' ').unwrap_or((&command, "")) {
-            ("", _) => {}
-            ("put", value) => put(client, grant, value).await,
-            ("release", _) => {
+        match command.as_str() {
+            "" => {}
+            "release" => {
                 report_step("released", &json!({ "released": grant.release().await? }));
                 return Ok(());
             }
             _ => bail!("unknown command {command:?}"),
-        }
-    }
-}
-
-/// Writes with a plain call. `Grant` would not send a write after a loss, and it is the cluster that
-/// must refuse it.
-async fn put(client: &Client, grant: &Grant, value: &str) {
-    let request = PutRecordRequest {
-        scope: grant.scope().to_string(),
-        epoch: grant.epoch().get(),
-        session_id: grant.session().id().to_string(),
-        value: value.into(),
-        ..PutRecordRequest::default()
-    };
-    match client.record_put(request).await {
-        Ok(written) => report_step("written", &json!({ "revision": written.revision })),
-        Err(error) => {
-            let (reason, message) = (error.reason().map(Reason::as_str), error.to_string());
-            report_step("refused", &json!({ "reason": reason, "message": message }));
         }
     }
 }

@@ -21,7 +21,7 @@ impl Cluster {
 
     /// Waits until a node is ready (true) or has exited (false).
     pub async fn ready_or_exited(&mut self, id: u64) -> Result<bool> {
-        let client = self.client(id)?.impatient();
+        let client = self.client(id)?.without_retries();
         wait::until(&format!("node {id} is ready"), async || {
             let is_running = self.is_running(id)?;
             if is_running {
@@ -49,7 +49,7 @@ impl Cluster {
     pub async fn leader_among(&self, ids: &[u64]) -> Result<u64> {
         wait::until("a node leads", async || {
             for &id in ids {
-                let client = self.client(id)?.impatient();
+                let client = self.client(id)?.without_retries();
                 let leads = client.cluster().await.is_ok_and(|it| it["leader"] == id);
                 if leads && client.get("/readyz", &[]).await?.status == 200 {
                     return Ok(id);

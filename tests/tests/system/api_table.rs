@@ -1,13 +1,13 @@
-//! The table of calls in the API's document, held against the proto and against a node.
+//! The table of calls in the API's document, compared with the proto and with a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
 use epoch_core::Reason;
-use epoch_tests::cluster::Cluster;
 use epoch_tests::json_client::JsonClient;
+use epoch_tests::shell::Shell;
 use prost::Message as _;
-use prost_types::{DescriptorProto, FileDescriptorSet};
+use prost_types::FileDescriptorSet;
 use serde_json::json;
 
 const DOCUMENT: &str = include_str!("../../../crates/epochd/docs/api.md");
@@ -17,19 +17,29 @@ const PLAIN: [&str; 3] = ["/.well-known/jwks.json", "/livez", "/readyz"];
 
 /// A row of the table.
 #[derive(Debug)]
-struct Row {
+pub(crate) struct ApiRow {
     /// `Service.Method`.
-    call: String,
-    method: String,
-    /// With `{id}` where the session id stands.
-    path: String,
-    /// Named in the path's query.
-    query: BTreeSet<String>,
-    request: BTreeSet<String>,
+    pub(crate) call: String,
+    pub(crate) method: String,
+    /// With `{id}` in place of the session id.
+    pub(crate) path: String,
+    /// The fields in the query.
+    pub(crate) query: BTreeSet<String>,
+    /// The fields in the request column.
+    pub(crate) request: BTreeSet<String>,
     answer: BTreeSet<String>,
 }
 
-/// What stands between backticks.
+impl ApiRow {
+    /// All fields of the request, whether in the path, the query or the body.
+    pub(crate) fn fields(&self) -> BTreeSet<String> {
+        let mut fields = &self.request | &self.query;
+        fields.extend(self.path.contains("{id}").then(|| "session_id".to_owned()));
+        fields
+    }
+}
+
+/// The texts between backticks.
 fn quoted(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
@@ -44,7 +54,7 @@ fn names(text: &str) -> BTreeSet<String> {
     names.filter(is_name).map(str::to_owned).collect()
 }
 
-fn rows() -> Result<Vec<Row>> {
+pub(crate) fn rows() -> Result<Vec<ApiRow>> {
     let table = DOCUMENT
         .lines()
         .skip_while(|line| !line.starts_with("| call |"))
@@ -63,7 +73,7 @@ fn rows() -> Result<Vec<Row>> {
         let (method, target) = json.split_once(' ').context("no method")?;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let query = query.split('&').filter_map(|part| part.strip_suffix('='));
-        rows.push(Row {
+        rows.push(ApiRow {
             call: call.to_owned(),
             method: method.to_owned(),
             path: path.to_owned(),
@@ -75,37 +85,28 @@ fn rows() -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Input and output of each call of the proto.
-type Calls = BTreeMap<String, (DescriptorProto, DescriptorProto)>;
-
-fn calls() -> Result<Calls> {
+/// The request and response fields of each call of the proto.
+fn calls() -> Result<BTreeMap<String, [BTreeSet<String>; 2]>> {
     let set = FileDescriptorSet::decode(epoch_proto::PUBLIC_DESCRIPTORS)?;
-    let of_epochd = |file: &&prost_types::FileDescriptorProto| file.package() == "epochd.v1";
-    let file = set.file.iter().find(of_epochd).context("no such file")?;
-    let message = |name: &str| {
+    let file = set.file.iter().find(|file| file.package() == "epochd.v1");
+    let file = file.context("no such package")?;
+    let fields = |name: &str| {
         let name = name.trim_start_matches(".epochd.v1.");
-        let message = file.message_type.iter().find(|one| one.name() == name);
-        message
-            .cloned()
-            .with_context(|| format!("no message {name}"))
+        let message = file.message_type.iter().filter(|it| it.name() == name);
+        let fields = message.flat_map(|message| &message.field);
+        fields.map(|field| field.name().to_owned()).collect()
     };
     let mut calls = BTreeMap::new();
     for service in &file.service {
         for method in &service.method {
             let name = format!("{}.{}", service.name(), method.name());
-            let types = (
-                message(method.input_type())?,
-                message(method.output_type())?,
+            calls.insert(
+                name,
+                [method.input_type(), method.output_type()].map(fields),
             );
-            calls.insert(name, types);
         }
     }
     Ok(calls)
-}
-
-fn fields(message: &DescriptorProto) -> BTreeSet<String> {
-    let names = message.field.iter().map(|field| field.name().to_owned());
-    names.collect()
 }
 
 #[test]
@@ -116,13 +117,9 @@ fn every_call_of_the_proto_has_its_row_with_every_field() -> Result<()> {
     assert_eq!(named.len(), once.len(), "a call has two rows: {named:?}");
     assert_eq!(once, calls.keys().cloned().collect());
     for row in rows {
-        let (input, output) = &calls[&row.call];
-        let mut request = &row.request | &row.query;
-        if row.path.contains("{id}") {
-            request.insert("session_id".to_owned());
-        }
-        assert_eq!(request, fields(input), "the request of {}", row.call);
-        let missing = &fields(output) - &row.answer;
+        let [request, response] = &calls[&row.call];
+        assert_eq!(row.fields(), *request, "the request of {}", row.call);
+        let missing = response - &row.answer;
         assert_eq!(missing, BTreeSet::new(), "the answer of {}", row.call);
     }
     Ok(())
@@ -130,55 +127,28 @@ fn every_call_of_the_proto_has_its_row_with_every_field() -> Result<()> {
 
 #[test]
 fn every_reason_is_in_the_document() {
-    let unsaid = Reason::ALL
+    let missing = Reason::ALL
         .iter()
         .filter(|reason| !ERRORS.contains(&format!("`{reason}`")));
-    assert_eq!(unsaid.collect::<Vec<_>>(), Vec::<&Reason>::new());
+    assert_eq!(missing.collect::<Vec<_>>(), Vec::<&Reason>::new());
 }
 
-/// What a node says of a request with that field in it.
-async fn said(client: &JsonClient, row: &Row, name: &str) -> Result<String> {
-    let path = row.path.replace("{id}", "no-session");
-    let answer = if row.method == "GET" {
-        // A watch would go on for ever; not one with this cursor.
-        let cursor = match row.call.as_str() {
-            "EpochService.Watch" if name != "after" => "after=none&",
-            _ => "",
-        };
-        let target = format!("{path}?{cursor}{name}=");
-        client.raw("GET", &target, None, Vec::new()).await?
-    } else {
-        // Wanted is only whether the name is known: the value never fits.
-        let body = json!({ name: [[]] }).to_string().into_bytes();
-        let json = Some("application/json");
-        client.raw(&row.method, &path, json, body).await?
-    };
-    Ok(answer.text)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn every_call_takes_every_field_over_json() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let client = cluster.client(cluster.leader().await?)?.clone();
-    for row in rows()? {
-        let names = match row.method.as_str() {
-            "GET" => &row.query,
-            _ => &row.request,
-        };
-        for name in names {
-            let said = said(&client, &row, name).await?;
-            assert!(!said.contains("unknown field"), "{row:?}, {name}: {said}");
-        }
-        if !names.is_empty() {
-            let said = said(&client, &row, "no_such_field").await?;
-            assert!(said.contains("unknown field"), "{row:?}: {said}");
-        }
+/// Whether a node knows a field of a call. The value never fits, so the call has no effect.
+async fn knows_field(client: &JsonClient, row: &ApiRow, name: &str) -> Result<bool> {
+    let mut path = row.path.replace("{id}", "no-session");
+    let mut body = String::new();
+    match (&*row.method, &*row.call) {
+        // With a valid cursor, a watch would have no end.
+        (_, "EpochService.Watch") if name != "after" => path += &format!("?after=none&{name}="),
+        ("GET", _) => path += &format!("?{name}="),
+        _ => body = json!({ name: [[]] }).to_string(),
     }
-    cluster.unharmed()
+    let response = client.raw(&row.method, &path, body).await?;
+    Ok(!response.text.contains("unknown field"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_route_and_method_is_in_the_table() -> Result<()> {
+async fn a_node_has_exactly_the_routes_methods_and_fields_of_the_table() -> Result<()> {
     const SOURCE: &str = include_str!("../../../crates/epochd/src/api/rpcs.rs");
     let routes = SOURCE.split('"').skip(1).step_by(2);
     let routes: BTreeSet<_> = routes.filter(|text| text.starts_with('/')).collect();
@@ -191,11 +161,23 @@ async fn every_route_and_method_is_in_the_table() -> Result<()> {
         "the routes and the table differ"
     );
 
-    let mut cluster = Cluster::start().await?;
-    let client = cluster.client(cluster.leader().await?)?.clone();
+    let mut shell = Shell::with_nodes(1).await?;
+    let client = shell.http()?;
+    for row in &rows {
+        let names = if row.method == "GET" {
+            &row.query
+        } else {
+            &row.request
+        };
+        for name in names {
+            assert!(knows_field(&client, row, name).await?, "{name}: {row:?}");
+        }
+        let takes_any = !names.is_empty() && knows_field(&client, row, "no_such_field").await?;
+        assert!(!takes_any, "{row:?}");
+    }
     for path in in_table {
-        let target = format!("{}{}", client.url(), path.replace("{id}", "no-session"));
-        let refused = reqwest::Client::new().patch(target).send().await?;
+        let patch = client.request("PATCH", &path.replace("{id}", "no-session"))?;
+        let refused = patch.send().await?;
         let allowed = refused.headers().get("allow").context("nothing allowed")?;
         let allowed: BTreeSet<_> = allowed.to_str()?.split(',').collect();
         let of_path = rows.iter().filter(|row| row.path == path);
@@ -208,5 +190,5 @@ async fn every_route_and_method_is_in_the_table() -> Result<()> {
     for path in PLAIN {
         assert!(DOCUMENT.contains(&format!("`GET {path}`")), "{path}");
     }
-    cluster.unharmed()
+    shell.cluster.unharmed()
 }

@@ -1,7 +1,48 @@
-//! Bad input, over JSON and gRPC: the right reason, no panic, and the node goes on.
+//! Bad input gets the right reason, changes nothing, and crashes no node.
+//!
+//! JSON and gRPC requests share one parser, so `json` has the values and `grpc` only what its own
+//! encoding adds.
 
 mod grpc;
 mod json;
-mod raw;
-mod setting;
-mod values;
+
+use anyhow::Result;
+use epoch_tests::cluster::number;
+use epoch_tests::json_client::JsonClient;
+use epoch_tests::shell::Shell;
+
+/// Well-formed, and never opened.
+const UNKNOWN_SESSION: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.1.0";
+
+/// A node on which one session holds the scope `held`.
+struct HeldScope {
+    shell: Shell,
+    client: JsonClient,
+    session: String,
+    epoch: u64,
+}
+
+impl HeldScope {
+    async fn start() -> Result<Self> {
+        let shell = Shell::with_nodes(1).await?;
+        let client = shell.http()?;
+        let session = client.open("tester", "1h").await?;
+        let epoch = number(&client.acquire("held", &session, 1).await?.ok()?, "epoch")?;
+        Ok(Self {
+            shell,
+            client,
+            session,
+            epoch,
+        })
+    }
+
+    /// Checks that the grant is unchanged, and that the node still grants.
+    async fn finish(mut self) -> Result<()> {
+        assert_eq!(self.client.scope("held").await?["epoch"], self.epoch);
+        self.client
+            .acquire("after", &self.session, 99)
+            .await?
+            .ok()?;
+        self.shell.cluster.unharmed()
+    }
+}

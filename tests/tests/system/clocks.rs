@@ -29,7 +29,7 @@ fn restart(cluster: &mut Cluster, id: u64, skew_ms: i64) -> Result<()> {
 /// Waits until a node reports this about its clock. Returns the whole report.
 async fn clock_is(cluster: &Cluster, id: u64, standing: &str, knows_time: bool) -> Result<Value> {
     wait::until(&format!("node {id}'s clock is {standing}"), async || {
-        let clock = cluster.client(id)?.impatient().cluster().await?["clock"].take();
+        let clock = cluster.client(id)?.without_retries().cluster().await?["clock"].take();
         let matches = clock["standing"] == standing && clock["knows_time"] == knows_time;
         ensure!(matches, "{clock}");
         Ok(clock)
@@ -50,7 +50,7 @@ async fn refuses(client: &JsonClient, grant: &JsonGrant, reason: &str) -> Result
         request_id += 1;
         let scope = uuid::Uuid::new_v4().to_string();
         let acquire = client.acquire(&scope, &grant.session, request_id).await?;
-        let ready = client.impatient().get("/readyz", &[]).await?;
+        let ready = client.without_retries().get("/readyz", &[]).await?;
         [acquire, ready]
             .iter()
             .all(|it| it.status == 503 && it.reason() == Some(reason))

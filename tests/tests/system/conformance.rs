@@ -1,5 +1,6 @@
 //! The conformance suite on every guard, and the PostgreSQL guard's Rust interface.
 
+mod bypass;
 mod dropped;
 #[path = "../../../crates/epochd/docs/examples/guarded_write.rs"]
 mod example;
@@ -9,7 +10,6 @@ mod planted;
 mod postgres;
 mod server;
 mod sqlite;
-mod ways;
 
 use anyhow::{Result, anyhow, ensure};
 use epoch_guard::conformance::{Failure, INTERLEAVINGS_DEFAULT, Report, Suite};
@@ -18,8 +18,8 @@ use epoch_tests::setting::setting;
 use sqlx::PgConnection;
 use tokio_postgres::Client;
 
-use self::postgres::{Driver, Notes};
-use self::server::{Route, Server};
+use self::postgres::{Driver, PostgresNotes};
+use self::server::{DatabaseRoute, NotesDatabase};
 
 /// Each interleaving makes PostgreSQL verify two new certificates.
 const INTERLEAVINGS_SHORT: u64 = 25;
@@ -47,18 +47,15 @@ fn passed(what: &str, report: &Report) -> Result<()> {
     Ok(())
 }
 
-fn conforms<D: Driver>(suite: Suite, route: Route, isolation: Isolation) -> Result<()> {
-    let server = Server::start(&suite.pin(), suite.bundle(), route)?;
-    let report = suite.run(&Notes::<D>::new(&server, isolation));
+fn conforms<D: Driver>(suite: Suite, route: DatabaseRoute, isolation: Isolation) -> Result<()> {
+    let server = NotesDatabase::start(&suite.pin(), suite.bundle(), route)?;
+    let report = suite.run(&PostgresNotes::<D>::new(&server, isolation));
     passed(&format!("{}, {route:?}, {isolation:?}", D::NAME), &report)
 }
 
-/// A short run tests one driver and route at each level. A long run tests all of them.
-fn conforms_everywhere(isolation: Isolation, short: fn(Isolation) -> Result<()>) -> Result<()> {
-    if !is_long()? {
-        return short(isolation);
-    }
-    for route in [Route::Direct, Route::PgBouncer] {
+/// The long run: every driver and route.
+fn conforms_everywhere(isolation: Isolation) -> Result<()> {
+    for route in [DatabaseRoute::Direct, DatabaseRoute::PgBouncer] {
         conforms::<Client>(suite()?, route, isolation)?;
         conforms::<PgConnection>(suite()?, route, isolation)?;
     }
@@ -67,22 +64,28 @@ fn conforms_everywhere(isolation: Isolation, short: fn(Isolation) -> Result<()>)
 
 #[test]
 fn postgresql_conforms_at_read_committed() -> Result<()> {
-    conforms_everywhere(Isolation::ReadCommitted, |isolation| {
-        conforms::<PgConnection>(suite()?, Route::PgBouncer, isolation)
-    })
+    if is_long()? {
+        return conforms_everywhere(Isolation::ReadCommitted);
+    }
+    conforms::<PgConnection>(suite()?, DatabaseRoute::PgBouncer, Isolation::ReadCommitted)
 }
 
 #[test]
 fn postgresql_conforms_at_repeatable_read() -> Result<()> {
-    conforms_everywhere(Isolation::RepeatableRead, |isolation| {
-        let races = suite()?.only(&["takeover at every step", "race on the first write"]);
-        conforms::<Client>(races, Route::PgBouncer, isolation)
-    })
+    if is_long()? {
+        return conforms_everywhere(Isolation::RepeatableRead);
+    }
+    let races = suite()?.only(&["takeover at every step", "race on the first write"]);
+    conforms::<Client>(races, DatabaseRoute::PgBouncer, Isolation::RepeatableRead)
 }
 
 #[test]
 fn postgresql_conforms_at_serializable() -> Result<()> {
-    conforms_everywhere(Isolation::Serializable, |isolation| {
-        conforms::<Client>(suite()?, Route::Direct, isolation)
-    })
+    if is_long()? {
+        return conforms_everywhere(Isolation::Serializable);
+    }
+    // The vectors send one request at a time, so the isolation level makes no difference to them.
+    let names = Suite::names().filter(|name| *name != "decision vectors");
+    let suite = suite()?.only(&names.collect::<Vec<_>>());
+    conforms::<Client>(suite, DatabaseRoute::Direct, Isolation::Serializable)
 }

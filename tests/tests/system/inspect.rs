@@ -25,7 +25,7 @@ async fn inspect_reports_a_folder_through_its_life_and_names_what_is_missing() -
     for line in ["inspect", &format!("serve {}", listeners.join(" "))] {
         on_folder(line)
             .await?
-            .says(1, &["in use by another process"])?;
+            .exits(1, &["in use by another process"])?;
     }
 
     cluster.terminate(1).await?;
@@ -40,7 +40,7 @@ async fn inspect_reports_a_folder_through_its_life_and_names_what_is_missing() -
     assert_eq!(cluster.inspect(1, &["--index", "1"])?["state"]["index"], 1);
     let beyond = number(&report["state"], "index")? + 1;
     let beyond = on_folder(&format!("inspect --index {beyond}")).await?;
-    beyond.says(1, &["is not on this disk yet"])?;
+    beyond.exits(1, &["is not on this disk yet"])?;
     ensure!(!beyond.stdout.contains("damage"), "{beyond:?}");
 
     let aside = cluster.path().join("aside");
@@ -54,8 +54,8 @@ async fn inspect_reports_a_folder_through_its_life_and_names_what_is_missing() -
     // `init` does not seed a folder that another cluster has used.
     fs::remove_file(folder.join("seed.json"))?;
     let init = run(epochd(["init", "--nodes", "1", "--out"])?.arg(cluster.path())).await?;
-    init.says(1, &["has been a node's folder"])?;
+    init.exits(1, &["has been a node's folder"])?;
     fs::remove_dir_all(&folder)?;
-    on_folder("inspect").await?.says(1, &["is no folder"])?;
+    on_folder("inspect").await?.exits(1, &["is no folder"])?;
     cluster.unharmed()
 }

@@ -1,427 +1,208 @@
-//! Certificates verify with stock libraries of other languages, straight from the cluster's keys,
-//! and nothing that an outsider can make of them does.
+//! Stock libraries of other languages, and `epochctl verify`, accept the cluster's certificates and
+//! refuse forgeries. `epoch-core`'s tests have every way in which a certificate can be malformed.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_core::HolderKey;
+use aws_lc_rs::hmac;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use epoch_core::{HolderKey, SigningKey};
 use epoch_tests::binaries::installed;
-use epoch_tests::certificates::{self, Hostile, Issuer};
-use epoch_tests::cluster::{Cluster, number, text};
-use epoch_tests::command_line::{Ran, run, run_epochctl};
+use epoch_tests::cluster::{Cluster, text};
+use epoch_tests::command_line::run;
+use epoch_tests::shell::Shell;
+use epoch_tests::{clock, load};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
+use crate::manual::EXAMPLES;
+
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop");
 
-/// A cluster, and a certificate of it.
-struct Setting {
-    cluster: Cluster,
-    session: String,
-    certificate: String,
-    /// The parts of a certificate of the same holder that two nodes have signed.
-    quorum: Vec<String>,
-    epoch: u64,
-    issuer: String,
-    jwks_url: String,
-    jwks: Value,
+fn python(script: &str) -> Result<Command> {
+    let mut python = Command::new(installed("venv/bin/python")?);
+    python.args(["-B", script]).env("no_proxy", "127.0.0.1");
+    Ok(python)
 }
 
-impl Setting {
-    async fn new() -> Result<Self> {
-        let mut cluster = Cluster::init()?;
-        cluster.make_bendable()?;
-        for id in cluster.ids() {
-            // So every verifier's clock is behind the certificate's `iat`.
-            cluster.bend(id, 15_000)?;
-            cluster.start_node(id)?;
-        }
-        cluster.all_ready().await?;
-        let client = cluster.client(cluster.leader().await?)?;
-        let session = client.open("writer", "60s").await?;
-        let grant = client.acquire("reports/interop", &session, 1).await?.ok()?;
-        let status = client.cluster().await?;
-        let quorum = json!({
-            "scope": "reports/quorum", "session_id": session, "request_id": 2, "signatures": 2,
-        });
-        let quorum = client.post("/v1/acquire", &quorum).await?.ok()?;
-        let parts = text(&quorum, "certificate")?.split(',');
-        Ok(Self {
-            quorum: parts.map(str::to_owned).collect(),
-            certificate: text(&grant, "certificate")?.to_owned(),
-            epoch: number(&grant, "epoch")?,
-            issuer: format!("epochd:{}", text(&status, "cluster_id")?),
-            jwks_url: client.jwks_url(),
-            jwks: client.get("/.well-known/jwks.json", &[]).await?.ok()?,
-            session,
-            cluster,
-        })
-    }
+/// Acquires a scope with these flags, and returns the certificate.
+async fn certificate(shell: &Shell, session: &str, flags: &str) -> Result<String> {
+    let grant = shell.json(format!("acquire {flags} --session {session}"));
+    Ok(text(&grant.await?, "certificate")?.to_owned())
 }
 
-/// A verifier of another language: a program and what comes before its arguments.
-struct Foreign {
-    program: PathBuf,
-    script: PathBuf,
-}
-
-impl Foreign {
-    fn python(script: &str) -> Result<Self> {
-        Ok(Self {
-            program: installed("venv/bin/python")?,
-            script: Path::new(SCRIPTS).join(script),
-        })
-    }
-
-    fn jose() -> Result<Self> {
-        // Node.js looks for packages next to the script, so that it has to run from there.
-        let packages = installed(Path::new("node/node_modules/jose"))?;
-        let folder = packages.ancestors().nth(2).context("no folder")?;
-        let script = folder.join("verify_jose.mjs");
-        fs::copy(Path::new(SCRIPTS).join("verify_jose.mjs"), &script)?;
-        Ok(Self {
-            program: "node".into(),
-            script,
-        })
-    }
-
-    async fn verify(&self, setting: &Setting, token: &str) -> Result<Ran> {
-        let mut command = Command::new(&self.program);
-        command
-            .arg(&self.script)
-            .args([&setting.jwks_url, &setting.issuer])
-            .arg(token);
-        run(command
-            .env("NO_PROXY", "127.0.0.1")
-            .env("no_proxy", "127.0.0.1"))
-        .await
-    }
-
-    async fn checks(&self, setting: &Setting) -> Result<()> {
-        let ran = self.verify(setting, &setting.certificate).await?;
-        ensure!(
-            ran.code == Some(0),
-            "a genuine certificate was refused: {}",
-            ran.stderr
-        );
-        let claims = ran.json()?;
-        assert_eq!(claims["sub"], "writer");
-        assert_eq!(claims["iss"], setting.issuer.as_str());
-        assert_eq!(claims["fence"]["scope"], "reports/interop");
-        assert_eq!(claims["fence"]["epoch"], setting.epoch);
-        ensure!(
-            setting.quorum.len() == 2,
-            "not two parts: {:?}",
-            setting.quorum
-        );
-        for part in &setting.quorum {
-            let ran = self.verify(setting, part).await?;
-            ensure!(ran.code == Some(0), "a part was refused: {}", ran.stderr);
-            assert_eq!(ran.json()?["fence"]["scope"], "reports/quorum");
-        }
-        // The signature of one payload under another.
-        let part = &setting.quorum[0];
-        let (signed, _) = setting
-            .certificate
-            .rsplit_once('.')
-            .context("no signature")?;
-        let (_, signature) = part.rsplit_once('.').context("no signature")?;
-        let ran = self
-            .verify(setting, &format!("{signed}.{signature}"))
-            .await?;
-        ensure!(ran.code == Some(1), "another's signature: {ran:?}");
-        // A foreign library is started for each token: a few of each kind are enough here.
-        for Hostile { name, token } in forged(setting)? {
-            let kinds = [
-                "changed byte",
-                "another key",
-                "alg none",
-                "HS256",
-                "no signature",
-            ];
-            if kinds.iter().any(|kind| name.contains(kind)) {
-                let ran = self.verify(setting, &token).await?;
-                ensure!(ran.code == Some(1), "{name}: {ran:?}");
-            }
-        }
-        Ok(())
-    }
-}
-
-fn forged(setting: &Setting) -> Result<Vec<Hostile>> {
-    certificates::forged(&setting.certificate, &setting.jwks)
+/// What an outsider can make of a genuine certificate and the cluster's public keys.
+async fn forgeries(shell: &Shell, genuine: &str) -> Result<Vec<String>> {
+    let (signed, signature) = genuine.rsplit_once('.').context("no signature")?;
+    let (header, payload) = signed.split_once('.').context("no payload")?;
+    let decode = |part| anyhow::Ok(serde_json::from_slice::<Value>(&BASE64.decode(part)?)?);
+    let changed = |part, name: &str, value: &str| {
+        let mut object = decode(part)?;
+        object[name] = json!(value);
+        anyhow::Ok(BASE64.encode(object.to_string()))
+    };
+    let jwks = shell
+        .http()?
+        .get("/.well-known/jwks.json", &[])
+        .await?
+        .ok()?;
+    let (kid, mut keys) = (
+        &decode(header)?["kid"],
+        jwks["keys"].as_array().into_iter().flatten(),
+    );
+    let public_key = keys.find(|key| key["kid"] == *kid).context("no such key")?;
+    let secret = hmac::Key::new(hmac::HMAC_SHA256, &BASE64.decode(text(public_key, "x")?)?);
+    let hs256 = format!("{}.{payload}", changed(header, "alg", "HS256")?);
+    let by_outsider = SigningKey::from_seed(&[1; 32])?.sign_bytes(signed.as_bytes());
+    Ok(vec![
+        format!("{header}.{}.{signature}", changed(payload, "sub", "thief")?),
+        format!("{signed}."),
+        format!("{signed}.{}", BASE64.encode(by_outsider)),
+        format!("{}.{payload}.", changed(header, "alg", "none")?),
+        format!(
+            "{hs256}.{}",
+            BASE64.encode(hmac::sign(&secret, hs256.as_bytes()))
+        ),
+    ])
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pyjwt_verifies_a_certificate_from_the_jwks_url() -> Result<()> {
-    let mut setting = Setting::new().await?;
-    Foreign::python("verify_pyjwt.py")?.checks(&setting).await?;
-    setting.cluster.unharmed()
-}
+async fn stock_libraries_verify_certificates_on_a_clock_that_is_behind() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    cluster.make_bendable()?;
+    for id in cluster.ids() {
+        cluster.bend(id, 15_000)?;
+    }
+    let mut shell = Shell::start(cluster).await?;
+    let issuer = format!("epochd:{}", load::verifier(&shell.cluster).await?.cluster());
+    let session = shell.session("writer").await?;
+    let single = certificate(&shell, &session, "single").await?;
+    // Each part of a quorum certificate is a token of its own.
+    let quorum = certificate(&shell, &session, "quorum --signatures 2").await?;
+    let forged = forgeries(&shell, &single).await?;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn jwcrypto_verifies_a_certificate_from_the_jwks_url() -> Result<()> {
-    let mut setting = Setting::new().await?;
-    Foreign::python("verify_jwcrypto.py")?
-        .checks(&setting)
+    // Node.js looks for packages next to the script.
+    let folder = shell.cluster.path();
+    std::os::unix::fs::symlink(installed("node/node_modules")?, folder.join("node_modules"))?;
+    fs::copy(
+        format!("{SCRIPTS}/verify_jose.mjs"),
+        folder.join("jose.mjs"),
+    )?;
+    for library in ["pyjwt", "jwcrypto", "joserfc", "jose.mjs"] {
+        let mut command = match library {
+            "jose.mjs" => Command::new("node"),
+            _ => python(&format!("{SCRIPTS}/verify_python.py"))?,
+        };
+        command.args([library, &shell.http()?.jwks_url(), &issuer, &single]);
+        let output = run(command
+            .args(quorum.split(','))
+            .args(&forged)
+            .current_dir(folder))
         .await?;
-    setting.cluster.unharmed()
+        let results = output.stdout.lines().map(serde_json::from_str);
+        let results: Vec<Value> = results.collect::<Result<_, _>>()?;
+        ensure!(results.len() == 3 + forged.len(), "{library}: {output:?}");
+        for (claims, scope) in results.iter().zip(["single", "quorum", "quorum"]) {
+            let epoch = &shell.http()?.scope(scope).await?["epoch"];
+            let is_right = claims["sub"] == "writer" && claims["fence"]["epoch"] == *epoch;
+            ensure!(
+                is_right && claims["fence"]["scope"] == scope,
+                "{library}: {claims}"
+            );
+        }
+        ensure!(
+            results[3..].iter().all(Value::is_string),
+            "{library}: {output:?}"
+        );
+    }
+
+    let mut example = python(&format!("{EXAMPLES}/late_write.py"))?;
+    let output = run(example
+        .env("EPOCHD_URL", shell.http()?.url())
+        .current_dir(folder))
+    .await?;
+    ensure!(
+        output.stdout.contains("refused: EPOCH_SUPERSEDED"),
+        "{output:?}"
+    );
+    shell.cluster.unharmed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joserfc_verifies_a_certificate_from_the_jwks_url() -> Result<()> {
-    let mut setting = Setting::new().await?;
-    Foreign::python("verify_joserfc.py")?
-        .checks(&setting)
+async fn epochctl_verify_checks_signature_scope_audience_and_cluster() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
+    let session = shell.session("writer").await?;
+    let genuine = certificate(&shell, &session, "r/a --audience other --audience files").await?;
+    let for_anyone = certificate(&shell, &session, "r/b").await?;
+    let jwks = shell.http()?.get("/.well-known/jwks.json", &[]).await?;
+    fs::write(shell.cluster.path().join("keys.json"), jwks.ok_text()?)?;
+    let (url, cluster) = (shell.http()?.jwks_url(), shell.cluster.pin()?.cluster);
+    let demands = format!("--cluster {cluster} --audience files --scope r/a");
+    shell
+        .json(format!("verify {genuine} --jwks {url} {demands}"))
         .await?;
-    setting.cluster.unharmed()
-}
+    shell
+        .json(format!("verify {for_anyone} --jwks keys.json"))
+        .await?;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_manuals_python_worker_runs_on_a_clock_that_is_behind() -> Result<()> {
-    let mut setting = Setting::new().await?;
-    let mut worker = Command::new(installed("venv/bin/python")?);
-    worker
-        .args(["-B", &format!("{}/late_write.py", crate::manual::EXAMPLES)])
-        .env("EPOCHD_URL", setting.cluster.client(1)?.url())
-        .env("no_proxy", "127.0.0.1")
-        .current_dir(setting.cluster.path());
-    let ran = run(&mut worker).await?;
-    ensure!(ran.stdout.contains("refused: EPOCH_SUPERSEDED"), "{ran:?}");
-    setting.cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn jose_verifies_a_certificate_from_the_jwks_url() -> Result<()> {
-    let mut setting = Setting::new().await?;
-    Foreign::jose()?.checks(&setting).await?;
-    setting.cluster.unharmed()
+    let refuses = async |token: &str, flags: &str| {
+        let line = format!("verify {token} --jwks keys.json {flags}");
+        shell.fails(line, 1, "CERTIFICATE_INVALID").await
+    };
+    for scope in ["R/a", "r/a/", "r/", "r/a\u{301}"] {
+        refuses(&genuine, &format!("--scope {scope}")).await?;
+    }
+    refuses(&genuine, "--cluster 00000000-0000-4000-8000-000000000000").await?;
+    refuses(&genuine, "--audience Files").await?;
+    refuses(&for_anyone, "--audience files").await?;
+    fs::write(shell.cluster.path().join("large"), "a".repeat(1 << 20))?;
+    refuses("@large", "").await?;
+    for forged in forgeries(&shell, &genuine).await? {
+        refuses(&forged, &demands).await?;
+    }
+    shell.cluster.unharmed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pyjwt_checks_the_proof_of_a_holders_key() -> Result<()> {
+    // Only signed, never contacted.
     const URL: &str = "https://files.example.org/reports/7";
-    let mut setting = Setting::new().await?;
-    let cluster = &setting.cluster;
-    let folder = tempfile::tempdir()?;
-    let [mine, other] = ["mine.pem", "other.pem"].map(|name| folder.path().join(name));
-    let endpoints = cluster.endpoints();
-    let mut thumbprints = Vec::new();
-    for key in [&mine, &other] {
-        let out = key.to_str().context("a path")?;
-        let make = ["holder-key", "make", "--out", out, "-o", "json"];
-        let made = run_epochctl(&endpoints, &make).await?;
-        ensure!(made.code == Some(0), "{made:?}");
-        thumbprints.push(text(&made.json()?, "thumbprint")?.to_owned());
-    }
-    let client = cluster.client(cluster.leader().await?)?;
-    let open = json!({"holder": "writer", "ttl": "60s", "holder_key": thumbprints[0]});
-    let session = client.post("/v1/sessions", &open).await?.ok()?;
-    let session = text(&session, "session_id")?;
-    let grant = client.acquire("reports/bound", session, 1).await?.ok()?;
-    let certificate = text(&grant, "certificate")?;
-
-    let prove = async |key: &Path, certificate: &str| {
-        let key = key.to_str().context("a path")?;
-        let request = [
-            "--method",
-            "PUT",
-            "--url",
-            URL,
-            "--certificate",
-            certificate,
-        ];
-        let prove = [&["proof", "-o", "json", "--holder-key", key], &request[..]].concat();
-        run_epochctl(&endpoints, &prove).await
-    };
-    let proof = async || {
-        let made = prove(&mine, certificate).await?;
-        ensure!(made.code == Some(0), "{made:?}");
-        anyhow::Ok(text(&made.json()?, "proof")?.to_owned())
-    };
-    // None is made that nobody would take.
-    for (key, certificate) in [(&other, certificate), (&mine, &setting.certificate)] {
-        let refused = prove(key, certificate).await?;
-        ensure!(refused.code == Some(2), "{refused:?}");
-    }
-    let check = async |method, certificate: &str, proof: &str| {
-        let mut command = Command::new(installed(Path::new("venv/bin/python"))?);
-        command.arg(Path::new(SCRIPTS).join("verify_dpop.py"));
-        run(command.args([method, URL, certificate, proof])).await
-    };
-    let good = proof().await?;
-    let checked = check("PUT", certificate, &good).await?;
-    ensure!(
-        checked.code == Some(0),
-        "a good proof was refused: {checked:?}"
+    let mut shell = Shell::with_nodes(1).await?;
+    shell.json("holder-key make --out other.pem").await?;
+    let key = shell.json("holder-key make --out mine.pem").await?;
+    let open = format!(
+        "session open --holder h --ttl 10m --holder-key {}",
+        text(&key, "thumbprint")?
     );
+    let session = shell.json(open).await?;
+    let bound = &certificate(&shell, text(&session, "session_id")?, "bound").await?;
+    let unbound = &certificate(&shell, &shell.session("h").await?, "unbound").await?;
+
+    let prove = |key, certificate| {
+        format!("proof --holder-key {key} --method PUT --url {URL} --certificate {certificate}")
+    };
+    // `epochctl` makes no proof that a resource would refuse.
+    for useless in [prove("other.pem", bound), prove("mine.pem", unbound)] {
+        shell.run(useless).await?.exits(2, &[])?;
+    }
+    let good = shell.json(prove("mine.pem", bound)).await?;
+    let good = text(&good, "proof")?;
+    let now_s = clock::unix_ms() / 1_000;
+    let outsiders = HolderKey::from_seed(&[1; 32])?.proof("PUT", URL, bound, now_s, "1");
     let (signed, _) = good.rsplit_once('.').context("no signature")?;
-    let second = proof().await?;
-    let (_, signature) = second.rsplit_once('.').context("no signature")?;
-    let now_s = epoch_tests::clock::unix_ms() / 1_000;
-    let anothers = HolderKey::from_seed(&[1; 32])?.proof("PUT", URL, certificate, now_s, "1");
-    for (method, certificate, proof) in [
-        ("GET", certificate, good.clone()),
-        ("PUT", &setting.certificate, good.clone()),
-        ("PUT", certificate, anothers),
-        ("PUT", certificate, format!("{signed}.{signature}")),
+    let (_, signature) = outsiders.rsplit_once('.').context("no signature")?;
+    for (method, certificate, proof, code) in [
+        ("PUT", bound, good, 0),
+        ("GET", bound, good, 1),
+        ("PUT", unbound, good, 1),
+        ("PUT", bound, &outsiders, 1),
+        ("PUT", bound, &format!("{signed}.{signature}"), 1),
     ] {
-        let checked = check(method, certificate, &proof).await?;
-        ensure!(checked.code == Some(1), "{method} {proof}: {checked:?}");
+        let mut check = python(&format!("{SCRIPTS}/verify_dpop.py"))?;
+        run(check.args([method, URL, certificate, proof]))
+            .await?
+            .exits(code, &[])?;
     }
-    setting.cluster.unharmed()
-}
-
-/// What `epochctl verify` says of a token, with every demand it can be given.
-struct Ours {
-    jwks: String,
-    cluster: String,
-    folder: PathBuf,
-}
-
-impl Ours {
-    async fn verify(&self, token: &str) -> Result<Ran> {
-        // The longest do not fit on a command line.
-        let given = if token.len() > 100_000 {
-            let path = self.folder.join("token");
-            fs::write(&path, token)?;
-            format!("@{}", path.display())
-        } else {
-            token.to_owned()
-        };
-        let args = [
-            "verify",
-            "--jwks",
-            &self.jwks,
-            "--cluster",
-            &self.cluster,
-            "--audience",
-            "files",
-            "--scope",
-            "reports/interop",
-            "-o",
-            "json",
-            "--",
-            &given,
-        ];
-        run_epochctl("127.0.0.1:1", &args).await
-    }
-
-    /// A genuine certificate has to be refused for any other scope, audience or cluster.
-    async fn refuses_elsewhere(&self, genuine: &str) -> Result<()> {
-        let wrong = [
-            ("--scope", "Reports/interop"),
-            ("--scope", "reports/interop/"),
-            ("--scope", "reports/inter"),
-            ("--scope", "reports/interop\u{301}"),
-            ("--audience", "file"),
-            ("--audience", "Files"),
-            ("--cluster", "00000000-0000-4000-8000-000000000000"),
-        ];
-        for (flag, value) in wrong {
-            let args = [
-                "verify", "--jwks", &self.jwks, flag, value, "-o", "json", "--", genuine,
-            ];
-            let ran = run_epochctl("127.0.0.1:1", &args).await?;
-            let refused = ran.code == Some(1) && ran.stderr.contains("CERTIFICATE_INVALID");
-            ensure!(refused && ran.stdout.is_empty(), "{flag} {value}: {ran:?}");
-        }
-        Ok(())
-    }
-
-    /// Every token has to be refused, for what it is.
-    async fn refuses(&self, hostile: &[Hostile]) -> Result<()> {
-        let mut wrong = Vec::new();
-        for Hostile { name, token } in hostile {
-            let ran = self.verify(token).await?;
-            let problem: Value = serde_json::from_str(&ran.stderr).unwrap_or_default();
-            let refused = ran.code == Some(1) && problem["reason"] == "CERTIFICATE_INVALID";
-            if !refused || !ran.stdout.is_empty() || ran.stderr.contains("panicked") {
-                wrong.push(format!("{name}: {ran:?}"));
-            }
-        }
-        ensure!(
-            wrong.is_empty(),
-            "{} wrong:\n{}",
-            wrong.len(),
-            wrong.join("\n")
-        );
-        Ok(())
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn epochctl_verifies_what_is_genuine_and_refuses_what_is_not() -> Result<()> {
-    let mut setting = Setting::new().await?;
-    let client = setting
-        .cluster
-        .client(setting.cluster.leader().await?)?
-        .clone();
-    let cluster = setting
-        .issuer
-        .strip_prefix("epochd:")
-        .context("issuer")?
-        .to_owned();
-    let folder = setting.cluster.path().to_path_buf();
-    let ours = Ours {
-        jwks: setting.jwks_url.clone(),
-        cluster,
-        folder,
-    };
-
-    // Not for the audience that is demanded, though genuine.
-    let refused = ours.verify(&setting.certificate).await?;
-    ensure!(
-        refused.code == Some(1),
-        "a certificate without an audience: {refused:?}"
-    );
-    let plain = [
-        "verify",
-        "--jwks",
-        &setting.jwks_url,
-        "-o",
-        "json",
-        "--",
-        &setting.certificate,
-    ];
-    let ran = run_epochctl("127.0.0.1:1", &plain).await?;
-    ensure!(ran.code == Some(0), "{ran:?}");
-
-    let session = client.open("auditor", "60s").await?;
-    client
-        .release("reports/interop", &setting.session, setting.epoch)
-        .await?
-        .ok()?;
-    let body = json!({
-        "scope": "reports/interop", "session_id": session, "request_id": 1,
-        "audience": ["other", "files"],
-    });
-    let grant = client.post("/v1/acquire", &body).await?.ok()?;
-    let genuine = text(&grant, "certificate")?;
-    let ran = ours.verify(genuine).await?;
-    ensure!(
-        ran.code == Some(0),
-        "a genuine certificate was refused: {ran:?}"
-    );
-    ours.refuses_elsewhere(genuine).await?;
-    ours.refuses(&certificates::forged(genuine, &setting.jwks)?)
-        .await?;
-
-    // The same checks where the signature is good: a key that the verifier trusts, misused.
-    let issuer = Issuer::new(7)?;
-    let jwks = ours.folder.join("jwks.json");
-    fs::write(&jwks, issuer.jwks().to_string())?;
-    let ours = Ours {
-        jwks: jwks.display().to_string(),
-        ..ours
-    };
-    let payload = certificates::parts(genuine)?.payload;
-    let ran = ours.verify(&issuer.token(&payload)).await?;
-    ensure!(
-        ran.code == Some(0),
-        "the issuer's well-formed certificate was refused: {ran:?}"
-    );
-    ours.refuses(&issuer.malformed(&payload)).await?;
-    setting.cluster.unharmed()
+    shell.cluster.unharmed()
 }

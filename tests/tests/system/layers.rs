@@ -1,4 +1,4 @@
-//! The layout is the architecture: which crate may know which.
+//! Which crate may depend on which.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +62,7 @@ const IMPURE_DIRECTLY: &[&str] = &["fastrand", "getrandom", "libc", "rand", "tim
 
 /// The dependencies between packages by name; those of the workspace, and all others.
 #[derive(Debug, Clone, Default)]
-struct Graph {
+struct DependencyGraph {
     members: BTreeSet<String>,
     /// With tests and build scripts.
     all: BTreeMap<String, BTreeSet<String>>,
@@ -70,7 +70,7 @@ struct Graph {
     linked: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Graph {
+impl DependencyGraph {
     fn of_workspace() -> Result<Self> {
         // For this platform only: the others' packages need not have been downloaded.
         let options = ["--locked", "--offline", "--filter-platform", "host-tuple"];
@@ -82,30 +82,29 @@ impl Graph {
         for package in metadata.workspace_packages() {
             graph.members.insert(package.name.to_string());
         }
-        for node in &metadata
-            .resolve
-            .as_ref()
-            .context("no resolved graph")?
-            .nodes
-        {
-            let from = metadata[&node.id].name.to_string();
+        let resolved = metadata.resolve.as_ref().context("no resolved graph")?;
+        for node in &resolved.nodes {
             for dependency in &node.deps {
-                let to = metadata[&dependency.pkg].name.to_string();
-                graph
-                    .all
-                    .entry(from.clone())
-                    .or_default()
-                    .insert(to.clone());
-                if dependency
-                    .dep_kinds
-                    .iter()
-                    .any(|kind| kind.kind == DependencyKind::Normal)
-                {
-                    graph.linked.entry(from.clone()).or_default().insert(to);
-                }
+                let mut kinds = dependency.dep_kinds.iter();
+                let is_linked = kinds.any(|kind| kind.kind == DependencyKind::Normal);
+                graph.add(
+                    &metadata[&node.id].name,
+                    &metadata[&dependency.pkg].name,
+                    is_linked,
+                );
             }
         }
         Ok(graph)
+    }
+
+    fn add(&mut self, from: &str, to: &str, is_linked: bool) {
+        let linked = is_linked.then_some(&mut self.linked);
+        for edges in linked.into_iter().chain([&mut self.all]) {
+            edges
+                .entry(from.to_owned())
+                .or_default()
+                .insert(to.to_owned());
+        }
     }
 
     fn direct(&self, from: &str) -> impl Iterator<Item = &String> {
@@ -133,8 +132,8 @@ fn level(name: &str) -> Option<u32> {
         .map(|(_, level)| *level)
 }
 
-/// Every place where the graph is not as it should be.
-fn violations(graph: &Graph) -> Vec<String> {
+/// Every dependency that breaks a rule.
+fn violations(graph: &DependencyGraph) -> Vec<String> {
     let mut found = Vec::new();
     for member in &graph.members {
         let Some(own) = level(member) else {
@@ -178,40 +177,13 @@ fn violations(graph: &Graph) -> Vec<String> {
 }
 
 #[test]
-fn crates_depend_downward_only() -> Result<()> {
-    let graph = Graph::of_workspace()?;
-    assert!(graph.members.contains("epochd") && graph.members.contains("epoch-tests"));
-    assert_eq!(violations(&graph), Vec::<String>::new());
-    Ok(())
-}
-
-#[test]
-fn openraft_and_the_state_machine_are_where_they_belong() -> Result<()> {
-    // Were a name above misspelt, its wall would hold nothing back.
-    let graph = Graph::of_workspace()?;
-    assert!(graph.direct("epochd").any(|name| name == "openraft"));
-    assert!(graph.direct("epochd").any(|name| name == "epoch-store"));
-    assert!(graph.direct("epochd").any(|name| name == "epoch-machine"));
-    Ok(())
-}
-
-#[test]
-fn each_kind_of_violation_is_found() -> Result<()> {
-    let sound = Graph::of_workspace()?;
-    let found_with = |from: &str, to: &str| {
-        let mut graph = sound.clone();
-        graph
-            .all
-            .entry(from.to_owned())
-            .or_default()
-            .insert(to.to_owned());
-        graph
-            .linked
-            .entry(from.to_owned())
-            .or_default()
-            .insert(to.to_owned());
-        violations(&graph)
-    };
+fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<()> {
+    let sound = DependencyGraph::of_workspace()?;
+    assert_eq!(violations(&sound), Vec::<String>::new());
+    // A wall around a misspelt name would hold nothing back.
+    for name in ["openraft", "epoch-store", "epoch-machine"] {
+        assert!(sound.direct("epochd").any(|found| found == name), "{name}");
+    }
     for (from, to, expected) in [
         ("epoch-core", "epoch-machine", "not below it"),
         ("epoch-machine", "epoch-proto", "not below it"),
@@ -224,7 +196,9 @@ fn each_kind_of_violation_is_found() -> Result<()> {
         ("imbl", "mio", "reaches mio"),
         ("epoch-core", "rand", "names rand"),
     ] {
-        let found = found_with(from, to);
+        let mut graph = sound.clone();
+        graph.add(from, to, true);
+        let found = violations(&graph);
         assert!(
             found.iter().any(|text| text.contains(expected)),
             "{from} -> {to}: {found:?}"

@@ -26,7 +26,6 @@ mod ordinary_input;
 mod postgres;
 mod python;
 mod queue;
-mod records;
 mod restore;
 mod retries;
 mod run;

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 
-use self::page::Page;
-use self::terminal::{Folder, follow};
+use self::page::ManualPage;
+use self::terminal::{PageFolder, run_page};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 pub(crate) const EXAMPLES: &str = concat!(
@@ -20,11 +20,11 @@ pub(crate) const EXAMPLES: &str = concat!(
 
 macro_rules! pages {
     ($($test:ident: $page:literal in $folder:ident;)*) => {
-        const FOLLOWED: &[&str] = &[$($page,)*];
+        const RUN_PAGES: &[&str] = &[$($page,)*];
 
         $(#[tokio::test]
         async fn $test() -> Result<()> {
-            follow(&Page::named($page)?, Folder::$folder).await
+            run_page(&ManualPage::named($page)?, PageFolder::$folder).await
         })*
     };
 }
@@ -47,7 +47,9 @@ pages! {
 
 #[tokio::test]
 async fn a_command_that_fails_and_an_output_that_differs_are_caught() -> Result<()> {
-    let check = async |text: &str| follow(&Page::parse("planted.md", text), Folder::Empty).await;
+    let check = async |text: &str| {
+        run_page(&ManualPage::parse("planted.md", text), PageFolder::Empty).await
+    };
     check("```sh\necho a 1 b\n```\n```text\na … b\n```").await?;
     for planted in [
         "```sh\ncat missing | cat\necho\n```",
@@ -59,7 +61,7 @@ async fn a_command_that_fails_and_an_output_that_differs_are_caught() -> Result<
 }
 
 #[tokio::test]
-async fn cron_once_keeps_its_scope_over_a_signal_and_refuses_what_is_no_time() -> Result<()> {
+async fn cron_once_keeps_its_scope_over_a_signal_and_refuses_a_bad_time() -> Result<()> {
     const PAGE: &str = r#"```sh
 once=crates/epochd/docs/examples/cron-once
 $once a 100 || echo "no command: $?"
@@ -79,16 +81,16 @@ holder …
 a has already run for 100
 other text: 2
 ```"#;
-    follow(&Page::parse("cron-once", PAGE), Folder::Checkout).await
+    run_page(&ManualPage::parse("cron-once", PAGE), PageFolder::Checkout).await
 }
 
 #[test]
 fn only_builds_and_measurements_are_left_out() -> Result<()> {
-    for page in Page::all()? {
+    for page in ManualPage::all()? {
         let has_commands = page.blocks("sh").next().is_some();
         assert_eq!(
             has_commands,
-            FOLLOWED.contains(&page.name.as_str()),
+            RUN_PAGES.contains(&page.name.as_str()),
             "{}",
             page.name
         );
@@ -124,7 +126,7 @@ fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
     let sources = squeezed(&sources);
     // The pages write `:scope` where psycopg wants `%(scope)s`, and the drivers begin and commit.
     let sql = sources.replace("%(", ":").replace(")s", "") + "BEGINCOMMIT";
-    for page in Page::all()? {
+    for page in ManualPage::all()? {
         for code in ["python", "js", "ts", "rust"]
             .iter()
             .flat_map(|kind| page.blocks(kind))
@@ -146,9 +148,12 @@ fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
 
 #[test]
 fn the_readme_is_short_and_lists_every_page() -> Result<()> {
-    let readme = Page::named("README.md")?;
+    let readme = ManualPage::named("README.md")?;
     ensure!(readme.text.len() <= 8_000, "{} bytes", readme.text.len());
-    for page in Page::all()?.iter().filter(|page| page.name != readme.name) {
+    for page in ManualPage::all()?
+        .iter()
+        .filter(|page| page.name != readme.name)
+    {
         ensure!(
             readme.text.contains(&format!("docs/{})", page.name)),
             "{}",
@@ -160,7 +165,7 @@ fn the_readme_is_short_and_lists_every_page() -> Result<()> {
 
 #[test]
 fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
-    for page in Page::all()? {
+    for page in ManualPage::all()? {
         for link in page
             .text
             .split("](")

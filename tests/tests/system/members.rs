@@ -117,7 +117,7 @@ async fn a_node_whose_disk_was_rolled_back_cannot_vote_and_is_replaced() -> Resu
     assert_eq!(
         cluster
             .client(third)?
-            .impatient()
+            .without_retries()
             .get("/readyz", &[])
             .await?
             .status,

@@ -9,7 +9,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{TrustFollower, TrustSettings};
@@ -57,7 +57,7 @@ impl Python {
         })
     }
 
-    /// Its output goes to this test's own.
+    /// Runs Python to its end. Its output goes to the test's stdout and stderr.
     async fn run(mut self, arguments: &[&str]) -> Result<()> {
         let status = self.command.current_dir(PACKAGE).args(arguments).status();
         let status = status.await.context("starting Python")?;
@@ -103,11 +103,7 @@ async fn the_package_passes_its_suite() -> Result<()> {
 
 #[tokio::test]
 async fn the_package_connects_with_tls_files_and_tokens() -> Result<()> {
-    let mut cluster = Cluster::init_with_certificates()?;
-    for id in cluster.ids() {
-        cluster.start_node(id)?;
-    }
-    cluster.all_ready().await?;
+    let mut cluster = Cluster::init_with_certificates()?.started().await?;
     let mut python = Python::of(&cluster)?;
     python.command.env("EPOCHD_TEST_CLUSTER", cluster.path());
     python
@@ -119,7 +115,7 @@ async fn the_package_connects_with_tls_files_and_tokens() -> Result<()> {
 /// Python installs the tables and writes; Rust replays that write; Python replays Rust's.
 #[tokio::test]
 async fn rust_and_python_share_one_sqlite_file() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
+    let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("shared.db").display().to_string();
     let client = cluster.library_client()?;
@@ -137,13 +133,12 @@ async fn rust_and_python_share_one_sqlite_file() -> Result<()> {
             id: intent.parse()?,
             payload: PayloadDigest::of(b"text"),
         };
-        let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let write = Write {
             scope: &scope,
             certificate: certificate.into(),
             intent: Some(&intent),
             expected_revision: None,
-            now_ms: now.as_millis().try_into()?,
+            now_ms: epoch_tests::clock::unix_ms(),
         };
         Ok(
             guard.write(&mut Connection::open(&file)?, &write, |transaction| {

@@ -74,7 +74,10 @@ async fn a_minority_serves_nothing_and_retries_to_it_spend_at_most_one_epoch() -
     let [leader, followers @ ..] = cluster.roles().await?;
     let watch = RawWatch::of(&cluster, SCOPE).await?;
     let patient = cluster.client(leader)?.clone();
-    let (client, session) = (patient.impatient(), patient.open("worker", "1h").await?);
+    let (client, session) = (
+        patient.without_retries(),
+        patient.open("worker", "1h").await?,
+    );
     let grants_before = cluster.metric(leader, "epochd_grants_total").await?;
     for id in followers {
         cluster.kill(id)?;

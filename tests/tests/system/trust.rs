@@ -144,7 +144,7 @@ async fn nodes_are_ready_only_once_one_of_them_can_sign() -> Result<()> {
     for client in cluster.clients() {
         let open = async || client.open("agent", "10m").await;
         let session = wait::until("a session is open", open).await?;
-        let client = client.impatient();
+        let client = client.without_retries();
         eventually!(client.acquire("scope", &session, 1).await?.reason() == Some("NO_QUORUM"));
         eventually!(not_ready(&client).await? == "NO_QUORUM");
     }

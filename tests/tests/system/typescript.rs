@@ -48,7 +48,7 @@ impl Recipe {
         // scripts/check-typescript checks the types.
         let mut tsc = Command::new(installed("node/node_modules/.bin/tsc")?);
         tsc.arg("--noCheck").current_dir(&folder);
-        run(&mut tsc).await?.says(0, &[])?;
+        run(&mut tsc).await?.exits(0, &[])?;
         Ok(Self {
             folder,
             endpoints,
@@ -64,18 +64,18 @@ impl Recipe {
         node
     }
 
-    fn worker(&self, holder: &str) -> Result<Worker> {
-        Agent::run(holder, self.node("typescript_worker.js")).map(Worker)
+    fn worker(&self, holder: &str) -> Result<TypeScriptWorker> {
+        Agent::run(holder, self.node("typescript_worker.js")).map(TypeScriptWorker)
     }
 }
 
-struct Worker(Agent);
+struct TypeScriptWorker(Agent);
 
-impl Worker {
+impl TypeScriptWorker {
     async fn start_acquiring(&mut self, ttl_ms: u64, wait_ms: u64) -> Result<()> {
         let holder = self.0.holder();
-        let terms = json!({"scope": SCOPE, "holder": holder, "ttlMs": ttl_ms, "waitMs": wait_ms});
-        self.0.tell(&line("acquire", &terms)).await
+        let fields = json!({"scope": SCOPE, "holder": holder, "ttlMs": ttl_ms, "waitMs": wait_ms});
+        self.0.tell(&line("acquire", &fields)).await
     }
 
     async fn acquire(&mut self, ttl_ms: u64, wait_ms: u64) -> Result<u64> {
@@ -109,23 +109,21 @@ fn write(intent: &str, body: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn postgresql_refuses_the_late_write_of_a_typescript_worker_and_keeps_the_refusal()
 -> Result<()> {
-    let (mut cluster, postgres) = tokio::try_join!(Cluster::start(), Postgres::start())?;
+    let (mut shell, postgres) = tokio::try_join!(Shell::with_nodes(1), Postgres::start())?;
+    let cluster = &mut shell.cluster;
     // The database has the pin and no bundle: the recipe has to import them.
     let (pin, chain) = (cluster.pin()?, r#"{"bundles": [], "statements": []}"#);
     postgres
         .guarded_database(DATABASE, &pin.to_string(), chain)
         .await?;
-    let sql = async |sql: &str| {
-        let ran = postgres.psql("test", DATABASE, sql).await?;
-        ran.says(0, &[]).map(|()| ran.stdout)
-    };
+    let sql = async |sql: &str| postgres.sql(DATABASE, sql).await;
     sql(TABLE).await?;
     let recipe = Recipe::compile(cluster.endpoints(), postgres.url("app", DATABASE)).await?;
     for printed in ["written at epoch", "already written"] {
-        let ran = run(&mut recipe.node("report.js")).await?;
+        let output = run(&mut recipe.node("report.js")).await?;
         ensure!(
-            ran.code == Some(0) && ran.stdout.starts_with(printed),
-            "{ran:?}"
+            output.code == Some(0) && output.stdout.starts_with(printed),
+            "{output:?}"
         );
     }
 
@@ -155,26 +153,16 @@ async fn postgresql_refuses_the_late_write_of_a_typescript_worker_and_keeps_the_
     let replay = b.does("write", &write("draft", "draft")).await?;
     assert_eq!(replay["replayed"], true);
     assert_eq!(replay["outcome"], "wrote “draft”");
-    for (order, reason) in [
-        (write("draft", "other"), json!("INTENT_REUSED")),
-        (
-            json!({"sql": "SELECT", "expectedRevision": 0}),
-            json!("REVISION_MISMATCH"),
-        ),
-        (
-            json!({"sql": "UPDATE report SET body = ''"}),
-            json!("PERMISSION_DENIED"),
-        ),
-        (
-            json!({"sql": "SELECT 1 / 0", "intent": "final"}),
-            Value::Null,
-        ),
-        (json!({"sql": "SELECT 1 / 0", "swallow": true}), Value::Null),
-        (
-            json!({"sql": "SELECT pg_terminate_backend(pg_backend_pid())"}),
-            Value::Null,
-        ),
-    ] {
+    // The errors without a reason are the application's own.
+    let refused = json!([
+        [write("draft", "other"), "INTENT_REUSED"],
+        [{"sql": "SELECT", "expectedRevision": 0}, "REVISION_MISMATCH"],
+        [{"sql": "UPDATE report SET body = ''"}, "PERMISSION_DENIED"],
+        [{"sql": "SELECT 1 / 0", "intent": "final"}, null],
+        [{"sql": "SELECT 1 / 0", "swallow": true}, null],
+        [{"sql": "SELECT pg_terminate_backend(pg_backend_pid())"}, null],
+    ]);
+    for (order, reason) in serde_json::from_value::<Vec<(Value, Value)>>(refused)? {
         assert_eq!(b.fails("write", &order).await?, reason, "{order}");
     }
     assert_eq!(
@@ -186,83 +174,78 @@ async fn postgresql_refuses_the_late_write_of_a_typescript_worker_and_keeps_the_
     cluster.unharmed()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn keepalives_hold_a_typescript_grant_beyond_its_ttl_until_it_is_revoked() -> Result<()> {
-    let mut shell = Shell::new().await?;
-    // As people type them: without a scheme, with spaces, with a line end.
-    let endpoints = shell.cluster.endpoints().replace("http://", " ") + "/\r\n";
-    let recipe = Recipe::compile(endpoints, String::new()).await?;
+async fn keepalives_hold_a_grant_until_it_is_revoked(shell: &Shell, recipe: &Recipe) -> Result<()> {
     let (mut a, mut b) = (recipe.worker("a")?, recipe.worker("b")?);
     let epoch = a.acquire(2_000, 0).await?;
     b.start_acquiring(2_000, 0).await?;
     assert_eq!(b.refusal().await?, "SCOPE_HELD");
-    // Longer than two TTLs, and than one try.
+    // Longer than two TTLs, and than one attempt of a call.
     b.start_acquiring(2_000, 5_000).await?;
     assert_eq!(b.refusal().await?, "WAIT_EXPIRED");
     a.does("check", &json!({})).await?;
-    assert_eq!(shell.json(&["get", SCOPE]).await?["epoch"], epoch);
+    assert_eq!(shell.json(["get", SCOPE]).await?["epoch"], epoch);
 
-    shell.json(&["revoke", SCOPE]).await?;
+    shell.json(["revoke", SCOPE]).await?;
     assert_eq!(a.fails("lose", &json!({})).await?, "EPOCH_SUPERSEDED");
     b.acquire(600_000, 0).await?;
     assert_eq!(b.does("release", &json!({})).await?["released"], true);
-    assert_eq!(shell.json(&["get", SCOPE]).await?["held"], false);
-    shell.cluster.unharmed()
+    assert_eq!(shell.json(["get", SCOPE]).await?["held"], false);
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_typescript_worker_retries_lost_answers_and_notices_a_silent_cluster() -> Result<()> {
+async fn a_typescript_worker_renews_retries_and_notices_every_kind_of_loss() -> Result<()> {
     let mut cluster = Cluster::init()?;
     let proxies = Proxies::install(&mut cluster).await?;
-    for id in cluster.ids() {
-        cluster.start_node(id)?;
-    }
-    cluster.all_ready().await?;
-    let recipe = Recipe::compile(proxies.endpoints(), String::new()).await?;
-    let direct = cluster.client(cluster.leader().await?)?.clone();
-    let one_session_of_a = async || {
-        let listed = direct.get("/v1/sessions", &[("holder", "a")]).await?.ok()?;
+    let mut shell = Shell::start(cluster).await?;
+    // As people type them: without a scheme, with spaces, with a line end.
+    let endpoints = proxies.endpoints().replace(',', ", ") + "/\r\n";
+    let recipe = Recipe::compile(endpoints, String::new()).await?;
+    keepalives_hold_a_grant_until_it_is_revoked(&shell, &recipe).await?;
+    lost_responses_are_retried(&shell, &recipe, &proxies).await?;
+
+    // A new worker starts at the first node.
+    shell.cluster.kill(1)?;
+    shell.cluster.leader().await?;
+    let mut worker = recipe.worker("d")?;
+    worker.acquire(2_000, 0).await?;
+    proxies.pass(Pass::Nothing);
+    assert_eq!(worker.fails("lose", &json!({})).await?, "LEASE_LOST");
+    shell.cluster.unharmed()
+}
+
+async fn lost_responses_are_retried(
+    shell: &Shell,
+    recipe: &Recipe,
+    proxies: &Proxies,
+) -> Result<()> {
+    let direct = shell.http()?;
+    let has_one_session = async || {
+        let list = direct.get("/v1/sessions", &[("holder", "c")]).await?.ok()?;
         ensure!(
-            listed["sessions"].as_array().map(Vec::len) == Some(1),
-            "{listed}"
+            list["sessions"].as_array().map(Vec::len) == Some(1),
+            "{list}"
         );
         Ok(())
     };
-    let scope_has = async |field: &str, value: Value| {
-        wait::until(field, async || {
-            let state = direct.scope(SCOPE).await?;
-            ensure!(state[field] == value, "{state}");
-            Ok(state)
-        })
-        .await
-    };
-    let lose_the_answers = || {
+    let lose_the_responses = || {
         proxies.cut();
         proxies.pass(Pass::All);
     };
     let session = direct.open("earlier", "10m").await?;
     let earlier = number(&direct.acquire(SCOPE, &session, 1).await?.ok()?, "epoch")?;
 
-    let mut a = recipe.worker("a")?;
+    let mut c = recipe.worker("c")?;
     proxies.pass(Pass::Requests);
-    a.start_acquiring(60_000, 30_000).await?;
-    wait::until("the session is open", &one_session_of_a).await?;
-    lose_the_answers();
-    scope_has("waiting", json!(1)).await?;
+    c.start_acquiring(60_000, 30_000).await?;
+    wait::until("the session is open", &has_one_session).await?;
+    lose_the_responses();
+    shell.until(SCOPE, "waiting", 1).await?;
     proxies.pass(Pass::Requests);
     direct.release(SCOPE, &session, earlier).await?.ok()?;
-    let granted = scope_has("holder", json!("a")).await?;
-    lose_the_answers();
-    assert_eq!(a.0.step("acquire").await?["epoch"], granted["epoch"]);
-    one_session_of_a().await?;
-    a.does("release", &json!({})).await?;
-
-    // A new worker starts at the first node.
-    cluster.kill(1)?;
-    cluster.leader().await?;
-    let mut b = recipe.worker("b")?;
-    b.acquire(2_000, 0).await?;
-    proxies.pass(Pass::Nothing);
-    assert_eq!(b.fails("lose", &json!({})).await?, "LEASE_LOST");
-    cluster.unharmed()
+    let granted = shell.until(SCOPE, "holder", "c").await?;
+    lose_the_responses();
+    assert_eq!(c.0.step("acquire").await?["epoch"], granted["epoch"]);
+    has_one_session().await?;
+    c.does("release", &json!({})).await.map(drop)
 }

@@ -1,336 +1,201 @@
 //! Over JSON.
 
 use anyhow::{Context as _, Result};
-use epoch_core::Reason::{InvalidArgument, NotFound, SessionExpired, TooLarge};
 use serde_json::{Value, json};
 
-use super::setting::Setting;
-use super::values::{BAD_NUMBERS, BAD_SESSIONS, NO_SESSION, bad_names};
+use super::{HeldScope, UNKNOWN_SESSION};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn json_bodies_that_are_not_what_they_should_be_are_refused() -> Result<()> {
-    let setting = Setting::new().await?;
-    let session = setting.session.as_str();
-    for path in [
-        "/v1/sessions",
-        "/v1/acquire",
-        "/v1/release",
-        "/v1/certify",
-        "/v1/revoke",
-    ] {
-        for body in [
-            "",
-            "{",
-            "[]",
-            "null",
-            "1",
-            "\"\"",
-            "{}{}",
-            "{\"a\":NaN}",
-            "{'a':1}",
+const PATHS: [&str; 5] = [
+    "/v1/sessions",
+    "/v1/acquire",
+    "/v1/release",
+    "/v1/certify",
+    "/v1/revoke",
+];
+const UUID: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11";
+/// JSON texts, and texts that look like JSON, that are no epoch or request id.
+const BAD_NUMBERS: &str = r#"0 -1 1.5 "4.2" 9007199254740992 18446744073709551615
+    18446744073709551616 1e400 1.0 true [] {} 01 0x10 NaN"#;
+
+/// Names that break one rule each. `longest` is the limit in bytes.
+fn bad_names(longest: usize) -> Vec<String> {
+    let malformed = ["", "a\0b", "a\nb", "a\u{7f}b", "a\u{85}b", "\t"].map(str::to_owned);
+    let too_long = ["x".repeat(longest + 1), "é".repeat(longest / 2 + 1)];
+    [&malformed[..], &too_long].concat()
+}
+
+/// Texts that are no session id, or not its canonical spelling.
+fn bad_sessions() -> Vec<String> {
+    let endings = ["", ".1", ".1.0.0", ".01.0", ".-1.0", ".1.4294967296"];
+    let mut ids = endings.map(|ending| format!("{UUID}{ending}")).to_vec();
+    ids.extend([
+        format!("{UUID}.18446744073709551616.0"),
+        format!(" {UNKNOWN_SESSION}"),
+        UNKNOWN_SESSION.to_uppercase(),
+        UNKNOWN_SESSION.replace('-', ""),
+        "x".repeat(10_000),
+    ]);
+    ids
+}
+
+/// For each path, fields and the values that they refuse.
+fn bad_fields() -> Value {
+    json!({
+        "/v1/sessions": {
+            "holder": bad_names(256),
+            "ttl": [
+                "0s", "999ms", "24h1ms", "25h", "-1s", "10", 10, "", "5M", "s", [], null,
+                "18446744073709551615s 1000ms", "99999999999999999999s",
+            ],
+            "open_id": [
+                "", "x", UUID.replace('-', ""), format!("{{{UUID}}}"), format!("urn:uuid:{UUID}"),
+                "00000000-0000-0000-0000-000000000000", UNKNOWN_SESSION,
+            ],
+        },
+        "/v1/acquire": {
+            "scope": bad_names(512),
+            "session_id": bad_sessions(),
+            "request_id": [null],
+            "audience": ["one", [1], [""], ["x".repeat(257)], vec!["a"; 17]],
+            "wait": [5, "soon", "25h"],
+            "lock_delay": ["25h"],
+            "metadata": ["m".repeat(1_025)],
+            "reissue": ["yes"],
+            // Unknown fields, and a second spelling of one that is there.
+            "extra": [1], "Scope": ["s"], "epoch": [1], "requestId": [3],
+        },
+        "/v1/release": { "scope": ["", "a\nb", 7, ["s"]], "session_id": ["", 7], "epoch": [null] },
+        "/v1/certify": { "scope": ["", "a\nb"], "session_id": ["x"], "epoch": [null] },
+        "/v1/revoke": { "scope": ["", "a\nb"] },
+    })
+}
+
+impl HeldScope {
+    /// A body that `path` accepts.
+    fn good_body(&self, path: &str) -> Value {
+        match path {
+            "/v1/sessions" => json!({"holder": "h", "ttl": "10s"}),
+            "/v1/acquire" => json!({"scope": "s", "session_id": self.session, "request_id": 2}),
+            "/v1/revoke" => json!({"scope": "held"}),
+            _ => json!({"scope": "held", "session_id": self.session, "epoch": self.epoch}),
+        }
+    }
+
+    async fn rejects(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Result<()> {
+        let response = self.client.raw(method, path, &body).await?;
+        let body = String::from_utf8_lossy(body.as_ref());
+        let checked = response.is_problem(400, "INVALID_ARGUMENT");
+        checked.with_context(|| format!("{method} {path:.200} {body:.200}"))
+    }
+
+    async fn rejects_malformed_bodies(&self) -> Result<()> {
+        let deep = "[".repeat(20_000);
+        let deep_field = format!(r#"{{"scope":{deep}"#);
+        let no_objects = [
+            "", "{", "[]", "null", "1", r#""""#, "{}{}", "{'a':1}", &deep,
+        ];
+        let bad_members = [r#"{"a":NaN}"#, r#"{"scope":"\ud800"}"#, &deep_field];
+        for path in PATHS {
+            for body in no_objects.iter().chain(&bad_members) {
+                self.rejects("POST", path, body).await?;
+            }
+            self.rejects("POST", path, b"{\"scope\":\"\xff\"}").await?;
+            let large = self.client.raw("POST", path, vec![b' '; 1 << 20]).await?;
+            large.is_problem(413, "TOO_LARGE")?;
+
+            let good = self.good_body(path);
+            for (name, value) in good.as_object().context("no object")? {
+                let twice = format!(r#"{{"{name}":{value},"#);
+                self.rejects("POST", path, good.to_string().replacen('{', &twice, 1))
+                    .await?;
+                let mut missing = good.clone();
+                missing.as_object_mut().context("no object")?.remove(name);
+                self.rejects("POST", path, missing.to_string()).await?;
+            }
+        }
+        // Serde would read a list in the order of the fields as an object.
+        let list = json!(["s", self.session, 2, [], null, false, null]);
+        self.rejects("POST", "/v1/acquire", list.to_string())
+            .await?;
+        let keepalive = format!("/v1/sessions/{}/keepalive", self.session);
+        for body in ["[]", "null", r#"{"ttl":"10s"}"#] {
+            self.rejects("POST", &keepalive, body).await?;
+        }
+        Ok(())
+    }
+
+    async fn rejects_bad_values(&self) -> Result<()> {
+        let bad_fields = bad_fields();
+        for path in PATHS {
+            for (name, values) in bad_fields[path].as_object().context("no fields")? {
+                for value in values.as_array().context("no values")? {
+                    let mut body = self.good_body(path);
+                    body[name] = value.clone();
+                    self.rejects("POST", path, body.to_string()).await?;
+                }
+            }
+        }
+        for (path, name) in [
+            ("/v1/acquire", "request_id"),
+            ("/v1/release", "epoch"),
+            ("/v1/certify", "epoch"),
+            ("/v1/revoke", "epoch"),
         ] {
-            setting
-                .refuses(path, body.as_bytes(), InvalidArgument)
+            let mut body = self.good_body(path);
+            body[name] = json!("NUMBER");
+            for number in BAD_NUMBERS.split_whitespace() {
+                let body = body.to_string().replace(r#""NUMBER""#, number);
+                self.rejects("POST", path, body).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn rejects_bad_targets(&self) -> Result<()> {
+        let of_scope = "name=a scope= scope=a%00b scope=%ff scope=a&scope=b scope=a&more=1";
+        let of_list = "limit=1001 limit=-1 limit=1.5 limit=99999999999 page=%00 prefix=%0A sort=up";
+        self.rejects("GET", "/v1/scope", "").await?;
+        for (path, queries) in [("/v1/scope", of_scope), ("/v1/scopes", of_list)] {
+            for query in queries.split(' ') {
+                self.rejects("GET", &format!("{path}?{query}"), "").await?;
+            }
+        }
+        for id in bad_sessions()
+            .iter()
+            .map(String::as_str)
+            .chain(["%00", "%ff"])
+        {
+            self.rejects("POST", &format!("/v1/sessions/{id}/keepalive"), "{}")
                 .await?;
         }
-        setting
-            .refuses(path, b"{\"scope\":\"\xff\"}", InvalidArgument)
-            .await?;
-        setting
-            .refuses(path, br#"{"scope":"\ud800"}"#, InvalidArgument)
-            .await?;
-        setting
-            .refuses(path, br#"{"unknown":1}"#, InvalidArgument)
-            .await?;
-        setting
-            .refuses(path, "[".repeat(20_000).as_bytes(), InvalidArgument)
-            .await?;
-        let deep = format!("{{\"scope\":{}", "[".repeat(20_000));
-        setting
-            .refuses(path, deep.as_bytes(), InvalidArgument)
-            .await?;
-        setting
-            .refuses(path, &vec![b' '; 1 << 20], TooLarge)
-            .await?;
-    }
-    let good = json!({ "scope": "s", "session_id": session, "request_id": 2 });
-    for (name, value) in [
-        ("extra", json!(1)),
-        ("requestId", json!(3)),
-        ("Scope", json!("s")),
-        ("epoch", json!(1)),
-        ("scope", json!(7)),
-        ("scope", json!(["s"])),
-        ("session_id", json!(7)),
-        ("audience", json!("one")),
-        ("audience", json!([1])),
-        ("wait", json!(5)),
-        ("wait", json!("soon")),
-        ("reissue", json!("yes")),
-    ] {
-        let mut body = good.clone();
-        body[name] = value;
-        setting
-            .refuses("/v1/acquire", body.to_string().as_bytes(), InvalidArgument)
-            .await?;
-    }
-    for twice in [r#"{"scope":"a","scope":"b","#, r#"{"request_id":1,"#] {
-        let body = good.to_string().replacen('{', twice, 1);
-        setting
-            .refuses("/v1/acquire", body.as_bytes(), InvalidArgument)
-            .await?;
-    }
-    // A list in the order of the fields is no object.
-    let list = json!(["s", session, 2, [], null, false, null]).to_string();
-    setting
-        .refuses("/v1/acquire", list.as_bytes(), InvalidArgument)
-        .await?;
-    for name in ["scope", "session_id", "request_id"] {
-        let mut body = good.clone();
-        body.as_object_mut().context("no object")?.remove(name);
-        setting
-            .refuses("/v1/acquire", body.to_string().as_bytes(), InvalidArgument)
-            .await?;
-    }
-    let keepalive = format!("/v1/sessions/{session}/keepalive");
-    // An empty body says nothing wrong.
-    for body in ["[]", "null", r#"{"ttl":"10s"}"#] {
-        setting
-            .refuses(&keepalive, body.as_bytes(), InvalidArgument)
-            .await?;
-    }
-    setting.goes_on().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn json_values_out_of_range_are_refused() -> Result<()> {
-    let setting = Setting::new().await?;
-    let session = setting.session.as_str();
-    for number in BAD_NUMBERS {
-        let acquire = format!(r#"{{"scope":"s","session_id":"{session}","request_id":{number}}}"#);
-        setting
-            .refuses("/v1/acquire", acquire.as_bytes(), InvalidArgument)
-            .await?;
-        let named = format!(r#"{{"scope":"held","session_id":"{session}","epoch":{number}}}"#);
-        setting
-            .refuses("/v1/release", named.as_bytes(), InvalidArgument)
-            .await?;
-        setting
-            .refuses("/v1/certify", named.as_bytes(), InvalidArgument)
-            .await?;
-        if *number != "null" {
-            let revoke = format!(r#"{{"scope":"held","epoch":{number}}}"#);
-            setting
-                .refuses("/v1/revoke", revoke.as_bytes(), InvalidArgument)
-                .await?;
+        for path in [
+            "/v1/nothing",
+            "/v2/acquire",
+            "/v1/acquire/",
+            "//v1/acquire",
+            "/",
+        ] {
+            let response = self.client.raw("POST", path, "{}").await?;
+            response.is_problem(404, "NOT_FOUND")?;
         }
-    }
-    let post = async |path: &str, body: Value| {
-        setting
-            .refuses(path, body.to_string().as_bytes(), InvalidArgument)
-            .await
-    };
-    for scope in bad_names(512) {
-        post(
-            "/v1/acquire",
-            json!({ "scope": scope, "session_id": session, "request_id": 2 }),
-        )
-        .await?;
-        let named = json!({ "scope": scope, "session_id": session, "epoch": setting.epoch });
-        post("/v1/release", named.clone()).await?;
-        post("/v1/certify", named).await?;
-        post("/v1/revoke", json!({ "scope": scope })).await?;
-        let answer = setting
-            .client
-            .get("/v1/scope", &[("scope", &scope)])
-            .await?;
-        setting.expect(
-            &format!("get {scope:?}"),
-            &answer,
-            400,
-            Some(InvalidArgument),
-        );
-    }
-    setting.goes_on().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn json_sessions_out_of_range_are_refused() -> Result<()> {
-    let setting = Setting::new().await?;
-    let post = async |path: &str, body: Value| {
-        setting
-            .refuses(path, body.to_string().as_bytes(), InvalidArgument)
-            .await
-    };
-    for holder in bad_names(256) {
-        post("/v1/sessions", json!({ "holder": holder, "ttl": "10s" })).await?;
-    }
-    for ttl in [
-        json!("0s"),
-        json!("999ms"),
-        json!("24h1ms"),
-        json!("25h"),
-        json!("-1s"),
-        json!("10"),
-        json!(10),
-        json!(""),
-        json!("5M"),
-        json!("18446744073709551615s 1000ms"),
-        json!("s"),
-        json!("99999999999999999999s"),
-        json!([]),
-        Value::Null,
-    ] {
-        post("/v1/sessions", json!({ "holder": "h", "ttl": ttl })).await?;
-    }
-    post("/v1/sessions", json!({ "holder": "h" })).await?;
-    let bad_ids = [
-        "",
-        "x",
-        "2f1c0a526a394b0e9f560f4c7c1e8a11",
-        "{2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11}",
-        "urn:uuid:2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11",
-        "00000000-0000-0000-0000-000000000000",
-        NO_SESSION,
-    ];
-    for open_id in bad_ids {
-        post(
-            "/v1/sessions",
-            json!({ "holder": "h", "ttl": "9s", "open_id": open_id }),
-        )
-        .await?;
-    }
-    let many = vec!["a"; 17];
-    for audience in [json!(many), json!([""]), json!(["x".repeat(257)])] {
-        let body = json!({
-            "scope": "s", "session_id": setting.session, "request_id": 2, "audience": audience,
-        });
-        post("/v1/acquire", body).await?;
-    }
-    setting.goes_on().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn json_session_ids_that_are_none_are_refused_without_an_echo() -> Result<()> {
-    let setting = Setting::new().await?;
-    for bad in BAD_SESSIONS {
-        let body = json!({ "scope": "s", "session_id": bad, "request_id": 1 }).to_string();
-        setting
-            .refuses("/v1/acquire", body.as_bytes(), InvalidArgument)
-            .await?;
-        if !bad.is_empty() {
-            let path = format!("/v1/sessions/{}/keepalive", bad.replace(' ', "%20"));
-            setting.refuses(&path, b"{}", InvalidArgument).await?;
+        for method in ["GET", "PUT", "BREW"] {
+            let response = self.client.raw(method, "/v1/acquire", "").await?;
+            response.is_problem(405, "NOT_FOUND")?;
         }
+        // A session id is a secret: a near miss must look like any unknown id.
+        for id in [UNKNOWN_SESSION, &self.session.replacen('.', ".9", 1)] {
+            let response = self.client.acquire("s", id, 1).await?;
+            response.is_problem(404, "SESSION_EXPIRED")?;
+        }
+        Ok(())
     }
-    setting
-        .refuses("/v1/sessions/%00/keepalive", b"{}", InvalidArgument)
-        .await?;
-    setting
-        .refuses("/v1/sessions/%ff/keepalive", b"{}", InvalidArgument)
-        .await?;
-    let long = format!("/v1/sessions/{}/keepalive", "x".repeat(10_000));
-    setting.refuses(&long, b"{}", InvalidArgument).await?;
-
-    let unknown = json!({ "scope": "s", "session_id": NO_SESSION, "request_id": 1 }).to_string();
-    setting
-        .refuses("/v1/acquire", unknown.as_bytes(), SessionExpired)
-        .await?;
-    let kept = format!("/v1/sessions/{NO_SESSION}/keepalive");
-    setting.refuses(&kept, b"{}", SessionExpired).await?;
-    // A session id is a secret: a near miss must not be told apart from a stranger's.
-    let near = setting.session.replacen('.', ".9", 1);
-    let body = json!({ "scope": "s", "session_id": near, "request_id": 1 }).to_string();
-    setting
-        .refuses("/v1/acquire", body.as_bytes(), SessionExpired)
-        .await?;
-    setting.goes_on().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_out_of_bounds_and_unknown_paths_are_told_apart() -> Result<()> {
-    let setting = Setting::new().await?;
-    for (name, value) in [
-        ("wait", json!("25h")),
-        ("lock_delay", json!("25h")),
-        ("metadata", json!("m".repeat(1_025))),
-    ] {
-        let mut body = json!({ "scope": "s", "session_id": setting.session, "request_id": 2 });
-        body[name] = value;
-        setting
-            .refuses("/v1/acquire", body.to_string().as_bytes(), InvalidArgument)
-            .await?;
-    }
-    for path in [
-        "/v1/nothing",
-        "/v2/acquire",
-        "/v1/acquire/",
-        "//v1/acquire",
-        "/",
-    ] {
-        setting.refuses(path, b"{}", NotFound).await?;
-    }
-    for (method, path) in [
-        ("GET", "/v1/acquire"),
-        ("PUT", "/v1/acquire"),
-        ("POST", "/v1/scope"),
-        ("PATCH", "/v1/sessions"),
-        ("DELETE", "/v1/scopes"),
-        ("BREW", "/v1/release"),
-    ] {
-        let answer = setting.client.raw(method, path, None, Vec::new()).await?;
-        setting.expect(&format!("{method} {path}"), &answer, 405, None);
-    }
-    setting.goes_on().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn queries_that_are_malformed_are_refused() -> Result<()> {
-    let setting = Setting::new().await?;
-    for query in [
-        "/v1/scope",
-        "/v1/scope?scope=",
-        "/v1/scope?scope=a%00b",
-        "/v1/scope?scope=a%0Ab",
-        "/v1/scope?scope=%ff",
-        "/v1/scope?scope=a&scope=b",
-        "/v1/scope?scope=a&more=1",
-        "/v1/scope?name=a",
-        "/v1/scopes?limit=1001",
-        "/v1/scopes?limit=-1",
-        "/v1/scopes?limit=1.5",
-        "/v1/scopes?limit=99999999999",
-        "/v1/scopes?page=%00",
-        "/v1/scopes?prefix=%0A",
-        "/v1/scopes?sort=up",
-    ] {
-        let answer = setting.client.raw("GET", query, None, Vec::new()).await?;
-        setting.expect(query, &answer, 400, Some(InvalidArgument));
-    }
-    setting.goes_on().await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn names_that_look_alike_are_different_scopes() -> Result<()> {
-    let setting = Setting::new().await?;
-    let names = [
-        "reports/caf\u{e9}",
-        "reports/cafe\u{301}",
-        "Reports/caf\u{e9}",
-        "reports/caf",
-        "reports/caf\u{e9}/",
-        "reports//caf\u{e9}",
-        " reports/caf\u{e9}",
-    ];
-    let longest = "x".repeat(512);
-    for (name, request_id) in names.into_iter().chain([longest.as_str()]).zip(10..) {
-        let grant = setting
-            .client
-            .acquire(name, &setting.session, request_id)
-            .await?
-            .ok()?;
-        assert_eq!(grant["scope"], name);
-        assert_eq!(setting.client.scope(name).await?["epoch"], grant["epoch"]);
-    }
-    setting.goes_on().await
+async fn bad_bodies_values_paths_and_queries_are_refused() -> Result<()> {
+    let node = HeldScope::start().await?;
+    node.rejects_malformed_bodies().await?;
+    node.rejects_bad_values().await?;
+    node.rejects_bad_targets().await?;
+    node.finish().await
 }

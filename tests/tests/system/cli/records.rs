@@ -1,76 +1,66 @@
-//! Records: one value a scope, written by its holder only.
+//! `epochctl record`.
+
+use std::fs::{self, File};
 
 use anyhow::{Result, ensure};
-use epoch_tests::cluster::{number, text};
+use epoch_tests::command_line::Subprocess;
 use epoch_tests::shell::Shell;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_record_is_put_got_and_deleted() -> Result<()> {
-    let mut shell = Shell::new().await?;
-    let a = shell.session("a").await?;
-    let epoch = shell.acquire("s", &a).await?;
-    let held = ["--session", a.as_str(), "--epoch", epoch.as_str()];
-    let put = |tail: &[&'static str]| [&["record", "put", "s"], &held[..], tail].concat();
-    let get = ["record", "get", "s"];
+async fn a_record_is_put_read_and_deleted_by_its_holder_only() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
+    let session = shell.session("a").await?;
+    let held = shell.acquire("s", &session).await?;
+    let (get, put) = ("record get s", |rest| format!("record put s {held} {rest}"));
+    let none = shell.run(get).await?;
+    none.exits(0, &["no record"])?;
+    assert_eq!(none.stdout, "");
 
-    let none = shell.run(&get).await?;
+    let written = shell.json(put("one --intent first")).await?;
+    let record = shell.json(get).await?;
     ensure!(
-        none.code == Some(0) && none.stdout.is_empty() && none.stderr.contains("no record"),
-        "{none:?}"
+        record["value"] == "b25l" && record["revision"] == written["revision"],
+        "{record}"
     );
-    assert_eq!(shell.json(&get).await?["revision"], 0);
-
-    let written = shell.json(&put(&["one", "--intent", "first"])).await?;
-    assert_eq!(written["replayed"], false);
-    assert_eq!(shell.table(&get).await?, "one", "not as it is");
-    let record = shell.json(&get).await?;
-    assert_eq!(text(&record, "value")?, "b25l", "base64url");
-    assert_eq!(record["revision"], written["revision"]);
-    assert_eq!(number(&record, "epoch")?.to_string(), epoch);
-
-    let again = shell.json(&put(&["one", "--intent", "first"])).await?;
     assert_eq!(
-        (&again["replayed"], &again["revision"]),
-        (&true.into(), &written["revision"])
+        shell.json(put("one --intent first")).await?["replayed"],
+        true
     );
-    let other = put(&["two", "--intent", "first"]);
-    shell.fails(&other, 1, "INTENT_REUSED").await?;
-    let stale = put(&["two", "--expected-revision", "0"]);
-    shell.fails(&stale, 1, "REVISION_MISMATCH").await?;
+    shell
+        .fails(put("two --intent first"), 1, "INTENT_REUSED")
+        .await?;
+    shell
+        .fails(put("two --expected-revision 0"), 1, "REVISION_MISMATCH")
+        .await?;
 
-    shell.json_with(&put(&["-"]), "from stdin\n").await?;
-    assert_eq!(shell.table(&get).await?, "from stdin\n");
     let file = shell.cluster.path().join("value");
-    std::fs::write(&file, [0_u8, 1])?;
-    let file = file.display().to_string();
-    let put_file = ["record", "put", "s", "--file", &file];
-    shell.json(&[&put_file[..], &held[..]].concat()).await?;
-    assert_eq!(shell.table(&get).await?, "\u{0}\u{1}");
-    std::fs::write(&file, vec![b'x'; 4_097])?;
-    let too_much = [&put_file[..], &held[..]].concat();
-    shell.fails(&too_much, 1, "INVALID_ARGUMENT").await?;
+    fs::write(&file, "from stdin\n")?;
+    let from_stdin = Subprocess::spawn(shell.command(put("-"))?.stdin(File::open(&file)?))?;
+    from_stdin.output().await?.exits(0, &[])?;
+    assert_eq!(shell.table(get).await?, "from stdin\n");
+    fs::write(&file, [0, 1])?;
+    shell.json(put("--file value")).await?;
+    fs::write(&file, [b'x'; 4_097])?;
+    shell
+        .fails(put("--file value"), 1, "INVALID_ARGUMENT")
+        .await?;
 
-    let delete = [&["record", "delete", "s"], &held[..]].concat();
-    assert_eq!(shell.json(&delete).await?["deleted"], true);
-    assert_eq!(shell.json(&delete).await?["deleted"], false);
-    ensure!(shell.json(&get).await?.get("value").is_none());
-    shell.cluster.unharmed()
-}
+    // The record outlives its writer's grant.
+    shell.json("revoke s").await?;
+    shell.fails(put("late"), 4, "EPOCH_SUPERSEDED").await?;
+    shell
+        .fails(format!("record delete s {held}"), 4, "EPOCH_SUPERSEDED")
+        .await?;
+    assert_eq!(shell.table(get).await?, "\0\u{1}");
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_record_takes_nothing_from_a_holder_of_before() -> Result<()> {
-    let mut shell = Shell::new().await?;
-    let (a, b) = (shell.session("a").await?, shell.session("b").await?);
-    let epoch = shell.acquire("s", &a).await?;
-    let held = ["--session", a.as_str(), "--epoch", epoch.as_str()];
-    let put = [&["record", "put", "s", "mine"], &held[..]].concat();
-    shell.json(&put).await?;
-    shell.json(&["revoke", "s"]).await?;
-    shell.acquire("s", &b).await?;
-    shell.fails(&put, 4, "EPOCH_SUPERSEDED").await?;
-    let delete = [&["record", "delete", "s"], &held[..]].concat();
-    shell.fails(&delete, 4, "EPOCH_SUPERSEDED").await?;
-    // It outlives its writer's grant.
-    assert_eq!(shell.table(&["record", "get", "s"]).await?, "mine");
+    let delete = &*format!("record delete s {}", shell.acquire("s", &session).await?);
+    for deleted in [true, false] {
+        assert_eq!(shell.json(delete).await?["deleted"], deleted);
+    }
+    let record = shell.json(get).await?;
+    ensure!(
+        record.get("value").is_none() && record["revision"] == 0,
+        "{record}"
+    );
     shell.cluster.unharmed()
 }

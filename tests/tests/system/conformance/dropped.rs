@@ -10,9 +10,9 @@ use sqlx::postgres::PgPoolOptions;
 use tokio_postgres::Client;
 
 use super::example;
-use super::library::{Setup, plain};
+use super::library::{TrustedDatabase, plain};
 use super::postgres::{APPEND, Driver};
-use super::server::{Route, runtime};
+use super::server::{DatabaseRoute, runtime};
 
 /// Polls `future` at most `polls` times, and drops it. Returns its output if it had one by then.
 async fn dropped_after<T>(mut polls: usize, future: impl Future<Output = T>) -> Option<T> {
@@ -49,7 +49,7 @@ async fn at_every_await(
 
 #[test]
 fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
-    let setup = Setup::start(Route::Direct)?;
+    let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let (scope, old, new) = setup.grants("dropped")?;
     let (guard, row) = (PostgresGuard::default(), [Some("dropped"), None]);
     runtime()?.block_on(async {
@@ -95,7 +95,7 @@ fn a_dropped_write_leaves_no_transaction_open() -> Result<()> {
 /// A spawned future must be `Send`, which an async closure easily breaks.
 #[test]
 fn a_write_and_the_manuals_example_can_be_spawned() -> Result<()> {
-    let setup = Setup::start(Route::Direct)?;
+    let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let (scope, old, new) = setup.grants("notes/7")?;
     let url = setup.server.url();
     let task = async move {

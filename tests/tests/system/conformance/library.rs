@@ -1,7 +1,6 @@
 //! What the suite does not see of the PostgreSQL guard's Rust interface.
 
 use std::convert::Infallible;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_core::{
@@ -17,19 +16,19 @@ use tokio_postgres::Client;
 use uuid::Uuid;
 
 use super::postgres::{APPEND, Driver};
-use super::server::{Route, Server, runtime};
+use super::server::{DatabaseRoute, NotesDatabase, runtime};
 
 /// A server, and the keys that its guard trusts.
-pub(super) struct Setup {
-    pub(super) server: Server,
+pub(super) struct TrustedDatabase {
+    pub(super) server: NotesDatabase,
     root: RootKey,
     key: SigningKey,
     now_s: u64,
 }
 
-impl Setup {
-    pub(super) fn start(route: Route) -> Result<Self> {
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+impl TrustedDatabase {
+    pub(super) fn start(route: DatabaseRoute) -> Result<Self> {
+        let now_s = epoch_tests::clock::unix_ms() / 1_000;
         let (cluster, incarnation) = (ClusterId(Uuid::now_v7()), Incarnation(Uuid::now_v7()));
         let root = RootKey::from_seed(cluster, incarnation, &[1; 32])?;
         let key = SigningKey::from_seed(&[2; 32])?;
@@ -43,7 +42,8 @@ impl Setup {
             key: key.verifying_key().clone(),
             since_s: 0,
         };
-        let server = Server::start(&root.pin(), &root.sign_first(terms, vec![node])?, route)?;
+        let server =
+            NotesDatabase::start(&root.pin(), &root.sign_first(terms, vec![node])?, route)?;
         Ok(Self {
             server,
             root,
@@ -112,7 +112,7 @@ fn guard_error<E: std::error::Error>(
     }
 }
 
-async fn in_the_callers_transaction<D: Driver>(setup: &Setup) -> Result<()> {
+async fn in_the_callers_transaction<D: Driver>(setup: &TrustedDatabase) -> Result<()> {
     let (guard, intent) = (PostgresGuard::default(), intent()?);
     let (scope, old, new) = setup.grants(D::NAME)?;
     let mut connection = D::connect(&setup.server.url()).await?;
@@ -156,7 +156,7 @@ async fn in_the_callers_transaction<D: Driver>(setup: &Setup) -> Result<()> {
     Ok(late.rollback().await?)
 }
 
-async fn errors_in_the_business_write<D: Driver>(setup: &Setup) -> Result<()> {
+async fn errors_in_the_business_write<D: Driver>(setup: &TrustedDatabase) -> Result<()> {
     let (guard, intent) = (PostgresGuard::default(), intent()?);
     let (scope, certificate, _) = setup.grants("errors")?;
     let connection = &mut D::connect(&setup.server.url()).await?;
@@ -196,7 +196,7 @@ async fn errors_in_the_business_write<D: Driver>(setup: &Setup) -> Result<()> {
     Ok(())
 }
 
-async fn setups_that_cannot_work<D: Driver>(setup: &Setup) -> Result<()> {
+async fn setups_that_cannot_work<D: Driver>(setup: &TrustedDatabase) -> Result<()> {
     let (scope, certificate, _) = setup.grants("setup")?;
     let connection = &mut D::connect(&setup.server.url()).await?;
     for (schema, words) in [
@@ -223,7 +223,7 @@ async fn setups_that_cannot_work<D: Driver>(setup: &Setup) -> Result<()> {
     Ok(())
 }
 
-async fn interface<D: Driver>(setup: &Setup) -> Result<()> {
+async fn interface<D: Driver>(setup: &TrustedDatabase) -> Result<()> {
     in_the_callers_transaction::<D>(setup)
         .await
         .context(D::NAME)?;
@@ -235,7 +235,7 @@ async fn interface<D: Driver>(setup: &Setup) -> Result<()> {
 
 #[test]
 fn refusals_conflicts_and_mistakes_are_told_apart_with_either_driver() -> Result<()> {
-    let setup = Setup::start(Route::Direct)?;
+    let setup = TrustedDatabase::start(DatabaseRoute::Direct)?;
     let mut sql = String::new();
     for schema in ["user", "newer"] {
         let schema: Schema = schema.parse()?;

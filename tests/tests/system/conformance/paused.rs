@@ -5,15 +5,15 @@ use std::sync::Arc;
 use epoch_guard::postgres::{Connection, Isolation, Transaction};
 
 /// A pause point. If it returns false, the request stops there for good.
-pub(super) type Gate = Arc<dyn Fn() -> bool + Send + Sync>;
+pub(super) type PausePoint = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// A connection, or one of its transactions.
 pub(super) struct Paused<T> {
     pub(super) inner: T,
-    pub(super) gate: Gate,
+    pub(super) gate: PausePoint,
 }
 
-pub(super) async fn pass(gate: &Gate) {
+pub(super) async fn pass(gate: &PausePoint) {
     if !gate() {
         std::future::pending::<()>().await;
     }

@@ -6,12 +6,12 @@ use epoch_guard::postgres::{Connection, Isolation, PostgresGuard, Transaction as
 use tokio_postgres::Client;
 
 use super::any;
-use super::postgres::{Notes, admitted, business, refused};
-use super::server::{Route, Server};
+use super::postgres::{PostgresNotes, admitted, business, refused};
+use super::server::{DatabaseRoute, NotesDatabase};
 
 /// A bug in how the guard's functions are called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Bug {
+pub(super) enum GuardBug {
     /// Commits the admission, and writes in the next transaction.
     CompareOutside,
     /// Keeps its own table of intents, and fills it after the commit.
@@ -20,7 +20,7 @@ pub(super) enum Bug {
     RefusalRolledBack,
 }
 
-impl Bug {
+impl GuardBug {
     pub(super) async fn write(
         self,
         guard: &PostgresGuard,
@@ -97,11 +97,11 @@ fn replaced(old: &str, new: &str) -> String {
 }
 
 /// Runs these cases after `sql`. Each must fail, and say all of `words`.
-fn fails(cases: &[&str], sql: &str, bug: Option<Bug>, words: &[&str]) -> Result<()> {
+fn fails(cases: &[&str], sql: &str, bug: Option<GuardBug>, words: &[&str]) -> Result<()> {
     let suite = Suite::new().map_err(any)?.only(cases);
-    let server = Server::start(&suite.pin(), suite.bundle(), Route::Direct)?;
+    let server = NotesDatabase::start(&suite.pin(), suite.bundle(), DatabaseRoute::Direct)?;
     server.as_superuser(sql)?;
-    let mut notes = Notes::<Client>::new(&server, Isolation::ReadCommitted);
+    let mut notes = PostgresNotes::<Client>::new(&server, Isolation::ReadCommitted);
     notes.bug = bug;
     let report = suite.run(&notes);
     let failures = report.failures();
@@ -118,7 +118,7 @@ fn fails(cases: &[&str], sql: &str, bug: Option<Bug>, words: &[&str]) -> Result<
 fn a_compare_outside_the_transaction_fails_the_races() -> Result<()> {
     // The table's triggers would stop this bug by themselves.
     let sql = "SELECT epoch_guard.unprotect('note')";
-    let bug = Some(Bug::CompareOutside);
+    let bug = Some(GuardBug::CompareOutside);
     let cases = [
         "takeover at every step",
         "race on the first write",
@@ -143,7 +143,7 @@ fn an_intent_recorded_after_the_commit_fails_crash_at_every_step() -> Result<()>
     let sql = "CREATE TABLE late_intent (scope text, intent text, revision text);
         GRANT ALL ON late_intent TO app";
     let words = ["the retry", "found Admitted { revision: 2"];
-    let bug = Some(Bug::IntentAfterCommit);
+    let bug = Some(GuardBug::IntentAfterCommit);
     fails(&["crash at every step"], sql, bug, &words)
 }
 
@@ -174,5 +174,10 @@ fn a_fence_deleted_with_the_data_fails_deleted_and_recreated_rows() -> Result<()
 #[test]
 fn a_refusal_recorded_before_the_rollback_fails_refusal_kept() -> Result<()> {
     let words = ["the refusals kept", "found []"];
-    fails(&["refusal kept"], "", Some(Bug::RefusalRolledBack), &words)
+    fails(
+        &["refusal kept"],
+        "",
+        Some(GuardBug::RefusalRolledBack),
+        &words,
+    )
 }

@@ -18,10 +18,10 @@ use sqlx::PgConnection;
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls};
 
-use super::paused::{Gate, Paused, pass};
-use super::planted::Bug;
-use super::server::{Server, runtime};
-use super::ways;
+use super::bypass;
+use super::paused::{PausePoint, Paused, pass};
+use super::planted::GuardBug;
+use super::server::{NotesDatabase, runtime};
 
 pub(super) const APPEND: &str = "INSERT INTO note (scope, entry) VALUES ($1, $2)";
 pub(super) const CLEAR: &str = "DELETE FROM note WHERE scope = $1";
@@ -52,21 +52,21 @@ impl Driver for PgConnection {
 
 /// A connection with a runtime of its own. It sends nothing once that runtime stops, so dropping
 /// the two closes the socket as a killed process would: without a rollback or a goodbye.
-struct Session<D> {
+struct OwnedConnection<D> {
     connection: Paused<D>,
     runtime: Runtime,
 }
 
-pub(super) struct Notes<D> {
+pub(super) struct PostgresNotes<D> {
     url: String,
     guard: PostgresGuard,
-    idle: Mutex<Vec<Session<D>>>,
-    pub(super) bug: Option<Bug>,
+    idle: Mutex<Vec<OwnedConnection<D>>>,
+    pub(super) bug: Option<GuardBug>,
 }
 
 #[derive(Debug)]
 pub(super) enum BusinessError<E> {
-    AsAsked,
+    Requested,
     Sql(E),
 }
 
@@ -79,7 +79,7 @@ impl<E: Error> std::fmt::Display for BusinessError<E> {
 impl<E: Error + 'static> Error for BusinessError<E> {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
-            Self::AsAsked => None,
+            Self::Requested => None,
             Self::Sql(error) => Some(error),
         }
     }
@@ -97,7 +97,7 @@ pub(super) async fn business<T: Transaction>(
     };
     done.map_err(BusinessError::Sql)?;
     match write.change {
-        Change::AppendAndFail => Err(BusinessError::AsAsked),
+        Change::AppendAndFail => Err(BusinessError::Requested),
         Change::Append | Change::Clear => Ok(write.outcome.clone()),
     }
 }
@@ -132,8 +132,8 @@ async fn select(
     Ok(rows)
 }
 
-impl<D: Driver> Notes<D> {
-    pub(super) fn new(server: &Server, isolation: Isolation) -> Self {
+impl<D: Driver> PostgresNotes<D> {
+    pub(super) fn new(server: &NotesDatabase, isolation: Isolation) -> Self {
         Self {
             url: server.url(),
             guard: PostgresGuard::default().with_isolation(isolation),
@@ -142,7 +142,7 @@ impl<D: Driver> Notes<D> {
         }
     }
 
-    fn session(&self, gate: Gate) -> Result<Session<D>, Failure> {
+    fn session(&self, gate: PausePoint) -> Result<OwnedConnection<D>, Failure> {
         let idle = self
             .idle
             .lock()
@@ -156,7 +156,7 @@ impl<D: Driver> Notes<D> {
             }
         };
         let connection = Paused { inner, gate };
-        Ok(Session {
+        Ok(OwnedConnection {
             connection,
             runtime,
         })
@@ -214,13 +214,13 @@ impl<D: Driver> Notes<D> {
         match written.await {
             Ok(done) => admitted(done),
             Err(WriteError::Guard(error)) => refused(error),
-            Err(WriteError::Business(BusinessError::AsAsked)) => Ok(Answer::Failed),
+            Err(WriteError::Business(BusinessError::Requested)) => Ok(Answer::Failed),
             Err(error) => Err(error.into()),
         }
     }
 }
 
-impl<D: Driver> Resource for Notes<D> {
+impl<D: Driver> Resource for PostgresNotes<D> {
     fn adopt(&self, bundle: &SignedBundle) -> Result<(), Failure> {
         let chain = std::slice::from_ref(bundle);
         self.unpaused(async |connection| {
@@ -238,7 +238,7 @@ impl<D: Driver> Resource for Notes<D> {
     fn crash(&self, request: &Request, step: usize) -> Result<bool, Failure> {
         let reached = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&reached);
-        let gate: Gate = Arc::new(move || counter.fetch_add(1, Ordering::Relaxed) < step);
+        let gate: PausePoint = Arc::new(move || counter.fetch_add(1, Ordering::Relaxed) < step);
         let mut session = self.session(Arc::clone(&gate))?;
         let mut sending = pin!(async {
             self.answer(&mut session.connection, request).await?;
@@ -290,6 +290,6 @@ impl<D: Driver> Resource for Notes<D> {
         way: usize,
         other: &Request,
     ) -> Result<Option<String>, Failure> {
-        self.unpaused(async |connection| ways::try_one(connection, scope, way, other).await)
+        self.unpaused(async |connection| bypass::try_one(connection, scope, way, other).await)
     }
 }

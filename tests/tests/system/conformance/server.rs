@@ -15,12 +15,12 @@ const TABLE: &str = "
     SELECT epoch_guard.protect('note', '{scope}');";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
+pub(super) enum DatabaseRoute {
     Direct,
     PgBouncer,
 }
 
-pub(super) struct Server {
+pub(super) struct NotesDatabase {
     pgbouncer: Option<PgBouncer>,
     postgres: Postgres,
 }
@@ -29,16 +29,16 @@ pub(super) fn runtime() -> std::io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
-impl Server {
-    pub(super) fn start(pin: &Pin, bundle: &SignedBundle, route: Route) -> Result<Self> {
+impl NotesDatabase {
+    pub(super) fn start(pin: &Pin, bundle: &SignedBundle, route: DatabaseRoute) -> Result<Self> {
         let chain = serde_json::json!({ "bundles": [bundle.to_text()] }).to_string();
         let server = runtime()?.block_on(async {
             let postgres = Postgres::start().await?;
             let pin = pin.to_string();
             postgres.guarded_database(DATABASE, &pin, &chain).await?;
             let pgbouncer = match route {
-                Route::Direct => None,
-                Route::PgBouncer => Some(postgres.pgbouncer().await?),
+                DatabaseRoute::Direct => None,
+                DatabaseRoute::PgBouncer => Some(postgres.pgbouncer().await?),
             };
             anyhow::Ok(Self {
                 pgbouncer,
@@ -62,7 +62,8 @@ impl Server {
     }
 
     pub(super) fn as_superuser(&self, sql: &str) -> Result<()> {
-        let ran = runtime()?.block_on(self.postgres.psql("test", DATABASE, sql))?;
-        ran.says(0, &[])
+        runtime()?
+            .block_on(self.postgres.sql(DATABASE, sql))
+            .map(drop)
     }
 }

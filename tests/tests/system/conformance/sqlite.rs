@@ -24,8 +24,8 @@ use super::{any, passed, suite};
 const CRASH: &str = "EPOCHD_TEST_CRASH";
 const TEST: &str = "conformance::sqlite::sqlite_conforms";
 
-/// Unlike PostgreSQL's, this guard does not tell scopes apart, and trusts whoever can drop a trigger.
-const WAYS: &[&str] = &[
+/// Unlike PostgreSQL's, this guard does not tell scopes apart, and trusts anyone who can drop a trigger.
+const BYPASSES: &[&str] = &[
     "INSERT INTO note (scope, entry) VALUES (?1, '')",
     "UPDATE note SET entry = '' WHERE scope = ?1",
     "DELETE FROM note WHERE scope = ?1",
@@ -34,13 +34,13 @@ const WAYS: &[&str] = &[
     "DELETE FROM epoch_fence WHERE scope = ?1",
 ];
 
-struct Notes {
+struct SqliteNotes {
     path: PathBuf,
     guard: SqliteGuard,
     idle: Mutex<Vec<Connection>>,
 }
 
-impl Notes {
+impl SqliteNotes {
     fn new(path: PathBuf, trust: Trust) -> Self {
         let verifier = Arc::new(CachedVerifier::new(Verifier::pinned(trust), &[7; 16]));
         // SQLite has no view of its waiters. Without a time-out, it reports the wait as an error.
@@ -144,7 +144,7 @@ fn refused(error: GuardError) -> Result<Answer, Failure> {
     }
 }
 
-impl Resource for Notes {
+impl Resource for SqliteNotes {
     fn adopt(&self, bundle: &SignedBundle) -> Result<(), Failure> {
         self.guard.verifier().adopt(std::slice::from_ref(bundle))?;
         Ok(())
@@ -209,7 +209,7 @@ impl Resource for Notes {
     }
 
     fn bypass(&self, scope: &Scope, way: usize, _: &Request) -> Result<Option<String>, Failure> {
-        let Some(sql) = WAYS.get(way) else {
+        let Some(sql) = BYPASSES.get(way) else {
             return Ok(None);
         };
         let by_trigger = Some(ErrorCode::ConstraintViolation);
@@ -226,7 +226,7 @@ impl Resource for Notes {
 fn send_and_die(order: &str) -> Result<(), Failure> {
     let (path, pin, trust, request, step): (PathBuf, String, String, Request, usize) =
         serde_json::from_str(order)?;
-    let notes = Notes::new(
+    let notes = SqliteNotes::new(
         path,
         Trust::from_json(pin.parse::<Pin>()?, trust.as_bytes())?,
     );
@@ -248,7 +248,7 @@ fn sqlite_conforms() -> Result<()> {
     }
     for journal_mode in ["WAL", "DELETE"] {
         let (suite, folder) = (suite()?, tempfile::tempdir()?);
-        let notes = Notes::create(folder.path(), &suite, journal_mode).map_err(any)?;
+        let notes = SqliteNotes::create(folder.path(), &suite, journal_mode).map_err(any)?;
         passed(journal_mode, &suite.run(&notes))?;
     }
     Ok(())
@@ -258,7 +258,7 @@ fn sqlite_conforms() -> Result<()> {
 fn a_broken_resource_and_an_unknown_case_give_a_report_that_fails() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let suite = || Suite::new().map_err(any);
-    let nowhere = Notes::new(folder.path().join("no/such.db"), Trust::new(suite()?.pin()));
+    let nowhere = SqliteNotes::new(folder.path().join("no/such.db"), Trust::new(suite()?.pin()));
     let report = suite()?.run(&nowhere);
     ensure!(
         report.failures().count() == Suite::names().count(),

@@ -8,29 +8,19 @@ use tokio::process::Command;
 
 use super::{EXAMPLES, ROOT};
 
-async fn race(kind: &str, place: &str) -> Result<()> {
-    let mut race = Command::new(installed("venv/bin/python")?);
-    race.args([
-        "-B",
-        &format!("{ROOT}/tests/interop/fence_race.py"),
-        kind,
-        place,
-    ]);
-    run(race.env("PYTHONPATH", EXAMPLES)).await?.says(0, &[])
-}
-
 #[tokio::test]
-async fn no_interleaving_lets_a_late_write_into_sqlite() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    race(
-        "sqlite",
-        &folder.path().join("fences.db").display().to_string(),
-    )
-    .await
-}
-
-#[tokio::test]
-async fn no_interleaving_lets_a_late_write_into_postgresql() -> Result<()> {
-    let postgres = Postgres::start().await?;
-    race("postgres", &postgres.url("test", "postgres")).await
+async fn no_interleaving_lets_a_late_write_into_sqlite_or_postgresql() -> Result<()> {
+    let (folder, postgres) = (tempfile::tempdir()?, Postgres::start().await?);
+    let script = format!("{ROOT}/tests/interop/fence_race.py");
+    for database in [
+        ["sqlite", "fences.db"],
+        ["postgres", &postgres.url("test", "postgres")],
+    ] {
+        let mut race = Command::new(installed("venv/bin/python")?);
+        race.args(["-B", &script])
+            .args(database)
+            .current_dir(&folder);
+        run(race.env("PYTHONPATH", EXAMPLES)).await?.exits(0, &[])?;
+    }
+    Ok(())
 }

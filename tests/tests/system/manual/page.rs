@@ -11,7 +11,7 @@ const README: &str = "README.md";
 const DOCS: &str = "crates/epochd/docs";
 
 #[derive(Debug)]
-pub(super) struct Page {
+pub(super) struct ManualPage {
     pub(super) name: String,
     pub(super) text: String,
 }
@@ -22,7 +22,7 @@ pub(super) fn path(name: &str) -> PathBuf {
         .join(name)
 }
 
-impl Page {
+impl ManualPage {
     pub(super) fn parse(name: &str, text: &str) -> Self {
         let (name, text) = (name.to_owned(), text.to_owned());
         Self { name, text }

@@ -15,14 +15,14 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
 use super::ROOT;
-use super::page::Page;
+use super::page::ManualPage;
 
 /// Far more than the longest page takes: a loop that waits has hung by then.
 const BOUND: Duration = Duration::from_secs(240);
 
 /// The folder that a page tells its reader to work in.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Folder {
+pub(super) enum PageFolder {
     /// The root of a checkout, with `epochd dev` running there.
     Checkout,
     /// The same, with a new PostgreSQL server.
@@ -35,20 +35,20 @@ const START_DEV: &str = "epochd dev 2>dev.log &
 until grep -qs 'the cluster is ready' dev.log; do sleep 0.1; done
 ";
 
-pub(super) async fn follow(page: &Page, folder: Folder) -> Result<()> {
+pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()> {
     let ports = Ports::claim()?;
     let outside = tempfile::tempdir()?;
     let [work, output, script] = ["work", "output", "script"].map(|name| outside.path().join(name));
     fs::create_dir(&work)?;
     let mut commands = "set -euo pipefail\ntrap 'echo \"FAILED: $BASH_COMMAND\"' ERR\n".to_owned();
-    if !matches!(folder, Folder::Empty) {
+    if !matches!(folder, PageFolder::Empty) {
         std::os::unix::fs::symlink(Path::new(ROOT).join("crates"), work.join("crates"))?;
         commands += START_DEV;
     }
     commands.extend(page.blocks("sh"));
     let postgres = match folder {
-        Folder::Database => Some(database().await?),
-        Folder::Checkout | Folder::Empty => None,
+        PageFolder::Database => Some(database().await?),
+        PageFolder::Checkout | PageFolder::Empty => None,
     };
     if let Some(postgres) = &postgres {
         commands = commands.replace(":5432/", &format!(":{}/", postgres.port()));
@@ -88,10 +88,7 @@ async fn database() -> Result<Postgres> {
     let postgres = Postgres::start().await?;
     // No superuser: the pages say that none is needed.
     let admin = "CREATE ROLE postgres LOGIN CREATEROLE; ALTER DATABASE postgres OWNER TO postgres";
-    postgres
-        .psql("test", "postgres", admin)
-        .await?
-        .says(0, &[])?;
+    postgres.sql("postgres", admin).await?;
     Ok(postgres)
 }
 

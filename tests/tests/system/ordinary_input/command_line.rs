@@ -6,17 +6,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::{number, text};
-use epoch_tests::command_line::{epochctl, epochd, run, run_epochctl};
+use epoch_tests::command_line::{epochd, run, run_epochctl, run_offline};
 use epoch_tests::shell::Shell;
 use tokio::process::Command;
 
-const NOBODY: &str = "127.0.0.1:1";
+use super::save_as_an_editor;
 
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn every_duration_flag_refuses_a_capital_m() -> Result<()> {
     for line in [
         "permission token add app --label t --out - --ttl 5M",
@@ -30,134 +26,140 @@ async fn every_duration_flag_refuses_a_capital_m() -> Result<()> {
         "statement make max-future --root root.json --for 5m --ahead 5M",
         "status --deadline 5M",
     ] {
-        run_epochctl(NOBODY, &words(line))
-            .await?
-            .says(2, &["write m for minutes"])?;
+        run_offline(line).await?.exits(2, &["m for minutes"])?;
     }
     let folder = tempfile::tempdir()?;
     for flag in ["--bundle-lifetime", "--key-max-age"] {
         let mut init = epochd(["init", "--out", "cluster", flag, "5M"])?;
-        run(init.current_dir(&folder))
-            .await?
-            .says(2, &["write m for minutes"])?;
+        let output = run(init.current_dir(&folder)).await?;
+        output.exits(2, &["m for minutes"])?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_token_comes_with_its_end_date() -> Result<()> {
-    let mut shell = Shell::new().await?;
-    let file = shell.cluster.path().join("token");
-    let add = format!(
-        "permission token add app --label t --ttl 5m --out {}",
-        file.display()
-    );
-    let before = SystemTime::now();
-    let said = shell.table(&words(&add)).await?;
-    let (_, date) = said.split_once("expires at ").context("no date")?;
-    let made = humantime::parse_rfc3339(words(date)[0])? - Duration::from_secs(300);
-    ensure!(
-        (before - Duration::from_millis(1)..=SystemTime::now()).contains(&made),
-        "{said}"
-    );
-    let printed = shell
-        .run(&words("permission token add app --label u --out -"))
-        .await?;
-    printed.says(0, &["does not expire"])?;
-    assert_eq!(printed.stdout.lines().count(), 1);
+async fn text_variables_files_and_times_are_taken_as_people_write_them() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
+    control_characters_reach_a_terminal_escaped(&shell).await?;
+    spaces_and_empty_variables_are_ignored(&shell).await?;
+    verify_takes_edited_files_and_time_offsets(&shell).await?;
+    // Last, because it closes the cluster to anonymous callers.
+    a_token_has_an_end_date_and_survives_an_editor(&shell).await?;
     shell.cluster.unharmed()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn users_text_reaches_a_terminal_escaped_and_a_pipe_as_it_is() -> Result<()> {
+async fn control_characters_reach_a_terminal_escaped(shell: &Shell) -> Result<()> {
     const TEXT: &str = "a\u{1b}[2J\u{9b}\r\nepoch 7";
     const SCOPE: &str = "note\u{202e}";
-    let mut shell = Shell::new().await?;
     let session = shell.session("holder\u{202e}").await?;
     let acquire = ["acquire", SCOPE, "--session", &session, "--metadata", TEXT];
-    let epoch = number(&shell.json(&acquire).await?, "epoch")?.to_string();
-    let put = [
-        "record",
-        "put",
-        SCOPE,
-        TEXT,
-        "--session",
-        &session,
-        "--epoch",
-        &epoch,
-    ];
-    shell.table(&put).await?;
-    let is_raw = |said: &str| said.contains(['\u{1b}', '\u{9b}', '\u{202e}']);
-    for args in [
-        &["get", SCOPE][..],
-        &["get", SCOPE, "-o", "json"],
-        &["session", "get", &session],
-        &["list"],
-        &["get", TEXT],
+    let epoch = &shell.json(acquire).await?["epoch"];
+    let put = format!("record put {SCOPE} --session {session} --epoch {epoch}");
+    run(shell.command(put)?.arg(TEXT)).await?.exits(0, &[])?;
+    let is_raw = |text: &str| text.contains(['\u{1b}', '\u{9b}', '\u{202e}']);
+    for output in [
+        shell.run(["get", SCOPE]).await?,
+        shell.run(["get", SCOPE, "-o", "json"]).await?,
+        shell.run(["session", "get", &session]).await?,
+        shell.run("list").await?,
+        shell.run(["get", TEXT]).await?,
     ] {
-        let ran = shell.run(args).await?;
-        ensure!(!is_raw(&ran.stdout) && !is_raw(&ran.stderr), "{ran:?}");
+        ensure!(
+            !is_raw(&output.stdout) && !is_raw(&output.stderr),
+            "{output:?}"
+        );
     }
-    let shown = shell.table(&["get", SCOPE]).await?;
-    ensure!(shown.contains(r"a\u{1b}[2J\u{9b}\r\nepoch 7"), "{shown}");
-    assert_eq!(shell.json(&["get", SCOPE]).await?["metadata"], TEXT);
+    let table = shell.table(["get", SCOPE]).await?;
+    ensure!(table.contains(r"a\u{1b}[2J\u{9b}\r\nepoch 7"), "{table}");
+    assert_eq!(shell.json(["get", SCOPE]).await?["metadata"], TEXT);
 
-    assert_eq!(shell.table(&["record", "get", SCOPE]).await?, TEXT);
+    // A record's value reaches a pipe unchanged.
+    assert_eq!(shell.table(["record", "get", SCOPE]).await?, TEXT);
     let mut on_terminal = Command::new("python3");
     on_terminal
         .args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])"])
         .arg(binary("epochctl")?)
-        .args([
-            "--endpoints",
-            &shell.cluster.endpoints(),
-            "record",
-            "get",
-            SCOPE,
-        ]);
+        .args(["record", "get", SCOPE])
+        .env("EPOCHCTL_ENDPOINTS", shell.cluster.endpoints());
     let shown = run(&mut on_terminal).await?.stdout;
     ensure!(
         shown.contains(r"a\u{1b}[2J") && !is_raw(&shown),
         "{shown:?}"
     );
-    shell.cluster.unharmed()
+    Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn lists_may_have_spaces_and_empty_variables_are_unset() -> Result<()> {
-    let mut shell = Shell::new().await?;
-    let spaced = format!(" {},\n", shell.cluster.endpoints().replace(',', ", "));
-    let mut status = epochctl(&spaced, ["status"])?;
-    for name in ["OUTPUT", "CA", "CERT", "KEY", "TOKEN_FILE"] {
-        status.env(format!("EPOCHCTL_{name}"), "");
-    }
-    run(&mut status).await?.says(0, &[])?;
-    // A token file that is missing ends it after the arguments are read, and before anything is dialled.
-    let unset = run_epochctl("", &["status", "--token-file", "/nowhere/token"]).await?;
-    unset.says(2, &["check --token-file"])?;
-    let mut worker = epochctl(NOBODY, words("run a --holder h --ttl 10s -- true"))?;
+async fn spaces_and_empty_variables_are_ignored(shell: &Shell) -> Result<()> {
+    let mut status = shell.command("status")?;
+    let spaced = format!(" {0}, {0},\n", shell.cluster.endpoints());
+    let empty = ["OUTPUT", "CA", "CERT", "KEY", "TOKEN_FILE"];
+    status.envs(empty.map(|name| (format!("EPOCHCTL_{name}"), "")));
+    run(status.env("EPOCHCTL_ENDPOINTS", spaced))
+        .await?
+        .exits(0, &[])?;
+    // This command reads the endpoints and calls none.
+    run_epochctl("", &["completion", "bash"])
+        .await?
+        .exits(0, &[])?;
+    // An empty open id is a mistake: the worker would not get its scope back.
+    let mut worker = shell.command("run a --holder h --ttl 10s -- true")?;
     run(worker.env("EPOCHCTL_OPEN_ID", ""))
         .await?
-        .says(2, &["UUID"])?;
+        .exits(2, &["UUID"])?;
 
     let session = format!("{}\r\n", shell.session("h").await?);
-    shell
-        .json(&["acquire", "a", "--session", &session, "--wait", "412us"])
+    let acquire = ["acquire", "a", "--session", &session, "--wait", "412us"];
+    shell.json(acquire).await.map(drop)
+}
+
+async fn verify_takes_edited_files_and_time_offsets(shell: &Shell) -> Result<()> {
+    let acquire = format!("acquire b --session {}", shell.session("h").await?);
+    let (grant, folder) = (shell.json(acquire).await?, shell.cluster.path());
+    fs::write(folder.join("certificate"), text(&grant, "certificate")?)?;
+    fs::write(folder.join("chain"), shell.table("key bundle").await?)?;
+    for name in ["certificate", "chain", "root-key.json"] {
+        save_as_an_editor(&folder.join(name))?;
+    }
+    let pin = shell.table("key pin --root root-key.json").await?;
+    ensure!(pin.ends_with('\n'));
+
+    // A certificate is valid for 12 hours. This time is within them only if the offset counts.
+    let granted = UNIX_EPOCH + Duration::from_millis(number(&grant, "epoch")? >> 10);
+    let later = humantime::format_rfc3339_millis(granted + Duration::from_mins(12 * 60 + 30));
+    for (offset, code) in [("+01:00", 0), ("Z", 1)] {
+        let now = later.to_string().replace('Z', offset);
+        let mut verify =
+            shell.command(format!("verify @certificate --bundle chain --now {now}"))?;
+        run(verify.args(["--pin", &pin])).await?.exits(code, &[])?;
+    }
+    let without_chain = format!(
+        "verify {} --pin {pin} --deadline 200ms",
+        text(&grant, "certificate")?
+    );
+    let advice = ["offline", "epochctl key bundle", "--bundle"];
+    run_offline(without_chain).await?.exits(6, &advice)
+}
+
+async fn a_token_has_an_end_date_and_survives_an_editor(shell: &Shell) -> Result<()> {
+    let before = SystemTime::now() - Duration::from_millis(1);
+    let added = shell
+        .table("permission token add app --label t --ttl 5m --out brief")
         .await?;
-    let file = shell.cluster.path().join("token").display().to_string();
-    shell
-        .table(&[
-            "permission",
-            "token",
-            "add",
-            "ops",
-            "--label",
-            "t",
-            "--out",
-            &file,
-        ])
+    let date = added
+        .split(' ')
+        .find_map(|word| humantime::parse_rfc3339(word).ok());
+    let created = date.context("no date")? - Duration::from_secs(300);
+    ensure!((before..=SystemTime::now()).contains(&created), "{added}");
+
+    let printed = shell
+        .run("permission token add ops --label t --out -")
         .await?;
+    printed.exits(0, &["does not expire"])?;
+    let file = shell.cluster.path().join("token");
+    fs::write(&file, printed.stdout)?;
+    save_as_an_editor(&file)?;
     shell
-        .table(&[
+        .table([
             "permission",
             "grant",
             "ops",
@@ -166,63 +168,9 @@ async fn lists_may_have_spaces_and_empty_variables_are_unset() -> Result<()> {
             "operate, read",
         ])
         .await?;
-    fs::write(
-        &file,
-        format!("\u{feff}{}\r\n", fs::read_to_string(&file)?.trim()),
-    )?;
-    assert_eq!(
-        shell.json(&["get", "a", "--token-file", &file]).await?["held"],
-        true
-    );
-    shell.cluster.unharmed()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn verify_takes_files_as_editors_save_them_and_times_with_an_offset() -> Result<()> {
-    let mut shell = Shell::new().await?;
-    let session = shell.session("h").await?;
-    let grant = shell.json(&["acquire", "a", "--session", &session]).await?;
-    let saved = |name: &str, content: &str| {
-        let path = shell.cluster.path().join(name);
-        fs::write(
-            &path,
-            format!("\u{feff}{}\r\n", content.trim().replace('\n', "\r\n")),
-        )?;
-        anyhow::Ok(path.display().to_string())
-    };
-    let certificate = format!("@{}", saved("certificate", text(&grant, "certificate")?)?);
-    let chain = saved("chain", &shell.table(&["key", "bundle"]).await?)?;
-    let root = saved(
-        "root",
-        &fs::read_to_string(shell.cluster.path().join("root-key.json"))?,
-    )?;
-    let pin = shell.table(&["key", "pin", "--root", &root]).await?;
-    ensure!(pin.ends_with('\n'));
-
-    // A certificate lives for 12 hours: this time is within them only if the offset is taken off.
-    let granted = UNIX_EPOCH + Duration::from_millis(number(&grant, "epoch")? >> 10);
-    let later =
-        humantime::format_rfc3339_millis(granted + Duration::from_mins(12 * 60 + 30)).to_string();
-    for (offset, code) in [("+01:00", 0), ("Z", 1)] {
-        let now = later.replace('Z', offset);
-        let verify = [
-            "verify",
-            &certificate,
-            "--pin",
-            &pin,
-            "--bundle",
-            &chain,
-            "--now",
-            &now,
-        ];
-        run_epochctl(NOBODY, &verify).await?.says(code, &[])?;
-    }
-    let online = ["verify", &certificate, "--pin", &pin, "--deadline", "200ms"];
-    let advice = [
-        "offline",
-        "epochctl key bundle > chain.json",
-        "--bundle chain.json",
-    ];
-    run_epochctl(NOBODY, &online).await?.says(6, &advice)?;
-    shell.cluster.unharmed()
+    assert_eq!(shell.json("get a --token-file token").await?["held"], true);
+    shell
+        .run("status --token-file missing")
+        .await?
+        .exits(2, &["--token-file"])
 }

@@ -51,7 +51,7 @@ async fn a_row_changes_only_in_a_transaction_that_admitted_its_scope() -> Result
         SELECT epoch_guard.protect('report', 'old/{id}'), epoch_guard.protect('report', 'r/{ ID }');
         SELECT epoch_guard.protect('"Day''s"', $$it's \ {{{On}}}/{id}$$);
         GRANT ALL ON ALL TABLES IN SCHEMA public TO app;"#;
-    postgres.psql("test", "db", tables).await?.says(0, &[])?;
+    postgres.sql("db", tables).await?;
 
     let barrier = admit("r/2").replace("admit", "advance");
     let in_savepoint = format!(
@@ -130,10 +130,7 @@ async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant()
         super::pin(),
         first_bundle(now_s()),
     );
-    postgres
-        .psql("test", "postgres", &install)
-        .await?
-        .says(0, &[])?;
+    postgres.sql("postgres", &install).await?;
 
     let attempts = [
         "UPDATE epoch_guard.fence SET epoch = 9",
@@ -155,7 +152,7 @@ async fn a_writer_cannot_touch_the_guard_whatever_the_default_privileges_grant()
     // Functions of the caller's own, first in its path, never run with the owner's rights.
     let trap = "CREATE SCHEMA trap AUTHORIZATION app; SET ROLE app;
         CREATE FUNCTION trap.sha256(bytea) RETURNS bytea LANGUAGE sql AS 'SELECT (1/0)::text::bytea'";
-    postgres.psql("test", "db", trap).await?.says(0, &[])?;
+    postgres.sql("db", trap).await?;
     let path = "SET LOCAL search_path = trap, pg_catalog";
     let cases = [(&*admit("a"), ""), ("SELECT sha256('')", "22012")];
     expect(&postgres, "app", path, &cases).await
@@ -182,11 +179,9 @@ async fn intents_outcomes_and_refusals_are_bounded() -> Result<()> {
         writes(0),
         writes(128),
     );
-    let ran = postgres.psql("test", "db", &script).await?;
-    assert_eq!(
-        ran.stdout.split_whitespace().collect::<Vec<_>>(),
-        ["29|128", "256|256", "789"]
-    );
+    let rows = postgres.sql("db", &script).await?;
+    let rows: Vec<_> = rows.split_whitespace().collect();
+    assert_eq!(rows, ["29|128", "256|256", "789"]);
 
     let before = format!("SELECT epoch_guard.admit('{token}', 'a', 'new')");
     let long = format!("SELECT epoch_guard.admit('{token}', 'a', repeat('é', 129))");
@@ -221,7 +216,7 @@ async fn serializable_writers_of_different_scopes_do_not_conflict() -> Result<()
         admit("a"),
         admit("b")
     );
-    postgres.psql("test", "db", &table).await?.says(0, &[])?;
+    postgres.sql("db", &table).await?;
     let mut writers = Vec::new();
     for scope in ["a", "b"] {
         let writer = super::connect(&postgres.url("test", "db")).await?;
@@ -237,7 +232,6 @@ async fn serializable_writers_of_different_scopes_do_not_conflict() -> Result<()
     for writer in writers {
         writer.batch_execute("COMMIT").await?;
     }
-    let rows = postgres.psql("test", "db", "TABLE log").await?;
-    assert_eq!(rows.stdout, "a\nb\n");
+    assert_eq!(postgres.sql("db", "TABLE log").await?, "a\nb\n");
     Ok(())
 }

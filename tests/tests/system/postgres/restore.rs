@@ -3,54 +3,52 @@
 use anyhow::Result;
 use epoch_core::Reason;
 use epoch_tests::command_line::run;
-use epoch_tests::postgres::{Postgres, program};
-use epoch_tests::shell::Shell;
+use epoch_tests::postgres::program;
 use tokio::process::Command;
 
-use super::command_line::{grant, install};
+use super::command_line::{grant, installed};
 use super::{admit, certificate, connect, first_bundle, guarded, now_s};
 
 #[tokio::test]
 async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write() -> Result<()> {
-    let (mut shell, postgres) = (Shell::new().await?, Postgres::start().await?);
-    install(&shell, &postgres).await?;
+    let (mut shell, postgres) = installed().await?;
     let app = connect(&postgres.url("app", "db")).await?;
     let (replaced, kept) = (grant(&shell, "r/1").await?, grant(&shell, "r/2").await?);
     assert_eq!(admit(&app, &replaced, "r/1").await?, None);
     assert_eq!(admit(&app, &kept, "r/2").await?, None);
     let dump = run(Command::new(program("pg_dump")).arg(postgres.url("test", "db"))).await?;
-    dump.says(0, &[])?;
+    dump.exits(0, &[])?;
 
-    // What the dump does not know: a successor, and a scope that came and went.
+    // After the dump, one scope gets a successor, and another is granted and revoked.
     let ended = grant(&shell, "r/3").await?;
-    shell.json(&["revoke", "r/1"]).await?;
-    shell.json(&["revoke", "r/3"]).await?;
+    shell.json("revoke r/1").await?;
+    shell.json("revoke r/3").await?;
     let successor = grant(&shell, "r/1").await?;
 
     let restore = format!(
         "CREATE DATABASE restored;\n\\connect restored\n{}",
         dump.stdout
     );
-    postgres.psql("test", "db", &restore).await?.says(0, &[])?;
+    postgres.sql("db", &restore).await?;
     // As if this transaction had got the id of one that was admitted before the dump.
     let same_id = "BEGIN; UPDATE epoch_guard.fence SET admitted_by = pg_current_xact_id();
         INSERT INTO report VALUES (2)";
-    postgres.psql("test", "db", same_id).await?.says(0, &[])?;
+    postgres.sql("db", same_id).await?;
     postgres
-        .psql("test", "restored", same_id)
+        .psql("restored", same_id)
         .await?
-        .says(3, &["ZE007"])?;
+        .exits(3, &["ZE007"])?;
 
     let url = postgres.url("test", "restored");
     let app = connect(&postgres.url("app", "restored")).await?;
     assert_eq!(admit(&app, &kept, "r/2").await?, Some(Reason::NotReady));
-    let status = shell.run(&["guard", "status", "--database", &url]).await?;
+    let status = shell.run(["guard", "status", "--database", &url]).await?;
     assert_eq!(status.code, Some(1));
     assert!(status.stdout.contains("must be reseeded"), "{status:?}");
 
-    let reseeded = shell.json(&["guard", "reseed", "--database", &url]).await?;
+    let reseeded = shell.json(["guard", "reseed", "--database", &url]).await?;
     assert_eq!(reseeded["current_grants"], 2);
-    shell.json(&["guard", "status", "--database", &url]).await?;
+    shell.json(["guard", "status", "--database", &url]).await?;
     let superseded = Some(Reason::EpochSuperseded);
     assert_eq!(admit(&app, &replaced, "r/1").await?, superseded);
     assert_eq!(admit(&app, &ended, "r/3").await?, superseded);
@@ -74,7 +72,7 @@ async fn a_promoted_standby_refuses_unless_failovers_are_trusted() -> Result<()>
     let app = connect(&promoted.url("app", "db")).await?;
     assert_eq!(admit(&app, &current, "a").await?, Some(Reason::NotReady));
     let trust = "SELECT epoch_guard.configure('trust_failover', 'on')";
-    promoted.psql("test", "db", trust).await?.says(0, &[])?;
+    promoted.sql("db", trust).await?;
     assert_eq!(admit(&app, &current, "a").await?, None);
     assert_eq!(admit(&app, &old, "a").await?, Some(Reason::EpochSuperseded));
     Ok(())

@@ -1,6 +1,6 @@
 //! Trust bundles and statements: the SQL adopts exactly what epoch-core adopts.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use epoch_core::{Reason, SignedBundle, Trust};
 use serde_json::{Value, json};
 use tokio_postgres::Client;
@@ -38,19 +38,20 @@ async fn chains_are_judged_as_epoch_core_judges_them() -> Result<()> {
         signed(seeds, BUNDLE, &bundle)
     };
     let plain = |seeds: &[u8], sequence| next(seeds, sequence, "iat", json!(now));
-    let life = |n| json!(format!("018f4d1c-0000-7000-8000-00000000000{n}"));
+    let incarnation = |n| json!(format!("018f4d1c-0000-7000-8000-00000000000{n}"));
     let root_as_node = bundle(2, now, &[(1, ROOT)])["keys"].clone();
+    let other_root = json!(key(9).verifying_key().to_base64url());
+    let other_issuer = json!("epochd:018f4d1c-0000-7000-8000-000000000001");
+    let other_type = signed(&[ROOT], "epoch+jwt", &bundle(2, now, &ROTATED));
+    let two_more = vec![first.clone(), plain(&[1, 2], 2), plain(&[5, 3], 3)];
     let mut forged = plain(&[1, 2], 2);
     forged.replace_range(forged.len() - 9.., "AAAAAAAAA");
     let (good, same, refused) = (Some(true), Some(false), None);
     let cases = [
         (same, vec![first.clone()]),
-        (
-            good,
-            vec![first.clone(), plain(&[1, 2], 2), plain(&[5, 3], 3)],
-        ),
+        (good, two_more),
         (good, vec![plain(&[ROOT], 7)]),
-        (good, vec![next(&[ROOT], 1, "incarnation", life(6))]),
+        (good, vec![next(&[ROOT], 1, "incarnation", incarnation(6))]),
         (refused, vec![plain(&[1], 2)]),
         (refused, vec![plain(&[3, 4], 2)]),
         (refused, vec![plain(&[5, 2], 2)]),
@@ -59,37 +60,24 @@ async fn chains_are_judged_as_epoch_core_judges_them() -> Result<()> {
         (refused, vec![plain(&[1, 2], 2), plain(&[1, 2], 3)]),
         (refused, vec![plain(&[ROOT], 3), plain(&[ROOT], 2)]),
         (refused, vec![plain(&[ROOT], 1)]),
-        (refused, vec![next(&[ROOT], 9, "incarnation", life(4))]),
-        (refused, vec![next(&[1, 2], 2, "incarnation", life(6))]),
+        (
+            refused,
+            vec![next(&[ROOT], 9, "incarnation", incarnation(4))],
+        ),
+        (
+            refused,
+            vec![next(&[1, 2], 2, "incarnation", incarnation(6))],
+        ),
         (refused, vec![next(&[1, 2], 2, "exp", json!(now + 9_999))]),
         (refused, vec![next(&[1, 2], 2, "max_age", json!(1))]),
-        (
-            refused,
-            vec![next(
-                &[1, 2],
-                2,
-                "root",
-                json!(key(9).verifying_key().to_base64url()),
-            )],
-        ),
-        (
-            refused,
-            vec![next(
-                &[ROOT],
-                2,
-                "iss",
-                json!(format!("epochd:{}", life(1).as_str().context("text")?)),
-            )],
-        ),
+        (refused, vec![next(&[1, 2], 2, "root", other_root)]),
+        (refused, vec![next(&[ROOT], 2, "iss", other_issuer)]),
         (refused, vec![next(&[ROOT], 2, "keys", root_as_node)]),
         (refused, vec![next(&[ROOT], 2, "keys", json!([]))]),
         (refused, vec![next(&[ROOT], 2, "keys", json!([1]))]),
         (refused, vec![next(&[ROOT], 2, "sequence", json!("2"))]),
         (refused, vec![next(&[ROOT], 2, "other", json!(1))]),
-        (
-            refused,
-            vec![signed(&[ROOT], "epoch+jwt", &bundle(2, now, &ROTATED))],
-        ),
+        (refused, vec![other_type]),
     ];
 
     let postgres = guarded(&first).await?;

@@ -84,7 +84,7 @@ async fn ed25519_agrees_with_the_library() -> Result<()> {
 fn odd_claims() -> Vec<String> {
     let (now, hash) = (now_s(), "A".repeat(43));
     let epoch_at = |seconds: u64| ((now + seconds) * 1_000) << 10;
-    let life = |n: u8| format!("018f4d1c-0000-7000-8000-00000000000{n}");
+    let incarnation = |n: u8| format!("018f4d1c-0000-7000-8000-00000000000{n}");
     let changes = json!({
         "/iss": [null, "epochd:018f4d1c-0000-7000-8000-00000000000b", 1],
         "/sub": [null, "", "a\n", "a\u{85}", "é".repeat(128), "é".repeat(129), 1],
@@ -101,7 +101,7 @@ fn odd_claims() -> Vec<String> {
         ],
         "/fence/scope": [null, "", "reports/e\u{301}", "Reports/é", "reports/", "a\0", 1],
         "/fence/grant": [null, "x", format!("{}B", &hash[1..]), 1],
-        "/fence/incarnation": [null, life(5).to_uppercase(), life(4), life(6)],
+        "/fence/incarnation": [null, incarnation(5).to_uppercase(), incarnation(4), incarnation(6)],
         "/fence/offset": [null, u32::MAX, 1_u64 << 32],
         "/fence/term": [null, "3"],
         "/fence/other": [1],

@@ -1,0 +1,179 @@
+//! Every call in the API's table, made by each kind of caller who must not get at the owner's scope.
+
+use anyhow::{Context as _, Result};
+use epoch_core::{BundleKey, ClusterId, FirstTerms, Incarnation, RootKey, VerifyingKey};
+use epoch_proto::{reason_of, v1};
+use epoch_tests::caller::channel;
+use epoch_tests::cluster::text;
+use epoch_tests::json_client::JsonClient;
+use epoch_tests::raw_grpc;
+use prost::Message as _;
+use serde_json::{Map, Value, json};
+use tonic::transport::Channel;
+use uuid::Uuid;
+
+use super::{Tenants, token};
+use crate::api_table::{ApiRow, rows};
+
+/// The reason for which a call is denied to a principal, or `None` if it is allowed.
+///
+/// Every caller has the owner's session id. `colleague` also has the owner's permissions.
+fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> {
+    let (service, method) = call.split_once("Service.")?;
+    match (principal, service, method) {
+        (_, "Trust", "Bundle") => None,
+        (None | Some("unknown"), ..) => Some("UNAUTHENTICATED"),
+        // To close a session that does not exist succeeds.
+        (_, "Session", "List" | "Close") | (_, "Trust", "Keys") | (_, "Cluster", "Status") => None,
+        (Some("reader" | "colleague"), "Epoch" | "Record", "Get" | "List" | "Watch") => None,
+        (_, "Session", "KeepAlive" | "Get")
+        | (_, "Epoch", "CancelWait" | "Release" | "Transfer")
+        | (Some("colleague"), "Epoch", "Acquire" | "AcquireMany" | "Certify")
+        | (Some("colleague"), "Record", "Put" | "Delete") => Some("SESSION_EXPIRED"),
+        _ => Some("PERMISSION_DENIED"),
+    }
+}
+
+/// A well-formed bundle of another cluster: a denied caller must not learn even that.
+fn foreign_bundle() -> Result<String> {
+    let cluster = ClusterId(Uuid::from_u128(1));
+    let root = RootKey::from_seed(cluster, Incarnation(Uuid::from_u128(2)), &[3; 32])?;
+    let terms = FirstTerms {
+        issued_at_s: 1,
+        lifetime_s: 60,
+        max_age_s: 10,
+    };
+    let key = BundleKey {
+        node: 1,
+        key: VerifyingKey::new([4; 32]),
+        since_s: 0,
+    };
+    Ok(root.sign_first(terms, vec![key])?.to_text())
+}
+
+/// Two sets of values for the requests' fields: one names what exists, the other what does not.
+async fn field_values(tenants: &Tenants) -> Result<[Value; 2]> {
+    let owner = tenants.client(1, "owner")?;
+    let kid = &owner.get("/v1/keys", &[]).await?.ok()?["keys"][0]["kid"];
+    let node = &owner.cluster().await?["nodes"][0];
+    let session = text(&tenants.session, "session_id")?;
+    let existing = json!({
+        "scope": "a/held", "scopes": ["a/held"], "prefix": "a/held", "epoch": tenants.epoch,
+        "session_id": session, "to": tenants.session["session"], "holder": "owner/1",
+        "principal": "owner", "label": "test", "kid": kid, "node": 1,
+
+        "request_id": 7, "ttl": "10s", "value": "AA", "verbs": ["read"], "hash": kid, "format": 2,
+        "bundle": foreign_bundle()?, "statement": "a.b.c",
+        "client": node["client"], "peer": node["peer"], "admin": node["admin"],
+    });
+    let (_, position) = session.split_once('.').context("no session id")?;
+    let unknown = json!({
+        "scope": "a/free", "scopes": ["a/free"], "prefix": "a/free", "epoch": tenants.epoch - 1,
+        "session_id": format!("00000000-0000-4000-8000-000000000000.{position}"),
+        "to": "A".repeat(43), "holder": "nobody/1",
+        "principal": "nobody", "label": "none", "kid": "A".repeat(43), "node": 99,
+    });
+    let mut missing = existing.clone();
+    for (name, value) in unknown.as_object().context("no object")? {
+        missing[name] = value.clone();
+    }
+    Ok([existing, missing])
+}
+
+/// The named fields that have a value.
+fn pick<'a>(values: &Value, names: impl Iterator<Item = &'a String>) -> Map<String, Value> {
+    let fields = names.filter_map(|name| Some((name.clone(), values.get(name)?.clone())));
+    let mut fields: Map<_, _> = fields.collect();
+    // A watch takes one or the other.
+    if fields.contains_key("scope") {
+        fields.remove("prefix");
+    }
+    fields
+}
+
+/// All that a refusal shows: the HTTP status or gRPC code, the reason and the message.
+type DenialShown = Option<(i32, String, String)>;
+
+async fn over_json(client: &JsonClient, row: &ApiRow, values: &Value) -> Result<DenialShown> {
+    let path = row.path.replace("{id}", text(values, "session_id")?);
+    let mut request = client.request(&row.method, &path)?;
+    request = request.query(&pick(values, row.query.iter()));
+    if row.method != "GET" {
+        request = request.json(&pick(values, row.request.iter()));
+    }
+    let (status, problem) = if row.call == "EpochService.Watch" {
+        // The body of a watch that is allowed has no end.
+        match request.send().await? {
+            stream if stream.status() == 200 => return Ok(None),
+            refused => (refused.status().as_u16(), refused.json().await?),
+        }
+    } else {
+        let response = client.send(request).await?;
+        (response.status, response.body)
+    };
+    let field = |name: &str| problem[name].as_str().unwrap_or_default().to_owned();
+    Ok((status != 200).then(|| (status.into(), field("reason"), field("detail"))))
+}
+
+async fn over_grpc(
+    channel: &Channel,
+    token: Option<&str>,
+    row: &ApiRow,
+    values: &Value,
+) -> Result<DenialShown> {
+    let request = raw_grpc::request(&row.call, pick(values, row.fields().iter()).into())?;
+    Ok(
+        match raw_grpc::call(channel, &row.call, request, token).await? {
+            // A keepalive is refused in a message, not by a status.
+            Ok(message) if row.call == "SessionService.KeepAlive" => {
+                let response = v1::KeepAliveResponse::decode(message)?;
+                let message = response.message.unwrap_or_default();
+                response.reason.map(|reason| (0, reason, message))
+            }
+            Ok(_message) => None,
+            Err(status) => {
+                let reason =
+                    reason_of(&status).with_context(|| format!("{}: {status}", row.call))?;
+                Some((
+                    status.code().into(),
+                    reason.to_string(),
+                    status.message().to_owned(),
+                ))
+            }
+        },
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_call_is_denied_alike_whether_or_not_its_subject_exists() -> Result<()> {
+    let mut tenants = Tenants::start(3).await?;
+    let [existing, missing] = &field_values(&tenants).await?;
+    // JSON goes through a follower, which forwards the credentials. gRPC goes to the leader.
+    let leader = tenants.cluster.leader().await?;
+    let follower = tenants.cluster.client(tenants.cluster.all_but(leader)[0])?;
+    let channel = &channel(tenants.cluster.client(leader)?.url())?;
+    let rows = &rows()?;
+    let check = async |principal: Option<&str>| {
+        let token = principal.map(token);
+        let (client, token) = (&follower.with_token(token.as_deref()), token.as_deref());
+        for row in rows {
+            let json = async |values| over_json(client, row, values).await;
+            let grpc = async |values| over_grpc(channel, token, row, values).await;
+            for (of_existing, of_missing) in [
+                (json(existing).await?, json(missing).await?),
+                (grpc(existing).await?, grpc(missing).await?),
+            ] {
+                let case = format!("{} by {principal:?}: {of_existing:?}", row.call);
+                let reason = of_existing.as_ref().map(|(_, reason, _)| reason.as_str());
+                assert_eq!(reason, expected_reason(principal, &row.call), "{case}");
+                assert_eq!(of_existing, of_missing, "{case}");
+            }
+        }
+        anyhow::Ok(())
+    };
+    let principals = ["unknown", "neighbour", "reader", "colleague"].map(Some);
+    futures::future::try_join_all(principals.into_iter().chain([None]).map(check)).await?;
+    let state = tenants.client(1, "owner")?.scope("a/held").await?;
+    assert_eq!(state["epoch"], tenants.epoch, "a denied call had an effect");
+    tenants.cluster.unharmed()
+}

@@ -1,0 +1,87 @@
+//! Without a cluster: usage errors, help and completion. `epochctl`'s own tests have the values
+//! that each flag refuses.
+
+use anyhow::{Result, ensure};
+use epoch_tests::command_line::{epochd, run, run_offline};
+
+const SESSION: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.42.0";
+
+#[tokio::test]
+async fn a_usage_error_exits_with_two_names_its_cause_and_repeats_no_session_id() -> Result<()> {
+    // All but the last character: malformed, and still a secret.
+    let almost = &SESSION[..SESSION.len() - 1];
+    for (line, cause) in [
+        ("", "Usage"),
+        ("get a\u{7f}b", "control"),
+        ("revoke s --epoch 0", "--epoch"),
+        ("session open --holder h", "--ttl"),
+        ("session open --holder= --ttl 10s", "--holder"),
+        ("acquire a b --session $ID --wait 1s", "--wait"),
+        ("acquire a b --session $ID --reissue", "--reissue"),
+        ("watch", "--prefix"),
+        ("release s --epoch 1", "EPOCHCTL_SESSION"),
+        ("session close", "EPOCHCTL_SESSION"),
+        ("session close $ALMOST", "EPOCHCTL_SESSION"),
+        ("acquire s --session $ALMOST", "EPOCHCTL_SESSION"),
+        ("release s --session $ID --epoch $ID", "--epoch"),
+        ("transfer s --session $ID --epoch 1 --to $ID", "hash"),
+        (
+            "record put s --session $ID --epoch 1 --file /nowhere/value",
+            "/nowhere/value",
+        ),
+        (
+            "verify a.b.c --jwks /nowhere/keys.json",
+            "/nowhere/keys.json",
+        ),
+    ] {
+        let output = run_offline(line.replace("$ID", SESSION).replace("$ALMOST", almost)).await?;
+        output.exits(2, &[cause])?;
+        let is_clean = output.stdout.is_empty() && !output.stderr.contains(almost);
+        // The endpoints are in the environment, so they are not missing.
+        let blames_endpoints = !line.is_empty() && output.stderr.contains("--endpoints");
+        ensure!(is_clean && !blames_endpoints, "{line}: {output:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn help_and_completion_need_no_cluster_and_a_call_exits_with_six() -> Result<()> {
+    for line in [
+        "--help",
+        "completion bash",
+        "completion zsh",
+        "completion fish",
+    ] {
+        let output = run_offline(line).await?;
+        ensure!(
+            output.code == Some(0) && output.stdout.contains("acquire"),
+            "{output:?}"
+        );
+    }
+    let output = run_offline("get s --deadline 200ms").await?;
+    ensure!(
+        output.code == Some(6) && output.stdout.is_empty(),
+        "{output:?}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn epochd_names_what_is_wrong_with_its_command_line() -> Result<()> {
+    let empty = tempfile::tempdir()?;
+    for (line, cause) in [
+        ("serve --data-dir .", "init"),
+        ("serve", "data-dir"),
+        ("serve --config /nowhere.toml", "/nowhere.toml"),
+        ("init --out . --nodes 0", "node"),
+        ("--log !! serve --data-dir .", "filter"),
+    ] {
+        let output = run(epochd(line.split(' '))?.current_dir(&empty)).await?;
+        let names_it = output.stderr.contains(cause) && output.stdout.is_empty();
+        ensure!(
+            matches!(output.code, Some(1 | 2)) && names_it,
+            "{line}: {output:?}"
+        );
+    }
+    Ok(())
+}

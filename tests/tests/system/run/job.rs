@@ -1,0 +1,127 @@
+//! Shell scripts under `epochctl run`. A script reports by writing files into its working folder.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_tests::command_line::Subprocess;
+use epoch_tests::shell::Shell;
+use epoch_tests::wait;
+use rustix::process::Signal;
+use tokio::process::Command;
+
+/// Writes the script's process id to `ready`, and runs until the test calls [`RunJob::go`].
+pub(super) const UNTIL_GO: &str = "echo $$ > ready; until test -e go; do sleep 0.05; done";
+
+/// A scope, and a folder for the scripts that run under it.
+pub(super) struct RunJob<'a> {
+    shell: &'a Shell,
+    pub(super) scope: &'a str,
+    pub(super) folder: PathBuf,
+}
+
+/// A process's state letter, if the process exists: `T` is stopped, `Z` has ended and is not reaped.
+fn state_of(pid: &str) -> Option<char> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The state follows the name, which is in parentheses and may contain anything.
+    stat.rsplit_once(") ")?.1.chars().next()
+}
+
+pub(super) async fn until_state(pid: impl ToString, state: char) -> Result<()> {
+    wait::until(&format!("the process is in state {state}"), async || {
+        let found = state_of(&pid.to_string());
+        ensure!(found == Some(state), "it is in {found:?}");
+        Ok(())
+    })
+    .await
+}
+
+impl<'a> RunJob<'a> {
+    pub(super) fn new(shell: &'a Shell, scope: &'a str) -> Result<Self> {
+        let folder = shell.cluster.path().join(format!("job-{scope}"));
+        fs::create_dir(&folder)?;
+        Ok(Self {
+            shell,
+            scope,
+            folder,
+        })
+    }
+
+    /// `epochctl run` of a script. Unless `flags` set a TTL, the session outlives the test.
+    pub(super) fn command(&self, flags: &str, script: &str) -> Result<Command> {
+        self.command_under(None, flags, script)
+    }
+
+    /// The same, with a signal option of `env`.
+    pub(super) fn command_under(
+        &self,
+        env: Option<&str>,
+        flags: &str,
+        script: &str,
+    ) -> Result<Command> {
+        let ttl = if flags.contains("--ttl") {
+            ""
+        } else {
+            "--ttl 10m"
+        };
+        let line = format!("run {} --holder runner {ttl} {flags} -- sh -c", self.scope);
+        let mut command = self.shell.command_under(env, line)?;
+        command.arg(script).current_dir(&self.folder);
+        Ok(command)
+    }
+
+    pub(super) fn spawn(&self, flags: &str, script: &str) -> Result<Subprocess> {
+        Subprocess::spawn(&mut self.command(flags, script)?)
+    }
+
+    /// Spawns a script, and waits until it has written `ready`.
+    pub(super) async fn start(&self, flags: &str, script: &str) -> Result<Subprocess> {
+        let run = self.spawn(flags, script)?;
+        self.read("ready").await.map(|_pid| run)
+    }
+
+    /// Starts a script that keeps writing `beat`, and suspends its `run` as Ctrl-Z does.
+    pub(super) async fn suspended(&self, flags: &str) -> Result<Subprocess> {
+        // `sleep &` forks. A shell that is stopped in the middle of a vfork never shows state `T`.
+        let script = "echo $$ > ready; echo $EPOCH_CERT_FILE > certificate
+            until test -e go; do echo > beat; sleep 0.02 & wait; done; exit 7";
+        // As a shell with job control starts it. Otherwise the kernel may discard SIGTSTP.
+        let run = Subprocess::spawn(self.command(flags, script)?.process_group(0))?;
+        self.read("beat").await?;
+        run.signal(Signal::TSTP)?;
+        until_state(self.read("ready").await?, 'T').await?;
+        until_state(run.id()?, 'T').await?;
+        fs::remove_file(self.folder.join("beat"))?;
+        Ok(run)
+    }
+
+    /// Waits until the script has written a whole line to a file, and returns it.
+    pub(super) async fn read(&self, name: &str) -> Result<String> {
+        wait::until(&format!("{} writes {name}", self.scope), async || {
+            let text = fs::read_to_string(self.folder.join(name))?;
+            Ok(text.strip_suffix('\n').context("half a line")?.to_owned())
+        })
+        .await
+    }
+
+    pub(super) fn go(&self) -> Result<()> {
+        Ok(fs::write(self.folder.join("go"), "")?)
+    }
+
+    /// Checks that the process whose id is in a file has ended. It need not be reaped yet.
+    pub(super) async fn has_ended(&self, name: &str) -> Result<()> {
+        let state = state_of(&self.read(name).await?);
+        ensure!(
+            matches!(state, None | Some('Z' | 'X')),
+            "{name} is in {state:?}"
+        );
+        Ok(())
+    }
+
+    /// Checks that the scope was released, not left to expire.
+    pub(super) async fn is_released(&self) -> Result<()> {
+        let state = self.shell.http()?.scope(self.scope).await?;
+        ensure!(state["held"] == false, "{state}");
+        Ok(())
+    }
+}

@@ -1,0 +1,171 @@
+//! The scope is lost while the command runs. Cases that wait for a TTL run side by side.
+
+use std::process::Stdio;
+
+use anyhow::{Result, ensure};
+use epoch_tests::binaries::binary;
+use epoch_tests::command_line::Subprocess;
+use epoch_tests::pipe::FullPipe;
+use epoch_tests::proxy::Pass;
+use epoch_tests::shell::Shell;
+use rustix::process::Signal;
+
+use super::behind_a_proxy;
+use super::job::{RunJob, UNTIL_GO, until_state};
+
+/// The exit code of `run` after a loss.
+const LOST: i32 = 124;
+
+/// A command that handles TERM, with a child that ignores it.
+const FAMILY: &str = r#"
+    trap 'echo > terminated; exit 0' TERM
+    sh -c 'trap "" TERM; echo $$ > child; exec sleep 600' &
+    until test -s child; do sleep 0.02; done
+    echo $$ > ready; while :; do sleep 0.05; done"#;
+
+/// Checks that [`FAMILY`] got TERM, and that neither of its processes is left.
+async fn family_has_ended(job: &RunJob<'_>) -> Result<()> {
+    job.has_ended("ready").await?;
+    job.has_ended("child").await?;
+    ensure!(
+        job.folder.join("terminated").exists(),
+        "no TERM in {}",
+        job.scope
+    );
+    Ok(())
+}
+
+/// Continues a [`RunJob::suspended`] after the loss. The command must not run again.
+async fn never_resumes(job: &RunJob<'_>, run: Subprocess, reason: &str) -> Result<()> {
+    run.signal(Signal::CONT)?;
+    run.output().await?.exits(LOST, &[reason])?;
+    ensure!(!job.folder.join("beat").exists(), "the command has resumed");
+    Ok(())
+}
+
+/// Starts a script that runs `epochctl held` now, and again after [`RunJob::go`].
+async fn start_checking(job: &RunJob<'_>, flags: &str) -> Result<Subprocess> {
+    let epochctl = std::path::absolute(binary("epochctl")?)?;
+    let script = format!(
+        r#"check() {{ answer=$('{}' held); echo "$? $answer" > $1; }}
+        check first; {UNTIL_GO}; check second"#,
+        epochctl.display()
+    );
+    let run = job.start(flags, &script).await?;
+    assert_eq!(job.read("first").await?, "0 held");
+    Ok(run)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoke_ends_the_whole_group_and_a_killed_run_counts_as_a_loss() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
+    // After a loss the grace is short, whatever was asked for.
+    let job = RunJob::new(&shell, "long-grace")?;
+    let run = job.start("--grace 10m", FAMILY).await?;
+    shell.json("revoke long-grace").await?;
+    run.output().await?.exits(LOST, &["EPOCH_SUPERSEDED"])?;
+    family_has_ended(&job).await?;
+
+    // The script's own stderr is redirected, or the shell would block on the pipe too.
+    let (job, pipe) = (RunJob::new(&shell, "full-stderr")?, FullPipe::new()?);
+    let mut command = job.command("--grace 200ms", &format!("exec 2> /dev/null; {FAMILY}"))?;
+    let run = Subprocess::spawn(command.stdout(Stdio::null()).stderr(pipe.end()?))?;
+    job.read("ready").await?;
+    shell.json("revoke full-stderr").await?;
+    run.output().await?.exits(LOST, &[])?;
+    family_has_ended(&job).await?;
+
+    // No clock shows a revoke, so `run` has to ask the cluster.
+    let job = RunJob::new(&shell, "suspended")?;
+    let run = job.suspended("").await?;
+    shell.json("revoke suspended").await?;
+    never_resumes(&job, run, "EPOCH_SUPERSEDED").await?;
+
+    let job = RunJob::new(&shell, "killed")?;
+    let run = start_checking(&job, "").await?;
+    run.signal(Signal::KILL)?;
+    until_state(run.id()?, 'Z').await?;
+    job.go()?;
+    assert_eq!(job.read("second").await?, "4 lost");
+    shell.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_stalls_or_whose_run_is_stopped_loses_its_scope() -> Result<()> {
+    const TTL: &str = "--ttl 3s";
+    let mut shell = Shell::with_nodes(1).await?;
+    // It reports progress for longer than the stall limit and the TTL together, and then hangs.
+    let stalls = RunJob::new(&shell, "stalls")?;
+    let work = "for step in $(seq 100); do touch $EPOCH_PROGRESS_FILE; sleep 0.05; done";
+    let flags = format!("{TTL} --stall-limit 1s");
+    let stalls_run = stalls.spawn(&flags, &format!("{work}; {UNTIL_GO}"))?;
+
+    let family = RunJob::new(&shell, "family")?;
+    let family_run = family.start(TTL, FAMILY).await?;
+    family_run.signal(Signal::STOP)?;
+    let checks = RunJob::new(&shell, "checks")?;
+    let checks_run = start_checking(&checks, TTL).await?;
+    checks_run.signal(Signal::STOP)?;
+    let suspended = RunJob::new(&shell, "suspended")?;
+    let suspended_run = suspended.suspended(TTL).await?;
+    for job in [&family, &checks, &suspended] {
+        shell.until(job.scope, "held", false).await?;
+    }
+
+    family_run.signal(Signal::CONT)?;
+    family_run
+        .output()
+        .await?
+        .exits(LOST, &["SESSION_EXPIRED"])?;
+    family_has_ended(&family).await?;
+
+    // `held` sees the loss without help from `run`. That the script then succeeds does not count.
+    checks.go()?;
+    assert_eq!(checks.read("second").await?, "4 lost");
+    until_state(checks.read("ready").await?, 'Z').await?;
+    checks_run.signal(Signal::CONT)?;
+    checks_run.output().await?.exits(LOST, &[])?;
+
+    never_resumes(&suspended, suspended_run, "SESSION_EXPIRED").await?;
+
+    stalls_run.output().await?.exits(LOST, &["stall limit"])?;
+    ensure!(
+        stalls.folder.join("ready").exists(),
+        "it was ended while it worked"
+    );
+    shell.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_is_cut_off_is_killed_before_another_holds_its_scope() -> Result<()> {
+    let (mut shell, proxies) = behind_a_proxy().await?;
+    let (next, endpoints) = (shell.session("next").await?, proxies.endpoints());
+    let start = async |scope, grace: &str| {
+        let job = RunJob::new(&shell, scope)?;
+        let flags = format!("--endpoints {endpoints} --ttl 6s {grace}");
+        let run = job.start(&flags, FAMILY).await?;
+        anyhow::Ok((job, run))
+    };
+    // A grace that is longer than the lease is cut short, with a warning.
+    let (default, long) = (
+        start("default", "").await?,
+        start("long", "--grace 10m").await?,
+    );
+    let client = shell.http()?;
+    let succeed = async |(job, run): (RunJob<'_>, Subprocess), request_id: u64| {
+        let acquire = serde_json::json!({
+            "scope": job.scope, "session_id": next, "request_id": request_id, "wait": "1m",
+        });
+        client.post("/v1/acquire", &acquire).await?.ok()?;
+        family_has_ended(&job).await.map(|()| run)
+    };
+    proxies.pass(Pass::Nothing);
+    let (default, long) = tokio::try_join!(succeed(default, 1), succeed(long, 2))?;
+    proxies.pass(Pass::All);
+    for (run, is_warned) in [(default, false), (long, true)] {
+        let output = run.output().await?;
+        output.exits(LOST, &["SESSION_EXPIRED"])?;
+        assert_eq!(output.stderr.contains("--grace"), is_warned, "{output:?}");
+    }
+    shell.cluster.unharmed()
+}
