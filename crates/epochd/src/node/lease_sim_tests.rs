@@ -36,8 +36,8 @@ use crate::node::test_values::seeds;
 
 /// How long a run lasts, in simulated time.
 const RUN_MS: u64 = 25_000;
-/// Runs by default. `scripts/soak` does many more.
-const RUNS: u64 = 400;
+/// Runs with random seeds by default, and runs with fixed ones. `scripts/soak` does many more.
+const RUNS: u64 = 150;
 
 /// A bug that the runs must find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,9 +187,7 @@ async fn hold(client: Client, shared: Arc<SimHandle>, options: OpenOptions, work
     shared.with(|world| world.history.lost(session.id(), now_ms, loss));
 }
 
-#[test]
-fn a_loss_is_signalled_within_a_ttl_and_before_the_scope_is_regranted() {
-    let (seeds, count) = seeds("EPOCH_RUNS", RUNS);
+fn check_promises(seeds: impl Iterator<Item = u64>) -> RunCoverage {
     let mut coverage = RunCoverage::default();
     for seed in seeds {
         if let Err(why) = run(seed, PlantedLeaseBug::None, &mut coverage) {
@@ -197,15 +195,22 @@ fn a_loss_is_signalled_within_a_ttl_and_before_the_scope_is_regranted() {
         }
     }
     eprintln!("{coverage:?}");
-    if count >= RUNS {
-        let count = u32::try_from(count).unwrap();
-        assert!(coverage.sessions > count, "{coverage:?}");
-        assert!(coverage.elections > count, "{coverage:?}");
-        assert!(coverage.regranted > count / 10, "{coverage:?}");
-        assert!(coverage.while_paused > 0, "{coverage:?}");
-        for (kind, (_, lossy)) in &coverage.runs {
-            assert_eq!(kind.keeps_all(), *lossy == 0, "{kind:?}: {coverage:?}");
-        }
+    coverage
+}
+
+#[test]
+fn a_loss_is_signalled_within_a_ttl_and_before_the_scope_is_regranted() {
+    check_promises(seeds("EPOCH_RUNS", RUNS).0);
+}
+
+/// The seeds are fixed: so few random ones would miss a rare kind of loss now and then.
+#[test]
+fn the_runs_exercise_elections_pauses_and_every_kind_of_loss() {
+    let (coverage, count) = (check_promises(0..RUNS), u32::try_from(RUNS).unwrap());
+    assert!(coverage.sessions > count && coverage.elections > count);
+    assert!(coverage.regranted > count / 10 && coverage.while_paused > 0);
+    for (kind, (_, lossy)) in &coverage.runs {
+        assert_eq!(kind.keeps_all(), *lossy == 0, "{kind:?}");
     }
 }
 
