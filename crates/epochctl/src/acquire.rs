@@ -1,115 +1,133 @@
-//! Taking scopes: `acquire`, `cancel-wait`.
+//! `acquire` and `cancel-wait`.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use epoch_client::{Client, Error, ErrorKind};
-use epoch_core::{Epoch, Reason, RequestId, Scope, TextKind};
+use epoch_core::{Reason, RequestId, Scope};
 use epoch_proto::v1;
 
-use crate::args::{Acquire, CancelWait};
+use crate::args::{Globals, SessionFlag, up_to_a_day};
 use crate::escape::shell_word;
-use crate::exit::{Failure, UNAVAILABLE};
-use crate::files::read_text;
-use crate::output::{Output, or_dash, pairs};
+use crate::exit::{CliError, CliResult};
+use crate::grant::SignaturesArg;
+use crate::output::{joined, note, note_if_unknown, pairs};
 use crate::scope::position;
-use crate::signals::Signals;
-use crate::times;
+use crate::signals::CaughtSignals;
+use crate::{files, times};
 
-/// How long it may take to cancel a wait that was interrupted.
+/// How long it may take to cancel an interrupted wait.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn acquire(
-    client: &Client,
-    output: Output,
-    command: Acquire,
-) -> Result<(), Failure> {
-    let id = match command.request_id {
-        Some(id) => id,
-        None => request_id_now()?,
-    };
-    match &command.scopes[..] {
-        [scope] => one(client, output, &command, scope, id).await,
-        _several => many(client, output, &command, id).await,
-    }
+/// The options that `acquire` and `run` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct AcquireFlags {
+    /// How long to queue, first come, first served, if the scope is held: up to 24h. Default: do not
+    /// wait.
+    #[arg(long, value_parser = up_to_a_day, value_name = "DURATION")]
+    pub(crate) wait: Option<Duration>,
+    /// How long the scope stays blocked after this grant expires: up to 24h.
+    #[arg(long, value_parser = up_to_a_day, value_name = "DURATION")]
+    pub(crate) lock_delay: Option<Duration>,
+    /// Text to show with the grant, at most 1 KiB.
+    #[arg(long, default_value_t, hide_default_value = true, value_name = "TEXT")]
+    pub(crate) metadata: String,
+    #[command(flatten)]
+    pub(crate) signed: SignaturesArg,
+    /// A resource that the certificate is for. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) audience: Vec<String>,
 }
 
-async fn one(
-    client: &Client,
-    output: Output,
-    command: &Acquire,
-    scope: &Scope,
-    id: RequestId,
-) -> Result<(), Failure> {
-    let seen = command.seen.as_deref();
-    let seen = seen.map(|given| read_text(given, "certificate", TextKind::Certificate.bytes_max()));
-    let request = v1::AcquireRequest {
-        scope: scope.as_str().to_owned(),
-        session_id: command.session.id()?.to_string(),
-        request_id: id.get(),
-        audience: command.audience.clone(),
-        wait: command.terms.wait.map(times::of_api),
-        reissue: command.reissue,
-        lock_delay: command.terms.lock_delay.map(times::of_api),
-        metadata: command.terms.metadata.clone(),
-        signatures: command.terms.signed.signatures,
-        seen: seen.transpose()?,
-    };
-    let granted = match command.terms.wait {
-        Some(_) => {
-            if command.request_id.is_none() {
-                // It is needed for `cancel-wait`.
-                output.note(&format!(
-                    "to cancel or resume this wait, use --request-id {id}"
-                ));
-            }
-            waiting(client, request).await?
+#[derive(Debug, clap::Args)]
+pub(crate) struct AcquireArgs {
+    /// Up to 64 scopes, such as reports/research-note. Several are acquired all or none, without
+    /// --wait, --reissue or --seen.
+    #[arg(required = true, num_args = 1.., value_name = "SCOPE")]
+    scopes: Vec<Scope>,
+    #[command(flatten)]
+    session: SessionFlag,
+    #[command(flatten)]
+    flags: AcquireFlags,
+    /// If the session already holds the scope, end that grant and take the next epoch.
+    #[arg(long)]
+    reissue: bool,
+    /// Repeating an id repeats the same acquire. Several scopes use consecutive ids from this one.
+    /// Default: generated from the time.
+    #[arg(long, value_name = "NUMBER")]
+    request_id: Option<RequestId>,
+    /// Your highest certificate for the scope, or @FILE. If the cluster does not know its epoch, the
+    /// cluster's disks were rolled back, and it alerts its operators.
+    #[arg(long, value_name = "CERTIFICATE")]
+    seen: Option<String>,
+}
+
+impl AcquireArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let id = self.request_id.map_or_else(request_id_now, Ok)?.get();
+        let client = cli.client()?;
+        let advice = format!("the outcome is unknown; retry with --request-id {id}");
+        let [scope] = &self.scopes[..] else {
+            let granted = client.acquire_many(self.request_for_many(id)?).await;
+            let granted = granted.map_err(note_if_unknown(advice))?;
+            let text = || joined(granted.grants.iter().map(grant_text), "\n\n");
+            return cli.printer.result(&granted, text);
+        };
+        let seen = self.seen.as_deref().map(files::read_certificate);
+        let request = v1::AcquireRequest {
+            scope: scope.to_string(),
+            session_id: self.session.id()?,
+            request_id: id,
+            audience: self.flags.audience,
+            wait: self.flags.wait.map(times::to_api),
+            reissue: self.reissue,
+            lock_delay: self.flags.lock_delay.map(times::to_api),
+            metadata: self.flags.metadata,
+            signatures: self.flags.signed.signatures,
+            seen: seen.transpose()?,
+        };
+        if request.wait.is_some() && self.request_id.is_none() {
+            note(format!(
+                "to cancel or resume this wait, use --request-id {id}"
+            ));
         }
-        None => client.acquire(request).await,
-    };
-    let grant = granted.map_err(|error| failure(output, error, id))?;
-    output.result(&grant, || shown(&grant))
-}
-
-async fn many(
-    client: &Client,
-    output: Output,
-    command: &Acquire,
-    id: RequestId,
-) -> Result<(), Failure> {
-    let refused = match command {
-        Acquire { reissue: true, .. } => Some("--reissue"),
-        Acquire { seen: Some(_), .. } => Some("--seen"),
-        command => command.terms.wait.map(|_wait| "--wait"),
-    };
-    if let Some(refused) = refused {
-        let message = format!("{refused} is for one scope: several are taken at once or not");
-        return Err(Failure::usage(message, "leave it out, or name one scope"));
+        let granted = match request.wait {
+            Some(_) => wait_until_signal(&client, request).await?,
+            None => client.acquire(request).await,
+        };
+        let grant = granted.map_err(note_if_unknown(advice))?;
+        cli.printer.result(&grant, || grant_text(&grant))
     }
-    let scopes = command.scopes.iter().map(|scope| scope.as_str().to_owned());
-    let request = v1::AcquireManyRequest {
-        scopes: scopes.collect(),
-        session_id: command.session.id()?.to_string(),
-        request_id: id.get(),
-        audience: command.audience.clone(),
-        lock_delay: command.terms.lock_delay.map(times::of_api),
-        metadata: command.terms.metadata.clone(),
-        signatures: command.terms.signed.signatures,
-    };
-    let granted = client.acquire_many(request).await;
-    let granted = granted.map_err(|error| failure(output, error, id))?;
-    output.result(&granted, || {
-        let each: Vec<_> = granted.grants.iter().map(shown).collect();
-        each.join("\n\n")
-    })
+
+    fn request_for_many(self, request_id: u64) -> CliResult<v1::AcquireManyRequest> {
+        let single_only = [
+            ("--reissue", self.reissue),
+            ("--seen", self.seen.is_some()),
+            ("--wait", self.flags.wait.is_some()),
+        ];
+        if let Some((flag, _)) = single_only.iter().find(|(_, is_given)| *is_given) {
+            let message =
+                format!("{flag} is for one scope: several are acquired at once or not at all");
+            return Err(CliError::usage(message, "leave it out, or name one scope"));
+        }
+        Ok(v1::AcquireManyRequest {
+            scopes: self.scopes.into_iter().map(String::from).collect(),
+            session_id: self.session.id()?,
+            request_id,
+            audience: self.flags.audience,
+            lock_delay: self.flags.lock_delay.map(times::to_api),
+            metadata: self.flags.metadata,
+            signatures: self.flags.signed.signatures,
+        })
+    }
 }
 
-/// Waits for a scope until told to end; then the wait is cancelled first.
-async fn waiting(
+/// Waits for a scope. A terminating signal cancels the wait, and gives the outer error.
+async fn wait_until_signal(
     client: &Client,
     request: v1::AcquireRequest,
-) -> Result<Result<v1::Grant, Error>, Failure> {
-    // Before there is a wait to be cancelled.
-    let mut signals = Signals::ending()?;
+) -> CliResult<Result<v1::Grant, Error>> {
+    // Catch signals before the wait exists, so that none can leave it behind.
+    let mut signals = CaughtSignals::terminating()?;
     let cancel = v1::CancelWaitRequest {
         scope: request.scope.clone(),
         session_id: request.session_id.clone(),
@@ -120,106 +138,87 @@ async fn waiting(
         granted = client.acquire(request) => Ok(granted),
         _signal = signals.next() => {
             let cancelling = client.give_up_wait(cancel.clone());
-            let ended = signals.undo(CANCEL_TIMEOUT, cancelling).await;
-            Err(interrupted(ended, &cancel))
+            Err(interrupted(signals.clean_up(CANCEL_TIMEOUT, cancelling).await, &cancel))
         }
     }
 }
 
-/// What to exit with after a wait was interrupted, by what came of cancelling it; `None` when that
-/// was given up.
-fn interrupted(ended: Option<Result<(), Error>>, wait: &v1::CancelWaitRequest) -> Failure {
-    let scope = &wait.scope;
-    let message = format!("the wait for {scope} was interrupted");
-    let why = match ended {
-        Some(Ok(())) => return Failure::refused(Reason::WaitCancelled, message),
+/// The error for an interrupted wait. `cancelled` is `None` if the cancellation was abandoned.
+fn interrupted(cancelled: Option<Result<(), Error>>, wait: &v1::CancelWaitRequest) -> CliError {
+    let message = format!("the wait for {} was interrupted", wait.scope);
+    let why = match cancelled {
+        Some(Ok(())) => return CliError::refused(Reason::WaitCancelled, message),
         Some(Err(error)) if matches!(error.kind(), ErrorKind::Refused(_)) => {
-            let refused = Failure::from(error);
-            return Failure {
-                message: format!("{message}; cancelling it was refused: {}", refused.message),
-                ..refused
+            let message = format!("{message}; cancelling it was refused: {error}");
+            return CliError {
+                message,
+                ..error.into()
             };
         }
         Some(Err(error)) => error.to_string(),
-        None => "no answer was waited for any longer".to_owned(),
+        None => "no answer came in time".to_owned(),
     };
-    Failure {
-        code: UNAVAILABLE,
-        reason: "UNAVAILABLE".to_owned(),
-        message: format!(
-            "{message}, and is not known to be cancelled ({why}): it may stand for 10s more, and \
-             what it is granted may stay with the session until that ends"
+    let (scope, id) = (shell_word(&wait.scope), wait.request_id);
+    CliError::unavailable(
+        format!(
+            "{message}, and is not known to be cancelled ({why}): it may stay queued for 10s more, \
+             and if it is granted, the session holds the scope until it ends"
         ),
-        next_step: format!(
-            "cancel it with `epochctl cancel-wait {} --request-id {}`, or close the session",
-            shell_word(scope),
-            wait.request_id
+        format!(
+            "cancel it with `epochctl cancel-wait {scope} --request-id {id}`, or close the session"
         ),
-    }
+    )
 }
 
-fn failure(output: Output, error: Error, id: RequestId) -> Failure {
-    if error.outcome_unknown() {
-        output.note(&format!(
-            "the outcome is unknown; ask again with --request-id {id}"
-        ));
-    }
-    Failure::from(error)
-}
-
-fn shown(grant: &v1::Grant) -> String {
-    let granted = Epoch::new(grant.epoch).map(times::granted_ms);
-    let now_ms = times::now_ms();
-    pairs([
-        ("scope", grant.scope.clone()),
-        ("epoch", grant.epoch.to_string()),
-        (
-            "granted",
-            granted.map_or("-".to_owned(), |ms| times::moment(ms, now_ms)),
-        ),
-        ("holder", grant.holder.clone()),
-        ("incarnation", grant.incarnation.clone()),
-        (
-            "position",
-            or_dash(grant.position.as_ref().map(position).as_ref()),
-        ),
-        ("certificate", grant.certificate.clone()),
+fn grant_text(grant: &v1::Grant) -> String {
+    pairs(&[
+        ("scope", &grant.scope),
+        ("epoch", &grant.epoch),
+        ("granted", &times::granted(Some(grant.epoch))),
+        ("holder", &grant.holder),
+        ("incarnation", &grant.incarnation),
+        ("position", &position(grant.position.as_ref())),
+        ("certificate", &grant.certificate),
     ])
 }
 
-/// A one-shot request id: the time in microseconds, so that it rises from call to call.
-fn request_id_now() -> Result<RequestId, Failure> {
-    let now = std::time::SystemTime::now();
-    let since = now
-        .duration_since(std::time::UNIX_EPOCH)
-        .unwrap_or_default();
-    let us = u64::try_from(since.as_micros()).unwrap_or(u64::MAX);
-    RequestId::new(us).map_err(|error| {
-        Failure::local(
-            format!("this machine's clock makes no request id: {error}"),
-            "give one with --request-id",
-        )
+/// The time in microseconds, so that the id rises from one invocation to the next.
+fn request_id_now() -> CliResult<RequestId> {
+    let us = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+    RequestId::new(u64::try_from(us).unwrap_or(u64::MAX)).map_err(|error| {
+        let message = format!("cannot derive a request id from this machine's clock: {error}");
+        CliError::local(message, "give one with --request-id")
     })
 }
 
-pub(crate) async fn cancel_wait(
-    client: &Client,
-    output: Output,
-    command: CancelWait,
-) -> Result<(), Failure> {
-    let request = v1::CancelWaitRequest {
-        scope: command.scope.as_str().to_owned(),
-        session_id: command.session.id()?.to_string(),
-        request_id: command.request_id.get(),
-    };
-    let answer = client.cancel_wait(request).await?;
-    output.result(&answer, || match (answer.cancelled, answer.epoch) {
-        (true, _) => "cancelled".to_owned(),
-        (false, Some(epoch)) => {
-            format!("granted before, at epoch {epoch}: release it if it is not wanted")
-        }
-        (false, None) => "there was no such wait; one that comes late does not begin".to_owned(),
-    })
+#[derive(Debug, clap::Args)]
+pub(crate) struct CancelWaitArgs {
+    /// The scope that the session waits for.
+    scope: Scope,
+    #[command(flatten)]
+    session: SessionFlag,
+    /// The request id of the waiting acquire.
+    #[arg(long, value_name = "NUMBER")]
+    request_id: RequestId,
+}
+
+impl CancelWaitArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let request = v1::CancelWaitRequest {
+            scope: self.scope.into(),
+            session_id: self.session.id()?,
+            request_id: self.request_id.get(),
+        };
+        let answer = cli.client()?.cancel_wait(request).await?;
+        let text = match (answer.cancelled, answer.epoch) {
+            (true, _) => "cancelled",
+            (false, Some(epoch)) => {
+                &format!("already granted at epoch {epoch}: release it if unwanted")
+            }
+            (false, None) => "there was no such wait; if its request arrives late, it is refused",
+        };
+        cli.printer.result(&answer, || text)
+    }
 }
 
 #[cfg(test)]
@@ -234,18 +233,16 @@ mod tests {
             request_id: 7,
         };
         let cancelled = interrupted(Some(Ok(())), &wait);
-        assert_eq!((cancelled.code, &*cancelled.reason), (3, "WAIT_CANCELLED"));
+        assert_eq!((cancelled.code, cancelled.reason), (3, "WAIT_CANCELLED"));
         let unknown = interrupted(None, &wait);
-        assert_eq!((unknown.code, &*unknown.reason), (6, "UNAVAILABLE"));
+        assert_eq!((unknown.code, unknown.reason), (6, "UNAVAILABLE"));
         let command = "cancel-wait 'a/b' --request-id 7";
         assert!(unknown.next_step.contains(command), "{unknown:?}");
     }
 
     #[test]
-    fn one_shot_request_ids_are_in_bounds_and_do_not_fall() {
+    fn generated_request_ids_are_microseconds_and_do_not_fall() {
         let (first, second) = (request_id_now().unwrap(), request_id_now().unwrap());
-        assert!(first.get() <= second.get());
-        // Microseconds since 1970, not milliseconds: ids of two commands in a row differ.
-        assert!(first.get() > 1_000_000_000_000_000);
+        assert!((1_000_000_000_000_000..=second.get()).contains(&first.get()));
     }
 }

@@ -1,79 +1,76 @@
-//! `backup`: one of the running cluster, and whether one is whole.
+//! `backup save` and `backup status`.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use epoch_client::Client;
 use epoch_core::error_chain;
 use epoch_store::{RealFs, snapshot};
-use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
-use tempfile::NamedTempFile;
 
-use crate::args::BackupCommand;
-use crate::exit::Failure;
-use crate::output::{Output, pairs};
-use crate::times;
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::output::{pairs, progress_bar};
+use crate::{files, times};
 
-pub(crate) async fn backup(
-    client: impl FnOnce() -> Result<Client, Failure>,
-    output: Output,
-    command: BackupCommand,
-) -> Result<(), Failure> {
-    match command {
-        BackupCommand::Save { file } => save(&client()?, output, &file).await,
-        BackupCommand::Status { file } => status(output, &file),
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Write a backup of the running cluster. `epochd restore` starts a new incarnation from it.
+    Save {
+        /// A new file; an existing one is never overwritten. Keep it secret: it holds session ids.
+        file: PathBuf,
+    },
+    /// Check every byte of a backup and show what it holds, offline. Fails if it is damaged.
+    Status {
+        /// The backup.
+        file: PathBuf,
+    },
+}
+
+impl BackupCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let (status, file) = match self {
+            Self::Save { file } => (save(cli, &file).await?, file),
+            Self::Status { file } => (BackupStatus::of(&file)?, file),
+        };
+        let text = pairs(&[
+            ("backup", &file.display()),
+            ("cluster", &status.cluster_id),
+            ("incarnation", &status.incarnation),
+            ("time", &times::rfc3339(status.time_ms)),
+            ("log index", &status.index),
+            ("state hash", &status.hash),
+            ("bytes", &status.bytes),
+            ("sessions", &status.sessions),
+            ("grants", &status.grants),
+            ("records", &status.records),
+        ]);
+        cli.printer.result(&status, || text)
     }
 }
 
-async fn save(client: &Client, output: Output, path: &Path) -> Result<(), Failure> {
-    let unwritten = |error: io::Error| {
-        let next_step = match error.kind() {
-            io::ErrorKind::AlreadyExists => "give another name: it is never overwritten",
-            _ => "check the folder and its space",
-        };
-        let message = format!("cannot write the backup to {}: {error}", path.display());
-        Failure::local(message, next_step)
-    };
+async fn save(cli: &Globals, path: &Path) -> CliResult<BackupStatus> {
+    let client = cli.client()?;
+    let unwritable = |error| files::unwritable(CliError::local, "backup", path, &error);
     if path.exists() {
-        return Err(unwritten(io::ErrorKind::AlreadyExists.into()));
+        return Err(unwritable(io::ErrorKind::AlreadyExists.into()));
     }
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
-        Some(_) | None => Path::new("."),
-    };
-    // Readable by its user alone, as what is in it demands.
-    let mut file = NamedTempFile::new_in(folder).map_err(unwritten)?;
-    // Its own answer may take any time; whether there is a node at all must not.
+    let mut file = files::temporary_for(path).map_err(unwritable)?;
+    // The backup call has no deadline, so first check that some node answers.
     client.status().await?;
     let mut backup = client.backup().await?;
-    let bar = ProgressBar::new(0).with_style(bytes_style());
+    let bar = progress_bar("{wide_bar} {bytes}/{total_bytes} {eta}");
     while let Some(part) = backup.next().await? {
         bar.set_length(part.total_bytes);
-        file.write_all(&part.data).map_err(unwritten)?;
-        bar.inc(u64::try_from(part.data.len()).unwrap_or(0));
+        file.write_all(&part.data).map_err(unwritable)?;
+        bar.inc(part.data.len() as u64);
     }
     bar.finish_and_clear();
-    file.as_file().sync_all().map_err(unwritten)?;
     let status = BackupStatus::of(file.path())?;
-    file.persist_noclobber(path)
-        .map_err(|error| unwritten(error.error))?;
-    let synced = File::open(folder).and_then(|folder| folder.sync_all());
-    synced.map_err(unwritten)?;
-    status.show(output, path)
+    files::persist_new(file, path).map_err(unwritable)?;
+    Ok(status)
 }
 
-fn bytes_style() -> ProgressStyle {
-    let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {eta}");
-    style.unwrap_or_else(|_malformed| ProgressStyle::default_bar())
-}
-
-fn status(output: Output, path: &Path) -> Result<(), Failure> {
-    BackupStatus::of(path)?.show(output, path)
-}
-
-/// What is in a whole backup.
+/// What an intact backup holds. The names are stable.
 #[derive(Debug, Serialize)]
 struct BackupStatus {
     cluster_id: String,
@@ -90,11 +87,11 @@ struct BackupStatus {
 
 impl BackupStatus {
     /// Reads and checks every byte.
-    fn of(path: &Path) -> Result<Self, Failure> {
+    fn of(path: &Path) -> CliResult<Self> {
         let (state, meta) = snapshot::load_backup(&RealFs, path).map_err(|error| {
             let why = error_chain(&error.source);
-            let message = format!("{} is no whole backup: {why}", path.display());
-            Failure::local(message, "use another one")
+            let message = format!("{} is not an intact backup: {why}", path.display());
+            CliError::local(message, "use another one")
         })?;
         let counts = state.counts();
         Ok(Self {
@@ -107,23 +104,6 @@ impl BackupStatus {
             sessions: counts.sessions,
             grants: counts.grants,
             records: counts.records,
-        })
-    }
-
-    fn show(&self, output: Output, path: &Path) -> Result<(), Failure> {
-        output.result(self, || {
-            pairs([
-                ("backup", PathBuf::from(path).display().to_string()),
-                ("cluster", self.cluster_id.clone()),
-                ("incarnation", self.incarnation.clone()),
-                ("time", times::rfc3339(self.time_ms)),
-                ("log index", self.index.to_string()),
-                ("state hash", self.hash.clone()),
-                ("bytes", self.bytes.to_string()),
-                ("sessions", self.sessions.to_string()),
-                ("grants", self.grants.to_string()),
-                ("records", self.records.to_string()),
-            ])
         })
     }
 }

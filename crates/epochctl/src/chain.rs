@@ -1,20 +1,20 @@
-//! Chains of trust bundles, as documents and as the cluster tells them.
+//! Chains of trust bundles, from a document or from the cluster.
+
+use std::fmt::Display;
 
 use epoch_client::Client;
-use epoch_core::{Pin, SignedBundle, StatementError, Trust, without_bom};
+use epoch_core::{Pin, SignedBundle, Trust, without_bom};
 use serde::{Deserialize, Serialize};
 
-use crate::exit::Failure;
+use crate::exit::{CliError, CliResult};
 use crate::files;
-use crate::output::Output;
-use crate::times;
 
-/// Longest document: many times a chain of all rotations of years.
+/// The longest document: many times a chain with years of rotations.
 pub(crate) const CHAIN_BYTES_MAX: usize = 16 << 20;
 
-/// A chain, oldest bundle first, and the operator's statements. Nothing of it is verified yet.
+/// Bundles, oldest first, and the operator's statements. Nothing in it is verified yet.
 #[derive(Debug)]
-pub(crate) struct Chain {
+pub(crate) struct BundleChain {
     pub(crate) bundles: Vec<SignedBundle>,
     pub(crate) statements: Vec<String>,
 }
@@ -26,14 +26,14 @@ pub(crate) struct ChainDocument {
     bundles: Vec<String>,
     #[serde(default)]
     statements: Vec<String>,
-    /// The newest bundle's number: a node says it in its own JSON, which may be one page.
+    /// The newest bundle's number. A node's own JSON has it, and may be only one page of the chain.
     #[serde(default, skip_serializing)]
     sequence: Option<u64>,
 }
 
-impl Chain {
-    /// All that the cluster has after a number.
-    pub(crate) async fn fetch(client: &Client, after: u64) -> Result<Self, Failure> {
+impl BundleChain {
+    /// Fetches the bundles with a number above `after`.
+    pub(crate) async fn fetch(client: &Client, after: u64) -> CliResult<Self> {
         let (bundles, statements) = client.bundles(after).await?;
         Ok(Self {
             bundles,
@@ -41,71 +41,47 @@ impl Chain {
         })
     }
 
-    /// The chain of a file, or of stdin.
-    pub(crate) fn read(given: &str) -> Result<Self, Failure> {
+    /// Reads a document from a file or stdin.
+    pub(crate) fn read(given: &str) -> CliResult<Self> {
         Self::parse(&files::read_named(given, "chain", CHAIN_BYTES_MAX)?)
     }
 
-    pub(crate) fn parse(document: &[u8]) -> Result<Self, Failure> {
-        let malformed = |error: &dyn std::fmt::Display| {
-            let next_step = "give it as `epochctl key bundle` printed it";
-            Failure::usage(
-                format!("that is no chain of trust bundles: {error}"),
-                next_step,
-            )
-        };
+    pub(crate) fn parse(document: &[u8]) -> CliResult<Self> {
         if document.len() > CHAIN_BYTES_MAX {
-            return Err(malformed(&format_args!(
+            return Err(malformed(format!(
                 "it has more than {CHAIN_BYTES_MAX} bytes"
             )));
         }
         let document: ChainDocument =
-            serde_json::from_slice(without_bom(document)).map_err(|error| malformed(&error))?;
-        let bundles = document.bundles.iter();
-        let bundles: Result<Vec<_>, _> = bundles.map(|text| SignedBundle::parse(text)).collect();
-        let bundles = bundles.map_err(|error| malformed(&error))?;
-        let last = bundles.last();
-        let last = last.map_or(0, |signed| signed.bundle().rank().sequence);
+            serde_json::from_slice(without_bom(document)).map_err(malformed)?;
+        let bundles = document
+            .bundles
+            .iter()
+            .map(|text| SignedBundle::parse(text));
+        let bundles = bundles.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
+        let last = bundles.last().map_or(0, sequence);
         if document.sequence.is_some_and(|newest| newest > last) {
-            return Err(malformed(&"it is one page of it, and there are more"));
+            return Err(malformed("it is only one page of the chain"));
         }
+        let statements = document.statements;
         Ok(Self {
             bundles,
-            statements: document.statements,
+            statements,
         })
     }
 
-    /// What it leads to from the pin.
-    pub(crate) fn trust(&self, pin: &Pin) -> Result<Trust, Failure> {
+    /// Verifies the bundles under the pin.
+    pub(crate) fn trust(&self, pin: &Pin) -> CliResult<Trust> {
         let mut trust = Trust::new(pin.clone());
         trust.adopt(&self.bundles).map_err(|error| {
-            let message = format!("the chain does not lead from the pin: {error}");
-            crate::verify::invalid(message)
+            CliError::invalid(format!("the chain does not lead from the pin: {error}"))
         })?;
         Ok(trust)
     }
 
-    /// The same, with the operator's statements for guards.
-    pub(crate) fn trust_with_statements(
-        &self,
-        pin: &Pin,
-        now_ms: u64,
-        output: Output,
-    ) -> Result<Trust, Failure> {
-        let mut trust = self.trust(pin)?;
-        for statement in &self.statements {
-            match trust.adopt_statement(statement, now_ms) {
-                Ok(_) | Err(StatementError::ForTheCluster | StatementError::Expired { .. }) => {}
-                Err(error) => output.note(&format!("a statement is passed over: {error}")),
-            }
-        }
-        Ok(trust)
-    }
-
-    /// The document, with bundles after a number only.
+    /// The document with the bundles whose number is above `after`.
     pub(crate) fn document(&self, after: u64) -> ChainDocument {
-        let later = self.bundles.iter();
-        let later = later.filter(|signed| signed.bundle().rank().sequence > after);
+        let later = self.bundles.iter().filter(|it| sequence(it) > after);
         ChainDocument {
             bundles: later.map(SignedBundle::to_text).collect(),
             statements: self.statements.clone(),
@@ -114,15 +90,45 @@ impl Chain {
     }
 }
 
-/// Says it when the newest bundle is of no use any more.
-pub(crate) fn note_expiry(output: Output, trust: &Trust, now_ms: u64) {
-    let expires_s = trust.bundle().map(|bundle| bundle.terms().expires_at_s);
-    if let Some(expires_ms) = expires_s.map(|seconds| seconds.saturating_mul(1_000))
-        && expires_ms <= now_ms
-    {
-        let moment = times::moment(expires_ms, now_ms);
-        output.note(&format!(
-            "the newest bundle expired at {moment}: sign another one with `epochctl key sign`"
-        ));
+fn sequence(signed: &SignedBundle) -> u64 {
+    signed.bundle().rank().sequence
+}
+
+fn malformed(why: impl Display) -> CliError {
+    let message = format!("that is not a chain of trust bundles: {why}");
+    CliError::usage(message, "give it as `epochctl key bundle` printed it")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{NOW_S, first_bundle, root};
+
+    #[test]
+    fn a_chain_reads_as_it_was_printed_and_verifies_only_under_its_pin() {
+        let first = first_bundle();
+        let keys = first.bundle().keys().to_vec();
+        let second = root(100).sign_next(first.bundle(), NOW_S + 1, keys);
+        let (bundles, statements) = (vec![first, second.unwrap()], vec!["s".to_owned()]);
+        let chain = BundleChain {
+            bundles,
+            statements,
+        };
+        let printed = |after| serde_json::to_string(&chain.document(after)).unwrap();
+        let parse = |text: &str| BundleChain::parse(text.as_bytes());
+        let read = parse(&printed(0)).unwrap();
+        assert!(read.bundles == chain.bundles && read.statements == chain.statements);
+        assert_eq!(parse(&printed(1)).unwrap().bundles.len(), 1);
+        let trust = read.trust(&root(100).pin()).unwrap();
+        assert_eq!(trust.bundle().unwrap().rank().sequence, 2);
+        let foreign = read.trust(&root(9).pin()).unwrap_err();
+        assert_eq!(foreign.reason, "CERTIFICATE_INVALID");
+
+        let page = |newest| parse(&printed(0).replace("]}", &format!("],\"sequence\":{newest}}}")));
+        assert!(page(2).is_ok() && page(3).unwrap_err().message.contains("one page"));
+        let (bad_bundle, unknown_name) = (r#"{"bundles":["x"]}"#, r#"{"bundles":[],"more":1}"#);
+        for bad in ["", "[]", "{}", bad_bundle, unknown_name] {
+            assert!(parse(bad).unwrap_err().next_step.contains("key bundle"));
+        }
     }
 }

@@ -1,27 +1,25 @@
-//! Other people's text on its way to a terminal or a shell: it stays text.
-
-use std::fmt::Write as _;
+//! Escapes untrusted text, so that a terminal or a shell cannot interpret it.
 
 /// Control characters drive a terminal, and the bidirectional ones reorder what it shows.
 pub(crate) fn is_unsafe(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Text that stays on its line: a line break becomes `\n`, an escape `\u{1b}`.
+/// Escapes for one line: a line break becomes `\n`, and ESC becomes `\u{1b}`.
 pub(crate) fn line(text: &str) -> String {
-    escaped(text, &[])
+    escaped(text, &[], |letter| letter.escape_default().collect())
 }
 
-/// The same, with line breaks and tabs kept.
+/// As [`line`], but keeps line breaks and tabs.
 pub(crate) fn lines(text: &str) -> String {
-    escaped(text, &['\n', '\t'])
+    escaped(text, &['\n', '\t'], |it| it.escape_default().collect())
 }
 
-fn escaped(text: &str, kept: &[char]) -> String {
+fn escaped(text: &str, kept: &[char], escape: fn(char) -> String) -> String {
     let mut safe = String::with_capacity(text.len());
     for letter in text.chars() {
         if is_unsafe(letter) && !kept.contains(&letter) {
-            safe.extend(letter.escape_default());
+            safe += &escape(letter);
         } else {
             safe.push(letter);
         }
@@ -29,21 +27,12 @@ fn escaped(text: &str, kept: &[char]) -> String {
     safe
 }
 
-/// Compact JSON with the same value. JSON itself escapes only what is below U+0020.
+/// Escapes compact JSON without changing its value. JSON itself escapes only up to U+001F.
 pub(crate) fn json(compact: &str) -> String {
-    let mut safe = String::with_capacity(compact.len());
-    for letter in compact.chars() {
-        if is_unsafe(letter) {
-            // Writing to a string does not fail.
-            let _ = write!(safe, "\\u{:04x}", u32::from(letter));
-        } else {
-            safe.push(letter);
-        }
-    }
-    safe
+    escaped(compact, &[], |it| format!("\\u{:04x}", u32::from(it)))
 }
 
-/// One word of a command that the user may paste into a shell.
+/// Quotes one word of a command that the user may paste into a shell.
 pub(crate) fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
@@ -55,7 +44,7 @@ mod tests {
     const TEXT: &str = "é\u{1b}[2J\u{9b}\u{202e}\r\n";
 
     #[test]
-    fn what_would_drive_a_terminal_is_shown_instead() {
+    fn control_characters_are_shown_as_escapes() {
         assert_eq!(line(TEXT), r"é\u{1b}[2J\u{9b}\u{202e}\r\n");
         assert_eq!(lines("a\tb\r\n"), "a\tb\\r\n");
     }

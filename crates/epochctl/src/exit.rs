@@ -1,101 +1,103 @@
-//! What the command line fails with: one exit code for each reason.
+//! Errors and their exit codes.
 
-use std::process::ExitCode;
+use std::fmt::Display;
 
-use epoch_client::{Error, ErrorKind, Loss};
+use epoch_client::{Error, ErrorKind};
 use epoch_core::Reason;
 
 /// Something failed.
-pub(crate) const ERROR: u8 = 1;
+const ERROR: u8 = 1;
 /// The command line itself is wrong.
 pub(crate) const USAGE: u8 = 2;
 /// The scope is held, or waiting for it ended.
-pub(crate) const HELD: u8 = 3;
+const HELD: u8 = 3;
 /// The grant or its session has ended: stop.
 pub(crate) const SUPERSEDED: u8 = 4;
 /// No node could serve the call.
 pub(crate) const UNAVAILABLE: u8 = 6;
 /// `run`: the grant was lost while the command ran.
 pub(crate) const RUN_LOST: u8 = 124;
-/// `run`: not acquired, or a failure of its own.
+/// `run`: not acquired, or `run` itself failed.
 pub(crate) const RUN_FAILED: u8 = 125;
 /// `run`: the command cannot be executed.
 pub(crate) const RUN_CANNOT_EXECUTE: u8 = 126;
 /// `run`: there is no such command.
 pub(crate) const RUN_NOT_FOUND: u8 = 127;
 
-/// A failure: what happened, what to do next, and with which code to exit.
+pub(crate) type CliResult<T = ()> = Result<T, CliError>;
+
+/// What went wrong, what to do next, and the exit code.
 #[derive(Debug, Clone)]
-pub(crate) struct Failure {
+pub(crate) struct CliError {
     pub(crate) code: u8,
-    /// A stable name: a reason, or UNAVAILABLE or ERROR where no node gave one.
-    pub(crate) reason: String,
+    /// A stable name: a [`Reason`], or else UNAVAILABLE or ERROR.
+    pub(crate) reason: &'static str,
     pub(crate) message: String,
     pub(crate) next_step: String,
 }
 
-impl Failure {
-    /// A failure on this side, not a node's refusal.
-    pub(crate) fn local(message: impl Into<String>, next_step: impl Into<String>) -> Self {
+impl CliError {
+    fn new(code: u8, reason: &'static str, message: impl Display, next_step: impl Display) -> Self {
         Self {
-            code: ERROR,
-            reason: "ERROR".to_owned(),
-            message: message.into(),
-            next_step: next_step.into(),
-        }
-    }
-
-    /// Input that is seen to be wrong here.
-    pub(crate) fn usage(message: impl Into<String>, next_step: impl Into<String>) -> Self {
-        let reason = Reason::InvalidArgument.to_string();
-        Self {
-            code: USAGE,
+            code,
             reason,
-            ..Self::local(message, next_step)
+            message: message.to_string(),
+            next_step: next_step.to_string(),
         }
     }
 
-    /// A refusal found here, with a public reason.
-    pub(crate) fn refused(reason: Reason, message: impl Into<String>) -> Self {
-        Self {
-            code: code_of(reason),
-            reason: reason.to_string(),
-            ..Self::local(message, reason.next_step())
-        }
+    /// A failure on this machine.
+    pub(crate) fn local(message: impl Display, next_step: impl Display) -> Self {
+        Self::new(ERROR, "ERROR", message, next_step)
     }
 
-    /// The same failure under another exit code.
-    pub(crate) fn with_code(mut self, code: u8) -> Self {
-        self.code = code;
-        self
+    /// Wrong input, detected without a node.
+    pub(crate) fn usage(message: impl Display, next_step: impl Display) -> Self {
+        Self::new(USAGE, Reason::InvalidArgument.as_str(), message, next_step)
     }
 
-    pub(crate) fn exit_code(&self) -> ExitCode {
-        ExitCode::from(self.code)
+    pub(crate) fn unavailable(message: impl Display, next_step: impl Display) -> Self {
+        Self::new(UNAVAILABLE, "UNAVAILABLE", message, next_step)
+    }
+
+    /// A refusal with a public reason, and that reason's next step.
+    pub(crate) fn refused(reason: Reason, message: impl Display) -> Self {
+        Self::new(
+            code_of(reason),
+            reason.as_str(),
+            message,
+            reason.next_step(),
+        )
+    }
+
+    /// A signed text that does not verify.
+    pub(crate) fn invalid(message: impl Display) -> Self {
+        Self::refused(Reason::CertificateInvalid, message).with_next_step("do not accept it")
+    }
+
+    pub(crate) fn with_code(self, code: u8) -> Self {
+        Self { code, ..self }
+    }
+
+    pub(crate) fn with_next_step(self, next_step: impl Display) -> Self {
+        Self::new(self.code, self.reason, self.message, next_step)
     }
 }
 
-impl From<Error> for Failure {
+impl From<Error> for CliError {
     fn from(error: Error) -> Self {
         let (code, fallback) = match error.kind() {
             ErrorKind::Refused(reason) => (code_of(reason), "ERROR"),
             ErrorKind::Unavailable(_) => (UNAVAILABLE, "UNAVAILABLE"),
-            ErrorKind::SessionLost(
-                Loss::Expired | Loss::Lapsed | Loss::Stalled | Loss::Denied | Loss::Closed,
-            )
-            | ErrorKind::Protocol(_) => (ERROR, "ERROR"),
+            ErrorKind::SessionLost(_) | ErrorKind::Protocol(_) => (ERROR, "ERROR"),
             ErrorKind::Usage => (USAGE, "INVALID_ARGUMENT"),
         };
-        Self {
-            code,
-            reason: error.reason().map_or(fallback, Reason::as_str).to_owned(),
-            message: error.to_string(),
-            next_step: error.next_step().to_owned(),
-        }
+        let reason = error.reason().map_or(fallback, Reason::as_str);
+        Self::new(code, reason, &error, error.next_step())
     }
 }
 
-/// The exit code of a reason.
+/// Exhaustive, so that a new reason needs a decision here.
 fn code_of(reason: Reason) -> u8 {
     match reason {
         Reason::ScopeHeld
@@ -157,12 +159,9 @@ mod tests {
             (Reason::CertificateInvalid, 1),
             (Reason::InvalidArgument, 1),
         ] {
-            assert_eq!(Failure::refused(reason, "").code, code, "{reason}");
+            assert_eq!(CliError::refused(reason, "").code, code, "{reason}");
         }
-    }
-
-    #[test]
-    fn the_codes_that_run_uses_for_itself_are_never_those_of_a_reason() {
+        // The codes from 124 on belong to `run`.
         for &reason in Reason::ALL {
             assert!((ERROR..RUN_LOST).contains(&code_of(reason)), "{reason}");
         }

@@ -1,69 +1,100 @@
-//! What a holder does with its grants: `release`, `transfer`, `certify`.
+//! What a holder does with its grants: `release`, `transfer` and `certify`.
 
-use epoch_client::Client;
+use epoch_core::{Epoch, Scope};
 use epoch_proto::v1;
 
-use crate::args::{Certify, OfGrant, Transfer};
-use crate::exit::Failure;
-use crate::output::{Output, pairs};
+use crate::args::{Globals, Redacted, SessionFlag};
+use crate::exit::CliResult;
+use crate::output::{note_if_unknown, pairs};
 
-pub(crate) async fn release(
-    client: &Client,
-    output: Output,
-    command: OfGrant,
-) -> Result<(), Failure> {
-    let request = v1::ReleaseRequest {
-        scope: command.scope.as_str().to_owned(),
-        epoch: command.epoch.get(),
-        session_id: command.session.id()?.to_string(),
-    };
-    let answer = client.release(request).await?;
-    output.result(&answer, || match answer.released {
-        true => "released".to_owned(),
-        false => "it is free: nothing had to be released".to_owned(),
-    })
+#[derive(Debug, clap::Args)]
+pub(crate) struct SignaturesArg {
+    /// How many nodes sign the certificate, each after checking the grant against its own state. If
+    /// the resource demands several signatures, one stolen node key cannot forge a certificate.
+    #[arg(long, value_name = "NUMBER", default_value = "1", hide_default_value = true, value_parser = clap::value_parser!(u32).range(1..=9))]
+    pub(crate) signatures: u32,
 }
 
-pub(crate) async fn transfer(
-    client: &Client,
-    output: Output,
-    command: Transfer,
-) -> Result<(), Failure> {
-    let to = command.to.session_hash()?.to_string();
-    let request = v1::TransferRequest {
-        scope: command.grant.scope.as_str().to_owned(),
-        epoch: command.grant.epoch.get(),
-        session_id: command.grant.session.id()?.to_string(),
-        to: to.clone(),
-    };
-    let answer = client.transfer(request).await.map_err(|error| {
-        if error.outcome_unknown() {
-            output.note("the outcome is unknown; the same command again says it");
-        }
-        Failure::from(error)
-    })?;
-    output.result(&answer, || {
-        pairs([
-            ("scope", answer.scope.clone()),
-            ("ended", command.grant.epoch.to_string()),
-            ("epoch", answer.epoch.to_string()),
-            ("session hash", to),
-        ])
-    })
+/// Names a grant.
+#[derive(Debug, clap::Args)]
+pub(crate) struct GrantArgs {
+    /// The scope, such as reports/research-note.
+    pub(crate) scope: Scope,
+    #[command(flatten)]
+    pub(crate) session: SessionFlag,
+    /// The grant's epoch.
+    #[arg(long)]
+    pub(crate) epoch: Epoch,
 }
 
-pub(crate) async fn certify(
-    client: &Client,
-    output: Output,
-    command: Certify,
-) -> Result<(), Failure> {
-    let request = v1::CertifyRequest {
-        scope: command.grant.scope.as_str().to_owned(),
-        epoch: command.grant.epoch.get(),
-        session_id: command.grant.session.id()?.to_string(),
-        audience: command.audience,
-        signatures: command.signed.signatures,
-    };
-    let answer = client.certify(request).await?;
-    output.result(&answer, || answer.certificate.clone())
+impl GrantArgs {
+    pub(crate) async fn release(self, cli: &Globals) -> CliResult {
+        let request = v1::ReleaseRequest {
+            scope: self.scope.into(),
+            epoch: self.epoch.get(),
+            session_id: self.session.id()?,
+        };
+        let answer = cli.client()?.release(request).await?;
+        cli.printer.result(&answer, || match answer.released {
+            true => "released",
+            false => "it is free: nothing had to be released",
+        })
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TransferArgs {
+    #[command(flatten)]
+    grant: GrantArgs,
+    /// The receiving session's hash, not its id.
+    // A hash may begin with a dash.
+    #[arg(long, value_name = "SESSION_HASH", allow_hyphen_values = true)]
+    to: Redacted,
+}
+
+impl TransferArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let to = self.to.session_hash()?;
+        let request = v1::TransferRequest {
+            scope: self.grant.scope.into(),
+            epoch: self.grant.epoch.get(),
+            session_id: self.grant.session.id()?,
+            to: to.to_string(),
+        };
+        let answer = cli.client()?.transfer(request).await;
+        let advice = "the outcome is unknown; repeat the command to learn it";
+        let answer = answer.map_err(note_if_unknown(advice))?;
+        let text = pairs(&[
+            ("scope", &answer.scope),
+            ("ended", &self.grant.epoch),
+            ("epoch", &answer.epoch),
+            ("session hash", &to),
+        ]);
+        cli.printer.result(&answer, || text)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CertifyArgs {
+    #[command(flatten)]
+    grant: GrantArgs,
+    /// A resource that the certificate is for. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    audience: Vec<String>,
+    #[command(flatten)]
+    signed: SignaturesArg,
+}
+
+impl CertifyArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let request = v1::CertifyRequest {
+            scope: self.grant.scope.into(),
+            epoch: self.grant.epoch.get(),
+            session_id: self.grant.session.id()?,
+            audience: self.audience,
+            signatures: self.signed.signatures,
+        };
+        let answer = cli.client()?.certify(request).await?;
+        cli.printer.result(&answer, || &answer.certificate)
+    }
 }

@@ -6,118 +6,148 @@ mod reseed;
 mod status;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
-use epoch_client::Client;
-use epoch_core::TextKind;
-use epoch_guard::postgres::{RefusalRecord, STEPS};
+use epoch_core::Scope;
+use epoch_guard::postgres::{STEPS, Schema, VERSION};
 use serde_json::{Value, json};
 
-use self::database::Connection;
-use crate::args::{GuardAdvance, GuardCommand, GuardRefusals, GuardSql};
-use crate::exit::Failure;
-use crate::output::{Output, or_dash, pairs, rows};
+use self::database::DatabaseArgs;
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::output::{aligned, or_dash, table};
 use crate::{files, times};
 
-pub(crate) fn calls_the_cluster(command: &GuardCommand) -> bool {
-    match command {
-        GuardCommand::Install(install) => install.bundle.is_none(),
-        command => matches!(command, GuardCommand::Reseed(_)),
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum GuardCommand {
+    /// Print the guard's SQL, for psql or for your own migration tool.
+    Sql(SqlArgs),
+    /// Install or upgrade the guard, and import the cluster's trust bundles. Safe to run again.
+    Install(install::InstallArgs),
+    /// Show the guard, its tables and its problems. Exits with 1 if it refuses all writes.
+    /// It does not ask the cluster.
+    Status(DatabaseArgs),
+    /// List the refusals that writers have recorded, newest first.
+    Refusals(RefusalsArgs),
+    /// Raise a scope's fence without a write: the barrier.
+    Advance(AdvanceArgs),
+    /// After the database was restored: refuse every grant that has ended, and accept writes again.
+    Reseed(reseed::ReseedArgs),
+}
+
+impl GuardCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
+        match self {
+            Self::Sql(args) => args.run(cli)?,
+            Self::Install(args) => return status::status(cli, args.run(cli).await?).await,
+            Self::Status(database) => return status::status(cli, database.open(cli).await?).await,
+            Self::Refusals(args) => args.run(cli).await?,
+            Self::Advance(args) => args.run(cli).await?,
+            Self::Reseed(args) => args.run(cli).await?,
+        }
+        Ok(ExitCode::SUCCESS)
     }
 }
 
-pub(crate) async fn guard(
-    client: impl Fn() -> Result<Client, Failure>,
-    output: Output,
-    command: GuardCommand,
-    deadline: Duration,
-) -> Result<ExitCode, Failure> {
-    let open = async |database| Connection::open(database, deadline).await;
-    match &command {
-        GuardCommand::Sql(command) => sql(output, command)?,
-        GuardCommand::Install(command) => {
-            let mut connection = open(&command.database).await?;
-            install::install(client, &mut connection, command).await?;
-            return status::status(&mut connection, output).await;
-        }
-        GuardCommand::Status(database) => {
-            return status::status(&mut open(database).await?, output).await;
-        }
-        GuardCommand::Refusals(command) => {
-            refusals(&mut open(&command.database).await?, output, command).await?;
-        }
-        GuardCommand::Advance(command) => {
-            advance(&mut open(&command.database).await?, output, command).await?;
-        }
-        GuardCommand::Reseed(command) => {
-            let mut connection = open(&command.database).await?;
-            reseed::reseed(&client()?, &mut connection, output, &command.prefix).await?;
-        }
-    }
-    Ok(ExitCode::SUCCESS)
+#[derive(Debug, clap::Args)]
+pub(crate) struct SqlArgs {
+    /// The guard's schema.
+    #[arg(long, default_value_t, value_name = "NAME")]
+    schema: Schema,
+    /// The first step to print. To upgrade, give the installed version plus one.
+    #[arg(long, default_value_t = 1, value_parser = version(), value_name = "VERSION")]
+    from: i32,
+    /// The last step to print.
+    #[arg(long, default_value_t = VERSION, value_parser = version(), value_name = "VERSION")]
+    to: i32,
+    /// Leave out BEGIN and COMMIT, for a tool that runs each migration in its own transaction.
+    #[arg(long)]
+    no_transaction: bool,
 }
 
-fn sql(output: Output, command: &GuardSql) -> Result<(), Failure> {
-    let GuardSql { from, to, .. } = *command;
-    if from > to {
-        let message = format!("--from {from} is after --to {to}");
-        return Err(Failure::usage(message, "exchange them"));
-    }
-    let (mut steps, mut all) = (Vec::new(), String::new());
-    for step in STEPS.iter().filter(|s| (from..=to).contains(&s.version)) {
-        let sql = match command.no_transaction {
-            true => step.statements(&command.schema),
-            false => step.sql(&command.schema),
-        };
-        all += &sql;
-        steps.push(json!({"version": step.version, "name": step.name, "sql": sql}));
-    }
-    output.raw(&json!({ "steps": steps }), all.as_bytes())
+fn version() -> clap::builder::RangedI64ValueParser<i32> {
+    clap::value_parser!(i32).range(1..=i64::from(VERSION))
 }
 
-async fn refusals(
-    connection: &mut Connection,
-    output: Output,
-    command: &GuardRefusals,
-) -> Result<(), Failure> {
-    let (guard, scope) = (connection.guard(), command.scope.as_ref());
-    let found = guard.refusals(&mut connection.driver, scope, command.limit.into());
-    let found = found.await?;
-    output.result(&json!({ "refusals": found }), || {
-        let row = |refusal: &RefusalRecord| {
-            [
-                times::rfc3339(refusal.at_ms),
-                or_dash(refusal.scope.as_ref()),
-                refusal.reason.clone(),
-                or_dash(refusal.holder.as_ref()),
-                refusal.message.clone(),
-            ]
-        };
-        let header = ["AT", "SCOPE", "REASON", "HOLDER", "MESSAGE"];
-        rows(header, found.iter().map(row))
-    })
+impl SqlArgs {
+    fn run(self, cli: &Globals) -> CliResult {
+        let Self { from, to, .. } = self;
+        if from > to {
+            let message = format!("--from {from} is after --to {to}");
+            return Err(CliError::usage(message, "exchange them"));
+        }
+        let (mut steps, mut all) = (Vec::new(), String::new());
+        for step in STEPS.iter().filter(|s| (from..=to).contains(&s.version)) {
+            let sql = match self.no_transaction {
+                true => step.statements(&self.schema),
+                false => step.sql(&self.schema),
+            };
+            all += &sql;
+            steps.push(json!({"version": step.version, "name": step.name, "sql": sql}));
+        }
+        cli.printer.raw(&json!({ "steps": steps }), all.as_bytes())
+    }
 }
 
-async fn advance(
-    connection: &mut Connection,
-    output: Output,
-    command: &GuardAdvance,
-) -> Result<(), Failure> {
-    let bytes_max = TextKind::Certificate.bytes_max();
-    let certificate = files::read_text(&command.certificate, "certificate", bytes_max)?;
-    let guard = connection.guard();
-    let receipt = guard.advance(&mut connection.driver, &command.scope, &certificate);
-    let receipt = receipt.await?;
-    let receipt = json!({
-        "scope": receipt.scope,
-        "incarnation": receipt.incarnation,
-        "epoch": receipt.epoch,
-        "raised": receipt.raised,
-    });
-    output.result(&receipt, || {
+#[derive(Debug, clap::Args)]
+pub(crate) struct RefusalsArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// Only refusals of this scope.
+    #[arg(long)]
+    scope: Option<Scope>,
+    /// The most refusals to list.
+    #[arg(long, default_value_t = 50, value_name = "NUMBER")]
+    limit: u32,
+}
+
+impl RefusalsArgs {
+    async fn run(self, cli: &Globals) -> CliResult {
+        let mut connection = self.database.open(cli).await?;
+        let (guard, scope) = (connection.guard(), self.scope.as_ref());
+        let found = guard.refusals(&mut connection.driver, scope, self.limit.into());
+        let found = found.await?;
+        let text = table(
+            &found,
+            &[
+                ("AT", &|refusal| times::rfc3339(refusal.at_ms)),
+                ("SCOPE", &|refusal| or_dash(&refusal.scope)),
+                ("REASON", &|refusal| refusal.reason.clone()),
+                ("HOLDER", &|refusal| or_dash(&refusal.holder)),
+                ("MESSAGE", &|refusal| refusal.message.clone()),
+            ],
+        );
+        cli.printer.result(&json!({ "refusals": found }), || text)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AdvanceArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// The certificate of a grant or a revoke. `-` reads it from stdin, `@FILE` from a file.
+    certificate: String,
+    /// The scope whose fence is raised.
+    #[arg(long)]
+    scope: Scope,
+}
+
+impl AdvanceArgs {
+    async fn run(self, cli: &Globals) -> CliResult {
+        let mut connection = self.database.open(cli).await?;
+        let certificate = files::read_certificate(&self.certificate)?;
+        let guard = connection.guard();
+        let receipt = guard.advance(&mut connection.driver, &self.scope, &certificate);
+        let receipt = receipt.await?;
+        let receipt = json!({
+            "scope": receipt.scope,
+            "incarnation": receipt.incarnation,
+            "epoch": receipt.epoch,
+            "raised": receipt.raised,
+        });
         let names = ["scope", "incarnation", "epoch", "raised"];
-        pairs(names.map(|name| (name, cell(&receipt[name]))))
-    })
+        let rows = names.map(|name| [name.to_owned(), cell(&receipt[name])]);
+        cli.printer.result(&receipt, || aligned(rows))
+    }
 }
 
 /// A JSON value for a table.

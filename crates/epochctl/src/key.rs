@@ -1,4 +1,4 @@
-//! Signing keys and trust bundles: `key list`, `rotate`, `retire`, `pin`, `bundle`, `sign`, `submit`.
+//! `key`: signing keys, trust bundles and the pin.
 
 mod sign;
 
@@ -7,190 +7,208 @@ use epoch_core::{KeyId, Pin, ROOT_KEY_BYTES_MAX, RootKey, SignedBundle, TextKind
 use epoch_proto::v1;
 use serde_json::json;
 
-use crate::args::KeyCommand;
-use crate::chain::{Chain, note_expiry};
-use crate::exit::Failure;
-use crate::files;
-use crate::output::{Output, pairs, rows};
-use crate::times;
-use crate::verify::invalid;
+use crate::args::Globals;
+use crate::chain::BundleChain;
+use crate::exit::{CliError, CliResult};
+use crate::output::{joined, note, note_if_unknown, pairs, table};
+use crate::{files, times};
 
-/// `client` is made where the cluster is asked.
-pub(crate) async fn key(
-    client: impl FnOnce() -> Result<Client, Failure>,
-    output: Output,
-    command: KeyCommand,
-) -> Result<(), Failure> {
-    match command {
-        KeyCommand::List => list(&client()?, output).await,
-        KeyCommand::Rotate { node } => rotate(&client()?, output, node).await,
-        KeyCommand::Retire { kid } => retire(&client()?, output, kid).await,
-        KeyCommand::Pin { root: Some(file) } => shown_pin(output, &root_key(&file)?.pin()),
-        KeyCommand::Pin { root: None } => fetched_pin(&client()?, output).await,
-        KeyCommand::Bundle { after, check } => {
-            bundle(&client()?, output, after, check.as_ref()).await
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum KeyCommand {
+    /// List the nodes' signing keys and their states.
+    List,
+    /// Have nodes create new signing keys. A new key signs once its bundle has been published for the
+    /// maximum age. The old key verifies until all its certificates have expired.
+    Rotate {
+        /// Only this node. Default: all.
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+        node: Option<u64>,
+    },
+    /// Remove a signing key from the bundle. Its certificates no longer verify.
+    Retire {
+        /// The key's id, as `key list` shows it.
+        // An id may begin with a dash.
+        #[arg(allow_hyphen_values = true)]
+        kid: KeyId,
+    },
+    /// Print the pin for resources: the cluster's id and its root key.
+    Pin {
+        /// Take it from the root key's file instead of the cluster. Then there is nothing to compare.
+        #[arg(long, value_name = "FILE")]
+        root: Option<String>,
+    },
+    /// Print the chain of trust bundles and the operator's statements, as JSON.
+    Bundle {
+        /// Only bundles after this number.
+        #[arg(long, value_name = "NUMBER")]
+        after: Option<u64>,
+        /// First verify the whole chain under this pin.
+        #[arg(long, value_name = "PIN")]
+        check: Option<Pin>,
+    },
+    /// Sign the successor of a chain's newest bundle with the root key, offline.
+    Sign(sign::KeySignArgs),
+    /// Send the cluster a bundle that the root key has signed.
+    Submit {
+        /// The bundle, as `key sign` printed it. `-` reads it from stdin, `@FILE` from a file.
+        bundle: String,
+    },
+}
+
+impl KeyCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        match self {
+            Self::List => {
+                let answer = cli.client()?.keys(v1::KeysRequest {}).await?;
+                cli.printer.result(&answer, || keys_text(&answer))
+            }
+            Self::Rotate { node } => rotate(cli, node.unwrap_or_default()).await,
+            Self::Retire { kid } => retire(cli, kid.to_string()).await,
+            Self::Pin { root } => {
+                let pin = match root {
+                    Some(file) => read_root_key(&file)?.pin().to_string(),
+                    None => fetch_pin(&cli.client()?).await?.to_string(),
+                };
+                cli.printer.result(&json!({ "pin": pin }), || &pin)
+            }
+            Self::Bundle { after, check } => bundle(cli, after.unwrap_or(0), check).await,
+            Self::Sign(args) => args.run(cli),
+            Self::Submit { bundle } => submit(cli, &bundle).await,
         }
-        KeyCommand::Sign(command) => sign::sign(output, &command),
-        KeyCommand::Submit { bundle } => submit(client, output, &bundle).await,
     }
 }
 
-/// The operator's root key. Nothing of its file is repeated.
-pub(crate) fn root_key(file: &str) -> Result<RootKey, Failure> {
+#[derive(Debug, clap::Args)]
+pub(crate) struct RootKeyArg {
+    /// The root key's file. Keep it off the nodes.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) root: String,
+}
+
+/// Errors never repeat the file's contents.
+pub(crate) fn read_root_key(file: &str) -> CliResult<RootKey> {
     let content = files::read_named(file, "root key", ROOT_KEY_BYTES_MAX)?;
     RootKey::from_json(&content).map_err(|error| {
         let next_step = "check --root, or restore it from your copy";
-        Failure::usage(format!("{file} is no root key: {error}"), next_step)
+        CliError::usage(format!("{file} is not a root key: {error}"), next_step)
     })
 }
 
-async fn list(client: &Client, output: Output) -> Result<(), Failure> {
-    let answer = client.keys(v1::KeysRequest {}).await?;
-    output.result(&answer, || {
-        let now_ms = times::now_ms();
-        let moment = |seconds: u64| times::moment(seconds.saturating_mul(1_000), now_ms);
-        let head = pairs([
-            ("bundle", answer.sequence.to_string()),
-            ("expires", moment(answer.expires_s)),
-            ("maximum age", times::duration(answer.max_age.as_ref())),
-        ]);
-        let row = |key: &v1::NodeSigningKey| {
-            let since = match (key.since_s, key.state.as_str()) {
-                (0, "offered" | "unendorsed") => "-".to_owned(),
-                (0, _in_bundle) => "always".to_owned(),
-                (seconds, _in_bundle) => moment(seconds),
-            };
-            [
-                key.node.to_string(),
-                key.kid.clone(),
-                key.state.clone(),
-                since,
-                key.x.clone(),
-            ]
-        };
-        let header = ["NODE", "KID", "STATE", "SIGNS FROM", "X"];
-        format!("{head}\n\n{}", rows(header, answer.keys.iter().map(row)))
+fn keys_text(answer: &v1::KeysResponse) -> String {
+    let now_ms = times::now_ms();
+    let head = pairs(&[
+        ("bundle", &answer.sequence),
+        ("expires", &times::moment_s(answer.expires_s, now_ms)),
+        ("maximum age", &times::from_api(answer.max_age)),
+    ]);
+    let signs_from = |key: &v1::NodeSigningKey| match (key.since_s, key.state.as_str()) {
+        (0, "offered" | "unendorsed") => "-".to_owned(),
+        (0, _in_bundle) => "always".to_owned(),
+        (seconds, _in_bundle) => times::moment_s(seconds, now_ms),
+    };
+    let keys = table(
+        &answer.keys,
+        &[
+            ("NODE", &|key| key.node.to_string()),
+            ("KID", &|key| key.kid.clone()),
+            ("STATE", &|key| key.state.clone()),
+            ("SIGNS FROM", &signs_from),
+            ("X", &|key| key.x.clone()),
+        ],
+    );
+    format!("{head}\n\n{keys}")
+}
+
+async fn rotate(cli: &Globals, node: u64) -> CliResult {
+    let answer = cli.client()?.rotate_keys(v1::RotateRequest { node }).await;
+    let advice = "nodes may have been asked: check with `epochctl key list`";
+    let answer = answer.map_err(note_if_unknown(advice))?;
+    cli.printer.result(&answer, || match &answer.nodes[..] {
+        [] => "no node was asked".to_owned(),
+        nodes => format!("asked for new keys: node {}", joined(nodes, ", ")),
     })
 }
 
-async fn rotate(client: &Client, output: Output, node: Option<u64>) -> Result<(), Failure> {
-    let node = node.unwrap_or_default();
-    let answer = client.rotate_keys(v1::RotateRequest { node }).await;
-    let answer = answer.map_err(|error| {
-        if error.outcome_unknown() {
-            output.note("nodes may have been asked: look with `epochctl key list`");
-        }
-        Failure::from(error)
-    })?;
-    output.result(&answer, || {
-        let nodes: Vec<_> = answer.nodes.iter().map(ToString::to_string).collect();
-        match nodes.len() {
-            0 => "no node was asked".to_owned(),
-            _some => format!("asked for new keys: node {}", nodes.join(", ")),
-        }
-    })
-}
-
-async fn retire(client: &Client, output: Output, kid: KeyId) -> Result<(), Failure> {
-    let kid = kid.to_string();
-    let request = v1::RetireRequest { kid: kid.clone() };
+async fn retire(cli: &Globals, kid: String) -> CliResult {
+    let (client, request) = (cli.client()?, v1::RetireRequest { kid: kid.clone() });
     let answer = client.retire_key(request).await?;
-    output.result(&answer, || match answer.retired {
-        true => "retired".to_owned(),
-        false => "nothing to retire: the newest bundle has no such key (epochctl key list)".into(),
+    cli.printer.result(&answer, || match answer.retired {
+        true => "retired",
+        false => "nothing to retire: the newest bundle has no such key (epochctl key list)",
     })?;
-    // What was asked for is done: that the list does not come is no failure of it.
+    // The key is retired, so errors in looking for a warning are ignored.
     if answer.retired
         && let Ok(keys) = client.keys(v1::KeysRequest {}).await
         && let Some(node) = left_without_key(&keys.keys, &kid)
-        // A node that was removed needs none.
+        // A removed node needs no key.
         && let Ok(status) = client.status().await
         && status.nodes.iter().any(|member| member.id == node)
     {
-        output.note(&format!(
-            "node {node} has no other key: until the root key signs its next one (`epochctl key \
-             sign --add`), no certificate of it verifies"
+        note(format!(
+            "node {node} has no other key: its certificates do not verify until the root key signs \
+             its next one (`epochctl key sign --add`)"
         ));
     }
     Ok(())
 }
 
-/// The node of a retired key, if it has no other one that is in use or is to be.
+/// The node of a retired key, if it has no other key that signs or will sign.
 fn left_without_key(keys: &[v1::NodeSigningKey], retired: &str) -> Option<u64> {
     let node = keys.iter().find(|key| key.kid == retired)?.node;
-    // The private half of one that only verifies is erased.
-    let goes_on = |state: &str| matches!(state, "offered" | "aging" | "signing");
-    let mut of_node = keys
-        .iter()
-        .filter(|key| key.node == node && key.kid != retired);
-    (!of_node.any(|key| goes_on(&key.state))).then_some(node)
+    // A key that only verifies does not count: its private half is erased.
+    let can_sign = |state: &str| matches!(state, "offered" | "aging" | "signing");
+    let mut others = keys.iter().filter(|key| key.kid != retired);
+    (!others.any(|key| key.node == node && can_sign(&key.state))).then_some(node)
 }
 
-fn shown_pin(output: Output, pin: &Pin) -> Result<(), Failure> {
-    output.result(&json!({ "pin": pin.to_string() }), || pin.to_string())
-}
-
-/// The pin that the cluster itself names.
-async fn fetched_pin(client: &Client, output: Output) -> Result<(), Failure> {
-    let chain = Chain::fetch(client, 0).await?;
-    let newest = chain.bundles.last().ok_or_else(|| {
-        Failure::local(
-            "the cluster has no trust bundle yet",
-            "try again in a moment",
-        )
-    })?;
+/// The pin that the cluster claims for itself.
+async fn fetch_pin(client: &Client) -> CliResult<Pin> {
+    let chain = BundleChain::fetch(client, 0).await?;
+    let Some(newest) = chain.bundles.last() else {
+        let message = "the cluster has no trust bundle yet";
+        return Err(CliError::local(message, "try again in a moment"));
+    };
     let terms = newest.bundle().terms();
-    let pin = Pin {
-        cluster: terms.cluster,
-        root: terms.root.clone(),
-    };
+    let (cluster, root) = (terms.cluster, terms.root.clone());
+    let pin = Pin { cluster, root };
     chain.trust(&pin)?;
-    output.note(
-        "whoever answered names this root key itself: compare it with what the operator has \
-         (`epochctl key pin --root FILE`) before anything pins it",
+    note(
+        "this root key is only what the answering node claims: before you pin it, compare it with \
+         the operator's (`epochctl key pin --root FILE`)",
     );
-    shown_pin(output, &pin)
+    Ok(pin)
 }
 
-async fn bundle(
-    client: &Client,
-    output: Output,
-    after: u64,
-    check: Option<&Pin>,
-) -> Result<(), Failure> {
-    let document = match check {
-        None => Chain::fetch(client, after).await?.document(after),
-        Some(pin) => {
-            // From where the root key signed it: the rest of it proves nothing alone.
-            let chain = Chain::fetch(client, 0).await?;
-            note_expiry(output, &chain.trust(pin)?, times::now_ms());
-            chain.document(after)
-        }
-    };
-    output.result(&document, || {
-        // Strings always serialise.
-        serde_json::to_string(&document).unwrap_or_default()
-    })
+async fn bundle(cli: &Globals, after: u64, check: Option<Pin>) -> CliResult {
+    // A check needs the whole chain: only its beginning is signed by the root key.
+    let first = if check.is_some() { 0 } else { after };
+    let chain = BundleChain::fetch(&cli.client()?, first).await?;
+    let now_ms = times::now_ms();
+    if let Some(pin) = check
+        && let Some(newest) = chain.trust(&pin)?.bundle()
+        && newest.terms().expires_at_s <= now_ms / 1_000
+    {
+        let moment = times::moment_s(newest.terms().expires_at_s, now_ms);
+        note(format!(
+            "the newest bundle expired at {moment}: sign another one with `epochctl key sign`"
+        ));
+    }
+    let document = chain.document(after);
+    cli.printer.result(&document, || json!(document))
 }
 
-async fn submit(
-    client: impl FnOnce() -> Result<Client, Failure>,
-    output: Output,
-    given: &str,
-) -> Result<(), Failure> {
+async fn submit(cli: &Globals, given: &str) -> CliResult {
     let bundle = files::read_text(given, "bundle", TextKind::Bundle.bytes_max())?;
     let signed = SignedBundle::parse(&bundle)
-        .map_err(|error| Failure::usage(format!("that is no bundle: {error}"), "check it"))?;
-    let root = signed.bundle().terms().root.clone();
-    signed.check_first(&root).map_err(|error| {
-        invalid(format!(
-            "the bundle is not signed by the root key it names: {error}"
-        ))
-    })?;
-    let answer = client()?
-        .put_bundle(v1::PutBundleRequest { bundle })
-        .await?;
-    output.result(&answer, || format!("bundle {}", answer.sequence))
+        .map_err(|error| CliError::usage(format!("that is not a bundle: {error}"), "check it"))?;
+    if let Err(error) = signed.check_first(&signed.bundle().terms().root) {
+        let message = format!("the bundle is not signed by the root key it names: {error}");
+        return Err(CliError::invalid(message));
+    }
+    let request = v1::PutBundleRequest { bundle };
+    let answer = cli.client()?.put_bundle(request).await?;
+    cli.printer
+        .result(&answer, || format!("bundle {}", answer.sequence))
 }
 
 #[cfg(test)]
@@ -198,25 +216,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_left_without_a_key_by_the_retirement_of_its_last_one() {
-        let key = |node, kid: &str, state: &str| v1::NodeSigningKey {
+    fn retiring_its_last_usable_key_leaves_a_node_without_one() {
+        let key = |(node, kid, state): (u64, &str, &str)| v1::NodeSigningKey {
             node,
             kid: kid.to_owned(),
             state: state.to_owned(),
             ..Default::default()
         };
-        let others = [key(2, "b", "signing"), key(1, "a", "retiring")];
-        assert_eq!(left_without_key(&others, "a"), Some(1));
-        for (state, left) in [
-            ("aging", None),
-            ("offered", None),
-            ("verifying", Some(1)),
-            ("unendorsed", Some(1)),
-        ] {
-            let keys = [others.as_slice(), &[key(1, "c", state)]].concat();
-            assert_eq!(left_without_key(&keys, "a"), left, "{state}");
-        }
-        // It has left the bundle already: nobody knows whose it was.
-        assert_eq!(left_without_key(&others, "z"), None);
+        let left = |retired, state| {
+            let keys = [(2, "b", "signing"), (1, "a", "retiring"), (1, "c", state)];
+            left_without_key(&keys.map(key), retired)
+        };
+        let states = ["aging", "offered", "verifying", "unendorsed"];
+        assert_eq!(
+            states.map(|it| left("a", it)),
+            [None, None, Some(1), Some(1)]
+        );
+        // The key has already left the bundle, so its node is unknown.
+        assert_eq!(left("z", "verifying"), None);
     }
 }

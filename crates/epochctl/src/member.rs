@@ -1,90 +1,132 @@
-//! `member`: who is in the cluster.
+//! `member`: lists and changes the cluster's nodes.
 
 use std::time::Duration;
 
 use epoch_client::Client;
 use epoch_core::{NodeId, Reason};
 use epoch_proto::v1;
-use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use crate::args::{Addresses, MemberCommand};
+use crate::args::Globals;
 use crate::escape;
-use crate::exit::Failure;
-use crate::output::{Output, or_dash, pairs, rows};
+use crate::exit::{CliError, CliResult};
+use crate::output::{note, or_dash, pairs, progress_bar, table};
 
-/// How often is looked how far a new node has come.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How often `replace` checks the new node's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(crate) async fn member(
-    client: &Client,
-    output: Output,
-    command: MemberCommand,
-) -> Result<(), Failure> {
-    match command {
-        MemberCommand::List => list(client, output).await,
-        MemberCommand::Add { addresses } => add(client, output, addresses).await.map(drop),
-        MemberCommand::Promote { node } => {
-            let answer = promote(client, node, None).await?;
-            output.result(&answer, || format!("node {node} votes"))?;
-            note_root(output, answer.needs_root);
-            Ok(())
-        }
-        MemberCommand::Remove { node } => {
-            let request = v1::RemoveMemberRequest { node };
-            let answer = client.remove_member(request).await?;
-            output.result(&answer, || match answer.removed {
-                true => format!("node {node} is removed: leave it off"),
-                false => format!("node {node} was no member"),
-            })?;
-            note_root(output, answer.needs_root);
-            Ok(())
-        }
-        MemberCommand::Replace { node, addresses } => {
-            replace(client, output, node, addresses).await
-        }
-    }
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum MemberCommand {
+    /// List the nodes, with their roles and how far behind the leader each is.
+    List,
+    /// Assign a new node its id, and print its token for `epochd join`. The node is a learner until it
+    /// is promoted.
+    Add {
+        /// The new node's addresses, each as host:port.
+        #[arg(value_name = "CLIENT,PEER,ADMIN", value_parser = addresses)]
+        addresses: v1::AddMemberRequest,
+    },
+    /// Make a learner that has caught up a voter.
+    Promote {
+        /// The node's id.
+        node: NodeId,
+    },
+    /// Remove a node permanently. What it has signed stays valid until it expires.
+    Remove {
+        /// The node's id.
+        node: NodeId,
+    },
+    /// Replace a node: add the new one, print its join token, wait until it has caught up, and give it the
+    /// old one's vote. If it is interrupted, run it again: it continues.
+    Replace {
+        /// The old node's id.
+        node: NodeId,
+        /// The new node's addresses, each as host:port.
+        #[arg(value_name = "CLIENT,PEER,ADMIN", value_parser = addresses)]
+        addresses: v1::AddMemberRequest,
+    },
 }
 
-async fn list(client: &Client, output: Output) -> Result<(), Failure> {
-    let answer = client.members().await?;
-    output.result(&answer, || {
-        let row = |member: &v1::Member| {
-            let behind = member.matched.map(|has| answer.last.saturating_sub(has));
-            [
-                member.id.to_string(),
-                member.role.clone(),
-                member.state.clone(),
-                or_dash(behind.as_ref()),
-                member.client.clone(),
-                member.peer.clone(),
-                member.admin.clone(),
-            ]
-        };
-        let header = ["NODE", "ROLE", "STATE", "BEHIND", "CLIENT", "PEER", "ADMIN"];
-        rows(header, answer.members.iter().map(row))
+fn addresses(text: &str) -> Result<v1::AddMemberRequest, &'static str> {
+    let parts: Vec<_> = text.split(',').map(|part| part.trim().to_owned()).collect();
+    let form = "write three addresses with commas between, for clients, nodes and metrics: \
+                a:7600,a:7610,a:7620";
+    let [client, peer, admin] = <[String; 3]>::try_from(parts).ok().ok_or(form)?;
+    Ok(v1::AddMemberRequest {
+        client,
+        peer,
+        admin,
     })
 }
 
-async fn add(client: &Client, output: Output, addresses: Addresses) -> Result<NodeId, Failure> {
-    let Addresses {
-        client: for_clients,
-        peer,
-        admin,
-    } = addresses;
-    let request = v1::AddMemberRequest {
-        client: for_clients,
-        peer,
-        admin,
-    };
+impl MemberCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let client = &cli.client()?;
+        let needs_root = match self {
+            Self::List => {
+                let answer = client.members().await?;
+                return cli.printer.result(&answer, || members_table(&answer));
+            }
+            Self::Add { addresses } => return add(cli, client, addresses).await.map(drop),
+            Self::Promote { node } => {
+                let answer = promote(client, node, None).await?;
+                cli.printer
+                    .result(&answer, || format!("node {node} votes"))?;
+                answer.needs_root
+            }
+            Self::Remove { node } => {
+                let request = v1::RemoveMemberRequest { node };
+                let answer = client.remove_member(request).await?;
+                cli.printer.result(&answer, || match answer.removed {
+                    true => format!("node {node} is removed: leave it off"),
+                    false => format!("node {node} was no member"),
+                })?;
+                answer.needs_root
+            }
+            Self::Replace {
+                node: old,
+                addresses,
+            } => {
+                let new = find_or_add(cli, client, old, addresses).await?;
+                let answer = promote_when_ready(client, new, old).await?;
+                cli.printer.result(&json!({ "node": new, "replaces": old }), || {
+                    format!("node {new} votes in the place of node {old}, which is removed: leave it off")
+                })?;
+                answer.needs_root
+            }
+        };
+        if needs_root {
+            note(
+                "too few nodes are left to sign the next trust bundle: sign it with the root key \
+                 (epochctl key bundle, key sign, key submit) before the newest one expires; \
+                 `epochctl key list` shows when",
+            );
+        }
+        Ok(())
+    }
+}
+
+fn members_table(answer: &v1::MembersResponse) -> String {
+    let behind = |matched: u64| answer.last.saturating_sub(matched);
+    table(
+        &answer.members,
+        &[
+            ("NODE", &|member| member.id.to_string()),
+            ("ROLE", &|member| member.role.clone()),
+            ("STATE", &|member| member.state.clone()),
+            ("BEHIND", &|member| or_dash(&member.matched.map(behind))),
+            ("CLIENT", &|member| member.client.clone()),
+            ("PEER", &|member| member.peer.clone()),
+            ("ADMIN", &|member| member.admin.clone()),
+        ],
+    )
+}
+
+async fn add(cli: &Globals, client: &Client, request: v1::AddMemberRequest) -> CliResult<NodeId> {
     let added = client.add_member(request).await?;
-    output.result(&added, || {
-        pairs([
-            ("node", added.node.to_string()),
-            ("join token", added.join_token.clone()),
-        ])
-    })?;
-    output.note(
+    let text = pairs(&[("node", &added.node), ("join token", &added.join_token)]);
+    cli.printer.result(&added, || text)?;
+    note(
         "unless its folder is already made, run where the peer CA's key is: epochd join TOKEN --data-dir DIR --peer-ca-cert \
          FILE --peer-ca-key FILE. Then copy DIR to the new host, and run there: epochd serve --data-dir DIR",
     );
@@ -95,78 +137,58 @@ async fn promote(
     client: &Client,
     node: NodeId,
     replaces: Option<NodeId>,
-) -> Result<v1::PromoteMemberResponse, Failure> {
+) -> CliResult<v1::PromoteMemberResponse> {
     let request = v1::PromoteMemberRequest { node, replaces };
     Ok(client.promote_member(request).await?)
 }
 
-fn note_root(output: Output, needs_root: bool) {
-    if needs_root {
-        output.note(
-            "too few nodes are left to sign the next trust bundle: have the root key sign it (epochctl key \
-             bundle, key sign, key submit) before the newest one expires, which `epochctl key list` shows",
-        );
+/// The replacement for `old`. An interrupted `replace` may have added it already. If that node runs
+/// or votes, its join token is not printed again.
+async fn find_or_add(
+    cli: &Globals,
+    client: &Client,
+    old: NodeId,
+    new: v1::AddMemberRequest,
+) -> CliResult<NodeId> {
+    let members = client.members().await?.members;
+    let has_old = members.iter().any(|member| member.id == old);
+    let started = members.iter().find(|it| {
+        let is_new = [&it.client, &it.peer, &it.admin] == [&new.client, &new.peer, &new.admin];
+        let runs = !matches!(it.state.as_str(), "unheard" | "lost");
+        it.id != old && is_new && (it.role != "learner" || has_old && runs)
+    });
+    match started {
+        Some(member) => Ok(member.id),
+        None if has_old => add(cli, client, new).await,
+        None => {
+            let message = format!("there is no member {old}");
+            Err(CliError::usage(message, "see `epochctl member list`"))
+        }
     }
 }
 
-async fn replace(
+/// Retries the promotion until the new node has caught up, and shows why it is refused meanwhile.
+async fn promote_when_ready(
     client: &Client,
-    output: Output,
+    new: NodeId,
     old: NodeId,
-    addresses: Addresses,
-) -> Result<(), Failure> {
-    let members = client.members().await?.members;
-    let is_at = |member: &v1::Member| {
-        let its = [&member.client, &member.peer, &member.admin];
-        its == [&addresses.client, &addresses.peer, &addresses.admin]
-    };
-    let has_old = members.iter().any(|member| member.id == old);
-    // A second call finds the node of the first. Once that runs or votes, its join token is of no more use.
-    let is_started = |member: &v1::Member| {
-        member.role != "learner" || has_old && !matches!(member.state.as_str(), "unheard" | "lost")
-    };
-    let started = members
-        .iter()
-        .find(|member| member.id != old && is_at(member) && is_started(member));
-    let new = match started {
-        Some(member) => member.id,
-        None if has_old => add(client, output, addresses).await?,
-        None => {
-            let message = format!("there is no member {old}");
-            return Err(Failure::usage(message, "see `epochctl member list`"));
-        }
-    };
-    let bar = ProgressBar::new(0).with_style(style());
-    let mut said = None;
-    let answer = loop {
-        // Refused until it can be done, and the refusal says why not yet.
+) -> CliResult<v1::PromoteMemberResponse> {
+    let bar = progress_bar("{bar:30} {pos}/{len} {msg}");
+    let mut noted = String::new();
+    loop {
         let why = match promote(client, new, Some(old)).await {
-            Ok(answer) => break answer,
-            Err(failure) if failure.reason == Reason::NotReady.as_str() => failure.message,
-            Err(failure) => return Err(failure),
+            Err(error) if error.reason == Reason::NotReady.as_str() => error.message,
+            result => return result.inspect(|_| bar.finish_and_clear()),
         };
         let answer = client.members().await?;
-        let its = answer.members.iter().find(|member| member.id == new);
+        let member = answer.members.iter().find(|member| member.id == new);
         bar.set_length(answer.last);
-        bar.set_position(its.and_then(|its| its.matched).unwrap_or(0));
+        bar.set_position(member.and_then(|member| member.matched).unwrap_or(0));
         bar.set_message(escape::line(&why));
-        // Off a terminal there is no bar.
-        if bar.is_hidden() && said.as_ref() != Some(&why) {
-            output.note(&why);
-            said = Some(why);
+        if bar.is_hidden() && noted != why {
+            note(&why);
+            noted = why;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
-    };
-    bar.finish_and_clear();
-    let done = json!({ "node": new, "replaces": old });
-    output.result(&done, || {
-        format!("node {new} votes in the place of node {old}, which is removed: leave it off")
-    })?;
-    note_root(output, answer.needs_root);
-    Ok(())
-}
-
-fn style() -> ProgressStyle {
-    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} {msg}");
-    style.unwrap_or_else(|_malformed| ProgressStyle::default_bar())
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }

@@ -1,177 +1,162 @@
-//! Data on stdout, messages on stderr.
+//! Results on stdout, notes and errors on stderr.
 
 use std::fmt::Display;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use comfy_table::{Table, presets};
+use comfy_table::presets;
+use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
+use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use crate::args::Format;
-use crate::exit::Failure;
-use crate::{escape, messages};
+use crate::exit::{CliError, CliResult};
+use crate::{escape, stderr};
 
-/// Prints results and failures in the chosen format.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Output {
-    format: Format,
+/// Prints results and errors in the format of `--output`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Printer {
+    Table,
+    Json,
 }
 
-/// A failure as JSON. The names are stable.
-#[derive(Serialize)]
-struct FailureJson<'a> {
-    reason: &'a str,
-    message: &'a str,
-}
-
-impl Output {
-    pub(crate) fn new(format: Format) -> Self {
-        Self { format }
+impl Printer {
+    /// Prints `json` on one line, or else `text`.
+    pub(crate) fn result<T: Display>(
+        self,
+        json: &impl Serialize,
+        text: impl FnOnce() -> T,
+    ) -> CliResult {
+        // A closed pipe (`| head`) is no error: the reader has what it wanted.
+        print(self.render(json, text)?.as_bytes()).map(drop)
     }
 
-    /// Prints `message` as one line of JSON, or `table`.
-    pub(crate) fn result(
-        self,
-        message: &impl Serialize,
-        table: impl FnOnce() -> String,
-    ) -> Result<(), Failure> {
-        // A reader that has gone away (`| head`) has had what it wanted.
-        print(self.text(message, table)?.as_bytes()).map(drop)
-    }
-
-    /// The same, once there is room for it; false when nobody reads any more. It may be dropped
-    /// while it waits, and then its process may end.
-    pub(crate) async fn line(
-        self,
-        message: &impl Serialize,
-        table: impl FnOnce() -> String,
-    ) -> Result<bool, Failure> {
-        let line = self.text(message, table)?;
+    /// As [`Self::result`], but a full pipe does not block the task, so the caller can cancel this.
+    /// Returns false if the pipe is closed.
+    pub(crate) async fn line(self, json: &impl Serialize, text: String) -> CliResult<bool> {
+        let line = self.render(json, || text)?;
         let printed = spawn_blocking(move || print(line.as_bytes())).await;
-        printed.map_err(|error| unwritable(&error))?
+        printed.map_err(unwritable)?
     }
 
-    fn text(
+    fn render<T: Display>(
         self,
-        message: &impl Serialize,
-        table: impl FnOnce() -> String,
-    ) -> Result<String, Failure> {
-        let text = match self.format {
-            Format::Table => escape::lines(&table()),
-            Format::Json => escape::json(&serde_json::to_string(message).map_err(|error| {
-                Failure::local(
-                    format!("the answer cannot be written as JSON: {error}"),
-                    "report it",
-                )
+        json: &impl Serialize,
+        text: impl FnOnce() -> T,
+    ) -> CliResult<String> {
+        let text = match self {
+            Self::Table => escape::lines(&text().to_string()),
+            Self::Json => escape::json(&serde_json::to_string(json).map_err(|error| {
+                CliError::local(format!("cannot write JSON: {error}"), "report it")
             })?),
         };
-        Ok(format!("{text}\n"))
+        Ok(text + "\n")
     }
 
-    /// Prints `message` as one line of JSON, or else bytes: escaped for a terminal, as they are for a
-    /// pipe or a file.
-    pub(crate) fn raw(self, message: &impl Serialize, bytes: &[u8]) -> Result<(), Failure> {
-        match self.format {
-            Format::Table if std::io::stdout().is_terminal() && !bytes.is_empty() => {
-                let text = String::from_utf8_lossy(bytes);
-                self.result(message, || {
-                    text.strip_suffix('\n').unwrap_or(&text).to_owned()
-                })
-            }
-            Format::Table => print(bytes).map(drop),
-            Format::Json => self.result(message, String::new),
+    /// Prints `json` on one line, or else `bytes`: escaped for a terminal, unchanged otherwise.
+    pub(crate) fn raw(self, json: &impl Serialize, bytes: &[u8]) -> CliResult {
+        if self == Self::Table && (bytes.is_empty() || !std::io::stdout().is_terminal()) {
+            return print(bytes).map(drop);
         }
+        let text = bytes.strip_suffix(b"\n").unwrap_or(bytes);
+        self.result(json, || String::from_utf8_lossy(text))
     }
 
-    /// Says something beside the result. Whether it is read is not waited for.
-    pub(crate) fn note(self, text: &str) {
-        messages::say(format!("note: {}", escape::line(text)));
+    /// Prints an error, and returns its exit code.
+    pub(crate) fn error(self, error: &CliError) -> ExitCode {
+        stderr::send(self.error_text(error));
+        ExitCode::from(error.code)
     }
 
-    /// Prints a failure, and gives its exit code.
-    pub(crate) fn failure(self, failure: &Failure) -> ExitCode {
-        messages::say(self.failure_text(failure));
-        failure.exit_code()
-    }
-
-    fn failure_text(self, failure: &Failure) -> String {
-        let Failure {
-            reason,
-            message,
-            next_step,
-            ..
-        } = failure;
-        // A node's own text says already what to do next.
-        let text = if message.contains(next_step.as_str()) {
-            message.clone()
-        } else {
-            format!("{message}; {next_step}")
+    fn error_text(self, error: &CliError) -> String {
+        // A node's message already includes the next step.
+        let text = match error.message.contains(&error.next_step) {
+            true => error.message.clone(),
+            false => format!("{}; {}", error.message, error.next_step),
         };
-        let json = serde_json::to_string(&FailureJson {
-            reason,
-            message: &text,
-        });
-        match (self.format, json) {
-            (Format::Json, Ok(json)) => escape::json(&json),
-            (Format::Table, _) | (_, Err(_)) => {
-                format!("error: {} [{reason}]", escape::line(&text))
+        match self {
+            Self::Table => format!("error: {} [{}]", escape::line(&text), error.reason),
+            Self::Json => {
+                // Not a map, which would sort the names.
+                let (reason, text) = (json!(error.reason), json!(text));
+                escape::json(&format!(r#"{{"reason":{reason},"message":{text}}}"#))
             }
         }
     }
 }
 
-/// Writes to stdout; false when nobody reads any more.
-fn print(bytes: &[u8]) -> Result<bool, Failure> {
+/// Prints a remark on stderr, without waiting for a reader.
+pub(crate) fn note(text: impl AsRef<str>) {
+    stderr::send(format!("note: {}", escape::line(text.as_ref())));
+}
+
+/// For `map_err`: prints `advice` if the failed call may have taken effect.
+pub(crate) fn note_if_unknown(
+    advice: impl AsRef<str>,
+) -> impl FnOnce(epoch_client::Error) -> CliError {
+    |error| {
+        if error.outcome_unknown() {
+            note(advice);
+        }
+        error.into()
+    }
+}
+
+/// Writes to stdout. Returns false if the pipe is closed.
+fn print(bytes: &[u8]) -> CliResult<bool> {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(unwritable(&error)),
+        Err(error) => Err(unwritable(error)),
     }
 }
 
-fn unwritable(error: &impl Display) -> Failure {
+fn unwritable(error: impl Display) -> CliError {
     let message = format!("cannot write to stdout: {error}");
-    Failure::local(message, "check where it goes")
+    CliError::local(message, "check where it goes")
 }
 
 /// Names and values, one pair a line.
-pub(crate) fn pairs<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> String {
-    let mut table = plain();
-    for (name, value) in rows {
-        table.add_row([name.to_owned(), escape::line(&value)]);
-    }
-    text(&table)
+pub(crate) fn pairs(pairs: &[(&str, &dyn Display)]) -> String {
+    let row = |(name, value): &(&str, &dyn Display)| [name.to_string(), value.to_string()];
+    aligned(pairs.iter().map(row))
 }
 
-/// Rows under a header.
-pub(crate) fn rows<const N: usize>(
-    header: [&str; N],
-    rows: impl IntoIterator<Item = [String; N]>,
-) -> String {
-    let mut table = plain();
-    table.set_header(header);
-    for row in rows {
-        table.add_row(row.map(|cell| escape::line(&cell)));
-    }
-    text(&table)
+/// A column's header, and how to get its cell from an item.
+type TableColumn<'a, T> = (&'a str, &'a dyn Fn(&T) -> String);
+
+/// A header line, then one line for each item.
+pub(crate) fn table<T>(items: &[T], columns: &[TableColumn<'_, T>]) -> String {
+    let header: Vec<_> = columns.iter().map(|(name, _)| name.to_string()).collect();
+    let row = |item| columns.iter().map(|(_, cell)| cell(item)).collect();
+    aligned(std::iter::once(header).chain(items.iter().map(row)))
 }
 
-fn plain() -> Table {
-    let mut table = Table::new();
+/// Rows of cells in aligned columns, without borders.
+pub(crate) fn aligned(rows: impl IntoIterator<Item: IntoIterator<Item = String>>) -> String {
+    let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING);
-    table
-}
-
-fn text(table: &Table) -> String {
+    for row in rows {
+        table.add_row(row.into_iter().map(|cell| escape::line(&cell)));
+    }
     let lines: Vec<_> = table.lines().map(|line| line.trim().to_owned()).collect();
     lines.join("\n")
 }
 
-/// A value that may be absent.
-pub(crate) fn or_dash<T: ToString>(value: Option<&T>) -> String {
-    value.map_or_else(|| "-".to_owned(), T::to_string)
+pub(crate) fn or_dash(value: &Option<impl ToString>) -> String {
+    value.as_ref().map_or("-".to_owned(), ToString::to_string)
+}
+
+pub(crate) fn joined(items: impl IntoIterator<Item: ToString>, separator: &str) -> String {
+    let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
+    items.join(separator)
+}
+
+/// A progress bar on stderr. It is hidden unless that is a terminal.
+pub(crate) fn progress_bar(template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template);
+    ProgressBar::new(0).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
 #[cfg(test)]
@@ -181,32 +166,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_says_what_happened_and_what_to_do_once_and_its_reason() {
-        let output = Output::new(Format::Table);
-        let failure = Failure::refused(Reason::ScopeHeld, "the scope is held");
-        assert_eq!(
-            output.failure_text(&failure),
-            "error: the scope is held; try again later [SCOPE_HELD]"
-        );
-        let failure = Failure::refused(Reason::ScopeHeld, "held; try again later");
-        assert_eq!(
-            output.failure_text(&failure),
-            "error: held; try again later [SCOPE_HELD]"
-        );
-    }
-
-    #[test]
-    fn an_error_as_json_has_reason_and_message() {
-        let failure = Failure::refused(Reason::ScopeHeld, "\"a\" is held");
-        assert_eq!(
-            Output::new(Format::Json).failure_text(&failure),
-            r#"{"reason":"SCOPE_HELD","message":"\"a\" is held; try again later"}"#
-        );
-    }
-
-    #[test]
-    fn tables_are_aligned_and_have_no_trailing_space() {
-        let table = rows(["A", "B"], [["1".to_owned(), "x".to_owned()]]);
-        assert_eq!(table, "A  B\n1  x");
+    fn an_error_has_its_message_its_next_step_once_and_its_reason() {
+        let text = |printer: Printer, message| {
+            printer.error_text(&CliError::refused(Reason::ScopeHeld, message))
+        };
+        let expected = "error: held; try again later [SCOPE_HELD]";
+        assert_eq!(text(Printer::Table, "held"), expected);
+        assert_eq!(text(Printer::Table, "held; try again later"), expected);
+        let expected = r#"{"reason":"SCOPE_HELD","message":"\"a\" is held; try again later"}"#;
+        assert_eq!(text(Printer::Json, "\"a\" is held"), expected);
     }
 }

@@ -1,144 +1,188 @@
-//! Who may do what: `permission grant`, `revoke`, `list`, `limits`.
+//! `permission`: who may do what, and within which limits.
 
 mod token;
 
-use epoch_client::Client;
-use epoch_core::Reason;
+use epoch_core::{Principal, Reason};
 use epoch_proto::v1;
 
-use crate::args::{PermissionCommand, PermissionGrant, PermissionLimits, PermissionRevoke, Verb};
-use crate::exit::Failure;
-use crate::output::{Output, rows};
-use crate::scope::PAGE_ROWS_MAX;
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::output::{aligned, joined};
+use crate::paging::PagingArgs;
 use crate::times;
 
-pub(crate) async fn permission(
-    client: &Client,
-    output: Output,
-    command: PermissionCommand,
-) -> Result<(), Failure> {
-    match command {
-        PermissionCommand::Grant(command) => grant(client, output, command).await,
-        PermissionCommand::Revoke(command) => revoke(client, output, command).await,
-        PermissionCommand::List => list(client, output).await,
-        PermissionCommand::Limits(command) => limits(client, output, command).await,
-        PermissionCommand::Token(command) => token::token(client, output, command).await,
-    }
+const VERBS: [&str; 4] = ["acquire", "read", "revoke", "operate"];
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum PermissionCommand {
+    /// Set a principal's verbs for the scopes under a prefix. Once any permission exists, every call
+    /// needs one.
+    Grant {
+        #[command(flatten)]
+        target: PermissionTarget,
+        /// acquire (includes records), read, revoke, operate (only with --all).
+        #[arg(long, required = true, value_parser = verb, value_delimiter = ',', value_name = "VERB,…")]
+        verbs: Vec<String>,
+    },
+    /// Remove a principal's verbs at a prefix. Its grants stay; its waits end.
+    Revoke(PermissionTarget),
+    /// List the principals with their permissions, tokens and limits.
+    List,
+    /// Replace all of a principal's limits.
+    Limits(LimitsArgs),
+    /// Add and remove bearer tokens.
+    #[command(subcommand)]
+    Token(token::TokenCommand),
 }
 
-async fn grant(client: &Client, output: Output, command: PermissionGrant) -> Result<(), Failure> {
-    let verbs = command.verbs.iter().map(|verb| verb.as_str().to_owned());
-    let request = v1::GrantPermissionRequest {
-        principal: command.of.principal.into(),
-        prefix: Some(command.over.prefix()),
-        verbs: verbs.collect(),
-    };
-    if command.verbs.contains(&Verb::Operate) && request.prefix.as_deref() != Some("") {
-        return Err(Failure::usage(
-            "operate is about the cluster, not about some scopes",
-            "give it with --all",
-        ));
-    }
-    let answer = client.grant_permission(request).await?;
-    output.result(&answer, || "granted".to_owned())
+#[derive(Debug, clap::Args)]
+pub(crate) struct PrincipalArg {
+    /// A name for tokens, or the URI of a client certificate: 1 to 256 bytes. Its holders have this
+    /// name, or begin with it and a slash.
+    principal: Principal,
 }
 
-async fn revoke(client: &Client, output: Output, command: PermissionRevoke) -> Result<(), Failure> {
-    let request = v1::RevokePermissionRequest {
-        principal: command.of.principal.into(),
-        prefix: Some(command.over.prefix()),
-    };
-    let answer = client.revoke_permission(request).await?;
-    if !answer.revoked {
-        return Err(nothing("it has no permission at exactly this prefix"));
-    }
-    output.result(&answer, || "revoked".to_owned())
+/// A principal and its scopes. There is no default, because it would mean all scopes.
+#[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("scopes").required(true)))]
+pub(crate) struct PermissionTarget {
+    #[command(flatten)]
+    of: PrincipalArg,
+    /// Scopes that begin with this text, byte by byte. End it with a slash, or `a` also covers `ab`.
+    #[arg(long, group = "scopes", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    prefix: Option<String>,
+    /// Every scope: the empty prefix.
+    #[arg(long, group = "scopes")]
+    all: bool,
 }
 
-/// What was to be taken away is not there: whoever misspelt it must not believe that it is gone.
-fn nothing(why: &str) -> Failure {
-    Failure {
-        next_step: "see `epochctl permission list` for what there is".to_owned(),
-        ..Failure::refused(Reason::NotFound, why)
-    }
+#[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("limit").required(true).multiple(true)))]
+pub(crate) struct LimitsArgs {
+    #[command(flatten)]
+    of: PrincipalArg,
+    /// Sessions at once.
+    #[arg(long, value_name = "NUMBER", group = "limit")]
+    sessions: Option<u32>,
+    /// Grants at once.
+    #[arg(long, value_name = "NUMBER", group = "limit")]
+    grants: Option<u32>,
+    /// Waits at once.
+    #[arg(long, value_name = "NUMBER", group = "limit")]
+    waits: Option<u32>,
+    /// Requests a second, at each node.
+    #[arg(long, value_name = "NUMBER", group = "limit")]
+    rate: Option<u32>,
+    /// Remove all limits.
+    #[arg(long, group = "limit", conflicts_with_all = ["sessions", "grants", "waits", "rate"])]
+    none: bool,
 }
 
-async fn limits(client: &Client, output: Output, command: PermissionLimits) -> Result<(), Failure> {
-    let limits = v1::Limits {
-        sessions: command.sessions,
-        grants: command.grants,
-        waits: command.waits,
-        requests_per_second: command.rate,
-    };
-    let request = v1::SetLimitsRequest {
-        principal: command.of.principal.into(),
-        limits: (!command.none).then_some(limits),
-    };
-    let answer = client.set_limits(request).await?;
-    output.result(&answer, || "set".to_owned())
+fn verb(text: &str) -> Result<String, &'static str> {
+    let verb = Some(text.trim().to_lowercase()).filter(|verb| VERBS.contains(&verb.as_str()));
+    verb.ok_or("the verbs are acquire, read, revoke and operate")
 }
 
-/// All pages of it, as one answer.
-async fn list(client: &Client, output: Output) -> Result<(), Failure> {
-    let mut all = v1::ListPermissionsResponse::default();
-    loop {
-        let request = v1::ListPermissionsRequest {
-            limit: PAGE_ROWS_MAX,
-            page: all.next_page.take(),
-        };
-        let page = client.list_permissions(request).await?;
-        // A page without rows would be asked for without end.
-        all.next_page = page.next_page.filter(|_| !page.principals.is_empty());
-        all.principals.extend(page.principals);
-        if all.next_page.is_none() {
-            break;
+impl PermissionCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let client = cli.client()?;
+        match self {
+            Self::Grant { target, verbs } => {
+                if !target.all && verbs.iter().any(|verb| verb == "operate") {
+                    let message = "operate is about the cluster, not about some scopes";
+                    return Err(CliError::usage(message, "give it with --all"));
+                }
+                let request = v1::GrantPermissionRequest {
+                    principal: target.of.principal.into(),
+                    prefix: Some(target.prefix.unwrap_or_default()),
+                    verbs,
+                };
+                let answer = client.grant_permission(request).await?;
+                cli.printer.result(&answer, || "granted")
+            }
+            Self::Revoke(target) => {
+                let request = v1::RevokePermissionRequest {
+                    principal: target.of.principal.into(),
+                    prefix: Some(target.prefix.unwrap_or_default()),
+                };
+                let answer = client.revoke_permission(request).await?;
+                if !answer.revoked {
+                    return Err(not_found("it has no permission at exactly this prefix"));
+                }
+                cli.printer.result(&answer, || "revoked")
+            }
+            Self::List => {
+                let listed = PagingArgs::default().collect(async |limit, page| {
+                    let request = v1::ListPermissionsRequest { limit, page };
+                    let page = client.list_permissions(request).await?;
+                    Ok((page.principals, page.next_page))
+                });
+                let (principals, next_page) = listed.await?;
+                let all = v1::ListPermissionsResponse {
+                    principals,
+                    next_page,
+                };
+                cli.printer
+                    .result(&all, || principals_table(&all.principals))
+            }
+            Self::Limits(args) => {
+                let limits = v1::Limits {
+                    sessions: args.sessions,
+                    grants: args.grants,
+                    waits: args.waits,
+                    requests_per_second: args.rate,
+                };
+                let request = v1::SetLimitsRequest {
+                    principal: args.of.principal.into(),
+                    limits: (!args.none).then_some(limits),
+                };
+                let answer = client.set_limits(request).await?;
+                cli.printer.result(&answer, || "set")
+            }
+            Self::Token(command) => command.run(cli, &client).await,
         }
     }
-    output.result(&all, || shown(&all.principals))
 }
 
-/// A row a permission, token or limit.
-fn shown(principals: &[v1::Principal]) -> String {
+/// Removing nothing is an error, so that a misspelt name does not look like success.
+fn not_found(message: &str) -> CliError {
+    CliError::refused(Reason::NotFound, message)
+        .with_next_step("see `epochctl permission list` for what there is")
+}
+
+/// One row for each permission, token and set of limits.
+fn principals_table(principals: &[v1::Principal]) -> String {
     if principals.is_empty() {
         return "no permissions: everyone may do everything".to_owned();
     }
-    let row = |principal: &v1::Principal| {
-        let name = principal.principal.clone();
-        let permissions = principal.permissions.iter().map(|permission| {
+    let mut rows = vec![["PRINCIPAL", "HAS", "OF", "WHAT"].map(str::to_owned)];
+    for principal in principals {
+        let name = &principal.principal;
+        let mut add = |kind: &str, of, what| rows.push([name.clone(), kind.to_owned(), of, what]);
+        for permission in &principal.permissions {
             let prefix = match permission.prefix.as_str() {
                 "" => "every scope".to_owned(),
                 prefix => format!("{prefix}…"),
             };
-            ("permission", prefix, permission.verbs.join(","))
-        });
-        let tokens = principal.tokens.iter().map(|token| {
+            add("permission", prefix, permission.verbs.join(","));
+        }
+        for token in &principal.tokens {
             let until = token.expires_ms.map(times::rfc3339);
-            let until = until.map_or_else(|| "for ever".to_owned(), |time| format!("until {time}"));
-            ("token", token.label.clone(), until)
-        });
-        let limits = principal.limits.iter().map(|limits| {
+            let until = until.map_or("for ever".to_owned(), |time| format!("until {time}"));
+            add("token", token.label.clone(), until);
+        }
+        if let Some(limits) = &principal.limits {
             let each = [
                 ("sessions", limits.sessions),
                 ("grants", limits.grants),
                 ("waits", limits.waits),
                 ("requests a second", limits.requests_per_second),
             ];
-            let each = each
-                .into_iter()
-                .filter_map(|(name, limit)| Some((name, limit?)));
-            let each: Vec<_> = each
-                .map(|(name, limit)| format!("{limit} {name}"))
-                .collect();
-            ("limits", each.join(", "), String::new())
-        });
-        let all = permissions.chain(tokens).chain(limits);
-        let all = all.map(|(kind, of, what)| [name.clone(), kind.to_owned(), of, what]);
-        all.collect::<Vec<_>>()
-    };
-    rows(
-        ["PRINCIPAL", "HAS", "OF", "WHAT"],
-        principals.iter().flat_map(row),
-    )
+            let each = each.map(|(unit, limit)| Some(format!("{} {unit}", limit?)));
+            add("limits", joined(each.iter().flatten(), ", "), String::new());
+        }
+    }
+    aligned(rows)
 }
 
 #[cfg(test)]
@@ -171,13 +215,13 @@ mod tests {
             }),
         };
         assert_eq!(
-            shown(&[principal]),
+            principals_table(&[principal]),
             "PRINCIPAL  HAS         OF                                WHAT\n\
              app        permission  every scope                       read\n\
              app        permission  a/…                               acquire,read\n\
              app        token       t1                                until 2023-11-14T22:13:20.000Z\n\
              app        limits      2 sessions, 50 requests a second"
         );
-        assert!(shown(&[]).starts_with("no permissions"));
+        assert!(principals_table(&[]).starts_with("no permissions"));
     }
 }

@@ -1,135 +1,125 @@
-//! What is kept with a scope: `record put`, `record get`, `record delete`.
+//! `record`: the value that is stored with a scope.
 
-use std::fs::File;
-use std::io::Read;
+use std::path::PathBuf;
 
-use epoch_client::{Client, Error};
+use epoch_core::{IntentId, Scope};
 use epoch_proto::v1;
 
-use crate::args::{RecordCommand, RecordDelete, RecordGet, RecordPut};
-use crate::exit::Failure;
-use crate::output::Output;
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::files;
+use crate::grant::GrantArgs;
+use crate::output::{note, note_if_unknown};
 
-/// More than a node takes: enough for it to say so, and an end to what has none.
-const READ_BYTES_MAX: u64 = 16 * 1_024;
+/// More than a node accepts, so that the node reports the limit; bounded against endless input.
+const VALUE_BYTES_MAX: usize = 16 * 1_024;
 
-pub(crate) async fn record(
-    client: &Client,
-    output: Output,
-    command: RecordCommand,
-) -> Result<(), Failure> {
-    match command {
-        RecordCommand::Put(command) => put(client, output, command).await,
-        RecordCommand::Get(command) => get(client, output, command).await,
-        RecordCommand::Delete(command) => delete(client, output, command).await,
-    }
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum RecordCommand {
+    /// Write the record, as the scope's current holder.
+    Put {
+        #[command(flatten)]
+        write: RecordWriteArgs,
+        /// The value, at most 4 KiB. `-` reads it from stdin. Or give `--file`.
+        #[arg(required_unless_present = "file", conflicts_with = "file")]
+        #[arg(value_name = "VALUE|--file FILE")]
+        value: Option<String>,
+        /// A file whose bytes are the value.
+        #[arg(long)]
+        file: Option<PathBuf>,
+    },
+    /// Read the record; this needs no grant. Prints the raw value, or JSON with `-o json`.
+    Get {
+        /// The scope, such as reports/research-note.
+        scope: Scope,
+    },
+    /// Delete the record, as the scope's current holder.
+    Delete(RecordWriteArgs),
 }
 
-async fn put(client: &Client, output: Output, command: RecordPut) -> Result<(), Failure> {
-    let value = value(&command)?;
-    let intent = intent(command.change.intent.as_ref());
-    let request = v1::PutRecordRequest {
-        scope: command.grant.scope.as_str().to_owned(),
-        epoch: command.grant.epoch.get(),
-        session_id: command.grant.session.id()?.to_string(),
-        value,
-        expected_revision: command.change.expected_revision,
-        intent_id: Some(intent.clone()),
-    };
-    let written = client.record_put(request).await;
-    let written = written.map_err(|error| failure(output, error, &intent))?;
-    output.result(&written, || {
-        format!("revision {}{}", written.revision, again(written.replayed))
-    })
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecordWriteArgs {
+    #[command(flatten)]
+    grant: GrantArgs,
+    /// Write only if this is the current revision; 0 means no record. Default: any.
+    #[arg(long, value_name = "NUMBER")]
+    expected_revision: Option<u64>,
+    /// Names this action, so that repeating it changes nothing. Default: generated.
+    #[arg(long, value_name = "ID")]
+    intent: Option<IntentId>,
 }
 
-async fn get(client: &Client, output: Output, command: RecordGet) -> Result<(), Failure> {
-    let request = v1::GetRecordRequest {
-        scope: command.scope.as_str().to_owned(),
-    };
-    let record = client.record_get(request).await?;
-    if record.value.is_none() {
-        output.note(&format!("{} has no record", command.scope));
-    }
-    output.raw(&record, record.value.as_deref().unwrap_or_default())
-}
-
-async fn delete(client: &Client, output: Output, command: RecordDelete) -> Result<(), Failure> {
-    let intent = intent(command.change.intent.as_ref());
-    let request = v1::DeleteRecordRequest {
-        scope: command.grant.scope.as_str().to_owned(),
-        epoch: command.grant.epoch.get(),
-        session_id: command.grant.session.id()?.to_string(),
-        expected_revision: command.change.expected_revision,
-        intent_id: Some(intent.clone()),
-    };
-    let deleted = client.record_delete(request).await;
-    let deleted = deleted.map_err(|error| failure(output, error, &intent))?;
-    output.result(&deleted, || match deleted.deleted {
-        true => format!(
-            "deleted, revision {}{}",
-            deleted.revision,
-            again(deleted.replayed)
-        ),
-        false => "there was no record".to_owned(),
-    })
-}
-
-/// The value that is to be written.
-fn value(command: &RecordPut) -> Result<Vec<u8>, Failure> {
-    match (&command.value, &command.file) {
-        (Some(text), _) if text != "-" => Ok(text.clone().into_bytes()),
-        (_, Some(path)) => {
-            let file = File::open(path).map_err(|error| unreadable(&path.display(), &error))?;
-            read(&path.display(), file)
+impl RecordCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        match self {
+            Self::Put { write, value, file } => {
+                let value = match (value, file) {
+                    (Some(text), _) if text != "-" => text.into_bytes(),
+                    (_, Some(path)) => files::read_file(&path, "value", VALUE_BYTES_MAX)?,
+                    (_, None) => files::read_named("-", "value", VALUE_BYTES_MAX)?,
+                };
+                write.put(cli, value).await
+            }
+            Self::Get { scope } => {
+                let request = v1::GetRecordRequest {
+                    scope: scope.to_string(),
+                };
+                let record = cli.client()?.record_get(request).await?;
+                if record.value.is_none() {
+                    note(format!("{scope} has no record"));
+                }
+                let value = record.value.as_deref().unwrap_or_default();
+                cli.printer.raw(&record, value)
+            }
+            Self::Delete(write) => write.delete(cli).await,
         }
-        (_, None) => read(&"stdin", std::io::stdin()),
     }
 }
 
-fn read(what: &impl std::fmt::Display, source: impl Read) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    let taken = source.take(READ_BYTES_MAX).read_to_end(&mut bytes);
-    taken.map_err(|error| unreadable(what, &error))?;
-    Ok(bytes)
-}
-
-fn unreadable(what: &impl std::fmt::Display, error: &std::io::Error) -> Failure {
-    let message = format!("cannot read the value from {what}: {error}");
-    Failure::usage(message, "check its name and permissions")
-}
-
-/// The name of a change: one is made where none is given, so that it can be asked for again.
-fn intent(given: Option<&epoch_core::IntentId>) -> String {
-    given.map_or_else(
-        || uuid::Uuid::new_v4().to_string(),
-        |intent| intent.as_str().to_owned(),
-    )
-}
-
-fn failure(output: Output, error: Error, intent: &str) -> Failure {
-    if error.outcome_unknown() {
-        output.note(&format!(
-            "the outcome is unknown; ask again with --intent {intent}"
-        ));
+impl RecordWriteArgs {
+    async fn put(self, cli: &Globals, value: Vec<u8>) -> CliResult {
+        let (intent, failed) = intent(self.intent);
+        let request = v1::PutRecordRequest {
+            scope: self.grant.scope.into(),
+            epoch: self.grant.epoch.get(),
+            session_id: self.grant.session.id()?,
+            value,
+            expected_revision: self.expected_revision,
+            intent_id: Some(intent),
+        };
+        let answer = cli.client()?.record_put(request).await.map_err(failed)?;
+        let text = revision_text(answer.revision, answer.replayed);
+        cli.printer.result(&answer, || text)
     }
-    Failure::from(error)
+
+    async fn delete(self, cli: &Globals) -> CliResult {
+        let (intent, failed) = intent(self.intent);
+        let request = v1::DeleteRecordRequest {
+            scope: self.grant.scope.into(),
+            epoch: self.grant.epoch.get(),
+            session_id: self.grant.session.id()?,
+            expected_revision: self.expected_revision,
+            intent_id: Some(intent),
+        };
+        let answer = cli.client()?.record_delete(request).await.map_err(failed)?;
+        let revision = revision_text(answer.revision, answer.replayed);
+        cli.printer.result(&answer, || match answer.deleted {
+            true => format!("deleted, {revision}"),
+            false => "there was no record".to_owned(),
+        })
+    }
 }
 
-fn again(replayed: bool) -> &'static str {
+/// The intent id, and an error mapping that names it if the outcome is unknown.
+fn intent(given: Option<IntentId>) -> (String, impl FnOnce(epoch_client::Error) -> CliError) {
+    let id = given.map_or_else(|| uuid::Uuid::new_v4().to_string(), |id| id.to_string());
+    let advice = format!("the outcome is unknown; retry with --intent {id}");
+    (id, note_if_unknown(advice))
+}
+
+fn revision_text(revision: u64, replayed: bool) -> String {
     match replayed {
-        true => " (of then: this intent had taken effect before)",
-        false => "",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_more_is_read_than_tells_that_it_is_too_much() {
-        let read = read(&"zeros", std::io::repeat(0)).unwrap();
-        assert_eq!(u64::try_from(read.len()).unwrap(), READ_BYTES_MAX);
+        true => format!("revision {revision} (replayed: this intent had taken effect before)"),
+        false => format!("revision {revision}"),
     }
 }

@@ -1,181 +1,186 @@
-//! Scopes, whoever holds them: `get`, `list`, `revoke`.
+//! Commands on scopes that need no session: `get`, `list` and `revoke`.
 
 use epoch_client::Client;
-use epoch_core::{Epoch, Reason};
+use epoch_core::{Epoch, Holder, Reason, Scope};
 use epoch_proto::v1;
 
-use crate::args::{Get, List, Revoke};
-use crate::exit::Failure;
-use crate::output::{Output, or_dash, pairs, rows};
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::grant::SignaturesArg;
+use crate::output::{note_if_unknown, or_dash, pairs, table};
+use crate::paging::{PagingArgs, note_next_page};
 use crate::times;
 
-/// The most rows a node returns in one page.
-pub(crate) const PAGE_ROWS_MAX: u32 = 1_000;
-
-pub(crate) async fn get(client: &Client, output: Output, command: Get) -> Result<(), Failure> {
-    let request = v1::GetRequest {
-        scope: command.scope.as_str().to_owned(),
-        queue_limit: command.queue_limit.unwrap_or_default(),
-    };
-    let state = client.get(request).await?;
-    output.result(&state, || shown(&state))
+#[derive(Debug, clap::Args)]
+pub(crate) struct GetArgs {
+    /// The scope, such as reports/research-note.
+    scope: Scope,
+    /// The most waits to show: up to 1,000. Default: 100.
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    queue_limit: Option<u32>,
 }
 
-fn shown(state: &v1::ScopeState) -> String {
+impl GetArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let state = get(&cli.client()?, &self.scope, self.queue_limit.unwrap_or(0)).await?;
+        cli.printer.result(&state, || scope_text(&state))
+    }
+}
+
+async fn get(client: &Client, scope: &Scope, queue_limit: u32) -> CliResult<v1::ScopeState> {
+    let scope = scope.to_string();
+    Ok(client.get(v1::GetRequest { scope, queue_limit }).await?)
+}
+
+fn scope_text(state: &v1::ScopeState) -> String {
+    let v1::ScopeState { scope, waiting, .. } = state;
     let head = if state.held {
-        pairs([
-            ("scope", state.scope.clone()),
-            ("epoch", or_dash(state.epoch.as_ref())),
-            ("granted", granted(state.epoch)),
-            ("holder", or_dash(state.holder.as_ref())),
-            ("session hash", or_dash(state.session.as_ref())),
-            (
-                "position",
-                or_dash(state.position.as_ref().map(position).as_ref()),
-            ),
-            ("metadata", or_dash(state.metadata.as_ref())),
-            ("waiting", state.waiting.to_string()),
+        pairs(&[
+            ("scope", scope),
+            ("epoch", &or_dash(&state.epoch)),
+            ("granted", &times::granted(state.epoch)),
+            ("holder", &or_dash(&state.holder)),
+            ("session hash", &or_dash(&state.session)),
+            ("position", &position(state.position.as_ref())),
+            ("metadata", &or_dash(&state.metadata)),
+            ("waiting", waiting),
         ])
     } else if state.delayed {
-        let scope = &state.scope;
-        let waiting = state.waiting;
-        format!("{scope} was lost, and is kept from all for its lock delay ({waiting} waiting)")
+        format!("{scope} was lost, and is blocked for its lock delay ({waiting} waiting)")
     } else {
-        format!("{} is free", state.scope)
+        format!("{scope} is free")
     };
     if state.queue.is_empty() {
         return head;
     }
-    let row = |(ahead, wait): (u32, &v1::QueuedWait)| {
-        [ahead.to_string(), wait.holder.clone(), wait.session.clone()]
-    };
-    let queue = rows(
-        ["AHEAD", "HOLDER", "SESSION HASH"],
-        (0..).zip(&state.queue).map(row),
+    let queue: Vec<_> = state.queue.iter().enumerate().collect();
+    let queue = table(
+        &queue,
+        &[
+            ("AHEAD", &|(ahead, _)| ahead.to_string()),
+            ("HOLDER", &|(_, wait)| wait.holder.clone()),
+            ("SESSION HASH", &|(_, wait)| wait.session.clone()),
+        ],
     );
     format!("{head}\n\n{queue}")
 }
 
-pub(crate) async fn list(client: &Client, output: Output, command: List) -> Result<(), Failure> {
-    let mut all = v1::ListResponse {
-        scopes: Vec::new(),
-        next_page: command.page,
-        ..v1::ListResponse::default()
-    };
-    let holder = command.holder.map(|holder| holder.as_str().to_owned());
-    let holder = holder.unwrap_or_default();
-    let mut left = command.limit;
-    loop {
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    /// Only scopes that begin with this text, byte by byte.
+    #[arg(long, default_value = "")]
+    prefix: String,
+    /// Only scopes of this holder.
+    #[arg(long)]
+    holder: Option<Holder>,
+    #[command(flatten)]
+    paging: PagingArgs,
+}
+
+impl ListArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let holder = self.holder.as_ref().map_or("", Holder::as_str);
+        let all = list(&cli.client()?, &self.prefix, holder, self.paging).await?;
+        cli.printer.result(&all, || {
+            table(
+                &all.scopes,
+                &[
+                    ("SCOPE", &|state| state.scope.clone()),
+                    ("EPOCH", &|state| or_dash(&state.epoch)),
+                    ("HOLDER", &|state| or_dash(&state.holder)),
+                    ("GRANTED", &|state| times::granted(state.epoch)),
+                    ("WAITING", &|state| state.waiting.to_string()),
+                ],
+            )
+        })?;
+        note_next_page(all.next_page);
+        Ok(())
+    }
+}
+
+/// Several pages as one answer. An empty `holder` matches all.
+pub(crate) async fn list(
+    client: &Client,
+    prefix: &str,
+    holder: &str,
+    paging: PagingArgs,
+) -> CliResult<v1::ListResponse> {
+    let mut all = v1::ListResponse::default();
+    let listed = paging.collect(async |limit, page| {
+        let (prefix, holder) = (prefix.to_owned(), holder.to_owned());
         let request = v1::ListRequest {
-            prefix: command.prefix.clone(),
-            limit: left.unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX),
-            page: all.next_page.take(),
-            holder: holder.clone(),
+            prefix,
+            limit,
+            page,
+            holder,
         };
         let page = client.list(request).await?;
         if all.cursor.is_empty() {
-            // That of the first page: what happens while the others are read is not missed.
+            // Keep the first page's cursor, so that a watch misses nothing that happens meanwhile.
             all.cursor = page.cursor;
         }
-        let rows = u32::try_from(page.scopes.len()).unwrap_or(u32::MAX);
-        left = left.map(|left| left.saturating_sub(rows));
-        all.scopes.extend(page.scopes);
-        all.next_page = page.next_page;
-        // A page without rows would be asked for without end.
-        if all.next_page.is_none() || left == Some(0) || rows == 0 {
-            break;
+        Ok((page.scopes, page.next_page))
+    });
+    (all.scopes, all.next_page) = listed.await?;
+    Ok(all)
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RevokeArgs {
+    /// The scope, such as reports/research-note.
+    scope: Scope,
+    /// Revoke only if this epoch is current. By default the current epoch is looked up first, so that
+    /// a later grant is never revoked instead. If the scope is only in its lock delay, the revoke ends
+    /// that delay, and any grant made since the look-up.
+    #[arg(long)]
+    epoch: Option<Epoch>,
+    /// Burn an epoch even if the scope is free. Its certificate raises the fence of a resource that
+    /// was rolled back.
+    #[arg(long, conflicts_with = "epoch")]
+    free: bool,
+    #[command(flatten)]
+    signed: SignaturesArg,
+}
+
+impl RevokeArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let client = cli.client()?;
+        let mut epoch = self.epoch.map(Epoch::get);
+        if epoch.is_none() {
+            let state = get(&client, &self.scope, 0).await?;
+            if !(state.held || state.delayed || self.free) {
+                let message = format!("{} is free: there is no grant to revoke", self.scope);
+                return Err(CliError::refused(Reason::NotFound, message)
+                    .with_next_step("nothing needs to be done, unless --free is wanted"));
+            }
+            epoch = state.epoch.filter(|_| state.held);
         }
-    }
-    output.result(&all, || {
-        let row = |state: &v1::ScopeState| {
-            let holder = or_dash(state.holder.as_ref());
-            [
-                state.scope.clone(),
-                or_dash(state.epoch.as_ref()),
-                holder,
-                granted(state.epoch),
-                state.waiting.to_string(),
-            ]
+        let request = v1::RevokeRequest {
+            scope: self.scope.into(),
+            epoch,
+            signatures: self.signed.signatures,
         };
-        rows(
-            ["SCOPE", "EPOCH", "HOLDER", "GRANTED", "WAITING"],
-            all.scopes.iter().map(row),
-        )
-    })?;
-    if let Some(next) = &all.next_page {
-        output.note(&format!("there is more: go on with --page {next}"));
-    }
-    Ok(())
-}
-
-pub(crate) async fn revoke(
-    client: &Client,
-    output: Output,
-    command: Revoke,
-) -> Result<(), Failure> {
-    let scope = command.scope.as_str().to_owned();
-    let epoch = match command.epoch {
-        Some(epoch) => Some(epoch.get()),
-        None => to_revoke(client, &scope, command.free).await?,
-    };
-    let request = v1::RevokeRequest {
-        scope,
-        epoch,
-        signatures: command.signed.signatures,
-    };
-    let answer = client.revoke(request).await;
-    let answer = answer.map_err(|error| {
-        if error.outcome_unknown() {
-            output.note("an attempt may have taken effect: look with `epochctl get`");
-        }
-        Failure::from(error)
-    })?;
-    let revoked = epoch.map_or_else(
-        || "its lock delay, if any".to_owned(),
-        |epoch| epoch.to_string(),
-    );
-    output.result(&answer, || {
-        pairs([
-            ("scope", answer.scope.clone()),
-            ("revoked", revoked),
-            ("burnt", answer.epoch.to_string()),
-            ("certificate", answer.certificate.clone()),
-        ])
-    })
-}
-
-/// The epoch to revoke of a scope: none where only its lock delay is to be ended, or it may be free.
-async fn to_revoke(client: &Client, scope: &str, free: bool) -> Result<Option<u64>, Failure> {
-    let request = v1::GetRequest {
-        scope: scope.to_owned(),
-        ..v1::GetRequest::default()
-    };
-    let state = client.get(request).await?;
-    if state.held || state.delayed || free {
-        return Ok(state.epoch.filter(|_| state.held));
-    }
-    let message = format!("{scope} is free: there is no grant to revoke");
-    Err(Failure {
-        reason: Reason::NotFound.to_string(),
-        ..Failure::local(message, "nothing needs to be done, unless --free is wanted")
-    })
-}
-
-/// When a grant was made.
-pub(crate) fn granted(epoch: Option<u64>) -> String {
-    match epoch.map(Epoch::new) {
-        Some(Ok(epoch)) => times::moment(times::granted_ms(epoch), times::now_ms()),
-        Some(Err(_)) | None => "-".to_owned(),
+        let answer = client.revoke(request).await;
+        let advice = "an attempt may have taken effect: check with `epochctl get`";
+        let answer = answer.map_err(note_if_unknown(advice))?;
+        let revoked = epoch.map_or("its lock delay, if any".to_owned(), |it| it.to_string());
+        let text = pairs(&[
+            ("scope", &answer.scope),
+            ("revoked", &revoked),
+            ("burnt", &answer.epoch),
+            ("certificate", &answer.certificate),
+        ]);
+        cli.printer.result(&answer, || text)
     }
 }
 
-/// A position for people, as the certificate's own type writes it.
-pub(crate) fn position(position: &v1::Position) -> epoch_core::Position {
-    epoch_core::Position {
+/// A position as `verify` prints a certificate's, or a dash.
+pub(crate) fn position(position: Option<&v1::Position>) -> String {
+    or_dash(&position.map(|position| epoch_core::Position {
         group: position.group,
         term: position.term,
         leader: position.leader,
         index: position.index,
         offset: position.offset,
-    }
+    }))
 }

@@ -1,4 +1,4 @@
-//! The signals that this process does not leave to the system.
+//! Catching signals.
 
 use std::task::Poll;
 use std::time::Duration;
@@ -8,58 +8,51 @@ use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
 
-use crate::exit::Failure;
+use crate::exit::{CliError, CliResult};
 
-/// Lets all signals through. A caller may have blocked some for its own threads, and that is
-/// passed on: without this a `run` that is not told of its children's end would wait for ever.
-///
-/// Called before any thread is started: each inherits what its starter blocks.
+/// Unblocks all signals. The mask is inherited from the parent, and with SIGCHLD blocked `run` would
+/// wait for its command forever. Call this before starting any thread: threads inherit the mask too.
 pub(crate) fn unblock() {
-    // The call fails for an unknown way to change the mask only.
-    let _unknown_way = SigSet::empty().thread_set_mask();
+    // This fails only for an invalid `how`.
+    let _never_fails = SigSet::empty().thread_set_mask();
 }
 
-/// Signals that are caught; not those that this process was started to ignore, as by `nohup` or in
-/// the background of a shell. Commands that it starts ignore these too.
+/// A set of caught signals. A signal that was ignored at start, as under `nohup` or in a shell's
+/// background job, stays ignored, here and in the commands that this process starts.
 #[derive(Debug)]
-pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
+pub(crate) struct CaughtSignals(Vec<(Signal, unix::Signal)>);
 
-impl Signals {
-    /// Those that ask this process to end. `run` passes them on to its command instead; a wait and
-    /// a watch end in order.
-    pub(crate) fn ending() -> Result<Self, Failure> {
+impl CaughtSignals {
+    /// The signals that ask a process to exit. `run` forwards them to its command. A wait and a
+    /// watch clean up first.
+    pub(crate) fn terminating() -> CliResult<Self> {
         Self::catch(&[Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT])
     }
 
-    /// Those with a meaning of the command's own, for `run`.
-    pub(crate) fn of_the_command() -> Result<Self, Failure> {
+    /// USR1 and USR2, which `run` forwards.
+    pub(crate) fn user_defined() -> CliResult<Self> {
         Self::catch(&[Signal::USR1, Signal::USR2])
     }
 
-    /// The same, and that by which a terminal stops this process: it would leave the command alone.
-    pub(crate) fn beside_the_command() -> Result<Self, Failure> {
+    /// Also TSTP, which would otherwise stop `run` and leave its command unsupervised.
+    pub(crate) fn user_defined_and_stop() -> CliResult<Self> {
         Self::catch(&[Signal::USR1, Signal::USR2, Signal::TSTP])
     }
 
-    fn catch(signals: &[Signal]) -> Result<Self, Failure> {
-        // Where it is not told, none is.
+    fn catch(signals: &[Signal]) -> CliResult<Self> {
+        // Without /proc, assume that no signal is ignored.
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = ignored(&status);
-        let heeded = signals
-            .iter()
-            .filter(|signal| ignored & bit(**signal) == 0)
-            .map(|signal| {
-                let stream = unix::signal(SignalKind::from_raw(signal.as_raw()));
-                Ok((*signal, stream?))
-            });
-        let caught: std::io::Result<_> = heeded.collect();
-        let caught = caught.map_err(|error| {
-            Failure::local(format!("cannot catch signals: {error}"), "try again")
-        })?;
+        let mut caught = Vec::new();
+        for &signal in signals.iter().filter(|it| ignored & bit(**it) == 0) {
+            let stream = unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(|error| {
+                CliError::local(format!("cannot catch signals: {error}"), "try again")
+            })?;
+            caught.push((signal, stream));
+        }
         Ok(Self(caught))
     }
 
-    /// The next one.
     pub(crate) async fn next(&mut self) -> Signal {
         std::future::poll_fn(|context| {
             for (signal, stream) in &mut self.0 {
@@ -72,16 +65,16 @@ impl Signals {
         .await
     }
 
-    /// Undoes what a signal has interrupted. `None` when that takes longer than `most`, or when one
-    /// more signal comes: then this process is to end at once.
-    pub(crate) async fn undo<T>(
+    /// Runs the cleanup after a signal. Returns `None` if it takes longer than `limit` or another
+    /// signal arrives. The process should then exit at once.
+    pub(crate) async fn clean_up<T>(
         &mut self,
-        most: Duration,
-        undoing: impl Future<Output = T>,
+        limit: Duration,
+        cleanup: impl Future<Output = T>,
     ) -> Option<T> {
         tokio::select! {
             biased;
-            undone = timeout(most, undoing) => undone.ok(),
+            done = timeout(limit, cleanup) => done.ok(),
             _signal = self.next() => None,
         }
     }
@@ -89,20 +82,17 @@ impl Signals {
 
 /// Stops this process as an uncaught TSTP does, and returns when it is continued.
 ///
-/// TTOU does the same and is not caught. Unlike STOP, neither stops a process that no shell could
-/// continue (one of an orphaned process group); then this returns at once.
+/// It raises TTOU, which has the same effect and is not caught. Unlike STOP, it does not stop a
+/// process in an orphaned group, which no shell could continue; then this returns at once.
 pub(crate) fn stop_this_process() {
-    // The call fails for an unknown signal only.
-    let _unknown_signal = raise(nix::sys::signal::Signal::SIGTTOU);
+    // This fails only for an unknown signal.
+    let _never_fails = raise(nix::sys::signal::Signal::SIGTTOU);
 }
 
-/// The signals that a process ignores, a bit each, by its status in `/proc`.
+/// The bit mask of ignored signals in `/proc/…/status`.
 fn ignored(status: &str) -> u64 {
-    let mask = status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigIgn:"))
-        .map(str::trim);
-    mask.and_then(|mask| u64::from_str_radix(mask, 16).ok())
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
         .unwrap_or(0)
 }
 
@@ -115,24 +105,27 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_signal_has_interrupted_is_undone_within_a_bound() {
-        let most = Duration::from_secs(2);
-        let mut signals = Signals::catch(&[]).unwrap();
-        assert_eq!(signals.undo(most, async { 7 }).await, Some(7));
+    async fn cleanup_is_bounded() {
+        let limit = Duration::from_secs(2);
+        let mut signals = CaughtSignals::catch(&[]).unwrap();
+        assert_eq!(signals.clean_up(limit, async { 7 }).await, Some(7));
         let never = std::future::pending::<()>();
-        assert_eq!(timeout(most * 2, signals.undo(most, never)).await, Ok(None));
+        assert_eq!(
+            timeout(limit * 2, signals.clean_up(limit, never)).await,
+            Ok(None)
+        );
     }
 
     #[tokio::test]
-    async fn one_more_signal_ends_the_undoing() {
-        let mut signals = Signals::catch(&[Signal::USR1]).unwrap();
+    async fn another_signal_ends_the_cleanup() {
+        let mut signals = CaughtSignals::catch(&[Signal::USR1]).unwrap();
         rustix::process::kill_process(rustix::process::getpid(), Signal::USR1).unwrap();
         let never = std::future::pending::<()>();
-        assert_eq!(signals.undo(Duration::MAX, never).await, None);
+        assert_eq!(signals.clean_up(Duration::MAX, never).await, None);
     }
 
     #[test]
-    fn what_is_ignored_is_read_from_the_status() {
+    fn ignored_signals_are_read_from_the_status() {
         let mask = ignored("SigBlk:\t0000000000004000\nSigIgn:\t0000000000000003\nSigCgt:\t0\n");
         let is_ignored = |signal| mask & bit(signal) != 0;
         assert!(is_ignored(Signal::HUP) && is_ignored(Signal::INT));

@@ -1,113 +1,89 @@
-//! `watch`: what happens to grants, a line an event.
+//! `watch`: prints grant events, one a line.
 
-use epoch_client::{Client, Error, Event, Watch, Watched};
-use epoch_core::Reason;
+use epoch_client::{Error, Event, Watched};
+use epoch_core::{Cursor, Reason, Scope};
 use epoch_proto::v1;
 
-use crate::args;
+use crate::args::Globals;
 use crate::escape::shell_word;
-use crate::exit::Failure;
-use crate::output::Output;
-use crate::signals::Signals;
+use crate::exit::{CliError, CliResult};
+use crate::output::note;
+use crate::signals::CaughtSignals;
 use crate::times;
 
-/// Ends when it is told to, or when nobody reads any more.
-pub(crate) async fn watch(
-    client: &Client,
-    output: Output,
-    command: args::Watch,
-) -> Result<(), Failure> {
-    let mut signals = Signals::ending()?;
-    let (watched, list) = match (command.scope, command.prefix) {
-        (Some(scope), _) => {
-            let list = format!(
-                "epochctl list -o json --prefix {}",
-                shell_word(scope.as_str())
-            );
-            (Watched::Scope(scope), list)
+#[derive(Debug, clap::Args)]
+pub(crate) struct WatchArgs {
+    /// The scope to watch.
+    #[arg(conflicts_with = "prefix")]
+    scope: Option<Scope>,
+    /// Watch the scopes that begin with this text, byte by byte. '' watches all.
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Start right after this cursor, from an event or from `list -o json`. Default: now.
+    #[arg(long, value_name = "CURSOR")]
+    after: Option<Cursor>,
+}
+
+impl WatchArgs {
+    /// Ends at a terminating signal, or when stdout is closed.
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let mut signals = CaughtSignals::terminating()?;
+        tokio::select! {
+            biased;
+            _signal = signals.next() => Ok(()),
+            result = self.print_events(cli) => result,
         }
-        (None, Some(prefix)) => {
-            let list = format!("epochctl list -o json --prefix {}", shell_word(&prefix));
-            (Watched::Prefix(prefix), list)
-        }
-        (None, None) => {
-            let next_step = "name a scope, or --prefix ('' for all)";
-            return Err(Failure::usage("nothing to watch is given", next_step));
-        }
-    };
-    tokio::select! {
-        biased;
-        _signal = signals.next() => Ok(()),
-        ended = async {
-            let after = command.after;
-            let opened = client.watch(watched, after).await;
-            let mut watch = opened.map_err(|error| failure(error, &list))?;
-            let ended = print(&mut watch, output).await;
-            ended.map_err(|error| match error {
-                Ended::Here(failure) => failure,
-                Ended::Watch(error) => {
-                    // After a compaction nothing is there to go on with.
-                    if error.reason() != Some(Reason::WatchCompacted)
-                        && let Some(cursor) = watch.cursor()
-                    {
-                        output.note(&format!("go on with --after {cursor}"));
-                    }
-                    failure(error, &list)
-                }
-            })
-        } => ended,
     }
-}
 
-/// Why no more events are printed.
-enum Ended {
-    Watch(Error),
-    Here(Failure),
-}
-
-async fn print(watch: &mut Watch, output: Output) -> Result<(), Ended> {
-    loop {
-        let event = watch.next().await.map_err(Ended::Watch)?;
-        let json = v1::Event::from(event.clone());
-        let is_read = output.line(&json, || line(&event)).await;
-        if !is_read.map_err(Ended::Here)? {
-            return Ok(());
+    async fn print_events(self, cli: &Globals) -> CliResult {
+        let (prefix, watched) = match (self.scope, self.prefix) {
+            (Some(scope), _) => (scope.to_string(), Watched::Scope(scope)),
+            (None, Some(prefix)) => (prefix.clone(), Watched::Prefix(prefix)),
+            (None, None) => {
+                let next_step = "name a scope, or --prefix ('' for all)";
+                return Err(CliError::usage("nothing to watch is given", next_step));
+            }
+        };
+        let client = cli.client()?;
+        let opened = client.watch(watched, self.after).await;
+        let mut watch = opened.map_err(|error| watch_error(error, &prefix, None))?;
+        loop {
+            let event = watch.next().await;
+            let event = event.map_err(|error| watch_error(error, &prefix, watch.cursor()))?;
+            let text = event_text(&event);
+            if !cli.printer.line(&v1::Event::from(event), text).await? {
+                return Ok(());
+            }
         }
     }
 }
 
-fn failure(error: Error, list: &str) -> Failure {
-    let is_compacted = error.reason() == Some(Reason::WatchCompacted);
-    let failure = Failure::from(error);
-    if !is_compacted {
-        return failure;
+/// Says how to resume: after `cursor`, or after a compaction from a new listing.
+fn watch_error(error: Error, prefix: &str, cursor: Option<Cursor>) -> CliError {
+    if error.reason() != Some(Reason::WatchCompacted) {
+        if let Some(cursor) = cursor {
+            note(format!("continue with --after {cursor}"));
+        }
+        return error.into();
     }
-    // The node says what has happened: these are gone, or its log does not come to the cursor. Its
-    // next step is told in the terms of this command line.
-    let general = format!("; {}", failure.next_step);
-    let said = failure.message.strip_suffix(&general);
-    Failure {
-        message: said.unwrap_or(&failure.message).to_owned(),
-        next_step: format!(
-            "take stock with `{list}`, and watch again with --after and the cursor it gives"
-        ),
-        ..failure
-    }
+    // Keep the node's explanation, but replace its next step with the commands to type.
+    let mut error = CliError::from(error);
+    error.message = error.message.replace(&format!("; {}", error.next_step), "");
+    error.with_next_step(format!(
+        "list the current grants with `epochctl list -o json --prefix {}`, and watch again with \
+         --after and the cursor it gives",
+        shell_word(prefix)
+    ))
 }
 
-fn line(event: &Event) -> String {
-    let mut line = format!(
-        "{}  {:<11}  {}  {}",
-        times::rfc3339(event.time_ms),
-        event.kind,
-        event.epoch,
-        event.scope
-    );
+fn event_text(event: &Event) -> String {
+    let (time, epoch) = (times::rfc3339(event.time_ms), event.epoch);
+    let mut line = format!("{time}  {:<11}  {epoch}  {}", event.kind, event.scope);
     if let Some(holder) = &event.holder {
-        line.push_str(&format!("  {holder}"));
+        line += &format!("  {holder}");
     }
-    if let Some(ended) = event.ended.filter(|ended| *ended != event.epoch) {
-        line.push_str(&format!("  (ended {ended})"));
+    if let Some(ended) = event.ended.filter(|ended| *ended != epoch) {
+        line += &format!("  (ended {ended})");
     }
     line
 }

@@ -1,31 +1,28 @@
-//! What is read, and what is refused.
+//! Which command lines parse, and which are refused.
 
-use clap::CommandFactory as _;
 use clap::error::ErrorKind;
+use clap::{CommandFactory as _, Parser as _};
 
 use super::*;
+use crate::output::Printer;
+use crate::testing::{SESSION_ID, parse};
 
-const SESSION: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.42.0";
 const KEY: &str = "K8KACzMW4Akgn_11fasZzPCuhLx66QZU4egXEtJw9lM";
 
-/// With the names of a session, a pin and a key in their places.
+/// Replaces the placeholders SESSION, PIN and KEY.
 fn filled(line: &str) -> String {
     let pin = format!("epochd-root:018f4d1c-0000-7000-8000-00000000000a:{KEY}");
-    let line = line.replace("SESSION", SESSION).replace("PIN", &pin);
+    let line = line.replace("SESSION", SESSION_ID).replace("PIN", &pin);
     line.replace("KEY", KEY)
-}
-
-fn parse(line: &str) -> Result<Args, clap::Error> {
-    Args::try_parse_from(std::iter::once("epochctl").chain(line.split(' ')))
 }
 
 #[test]
 fn the_definition_is_consistent() {
-    Args::command().debug_assert();
+    CtlArgs::command().debug_assert();
 }
 
 #[test]
-fn every_command_reads() {
+fn every_command_parses() {
     for line in [
         "session open --holder h --ttl 10s",
         "session open --holder h --ttl 1500ms --open-id 2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11",
@@ -192,16 +189,16 @@ fn bad_input_is_refused_before_anything_is_sent() {
         let error = parse(&filled(line)).unwrap_err();
         assert_eq!(error.exit_code(), 2, "{line:?}");
     }
-    let error = Args::try_parse_from(["epochctl", "get", ""]).unwrap_err();
+    let error = CtlArgs::try_parse_from(["epochctl", "get", ""]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ValueValidation);
 }
 
 #[test]
 fn what_follows_the_dashes_is_the_command_untouched() {
     let args = parse("run a/b --holder h --ttl 10s -- cmd --ttl -o json").unwrap();
-    let Command::Run(run) = args.command else {
+    let CtlCommand::Run(run) = args.command else {
         panic!("not run")
     };
     assert_eq!(run.command, ["cmd", "--ttl", "-o", "json"]);
-    assert_eq!(args.output, Format::Table);
+    assert_eq!(args.globals.printer, Printer::Table);
 }

@@ -5,36 +5,28 @@ use std::process::ExitCode;
 use serde_json::Value;
 
 use super::cell;
-use super::database::Connection;
-use crate::exit::Failure;
-use crate::output::{Output, pairs};
+use super::database::GuardConnection;
+use crate::args::Globals;
+use crate::exit::CliResult;
+use crate::output::aligned;
 
-pub(super) async fn status(
-    connection: &mut Connection,
-    output: Output,
-) -> Result<ExitCode, Failure> {
+pub(super) async fn status(cli: &Globals, mut connection: GuardConnection) -> CliResult<ExitCode> {
     connection.begin_as_owner().await?;
     let status = connection.json("SELECT epoch_guard.status()", &[]).await?;
-    output.result(&status, || table(&status))?;
+    cli.printer.result(&status, || status_text(&status))?;
     let blocked = items(&status["problems"]).any(|problem| problem["blocks"] == true);
-    Ok(match blocked {
-        true => ExitCode::FAILURE,
-        false => ExitCode::SUCCESS,
-    })
+    Ok(ExitCode::from(u8::from(blocked)))
 }
 
-fn table(status: &Value) -> String {
+fn status_text(status: &Value) -> String {
     let field = |name: &'static str| (name, cell(&status[name]));
     let members = |name: &str| status[name].as_object().into_iter().flatten();
-    let (bundle, expires) = (&status["bundle"], &status["bundle_expires_at"]);
+    let (bundle, expires) = (cell(&status["bundle"]), cell(&status["bundle_expires_at"]));
     let mut rows = vec![
         field("version"),
         field("pin"),
         field("incarnation"),
-        (
-            "bundle",
-            format!("{}, until {}", cell(bundle), cell(expires)),
-        ),
+        ("bundle", format!("{bundle}, until {expires}")),
         field("fences"),
         field("refusals"),
     ];
@@ -51,7 +43,7 @@ fn table(status: &Value) -> String {
         let (problem, next_step) = (cell(&problem["problem"]), cell(&problem["next_step"]));
         (level, format!("{problem}; {next_step}"))
     }));
-    pairs(rows)
+    aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

@@ -1,150 +1,139 @@
-//! Bearer tokens: `permission token add`, `remove`.
+//! `permission token add` and `remove`.
 
-use std::fmt;
-use std::path::Path;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use aws_lc_rs::{digest, rand};
+use aws_lc_rs::digest;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use epoch_client::{Client, Error};
+use epoch_client::Client;
 use epoch_proto::{duration, v1};
 use serde_json::json;
 
-use crate::args::{TokenAdd, TokenCommand, TokenRemove};
+use super::PrincipalArg;
+use crate::args::{Globals, positive, require};
 use crate::escape::shell_word;
-use crate::exit::Failure;
-use crate::files;
-use crate::output::Output;
-use crate::times;
+use crate::exit::CliResult;
+use crate::output::note;
+use crate::proof::random_seed;
+use crate::{files, times};
 
-/// What every token begins with, so that one that has leaked is known for what it is.
-const START: &str = "epochd_";
+/// Makes a leaked token recognisable.
+const PREFIX: &str = "epochd_";
+/// The longest TTL that the API accepts.
+const TOKEN_TTL_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 
-pub(super) async fn token(
-    client: &Client,
-    output: Output,
-    command: TokenCommand,
-) -> Result<(), Failure> {
-    match command {
-        TokenCommand::Add(command) => add(client, output, command).await,
-        TokenCommand::Remove(command) => remove(client, output, command).await,
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create a bearer token. The cluster stores only its hash, so it cannot be shown again.
+    Add(TokenAddArgs),
+    /// Remove a bearer token. Calls with it are refused from then on.
+    Remove {
+        #[command(flatten)]
+        of: PrincipalArg,
+        /// The token's label.
+        #[arg(value_parser = label)]
+        label: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TokenAddArgs {
+    #[command(flatten)]
+    of: PrincipalArg,
+    /// The token's name, unique for the principal: up to 64 of A-Z, a-z, 0-9, `.`, `_`, `-`.
+    #[arg(long, value_parser = label)]
+    label: String,
+    /// How long it is valid, from 1s to 366d. Without it, the token does not expire.
+    #[arg(long, value_parser = token_ttl, value_name = "DURATION")]
+    ttl: Option<Duration>,
+    /// A new file for the token, readable only by its owner. `-` prints the token instead.
+    #[arg(long, value_name = "FILE|-")]
+    out: PathBuf,
+}
+
+fn label(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let is_valid = (1..=64).contains(&text.len()) && text.bytes().all(is_allowed);
+    let rule = "it must be 1 to 64 of A-Z, a-z, 0-9, '.', '_' and '-'";
+    require(text.to_owned(), is_valid, rule)
+}
+
+fn token_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = positive(text)?;
+    let is_valid = (Duration::from_secs(1)..=TOKEN_TTL_MAX).contains(&ttl);
+    require(ttl, is_valid, "it must be from 1s to 366days")
+}
+
+impl TokenCommand {
+    pub(super) async fn run(self, cli: &Globals, client: &Client) -> CliResult {
+        let (principal, label) = match self {
+            Self::Add(args) => return args.run(cli, client).await,
+            Self::Remove { of, label } => (of.principal.into(), label),
+        };
+        let request = v1::RemoveTokenRequest { principal, label };
+        let answer = client.remove_token(request).await?;
+        if !answer.removed {
+            return Err(super::not_found("it has no token of this label"));
+        }
+        cli.printer.result(&answer, || "removed")
     }
 }
 
-/// A bearer token. Never shown by `Debug`.
-struct Secret(String);
-
-impl Secret {
-    /// 32 random bytes.
-    fn draw() -> Result<Self, Failure> {
-        let mut bytes = [0; 32];
-        rand::fill(&mut bytes).map_err(|_unspecified| {
-            Failure::local("the system has no random bytes", "try again later")
-        })?;
-        Ok(Self(format!("{START}{}", URL_SAFE_NO_PAD.encode(bytes))))
-    }
-
-    /// What the cluster is told: the SHA-256 of the whole text.
-    fn hash(&self) -> String {
-        let hash = digest::digest(&digest::SHA256, self.0.as_bytes());
-        URL_SAFE_NO_PAD.encode(hash.as_ref())
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("…")
-    }
-}
-
-async fn add(client: &Client, output: Output, command: TokenAdd) -> Result<(), Failure> {
-    let secret = Secret::draw()?;
-    let TokenAdd {
-        of,
-        label,
-        ttl,
-        out,
-    } = command;
-    let printed = out.as_os_str() == "-";
-    if !printed {
-        // Before it is good for anything: afterwards there would be no second chance.
-        files::create_secret(&out, "token", format!("{}\n", secret.0).as_bytes())?;
-    }
-    let request = v1::AddTokenRequest {
-        principal: of.principal.to_string(),
-        label: label.clone(),
-        hash: secret.hash(),
-        ttl: ttl.map(times::of_api),
-    };
-    if let Err(error) = client.add_token(request).await {
-        return Err(not_added(
-            output,
-            error,
-            of.principal.as_str(),
-            &label,
-            (!printed).then_some(&out),
-        ));
-    }
-    let principal = of.principal.as_str();
-    // By this machine's clock. `permission list` shows the cluster's own figure.
-    let now_ms = times::now_ms();
-    let expires_ms = ttl.map(|ttl| now_ms.saturating_add(duration::ceil_ms(ttl)));
-    let expiry = expires_ms.map_or_else(
-        || "it does not expire".to_owned(),
-        |ms| format!("it expires at {}", times::moment(ms, now_ms)),
-    );
-    let mut json = json!({ "principal": principal, "label": label, "expires_ms": expires_ms });
-    if printed {
-        json["token"] = json!(secret.0);
-        output.note(&format!("the token is shown only this once; {expiry}"));
-        return output.result(&json, || secret.0.clone());
-    }
-    let out = out.display().to_string();
-    json["file"] = json!(out);
-    output.result(&json, || {
-        format!("the token {label} of {principal} is in {out}; {expiry}")
-    })
-}
-
-/// A token that was refused is removed here too.
-fn not_added(
-    output: Output,
-    error: Error,
-    principal: &str,
-    label: &str,
-    file: Option<&std::path::PathBuf>,
-) -> Failure {
-    if error.outcome_unknown() {
-        output.note(&format!(
-            "the token may be known all the same: try it, or forget it with \
-             `epochctl permission token remove {} {label}`",
-            shell_word(principal)
-        ));
-    } else if let Some(file) = file {
-        removed(output, file);
-    }
-    Failure::from(error)
-}
-
-fn removed(output: Output, file: &Path) {
-    if let Err(error) = std::fs::remove_file(file) {
-        let file = file.display();
-        output.note(&format!(
-            "{file} has a token that is good for nothing ({error})"
-        ));
+impl TokenAddArgs {
+    async fn run(self, cli: &Globals, client: &Client) -> CliResult {
+        let (token, principal, label) = (new_token()?, self.of.principal.as_str(), &self.label);
+        let (to_file, out) = (self.out.as_os_str() != "-", self.out.display());
+        if to_file {
+            // Write it before it becomes valid: a valid token that was not saved is lost.
+            files::create_secret(&self.out, "token", &format!("{token}\n"))?;
+        }
+        let request = v1::AddTokenRequest {
+            principal: principal.to_owned(),
+            label: label.clone(),
+            hash: token_hash(&token),
+            ttl: self.ttl.map(times::to_api),
+        };
+        if let Err(error) = client.add_token(request).await {
+            if error.outcome_unknown() {
+                note(format!(
+                    "the token may have been added: try it, or remove it with \
+                     `epochctl permission token remove {} {label}`",
+                    shell_word(principal)
+                ));
+            } else if to_file && let Err(error) = std::fs::remove_file(&self.out) {
+                note(format!(
+                    "cannot remove {out}, whose token was refused: {error}"
+                ));
+            }
+            return Err(error.into());
+        }
+        // By this machine's clock. `permission list` shows the cluster's own figure.
+        let now_ms = times::now_ms();
+        let expires_ms = self.ttl.map(|ttl| now_ms + duration::ceil_ms(ttl));
+        let expiry = match expires_ms {
+            Some(ms) => format!("it expires at {}", times::moment(ms, now_ms)),
+            None => "it does not expire".to_owned(),
+        };
+        let mut json = json!({ "principal": principal, "label": label, "expires_ms": expires_ms });
+        if !to_file {
+            json["token"] = json!(token);
+            note(format!("the token is shown only this once; {expiry}"));
+            return cli.printer.result(&json, || token);
+        }
+        json["file"] = json!(out.to_string());
+        let text = format!("the token {label} of {principal} is in {out}; {expiry}");
+        cli.printer.result(&json, || text)
     }
 }
 
-async fn remove(client: &Client, output: Output, command: TokenRemove) -> Result<(), Failure> {
-    let request = v1::RemoveTokenRequest {
-        principal: command.of.principal.into(),
-        label: command.label,
-    };
-    let answer = client.remove_token(request).await?;
-    if !answer.removed {
-        return Err(super::nothing("it has no token of this label"));
-    }
-    output.result(&answer, || "removed".to_owned())
+fn new_token() -> CliResult<String> {
+    Ok(PREFIX.to_owned() + &URL_SAFE_NO_PAD.encode(random_seed()?))
+}
+
+/// What the cluster stores: the SHA-256 of the whole text.
+fn token_hash(token: &str) -> String {
+    URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, token.as_bytes()))
 }
 
 #[cfg(test)]
@@ -153,13 +142,12 @@ mod tests {
 
     #[test]
     fn a_token_is_random_and_known_by_the_hash_of_its_whole_text() {
-        let [first, second] = [Secret::draw().unwrap(), Secret::draw().unwrap()];
-        assert_ne!(first.0, second.0);
-        let random = first.0.strip_prefix(START).unwrap();
+        let token = new_token().unwrap();
+        assert_ne!(token, new_token().unwrap());
+        let random = token.strip_prefix(PREFIX).unwrap();
         assert_eq!(URL_SAFE_NO_PAD.decode(random).unwrap().len(), 32);
-        assert_eq!(format!("{first:?}"), "…");
         // `printf epochd_abc | sha256sum`, in base64url.
-        let known = Secret("epochd_abc".to_owned());
-        assert_eq!(known.hash(), "bXTo4ErGH5iE71xQrHQS61Nn0I9KUmyvYIUA8YNayAM");
+        let known = "bXTo4ErGH5iE71xQrHQS61Nn0I9KUmyvYIUA8YNayAM";
+        assert_eq!(token_hash("epochd_abc"), known);
     }
 }

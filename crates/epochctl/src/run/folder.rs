@@ -1,4 +1,4 @@
-//! The files through which `run` and its command speak to each other.
+//! The files through which `run` and its command communicate.
 
 use std::convert::Infallible;
 use std::fs::{self, File, Permissions};
@@ -9,79 +9,74 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use epoch_client::Grant;
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::held_until::HeldUntil;
-use crate::output::Output;
+use super::lease_deadline::LeaseDeadline;
+use crate::output::note;
 
-/// How often the files are compared with what the client knows. The shortest TTL is four times as
-/// long, and its lease is renewed four times in it.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How often the files are updated: once for each renewal of the shortest lease.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The file that `run` keeps locked.
 const LOCK: &str = "lock";
 
-/// A folder that only its user can read, removed at the end. What is written there is replaced
-/// whole: a reader sees the old or the new text and never a part.
+/// A temporary folder that only its owner can read. Its files are replaced atomically, so a reader
+/// never sees a partial text.
 #[derive(Debug)]
-pub(super) struct Folder {
-    /// Removes it when dropped.
+pub(super) struct RunFolder {
+    /// Removes the folder when dropped.
     _folder: TempDir,
     /// Locked for as long as this process lives, however it ends.
     _lock: Option<File>,
-    files: Files,
-    first: Content,
+    pub(super) files: RunFiles,
+    first: RunFileValues,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Files {
+pub(super) struct RunFiles {
     /// The newest certificate.
     pub(super) certificate: PathBuf,
     /// Until when the scope is held.
     pub(super) lease: PathBuf,
-    /// The command touches it to tell that its work gets on.
+    /// The command touches it to report progress.
     pub(super) progress: PathBuf,
 }
 
-/// What stands in the files.
+/// The contents of the files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Content {
+struct RunFileValues {
     certificate: Arc<str>,
-    held_until: HeldUntil,
+    deadline: LeaseDeadline,
 }
 
-impl Content {
+impl RunFileValues {
     fn of(grant: &Grant) -> Self {
         Self {
             certificate: grant.certificate(),
-            held_until: HeldUntil::of(grant),
+            deadline: LeaseDeadline::of(grant),
         }
     }
 }
 
-impl Folder {
+impl RunFolder {
     pub(super) fn new(grant: &Grant) -> io::Result<Self> {
-        Self::with(Content::of(grant))
+        Self::with(RunFileValues::of(grant))
     }
 
-    pub(super) fn files(&self) -> &Files {
-        &self.files
-    }
-
-    fn with(first: Content) -> io::Result<Self> {
+    fn with(first: RunFileValues) -> io::Result<Self> {
         let folder = tempfile::Builder::new()
             .prefix("epoch-")
             .permissions(Permissions::from_mode(0o700))
             .tempdir()?;
-        let files = Files {
+        let files = RunFiles {
             certificate: folder.path().join("certificate"),
             lease: folder.path().join("lease"),
             progress: folder.path().join("progress"),
         };
         replace(&files.certificate, &first.certificate)?;
-        replace(&files.lease, &first.held_until.to_text())?;
+        replace(&files.lease, &first.deadline.to_text())?;
         File::create_new(&files.progress)?;
         let lock = lock(&folder.path().join(LOCK));
         Ok(Self {
@@ -92,55 +87,51 @@ impl Folder {
         })
     }
 
-    /// Keeps the files as the client has it, and tells the session of the command's progress.
-    pub(super) async fn keep(&self, grant: &Grant, output: Output) -> Infallible {
+    /// Keeps the files up to date, and reports the command's progress to the session.
+    pub(super) async fn keep_current(&self, grant: &Grant) -> Infallible {
         let mut written = self.first.clone();
-        let mut progressed = None;
-        let mut is_told = false;
+        let mut progress_time = None;
+        let mut is_noted = false;
         loop {
-            let newest = Content::of(grant);
+            let newest = RunFileValues::of(grant);
             let files = self.files.clone();
-            // Apart: a file system that hangs must not keep a lost command alive.
-            let looking = spawn_blocking(move || {
+            // On another thread: a hanging file system must not keep a lost command alive.
+            let updating = spawn_blocking(move || {
                 let updated = files.update(newest, &mut written);
-                (written, files.progressed(), updated)
+                (written, files.progress_time(), updated)
             });
-            let Ok((now_written, now_progressed, updated)) = looking.await else {
-                // The runtime ends.
+            let Ok((now_written, new_progress_time, updated)) = updating.await else {
+                // The runtime is shutting down.
                 return std::future::pending().await;
             };
             written = now_written;
-            if now_progressed != progressed {
-                progressed = now_progressed;
+            if new_progress_time != progress_time {
+                progress_time = new_progress_time;
                 grant.session().progress();
             }
-            match updated {
-                Ok(()) => is_told = false,
-                Err(error) if !is_told => {
-                    is_told = true;
-                    output.note(&format!(
-                        "cannot renew the command's files: {error}; without room for them \
-                         `epochctl held` says lost once the lease that they tell of is over"
-                    ));
-                }
-                Err(_told) => {}
+            if !is_noted && let Err(error) = &updated {
+                note(format!(
+                    "cannot renew the command's files: {error}; if this lasts, `epochctl held` says \
+                     lost when the last lease written there ends"
+                ));
             }
+            is_noted = updated.is_err();
             let is_lost = grant.is_lost();
             tokio::select! {
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(POLL_INTERVAL) => {}
                 () = grant.lost(), if !is_lost => {}
             }
         }
     }
 }
 
-impl Files {
-    /// Writes what is new; `written` is what stands there, as far as that succeeded.
-    fn update(&self, newest: Content, written: &mut Content) -> io::Result<()> {
-        // First, since a full disk may have room for it.
-        if newest.held_until.replaces(written.held_until) {
-            replace(&self.lease, &newest.held_until.to_text())?;
-            written.held_until = newest.held_until;
+impl RunFiles {
+    /// Writes what has changed, and records each successful write in `written`.
+    fn update(&self, newest: RunFileValues, written: &mut RunFileValues) -> io::Result<()> {
+        // The lease goes first: a nearly full disk may still have room for it.
+        if newest.deadline.replaces(written.deadline) {
+            replace(&self.lease, &newest.deadline.to_text())?;
+            written.deadline = newest.deadline;
         }
         if newest.certificate != written.certificate {
             replace(&self.certificate, &newest.certificate)?;
@@ -149,36 +140,29 @@ impl Files {
         Ok(())
     }
 
-    /// When the command last told of progress.
-    fn progressed(&self) -> Option<SystemTime> {
+    /// When the command last reported progress.
+    fn progress_time(&self) -> Option<SystemTime> {
         fs::metadata(&self.progress).ok()?.modified().ok()
     }
 }
 
-/// Makes the file and locks it. Where the file system has no locks there is no file, and `held` goes by the
-/// end of the lease alone.
+/// Creates and locks the file. If the file system has no locks, the file is removed again, and `held`
+/// relies on the lease's deadline alone.
 fn lock(path: &Path) -> Option<File> {
     let file = File::create_new(path).ok()?;
-    match file.lock() {
-        Ok(()) => Some(file),
-        Err(_no_locks) => {
-            drop(fs::remove_file(path));
-            None
-        }
-    }
+    let locked = file.lock().inspect_err(|_| drop(fs::remove_file(path)));
+    locked.ok().map(|()| file)
 }
 
-/// Whether the `run` that wrote a lease file was killed: nobody renews that lease, or learns that it
-/// was revoked.
+/// Whether the `run` that wrote a lease file was killed. Nobody renews that lease then, or would
+/// notice a revoke.
 pub(crate) fn is_abandoned(lease: &Path) -> bool {
     let lock = File::open(lease.with_file_name(LOCK));
     lock.is_ok_and(|lock| lock.try_lock_shared().is_ok())
 }
 
 fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let folder = path.parent().unwrap_or(Path::new("."));
-    // Temporary files are made with 0600, whatever the umask.
-    let mut file = NamedTempFile::new_in(folder)?;
+    let mut file = crate::files::temporary_for(path)?;
     file.write_all(text.as_bytes())?;
     file.persist(path)?;
     Ok(())
@@ -188,30 +172,25 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn content(certificate: &str, held_until_ms: u64) -> Content {
-        Content {
+    fn content(certificate: &str, deadline_ms: u64) -> RunFileValues {
+        RunFileValues {
             certificate: certificate.into(),
-            held_until: HeldUntil::at(held_until_ms),
+            deadline: LeaseDeadline(deadline_ms),
         }
     }
 
     #[test]
-    fn only_its_user_reads_it_what_is_new_replaces_the_old_and_all_is_removed_at_the_end() {
-        let folder = Folder::with(content("one", 5_000)).unwrap();
-        let files = folder.files().clone();
-        let read = || {
-            let text = |path| fs::read_to_string(path).unwrap();
-            (text(&files.certificate), text(&files.lease))
-        };
+    fn the_files_are_private_updated_and_removed_at_the_end() {
+        let folder = RunFolder::with(content("one", 5_000)).unwrap();
+        let files = folder.files.clone();
+        let read = |path| fs::read_to_string(path).unwrap();
         let mut written = folder.first.clone();
-        for (certificate, held_until_ms) in [("one", 7_000), ("two", 7_000), ("three", 0)] {
-            let newest = content(certificate, held_until_ms);
+        for (certificate, deadline_ms) in [("one", 7_000), ("two", 7_000), ("three", 0)] {
+            let newest = content(certificate, deadline_ms);
             files.update(newest.clone(), &mut written).unwrap();
             assert_eq!(written, newest);
-            assert_eq!(
-                read(),
-                (certificate.to_owned(), newest.held_until.to_text())
-            );
+            assert_eq!(read(&files.certificate), certificate);
+            assert_eq!(read(&files.lease), newest.deadline.to_text());
         }
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode(&files.certificate), 0o600);
@@ -219,33 +198,19 @@ mod tests {
         assert_eq!(mode(path), 0o700);
         drop(folder);
         assert!(!path.exists());
+        // A failed write is not recorded, so it is tried again.
+        assert!(files.update(content("four", 99), &mut written).is_err());
+        assert_eq!(written, content("three", 0));
     }
 
     #[test]
-    fn a_folder_is_abandoned_once_its_process_is_gone_and_not_for_want_of_locks() {
-        let folder = Folder::with(content("one", 5_000)).unwrap();
-        let lease = folder.files().lease.clone();
+    fn a_folder_is_abandoned_once_its_process_is_gone_but_not_if_locks_are_unsupported() {
+        let folder = RunFolder::with(content("one", 5_000)).unwrap();
+        let lease = folder.files.lease.clone();
         assert!(!is_abandoned(&lease));
-        let Folder {
-            _folder: left,
-            _lock: lock,
-            ..
-        } = folder;
-        drop(lock);
+        drop(folder._lock);
         assert!(is_abandoned(&lease));
-        fs::remove_file(left.path().join(LOCK)).unwrap();
+        fs::remove_file(lease.with_file_name(LOCK)).unwrap();
         assert!(!is_abandoned(&lease));
-    }
-
-    #[test]
-    fn what_could_not_be_written_is_still_to_be_written() {
-        let folder = Folder::with(content("one", 5_000)).unwrap();
-        let files = folder.files().clone();
-        let mut written = folder.first.clone();
-        drop(folder);
-        files
-            .update(content("two", 7_000), &mut written)
-            .unwrap_err();
-        assert_eq!(written, content("one", 5_000));
     }
 }

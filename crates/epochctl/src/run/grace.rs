@@ -1,39 +1,38 @@
-//! How long a command may take to end once it is told to.
+//! How long a command has between TERM and KILL.
 
 use std::time::Duration;
 
 use crate::args::TTL_MAX;
+use crate::times;
 
-/// The grace by default.
 const DEFAULT: Duration = Duration::from_secs(10);
-/// The part of a TTL that is set aside for the grace: with a quarter, a lease that was renewed in
-/// time three times in four is not given up.
-const PART_OF_TTL: u32 = 4;
-/// The grace at most while another may hold the scope: enough to end in order, and little time in
-/// which two work at once.
+/// A quarter of the TTL is reserved for the grace. Keepalives are sent every quarter, so the command
+/// is not stopped for a single late one.
+const TTL_DIVISOR: u32 = 4;
+/// The longest grace once another holder may have the scope: enough for a clean exit, and short
+/// because two workers run at once.
 const LOST_MAX: Duration = Duration::from_secs(1);
 
-/// How long a command may take to end once it is told to.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Grace {
-    asked: Option<Duration>,
+pub(super) struct GracePeriod {
+    given: Option<Duration>,
     ttl: Duration,
 }
 
-impl Grace {
-    pub(super) fn new(asked: Option<Duration>, ttl: Duration) -> Self {
-        Self { asked, ttl }
+impl GracePeriod {
+    pub(super) fn new(given: Option<Duration>, ttl: Duration) -> Self {
+        Self { given, ttl }
     }
 
     /// While its lease is renewed.
     pub(super) fn while_held(self) -> Duration {
-        self.asked.unwrap_or(DEFAULT)
+        self.given.unwrap_or(DEFAULT)
     }
 
-    /// When its lease is not renewed: so long before the end of it the command is told, and killed
-    /// at the end.
+    /// If the lease is not renewed, the command gets TERM this long before its end, and KILL at the
+    /// end.
     pub(super) fn before_expiry(self) -> Duration {
-        self.while_held().min(self.ttl / PART_OF_TTL)
+        self.while_held().min(self.ttl / TTL_DIVISOR)
     }
 
     /// Once the scope is lost.
@@ -41,15 +40,15 @@ impl Grace {
         self.while_held().min(LOST_MAX)
     }
 
-    /// What to say of a grace that was asked for and that a lease which runs out has no room for.
-    pub(super) fn note(self) -> Option<String> {
-        let (asked, fits) = (self.asked?, self.before_expiry());
-        (asked > fits).then(|| {
-            let needed = asked.saturating_mul(PART_OF_TTL);
+    /// A warning if `--grace` is longer than [`Self::before_expiry`] allows.
+    pub(super) fn warning(self) -> Option<String> {
+        let (given, available) = (self.given?, self.before_expiry());
+        (given > available).then(|| {
+            let needed = given.saturating_mul(TTL_DIVISOR);
             let advice = match needed <= TTL_MAX {
                 true => format!(
                     "give a TTL of {} for all of the grace",
-                    humantime::format_duration(needed)
+                    times::human(needed)
                 ),
                 false => "not even the longest TTL (24h) has room for it".to_owned(),
             };
@@ -57,8 +56,8 @@ impl Grace {
                 "--grace {} is longer than a quarter of the TTL: when the lease is not renewed, \
                  the command has {} to end before others can hold the scope, and is killed then; \
                  {advice}",
-                humantime::format_duration(asked),
-                humantime::format_duration(fits),
+                times::human(given),
+                times::human(available),
             )
         })
     }
@@ -72,35 +71,25 @@ mod tests {
 
     #[test]
     fn the_grace_fits_into_the_lease_and_is_short_once_that_is_lost() {
-        let by_default = Grace::new(None, 2 * SECOND);
-        assert_eq!(by_default.while_held(), 10 * SECOND);
-        assert_eq!(by_default.before_expiry(), SECOND / 2);
-        assert_eq!(by_default.after_loss(), SECOND);
-        let short = Grace::new(Some(SECOND / 5), 2 * SECOND);
-        for grace in [
-            short.while_held(),
-            short.before_expiry(),
-            short.after_loss(),
-        ] {
-            assert_eq!(grace, SECOND / 5);
-        }
-        assert_eq!(
-            Grace::new(None, 3_600 * SECOND).before_expiry(),
-            10 * SECOND
-        );
+        let periods_ms = |given, ttl| {
+            let it = GracePeriod::new(given, ttl * SECOND);
+            [it.while_held(), it.before_expiry(), it.after_loss()].map(|time| time.as_millis())
+        };
+        assert_eq!(periods_ms(None, 2), [10_000, 500, 1_000]);
+        assert_eq!(periods_ms(None, 3_600), [10_000, 10_000, 1_000]);
+        assert_eq!(periods_ms(Some(SECOND / 5), 2), [200; 3]);
     }
 
     #[test]
-    fn only_a_grace_that_was_asked_for_and_does_not_fit_is_warned_of() {
-        assert_eq!(Grace::new(None, SECOND).note(), None);
-        assert_eq!(Grace::new(Some(5 * SECOND), 20 * SECOND).note(), None);
-        let note = Grace::new(Some(5 * SECOND), 10 * SECOND).note().unwrap();
-        assert!(
-            note.contains("--grace 5s") && note.contains("2s 500ms"),
-            "{note}"
-        );
-        assert!(note.contains("a TTL of 20s"), "{note}");
-        let note = Grace::new(Some(TTL_MAX), TTL_MAX).note().unwrap();
-        assert!(!note.contains("give a TTL"), "{note}");
+    fn only_a_grace_that_is_given_and_does_not_fit_gets_a_warning() {
+        let warning = |given, ttl| GracePeriod::new(given, ttl).warning();
+        assert_eq!(warning(None, SECOND), None);
+        assert_eq!(warning(Some(5 * SECOND), 20 * SECOND), None);
+        let text = warning(Some(5 * SECOND), 10 * SECOND).unwrap();
+        for part in ["--grace 5s", "2s 500ms", "a TTL of 20s"] {
+            assert!(text.contains(part), "{text}");
+        }
+        let text = warning(Some(TTL_MAX), TTL_MAX).unwrap();
+        assert!(!text.contains("give a TTL"), "{text}");
     }
 }

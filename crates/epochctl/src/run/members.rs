@@ -1,39 +1,37 @@
-//! Who is left in a process group.
+//! Whether a process group still has live members.
 
 use std::fs;
 
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process_group};
 
-/// Looks who is left in a process group.
-///
-/// A process that has ended and that its parent does not reap stays in its group, perhaps for ever
-/// where the parent is outside: such a one does nothing any more, and does not count.
+/// Zombies do not count. One whose parent is outside the group may never be reaped, and stays in the
+/// group forever.
 #[derive(Debug)]
-pub(super) struct Members {
+pub(super) struct GroupMembers {
     group: Pid,
-    /// One that was alive at the last look. All processes are looked at only without it.
+    /// A member that was alive at the last check. While it lives, `/proc` need not be scanned.
     known: Option<i32>,
 }
 
-impl Members {
+impl GroupMembers {
     pub(super) fn of(group: Pid) -> Self {
         Self { group, known: None }
     }
 
-    /// Whether nobody of the group is alive.
+    /// Whether no member is alive.
     pub(super) fn are_gone(&mut self) -> bool {
-        // Who may not be signalled is there all the same.
+        // Only ESRCH means empty: EPERM means that a member exists.
         if test_kill_process_group(self.group) == Err(Errno::SRCH) {
             return true;
         }
-        // Twice: one that was started while its parent ended may have been missed.
-        (0..2).all(|_look| self.only_ended_ones_are_left())
+        // Scan twice: one scan can miss a child that was forked while its parent exited.
+        (0..2).all(|_look| self.only_zombies_are_left())
     }
 
-    fn only_ended_ones_are_left(&mut self) -> bool {
+    fn only_zombies_are_left(&mut self) -> bool {
         if let Some(known) = self.known
-            && self.look_at(known) == Some(State::Alive)
+            && self.liveness(known) == Some(Liveness::Alive)
         {
             return false;
         }
@@ -41,23 +39,23 @@ impl Members {
             return false;
         };
         let ids = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        let mut has_ended_ones = false;
+        let mut has_zombies = false;
         for id in ids {
-            match self.look_at(id) {
-                Some(State::Alive) => {
+            match self.liveness(id) {
+                Some(Liveness::Alive) => {
                     self.known = Some(id);
                     return false;
                 }
-                Some(State::Ended) => has_ended_ones = true,
+                Some(Liveness::Zombie) => has_zombies = true,
                 None => {}
             }
         }
-        // Without any, those that are there are hidden.
-        has_ended_ones
+        // If no member was found at all, `/proc` hides them.
+        has_zombies
     }
 
-    /// None for a process that is not of the group.
-    fn look_at(&self, process: i32) -> Option<State> {
+    /// `None` for a process outside the group.
+    fn liveness(&self, process: i32) -> Option<Liveness> {
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
         let (group, state) = parse(&stat)?;
         (group == self.group.as_raw_pid()).then_some(state)
@@ -65,13 +63,13 @@ impl Members {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum Liveness {
     Alive,
-    Ended,
+    Zombie,
 }
 
 /// The group and the state in a `/proc/…/stat`.
-fn parse(stat: &str) -> Option<(i32, State)> {
+fn parse(stat: &str) -> Option<(i32, Liveness)> {
     // The name before it may have spaces and parentheses.
     let (_id_and_name, rest) = stat.rsplit_once(") ")?;
     let mut fields = rest.split(' ');
@@ -81,8 +79,8 @@ fn parse(stat: &str) -> Option<(i32, State)> {
     // The first thread of a process may end before the others.
     let has_ended = matches!(letter, "Z" | "X") && threads <= 1;
     let state = match has_ended {
-        true => State::Ended,
-        false => State::Alive,
+        true => Liveness::Zombie,
+        false => Liveness::Alive,
     };
     Some((group, state))
 }
@@ -97,11 +95,14 @@ mod tests {
 
     #[test]
     fn only_a_process_without_a_thread_that_runs_has_ended() {
-        assert_eq!(parse(&stat("a", "S", 1)), Some((42, State::Alive)));
-        assert_eq!(parse(&stat("a", "T", 1)), Some((42, State::Alive)));
-        assert_eq!(parse(&stat("a", "Z", 1)), Some((42, State::Ended)));
-        assert_eq!(parse(&stat("a", "Z", 2)), Some((42, State::Alive)));
-        assert_eq!(parse(&stat("a) Z 1 (b", "S", 1)), Some((42, State::Alive)));
+        assert_eq!(parse(&stat("a", "S", 1)), Some((42, Liveness::Alive)));
+        assert_eq!(parse(&stat("a", "T", 1)), Some((42, Liveness::Alive)));
+        assert_eq!(parse(&stat("a", "Z", 1)), Some((42, Liveness::Zombie)));
+        assert_eq!(parse(&stat("a", "Z", 2)), Some((42, Liveness::Alive)));
+        assert_eq!(
+            parse(&stat("a) Z 1 (b", "S", 1)),
+            Some((42, Liveness::Alive))
+        );
         assert_eq!(parse("77 (a) Z"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Seeing a command and all of its group to their end.
+//! Supervises a command until its whole process group has exited.
 
 use std::time::Duration;
 
@@ -6,59 +6,56 @@ use epoch_client::{Grant, Session};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::grace::Grace;
-use super::group::{Ended, Group};
-use crate::messages;
-use crate::output::Output;
-use crate::signals::{self, Signals};
+use super::grace::GracePeriod;
+use super::group::{GroupEvent, ProcessGroup};
+use crate::output::note;
+use crate::signals::{self, CaughtSignals};
+use crate::{stderr, times};
 
-/// The longest sleep before the lease is looked at again: timers stand still while the machine is
-/// suspended, and the lease does not.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The longest sleep between checks of the lease. Timers stop while the machine is suspended, but the
+/// lease keeps running.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pause between questions whether a grant is current.
-const CONFIRM_EVERY: Duration = Duration::from_millis(100);
+/// The pause between attempts to confirm that a grant is current.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What came of a command.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Outcome {
+pub(super) struct CommandExit {
     pub(super) code: u8,
-    /// Whether it was told to stop as its lease was running out.
+    /// Whether the command got TERM because its lease was running out.
     pub(super) ran_out: bool,
 }
 
-/// Returns once nobody of the command's group is left.
+/// Returns once the whole group has exited.
 ///
-/// The group is told to stop when its lease runs out or the grant is lost, when the command has
-/// ended and has left others behind, and when it waits for a terminal in vain; a signal to this
-/// process that asks it to end is passed on as it is. After the first of these the group has the
-/// grace to end; then it is killed. A stop by the terminal stops the group too. Other signals are
-/// passed on, and that is all.
+/// The group gets TERM if the lease runs out, if the grant is lost, if the command exits and leaves
+/// children behind, or if it blocks on the terminal. Terminating `signals` are forwarded unchanged.
+/// The first of these events starts the grace period, after which the group is killed. Of the
+/// `other_signals`, TSTP pauses the group, and the rest are only forwarded.
 pub(super) async fn supervise(
-    group: &mut Group,
+    group: &mut ProcessGroup,
     grant: &Grant,
-    signals: &mut Signals,
-    of_the_command: &mut Signals,
-    grace: Grace,
-    output: Output,
-) -> Outcome {
+    signals: &mut CaughtSignals,
+    other_signals: &mut CaughtSignals,
+    grace: GracePeriod,
+) -> CommandExit {
     let session = grant.session();
-    let mut kill = Kill::default();
+    let mut kill = KillTimer::default();
     let (mut ran_out, mut is_lost) = (false, false);
     loop {
         tokio::select! {
             biased;
-            ended = group.ended() => match ended {
-                Ended::All(code) => return Outcome { code, ran_out },
-                Ended::Command => {
+            event = group.next_event() => match event {
+                GroupEvent::AllExited(code) => return CommandExit { code, ran_out },
+                GroupEvent::CommandExited => {
                     group.end(Signal::TERM);
-                    output.note("the command has ended; what it left behind is told to stop");
+                    note("the command has ended; what it left behind is told to stop");
                     kill.within(grace.while_held());
                 }
-                Ended::Stopped => {
-                    // It would hold the scope for ever while it does nothing.
+                GroupEvent::StoppedByTerminal => {
+                    // It would hold the scope forever without doing anything.
                     group.end(Signal::TERM);
-                    output.note(
+                    note(
                         "the command was stopped as it used the terminal (/dev/tty), which it does \
                          not have under `run`; it is told to stop",
                     );
@@ -68,13 +65,13 @@ pub(super) async fn supervise(
             () = lost(grant), if !is_lost => {
                 is_lost = true;
                 if ran_out || group.is_paused() {
-                    // It has had its grace, or would go on beside the next holder.
+                    // It has had its grace, or would resume beside the next holder.
                     group.end(Signal::KILL);
-                    output.note("the grant is lost; the command is killed");
-                    kill = Kill::Done;
+                    note("the grant is lost; the command is killed");
+                    kill = KillTimer::Done;
                 } else {
                     group.end(Signal::TERM);
-                    output.note("the grant is lost; the command is told to stop");
+                    note("the grant is lost; the command is told to stop");
                     kill.within(grace.after_loss());
                 }
             }
@@ -88,21 +85,21 @@ pub(super) async fn supervise(
                     true => ", as the command did not touch its progress file within the stall limit",
                     false => "",
                 };
-                output.note(&format!(
+                note(format!(
                     "the lease was not renewed{why}; it ends in {}, and the command is told to stop",
-                    humantime::format_duration(left)
+                    times::human(left)
                 ));
-                // Also if it is renewed after all.
+                // Even if the lease is renewed after all.
                 kill.within(left);
             }
-            signal = of_the_command.next() => match signal {
+            signal = other_signals.next() => match signal {
                 Signal::TSTP => {
                     group.pause();
-                    output.note(&format!(
+                    note(format!(
                         "stopped, with the command; without `fg` or `bg` the scope is lost in {}",
-                        humantime::format_duration(session.left())
+                        times::human(session.left())
                     ));
-                    messages::flush();
+                    stderr::flush();
                     signals::stop_this_process();
                 }
                 signal => group.signal(signal),
@@ -116,8 +113,8 @@ pub(super) async fn supervise(
             }
             () = kill.due() => {
                 group.end(Signal::KILL);
-                output.note("the grace is over; the command is killed");
-                kill = Kill::Done;
+                note("the grace is over; the command is killed");
+                kill = KillTimer::Done;
             }
         }
     }
@@ -125,17 +122,17 @@ pub(super) async fn supervise(
 
 /// When the group is killed.
 #[derive(Debug, Clone, Copy, Default)]
-enum Kill {
+enum KillTimer {
     #[default]
     Never,
     At(Instant),
     Done,
 }
 
-impl Kill {
-    /// The earliest time counts.
+impl KillTimer {
+    /// Sets the timer, unless it is already set to an earlier time.
     fn within(&mut self, grace: Duration) {
-        // None for a grace that is longer than clocks reach.
+        // A grace beyond the range of the clock never ends.
         let Some(at) = Instant::now().checked_add(grace) else {
             return;
         };
@@ -154,7 +151,7 @@ impl Kill {
     }
 }
 
-/// Returns once the grant is lost, by what the cluster has said or by the clock.
+/// Returns once the grant is lost, according to the cluster or to the local clock.
 async fn lost(grant: &Grant) {
     tokio::select! {
         () = grant.lost() => {}
@@ -162,7 +159,7 @@ async fn lost(grant: &Grant) {
     }
 }
 
-/// Returns once the session lasts no longer than `least` without another keepalive.
+/// Returns once at most `least` is left of the session's lease.
 async fn runs_out(session: &Session, least: Duration) {
     loop {
         let left = session.left();
@@ -170,20 +167,19 @@ async fn runs_out(session: &Session, least: Duration) {
         if more.is_zero() {
             return;
         }
-        sleep(more.min(LOOK_EVERY)).await;
+        sleep(more.min(POLL_INTERVAL)).await;
         let now_left = session.left();
-        if left.saturating_sub(now_left) > 2 * LOOK_EVERY {
-            // This process stood still: a keepalive that was due goes out only now.
-            sleep((2 * LOOK_EVERY).min(now_left / 2)).await;
+        if left.saturating_sub(now_left) > 2 * POLL_INTERVAL {
+            // This process was suspended. Give the overdue keepalive time to be answered.
+            sleep((2 * POLL_INTERVAL).min(now_left / 2)).await;
         }
     }
 }
 
-/// Returns once the cluster has said that the grant is current, and has renewed its lease for longer
-/// than `least`. While this process was stopped the grant may have been revoked or transferred,
-/// which no clock tells.
+/// Returns once the cluster confirms the grant and more than `least` is left of its lease. The clock
+/// is not enough: the grant may have been revoked or transferred while this process was stopped.
 async fn confirmed(grant: &Grant, least: Duration) {
     while grant.certify().await.is_err() || grant.session().left() <= least {
-        sleep(CONFIRM_EVERY).await;
+        sleep(CONFIRM_INTERVAL).await;
     }
 }

@@ -1,121 +1,107 @@
-//! What sessions hold and wait for: `session get`, `session list`.
+//! `session get` and `session list`.
 
-use epoch_client::Client;
-use epoch_core::SessionId;
+use epoch_core::Holder;
 use epoch_proto::v1;
 
-use crate::args::SessionList;
-use crate::exit::Failure;
-use crate::output::{Output, pairs, rows};
-use crate::scope::{PAGE_ROWS_MAX, granted};
+use crate::args::Globals;
+use crate::exit::CliResult;
+use crate::output::{pairs, table};
+use crate::paging::{PAGE_ROWS_MAX, PagingArgs, note_next_page};
 use crate::times;
 
-/// All pages of it, as one answer.
-pub(super) async fn get(client: &Client, output: Output, id: &SessionId) -> Result<(), Failure> {
-    let mut request = v1::GetSessionRequest {
-        session_id: id.to_string(),
+/// Prints all pages of the session's grants and waits as one answer.
+pub(super) async fn get(cli: &Globals, session_id: String) -> CliResult {
+    let client = cli.client()?;
+    let request = |page| v1::GetSessionRequest {
+        session_id: session_id.clone(),
         limit: PAGE_ROWS_MAX,
-        page: None,
+        page,
     };
-    let mut state = client.get_session(request.clone()).await?;
+    let mut state = client.get_session(request(None)).await?;
     while let Some(page) = state.next_page.take() {
-        request.page = Some(page);
-        let more = client.get_session(request.clone()).await?;
-        // A page without rows would be asked for without end.
-        if more.grants.is_empty() && more.waits.is_empty() {
-            break;
-        }
+        let more = client.get_session(request(Some(page))).await?;
+        // After an empty page, the loop might never end.
+        let is_empty = more.grants.is_empty() && more.waits.is_empty();
+        state.next_page = more.next_page.filter(|_| !is_empty);
         state.grants.extend(more.grants);
         state.waits.extend(more.waits);
-        state.next_page = more.next_page;
     }
-    output.result(&state, || shown(&state))
+    cli.printer.result(&state, || session_text(&state))
 }
 
-fn shown(state: &v1::SessionState) -> String {
-    let mut parts = vec![pairs([
-        ("session hash", state.session.clone()),
-        ("holder", state.holder.clone()),
-        ("ttl", times::duration(state.ttl.as_ref())),
-        ("left", times::duration(state.left.as_ref())),
-        ("stall limit", times::duration(state.stall_limit.as_ref())),
+fn session_text(state: &v1::SessionState) -> String {
+    let mut parts = vec![pairs(&[
+        ("session hash", &state.session),
+        ("holder", &state.holder),
+        ("ttl", &times::from_api(state.ttl)),
+        ("left", &times::from_api(state.left)),
+        ("stall limit", &times::from_api(state.stall_limit)),
     ])];
     if !state.grants.is_empty() {
-        let row = |grant: &v1::SessionGrant| {
-            [
-                grant.scope.clone(),
-                grant.epoch.to_string(),
-                granted(Some(grant.epoch)),
-                grant.metadata.clone(),
-            ]
-        };
-        parts.push(rows(
-            ["SCOPE", "EPOCH", "GRANTED", "METADATA"],
-            state.grants.iter().map(row),
+        parts.push(table(
+            &state.grants,
+            &[
+                ("SCOPE", &|grant| grant.scope.clone()),
+                ("EPOCH", &|grant| grant.epoch.to_string()),
+                ("GRANTED", &|grant| times::granted(Some(grant.epoch))),
+                ("METADATA", &|grant| grant.metadata.clone()),
+            ],
         ));
     }
     if !state.waits.is_empty() {
-        let row = |wait: &v1::SessionWait| {
-            [
-                wait.scope.clone(),
-                wait.request_id.to_string(),
-                wait.ahead.to_string(),
-            ]
-        };
-        parts.push(rows(
-            ["WAITS FOR", "REQUEST ID", "AHEAD"],
-            state.waits.iter().map(row),
+        parts.push(table(
+            &state.waits,
+            &[
+                ("WAITS FOR", &|wait| wait.scope.clone()),
+                ("REQUEST ID", &|wait| wait.request_id.to_string()),
+                ("AHEAD", &|wait| wait.ahead.to_string()),
+            ],
         ));
     }
     parts.join("\n\n")
 }
 
-pub(super) async fn list(
-    client: &Client,
-    output: Output,
-    command: SessionList,
-) -> Result<(), Failure> {
-    let mut all = v1::ListSessionsResponse {
-        sessions: Vec::new(),
-        next_page: command.page,
-    };
-    let holder = command.holder.map(|holder| holder.as_str().to_owned());
-    let holder = holder.unwrap_or_default();
-    let mut left = command.limit;
-    loop {
-        let request = v1::ListSessionsRequest {
-            holder: holder.clone(),
-            limit: left.unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX),
-            page: all.next_page.take(),
+#[derive(Debug, clap::Args)]
+pub(crate) struct SessionListArgs {
+    /// Only sessions of this holder.
+    #[arg(long)]
+    holder: Option<Holder>,
+    #[command(flatten)]
+    paging: PagingArgs,
+}
+
+impl SessionListArgs {
+    pub(super) async fn run(self, cli: &Globals) -> CliResult {
+        let client = cli.client()?;
+        let listed = self.paging.collect(async |limit, page| {
+            let holder = self.holder.clone().map(String::from).unwrap_or_default();
+            let request = v1::ListSessionsRequest {
+                holder,
+                limit,
+                page,
+            };
+            let page = client.list_sessions(request).await?;
+            Ok((page.sessions, page.next_page))
+        });
+        let (sessions, next_page) = listed.await?;
+        let all = v1::ListSessionsResponse {
+            sessions,
+            next_page,
         };
-        let page = client.list_sessions(request).await?;
-        let rows = u32::try_from(page.sessions.len()).unwrap_or(u32::MAX);
-        left = left.map(|left| left.saturating_sub(rows));
-        all.sessions.extend(page.sessions);
-        all.next_page = page.next_page;
-        // A page without rows would be asked for without end.
-        if all.next_page.is_none() || left == Some(0) || rows == 0 {
-            break;
-        }
+        cli.printer.result(&all, || {
+            table(
+                &all.sessions,
+                &[
+                    ("SESSION HASH", &|session| session.session.clone()),
+                    ("HOLDER", &|session| session.holder.clone()),
+                    ("TTL", &|session| times::from_api(session.ttl)),
+                    ("LEFT", &|session| times::from_api(session.left)),
+                    ("GRANTS", &|session| session.grants.to_string()),
+                    ("WAITS", &|session| session.waits.to_string()),
+                ],
+            )
+        })?;
+        note_next_page(all.next_page);
+        Ok(())
     }
-    output.result(&all, || {
-        let row = |session: &v1::SessionSummary| {
-            [
-                session.session.clone(),
-                session.holder.clone(),
-                times::duration(session.ttl.as_ref()),
-                times::duration(session.left.as_ref()),
-                session.grants.to_string(),
-                session.waits.to_string(),
-            ]
-        };
-        rows(
-            ["SESSION HASH", "HOLDER", "TTL", "LEFT", "GRANTS", "WAITS"],
-            all.sessions.iter().map(row),
-        )
-    })?;
-    if let Some(next) = &all.next_page {
-        output.note(&format!("there is more: go on with --page {next}"));
-    }
-    Ok(())
 }

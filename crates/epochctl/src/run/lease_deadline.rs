@@ -1,4 +1,4 @@
-//! The file that says until when a command holds its scope.
+//! The file that records until when a command holds its scope.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -18,24 +18,19 @@ const BYTES_MAX: usize = 64;
 /// Until when a scope is held if nobody renews its lease: a time of `CLOCK_BOOTTIME` in
 /// milliseconds, 0 once it is lost.
 ///
-/// A reader needs nobody's answer. So it is right as well when the process that renews the lease was
-/// stopped, or the machine was suspended.
+/// A reader needs only its own clock. So it gets the right answer even if `run` was stopped or the
+/// machine was suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct HeldUntil(u64);
+pub(crate) struct LeaseDeadline(pub(super) u64);
 
-impl HeldUntil {
+impl LeaseDeadline {
     pub(super) fn of(grant: &Grant) -> Self {
-        // Read first: this time may be early, and is never late.
+        // Read the clock first, so that the deadline may be early but never late.
         let now_ms = now_ms();
         match grant.is_lost() {
             true => Self(0),
             false => Self(now_ms.saturating_add(ms(grant.session().left()))),
         }
-    }
-
-    #[cfg(test)]
-    pub(super) fn at(ms: u64) -> Self {
-        Self(ms)
     }
 
     pub(super) fn to_text(self) -> String {
@@ -44,11 +39,11 @@ impl HeldUntil {
 
     fn parse(text: &str) -> Option<Self> {
         let time = text.strip_prefix(FORMAT)?.strip_prefix(' ')?;
-        // Without its end it may have lost digits.
+        // Without the line end, digits may be missing.
         Some(Self(time.strip_suffix('\n')?.parse().ok()?))
     }
 
-    /// Reads the file. One that is gone was removed at the end of its `run`.
+    /// Reads the file. A missing file means that its `run` has ended.
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
         let file = match File::open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self(0)),
@@ -57,7 +52,7 @@ impl HeldUntil {
         let bytes = files::read(file, BYTES_MAX)?;
         let text = String::from_utf8_lossy(&bytes);
         Self::parse(&text).ok_or_else(|| {
-            let message = "it is no lease file, or one of another version of epochctl";
+            let message = "it is not a lease file, or is from another version of epochctl";
             io::Error::new(ErrorKind::InvalidData, message)
         })
     }
@@ -67,8 +62,8 @@ impl HeldUntil {
         Duration::from_millis(self.0.saturating_sub(now_ms()))
     }
 
-    /// Whether a file that says `written` is to be written anew. Each reading of the clock rounds
-    /// differently: what is later by this little is no renewal.
+    /// Whether a file that holds `written` needs rewriting. Each reading of the clock rounds
+    /// differently, so a slightly later deadline is not a renewal.
     pub(super) fn replaces(self, written: Self) -> bool {
         const ROUNDING_MS: u64 = 20;
         self.0 == 0 && written.0 != 0 || self.0 > written.0.saturating_add(ROUNDING_MS)
@@ -91,9 +86,9 @@ mod tests {
 
     #[test]
     fn a_lease_reads_as_it_was_written() {
-        let until = HeldUntil(1_234_567);
+        let until = LeaseDeadline(1_234_567);
         assert_eq!(until.to_text(), "epoch-lease-1 1234567\n");
-        assert_eq!(HeldUntil::parse(&until.to_text()), Some(until));
+        assert_eq!(LeaseDeadline::parse(&until.to_text()), Some(until));
         for malformed in [
             "",
             "epoch-lease-1 1234",
@@ -102,27 +97,27 @@ mod tests {
             "epoch-lease-2 1234567\n",
             "epoch-lease-1 1234567\n ",
         ] {
-            assert_eq!(HeldUntil::parse(malformed), None, "{malformed:?}");
+            assert_eq!(LeaseDeadline::parse(malformed), None, "{malformed:?}");
         }
     }
 
     #[test]
     fn a_lease_that_has_run_out_was_lost_or_has_no_file_any_more_has_nothing_left() {
         let now_ms = now_ms();
-        assert_eq!(HeldUntil(now_ms).left(), Duration::ZERO);
-        assert_eq!(HeldUntil(0).left(), Duration::ZERO);
-        assert!(HeldUntil(now_ms + 60_000).left() > Duration::from_secs(50));
-        let gone = HeldUntil::read(Path::new("/nowhere/lease")).unwrap();
+        assert_eq!(LeaseDeadline(now_ms).left(), Duration::ZERO);
+        assert_eq!(LeaseDeadline(0).left(), Duration::ZERO);
+        assert!(LeaseDeadline(now_ms + 60_000).left() > Duration::from_secs(50));
+        let gone = LeaseDeadline::read(Path::new("/nowhere/lease")).unwrap();
         assert_eq!(gone.left(), Duration::ZERO);
     }
 
     #[test]
     fn a_renewal_and_a_loss_are_written_and_roundings_are_not() {
-        let written = HeldUntil(5_000);
-        assert!(HeldUntil(5_250).replaces(written));
-        assert!(HeldUntil(0).replaces(written));
-        assert!(!HeldUntil(5_001).replaces(written));
-        assert!(!HeldUntil(4_999).replaces(written));
-        assert!(!HeldUntil(0).replaces(HeldUntil(0)));
+        let written = LeaseDeadline(5_000);
+        assert!(LeaseDeadline(5_250).replaces(written));
+        assert!(LeaseDeadline(0).replaces(written));
+        assert!(!LeaseDeadline(5_001).replaces(written));
+        assert!(!LeaseDeadline(4_999).replaces(written));
+        assert!(!LeaseDeadline(0).replaces(LeaseDeadline(0)));
     }
 }

@@ -1,0 +1,143 @@
+//! The options that every command has, and the client that they configure.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Client, Endpoint, EndpointError, Options, Tls, Token};
+use epoch_core::error_chain;
+
+use crate::exit::{CliError, CliResult};
+use crate::output::{Printer, note};
+use crate::{files, times};
+
+/// More than any certificate chain or set of CAs takes.
+const PEM_BYTES_MAX: usize = 1 << 20;
+
+/// The files named here are read only when a command connects, so offline commands need none.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Globals {
+    /// Client addresses of the nodes, with https:// if they use TLS. Any one is enough to find the
+    /// leader.
+    #[arg(long, global = true, env = "EPOCHCTL_ENDPOINTS", value_parser = endpoints)]
+    #[arg(value_name = "HOST:PORT,…", default_value = LOCAL_ENDPOINTS)]
+    endpoints: Vec<EndpointList>,
+
+    /// How to print results: as a table, or as JSON with stable names.
+    #[arg(id = "output", short, long, global = true, env = "EPOCHCTL_OUTPUT")]
+    #[arg(value_enum, value_name = "OUTPUT", default_value = "table")]
+    pub(crate) printer: Printer,
+
+    /// How long a call may take, including retries.
+    #[arg(long, global = true, value_parser = super::positive, value_name = "DURATION", default_value = "10s")]
+    pub(crate) deadline: Duration,
+
+    /// The CAs that sign the nodes' certificates (PEM), instead of the system's. Endpoints without a
+    /// scheme then use https://.
+    #[arg(long, global = true, env = "EPOCHCTL_CA", value_name = "FILE")]
+    ca: Option<PathBuf>,
+
+    /// This client's certificate and its chain (PEM). Needs --key.
+    #[arg(long, global = true, env = "EPOCHCTL_CERT", value_name = "FILE")]
+    cert: Option<PathBuf>,
+
+    /// The certificate's private key (PEM).
+    #[arg(long, global = true, env = "EPOCHCTL_KEY", value_name = "FILE")]
+    key: Option<PathBuf>,
+
+    /// A file with a bearer token to send with every call. If the file changes, the new token is used.
+    #[arg(long, global = true, env = "EPOCHCTL_TOKEN_FILE", value_name = "FILE")]
+    token_file: Option<PathBuf>,
+}
+
+const LOCAL_ENDPOINTS: &str = "127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602";
+
+/// One value of `--endpoints`: addresses separated by commas or spaces.
+#[derive(Debug, Clone)]
+struct EndpointList(Vec<Endpoint>);
+
+fn endpoints(text: &str) -> Result<EndpointList, EndpointError> {
+    let parts = text.split(',').flat_map(str::split_whitespace);
+    let endpoints: Result<_, _> = parts.map(str::parse).collect();
+    endpoints.map(EndpointList)
+}
+
+impl Globals {
+    /// A client for all endpoints. If none is reachable, it prints once why the command is slow.
+    pub(crate) fn client(&self) -> CliResult<Client> {
+        let client = self.connect(self.endpoints())?;
+        let unreachable = client.unreachable();
+        let deadline = times::human(self.deadline);
+        tokio::spawn(async move {
+            let why = unreachable.await;
+            note(format!("{why}; trying again (--deadline is {deadline})"));
+        });
+        Ok(client)
+    }
+
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = Endpoint> {
+        self.endpoints.iter().flat_map(|list| list.0.clone())
+    }
+
+    pub(crate) fn connect(&self, to: impl IntoIterator<Item = Endpoint>) -> CliResult<Client> {
+        let options = Options {
+            deadline: self.deadline,
+            attempt_timeout: ATTEMPT_TIMEOUT_DEFAULT.min(self.deadline),
+            tls: self.tls()?,
+            token: self.token()?,
+            ..Options::default()
+        };
+        Ok(Client::connect(to, options)?)
+    }
+
+    pub(crate) fn tls(&self) -> CliResult<Option<Tls>> {
+        if self.cert.is_some() != self.key.is_some() {
+            let next_step = "give both --cert and --key (EPOCHCTL_CERT and EPOCHCTL_KEY)";
+            return Err(CliError::usage("a certificate needs its key", next_step));
+        }
+        let read = |path: &Option<PathBuf>, what| {
+            let path = path.as_ref();
+            path.map(|path| files::read_file(path, what, PEM_BYTES_MAX))
+                .transpose()
+        };
+        let (cert, key) = (read(&self.cert, "certificate")?, read(&self.key, "key")?);
+        let ca = read(&self.ca, "CAs")?;
+        if ca.is_none() && cert.is_none() {
+            return Ok(None);
+        }
+        let tls = Tls::new(ca.as_deref(), cert.as_deref().zip(key.as_deref()));
+        let next_step = "check the files of --ca, --cert and --key";
+        tls.map(Some)
+            .map_err(|error| CliError::from(error).with_next_step(next_step))
+    }
+
+    fn token(&self) -> CliResult<Option<Token>> {
+        let Some(path) = &self.token_file else {
+            return Ok(None);
+        };
+        Token::from_file(path).map(Some).map_err(|error| {
+            let why = error_chain(&error);
+            CliError::usage(format!("{}: {why}", path.display()), "check --token-file")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::exit::USAGE;
+    use crate::testing::{file_with, parse};
+
+    #[test]
+    fn missing_and_malformed_credentials_are_usage_errors() {
+        let (_file, path) = file_with("no certificate, and no token");
+        let globals = |option| parse(&format!("status {option} {path}")).unwrap().globals;
+        for option in ["--cert", "--ca", "--ca /nowhere/ca.pem --token-file"] {
+            assert_eq!(globals(option).tls().unwrap_err().code, USAGE, "{option}");
+        }
+        let error = globals("--token-file").token().unwrap_err();
+        assert!(error.code == USAGE && !error.message.contains("no token"));
+
+        std::fs::write(&path, "s3cret\n").unwrap();
+        assert!(globals("--token-file").token().unwrap().is_some());
+        assert!(globals("--token-file").tls().unwrap().is_none());
+    }
+}

@@ -1,0 +1,48 @@
+//! Lists that nodes return in pages.
+
+use crate::exit::CliResult;
+use crate::output::note;
+
+/// The most rows that a node returns in one page.
+pub(crate) const PAGE_ROWS_MAX: u32 = 1_000;
+
+/// Some rows, and the token of the page after them.
+pub(crate) type ListedRows<T> = (Vec<T>, Option<String>);
+
+/// Which part of a list to fetch. The default is all of it.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct PagingArgs {
+    /// The most rows to list. Default: all.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    /// Continue where a list with --limit ended.
+    #[arg(long, value_name = "NEXT_PAGE")]
+    page: Option<String>,
+}
+
+impl PagingArgs {
+    /// Calls `fetch` with a row limit and a page token until it has all rows that were asked for.
+    pub(crate) async fn collect<T>(
+        self,
+        mut fetch: impl AsyncFnMut(u32, Option<String>) -> CliResult<ListedRows<T>>,
+    ) -> CliResult<ListedRows<T>> {
+        let (mut all, mut page) = (Vec::new(), self.page);
+        let mut left = self.limit.unwrap_or(u32::MAX);
+        loop {
+            let (rows, next) = fetch(left.min(PAGE_ROWS_MAX), page).await?;
+            let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
+            all.extend(rows);
+            (left, page) = (left.saturating_sub(count), next);
+            // After an empty page, the loop might never end.
+            if page.is_none() || left == 0 || count == 0 {
+                return Ok((all, page));
+            }
+        }
+    }
+}
+
+pub(crate) fn note_next_page(next_page: Option<String>) {
+    if let Some(next) = next_page {
+        note(format!("there is more: continue with --page {next}"));
+    }
+}
