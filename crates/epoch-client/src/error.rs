@@ -1,10 +1,11 @@
-//! What a caller is told.
+//! The error of every call.
+
+use std::fmt::Display;
 
 use epoch_core::{Reason, Scope};
 use tonic::Code;
 
-use crate::grant::GrantLoss;
-use crate::session::Loss;
+use crate::loss::{GrantLoss, Loss};
 
 /// Why a call failed. Its text says what happened; [`Error::next_step`] what to do.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -13,55 +14,48 @@ pub struct Error {
     kind: ErrorKind,
     message: String,
     outcome_unknown: bool,
-    /// Where there is more to say than the kind does.
+    /// Replaces the kind's default advice.
     next_step: Option<&'static str>,
 }
 
 /// The kinds of failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// A node refused, with its reason.
+    /// A node refused the call, for this reason.
     Refused(Reason),
-    /// No node answered for good within the deadline; with the last reason, if one was given.
+    /// No node gave a final answer before the deadline. Carries the last reason that a node gave.
     Unavailable(Option<Reason>),
     /// The session is lost or closed.
     SessionLost(Loss),
-    /// What was given cannot be used; nothing was sent.
+    /// An argument cannot be used. Nothing was sent.
     Usage,
-    /// The answer is not what this version of the API says: another service, or another version.
+    /// The answer does not fit this version of the API: it is from another service or version.
     Protocol(Code),
 }
 
 impl Error {
-    pub(crate) fn refused(reason: Reason, message: impl Into<String>) -> Self {
+    fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
-            kind: ErrorKind::Refused(reason),
+            kind,
             message: message.into(),
             outcome_unknown: false,
             next_step: None,
         }
     }
 
+    pub(crate) fn refused(reason: Reason, message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Refused(reason), message)
+    }
+
     pub(crate) fn unavailable(reason: Option<Reason>, message: String) -> Self {
-        Self {
-            kind: ErrorKind::Unavailable(reason),
-            message,
-            outcome_unknown: false,
-            next_step: None,
-        }
+        Self::new(ErrorKind::Unavailable(reason), message)
     }
 
     pub(crate) fn session_lost(loss: Loss) -> Self {
         let message = format!("the session is lost: {loss}");
-        Self {
-            kind: ErrorKind::SessionLost(loss),
-            message,
-            outcome_unknown: false,
-            next_step: None,
-        }
+        Self::new(ErrorKind::SessionLost(loss), message)
     }
 
-    /// Nothing is asked of a grant that is lost.
     pub(crate) fn grant_lost(scope: &Scope, loss: GrantLoss) -> Self {
         match loss {
             GrantLoss::Session(loss) => Self::session_lost(loss),
@@ -74,21 +68,16 @@ impl Error {
     }
 
     pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self {
-            kind: ErrorKind::Usage,
-            message: message.into(),
-            outcome_unknown: false,
-            next_step: None,
-        }
+        Self::new(ErrorKind::Usage, message)
     }
 
     pub(crate) fn protocol(code: Code, message: impl Into<String>) -> Self {
-        Self {
-            kind: ErrorKind::Protocol(code),
-            message: message.into(),
-            outcome_unknown: false,
-            next_step: None,
-        }
+        Self::new(ErrorKind::Protocol(code), message)
+    }
+
+    pub(crate) fn malformed(rpc: &str, fault: impl Display) -> Self {
+        let message = format!("the node's answer to {rpc} is malformed: {fault}");
+        Self::protocol(Code::Internal, message)
     }
 
     pub(crate) fn with_outcome_unknown(mut self, unknown: bool) -> Self {
@@ -96,8 +85,8 @@ impl Error {
         self
     }
 
-    pub(crate) fn with_next_step(mut self, next_step: Option<&'static str>) -> Self {
-        self.next_step = next_step;
+    pub(crate) fn with_next_step(mut self, next_step: &'static str) -> Self {
+        self.next_step = Some(next_step);
         self
     }
 
@@ -107,7 +96,7 @@ impl Error {
         self.kind
     }
 
-    /// The reason a node gave: of the refusal, or of the last attempt before the deadline.
+    /// The reason of the refusal, or of the last attempt before the deadline.
     #[must_use]
     pub fn reason(&self) -> Option<Reason> {
         match self.kind {
@@ -122,8 +111,8 @@ impl Error {
         }
     }
 
-    /// Whether the call, or an attempt at it, may have taken effect, or may still: ask again with
-    /// the same request id (or open id) to learn.
+    /// Whether the call may have taken effect, or still may. To find out, repeat it with the same
+    /// request id (or open id).
     #[must_use]
     pub fn outcome_unknown(&self) -> bool {
         self.outcome_unknown

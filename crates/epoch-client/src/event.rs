@@ -1,29 +1,30 @@
-//! What happens to grants, as a watch tells it.
+//! The events that a watch delivers.
 
 use std::fmt;
-use std::str::FromStr;
 
 use epoch_core::{Cursor, Epoch, Holder, Scope, SessionHash};
 use epoch_proto::v1;
 
+use crate::wire::{epoch, parse};
+
 /// What happened to a scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What it was.
+    /// What happened.
     pub kind: EventKind,
-    /// Where.
+    /// The scope that it happened to.
     pub scope: Scope,
-    /// The scope's epoch from then on. Granted, transferred: the new holder's; revoked: the one
-    /// burnt; released, expired: the one that ended.
+    /// For a grant or a transfer, the new holder's epoch. For a revoke, the epoch that it used up.
+    /// For a release or an expiry, the epoch that ended.
     pub epoch: Epoch,
-    /// The epoch that ended by it, if there was one.
+    /// The epoch that this event ended, if any.
     pub ended: Option<Epoch>,
-    /// Granted, transferred: the new holder; else the one that lost it. None when a free scope was
-    /// revoked.
+    /// For a grant or a transfer, the new holder; otherwise the holder that lost the scope. `None`
+    /// if a free scope was revoked.
     pub holder: Option<Holder>,
     /// That holder's session.
     pub session: Option<SessionHash>,
-    /// Where it stands in the log: a watch after this cursor begins with the event that follows.
+    /// Its place in the log. A watch after this cursor starts with the next event.
     pub cursor: Cursor,
     /// The cluster's time, in milliseconds since 1970.
     pub time_ms: u64,
@@ -34,13 +35,13 @@ pub struct Event {
 pub enum EventKind {
     /// A session was granted the scope.
     Granted,
-    /// Its holder gave it back, or closed its session.
+    /// Its holder released it, or closed its session.
     Released,
     /// Its session expired.
     Expired,
     /// An operator ended the grant.
     Revoked,
-    /// Its holder gave it to another session.
+    /// Its holder transferred it to another session.
     Transferred,
 }
 
@@ -73,18 +74,17 @@ impl fmt::Display for EventKind {
 }
 
 impl Event {
-    /// Reads one off the wire; what is wrong with it otherwise.
-    pub(crate) fn read(event: v1::Event) -> Result<Self, String> {
+    pub(crate) fn from_wire(event: v1::Event) -> Result<Self, String> {
         let mut kinds = EventKind::ALL.into_iter();
         let kind = kinds.find(|kind| kind.as_str() == event.kind);
         Ok(Self {
             kind: kind.ok_or_else(|| format!("an event of the unknown kind {:?}", event.kind))?,
-            scope: parsed(&event.scope)?,
+            scope: parse(&event.scope)?,
             epoch: epoch(event.epoch)?,
             ended: event.ended.map(epoch).transpose()?,
-            holder: event.holder.as_deref().map(parsed).transpose()?,
-            session: event.session.as_deref().map(parsed).transpose()?,
-            cursor: parsed(&event.cursor)?,
+            holder: event.holder.as_deref().map(parse).transpose()?,
+            session: event.session.as_deref().map(parse).transpose()?,
+            cursor: parse(&event.cursor)?,
             time_ms: event.time_ms,
         })
     }
@@ -105,14 +105,6 @@ impl From<Event> for v1::Event {
     }
 }
 
-fn epoch(number: u64) -> Result<Epoch, String> {
-    Epoch::new(number).map_err(|error| error.to_string())
-}
-
-fn parsed<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|error| format!("{error}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,17 +121,17 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_is_read_and_written_the_same() {
+    fn every_kind_survives_a_round_trip() {
         for kind in EventKind::ALL {
-            let event = Event::read(wire(kind.as_str())).unwrap();
+            let event = Event::from_wire(wire(kind.as_str())).unwrap();
             assert_eq!(event.kind, kind);
             assert_eq!(v1::Event::from(event), wire(kind.as_str()));
         }
     }
 
     #[test]
-    fn what_is_no_event_of_this_version_is_refused() {
-        assert!(Event::read(wire("eaten")).is_err());
+    fn a_malformed_event_is_refused() {
+        assert!(Event::from_wire(wire("eaten")).is_err());
         let spoils: [fn(&mut v1::Event); 5] = [
             |event| event.scope.clear(),
             |event| event.epoch = 0,
@@ -150,7 +142,7 @@ mod tests {
         for spoil in spoils {
             let mut event = wire("granted");
             spoil(&mut event);
-            assert!(Event::read(event.clone()).is_err(), "{event:?}");
+            assert!(Event::from_wire(event.clone()).is_err(), "{event:?}");
         }
     }
 }

@@ -1,17 +1,16 @@
-//! The client: sessions that keep themselves alive, grants, the loss signal, leader following.
+//! The Rust client of epochd: self-renewing sessions, grants, the loss signal and leader following.
 //!
-//! A [`Session`] is a time-bounded lease; it renews itself in the background, and tells when it is
-//! lost, before the cluster can hand its scopes on. A [`Grant`] is one scope held by it, with the
-//! certificate to attach to each write.
+//! A [`Session`] is a time-bounded lease. It renews itself in the background, and signals its loss
+//! before the cluster can grant its scopes to another session. A [`Grant`] is one scope held by it,
+//! with the certificate to attach to each write.
 //!
-//! Choose a TTL of at least three round trips to the cluster: with nothing failing, a session is kept
-//! at round trips of up to about a third of its TTL. Two keepalives in a row may be lost as long as
-//! round trips take less than a tenth of it. (Over a connection that is yet to be made, the first
-//! answer takes two round trips; and one must be shorter than [`Options::attempt_timeout`].)
+//! Choose a TTL of at least three round trips to the cluster. If round trips take less than a tenth
+//! of the TTL, two keepalives in a row may be lost. On a new connection the first answer takes two
+//! round trips, and each must be shorter than [`Options::attempt_timeout`].
 //!
 //! # Depend on it
 //!
-//! It is not on a registry: name it by its path in a checkout (or by `git`).
+//! The crate is not on a registry: give its path in a checkout, or use `git`.
 //!
 //! ```toml
 //! [dependencies]
@@ -19,9 +18,9 @@
 //! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 //! ```
 //!
-//! Everyday work needs no other crate of the workspace: [`Scope`], [`Holder`], [`Epoch`],
-//! [`Cursor`], [`Reason`] and the ids are re-exported here from `epoch-core`, and the messages of
-//! the plain calls of [`Client`] from `epoch-proto` as [`v1`].
+//! Everyday work needs no other crate of the workspace. [`Scope`], [`Holder`], [`Epoch`],
+//! [`Cursor`], [`Reason`] and the ids are re-exported from `epoch-core`, and the RPC messages from
+//! `epoch-proto` as [`v1`].
 //!
 //! # Hold one scope
 //!
@@ -44,7 +43,7 @@
 //!     () = write_report(&certificate) => {
 //!         grant.release().await?;
 //!     }
-//!     // Another may hold the scope from now on: stop at once, save nothing under this grant.
+//!     // Another session may hold the scope now: stop, and write nothing more under this grant.
 //!     () = grant.lost() => {}
 //! }
 //! session.close().await?;
@@ -53,23 +52,24 @@
 //! # async fn write_report(certificate: &str) {}
 //! ```
 //!
-//! Keep the grant for as long as the work goes on: when its last clone is dropped, the scope is
-//! released, and another may have it. [`Grant::keep`] lets go of the handle and leaves the scope
-//! held until the session ends; [`Session::adopt`] makes a handle of it again.
+//! Keep the grant for as long as the work runs: dropping its last clone releases the scope.
+//! [`Grant::keep`] drops the handle and leaves the scope held until the session ends;
+//! [`Session::adopt`] returns a new handle for it.
 //!
-//! # Say more about an acquire
+//! # Acquire with options
 //!
-//! [`Session::request`] (and [`Session::request_many`]) is an acquire with options:
-//! [`wait`](Acquire::wait) in the scope's queue, where [`Session::waits`] tells its place;
-//! [`lock_delay`](Acquire::lock_delay), so that nobody is granted the scope for a while after this
-//! session has expired, for a resource that cannot check certificates;
-//! [`reissue`](Acquire::reissue), for the next epoch of a scope that the session holds already, to
-//! fence its own stale threads. The grant before is lost by that.
+//! [`Session::request`] and [`Session::request_many`] start an acquire with options:
+//!
+//! - [`wait`](Acquire::wait) waits in the scope's queue. [`Session::waits`] shows the place.
+//! - [`lock_delay`](Acquire::lock_delay) keeps the scope unavailable for a while after this session
+//!   expires, for a resource that cannot check certificates.
+//! - [`reissue`](Acquire::reissue) takes the next epoch of a scope that the session already holds,
+//!   to fence its own stale threads. The previous grant is lost.
 //!
 //! # Hold many scopes
 //!
-//! One session, and so one lease, covers them all. [`Session::acquire_many`] takes up to 64 of
-//! them, all or none: who takes them one by one may hold what another waits for.
+//! One session, and so one lease, covers them all. [`Session::acquire_many`] takes up to 64 scopes,
+//! all or none. Taking them one by one can deadlock with another session.
 //!
 //! ```no_run
 //! use epoch_client::{Reason, Scope, Session};
@@ -83,7 +83,7 @@
 //!         }
 //!         tokio::select! {
 //!             () = move_money() => {}
-//!             // One of them may be lost alone, by a revoke.
+//!             // A revoke can end one of them alone.
 //!             () = grants[0].lost() => {}
 //!             () = grants[1].lost() => {}
 //!         }
@@ -98,9 +98,8 @@
 //!
 //! # Run a job
 //!
-//! Wait until it is one's turn, go on where the last holder stopped, and stop when told to. The
-//! record takes a write from the current grant only, so a checkpoint is never put back by a
-//! holder that came too late.
+//! Wait for the scope, resume from the last holder's checkpoint, and stop on loss. Only the current
+//! grant can write the record, so a stale holder cannot move the checkpoint back.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -122,7 +121,7 @@
 //!     let certificate = grant.certificate();
 //!     tokio::select! {
 //!         () = do_step(step, &certificate) => {}
-//!         // The step is broken off; the next holder begins it again.
+//!         // The step is abandoned; the next holder starts it again.
 //!         () = grant.lost() => return Ok(()),
 //!     }
 //!     let checkpoint = (step + 1).to_string();
@@ -140,9 +139,9 @@
 //!
 //! # End a session whose work is stuck
 //!
-//! Keepalives go on by themselves, also when the work does not. With a stall limit the session is
-//! renewed only while [`Session::progress`] is called at least once within that time; else it ends
-//! as [`Loss::Stalled`], up to its TTL after that time has passed.
+//! Keepalives continue even when the work does not. With a stall limit, the session is renewed only
+//! while [`Session::progress`] is called at least once within that limit. Otherwise it ends as
+//! [`Loss::Stalled`], at most one TTL after the limit.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -169,10 +168,10 @@
 //!
 //! # Hand a grant over
 //!
-//! [`Grant::transfer`] gives it to another session, named by that one's [`Session::hash`]. That
-//! session learns of it by its next keepalive: it is among [`Session::unclaimed`] from then on, and
-//! [`Session::until_unclaimed`] waits for it. (A watch of the scope tells at once.)
-//! [`Session::adopt`] makes it a [`Grant`].
+//! [`Grant::transfer`] gives a grant to the session with a given [`Session::hash`]. That session
+//! finds it with its next keepalive, and lists it in [`Session::unclaimed`];
+//! [`Session::until_unclaimed`] waits for that. A watch of the scope shows the transfer at once.
+//! [`Session::adopt`] turns it into a [`Grant`].
 //!
 //! ```no_run
 //! # async fn example(grant: epoch_client::Grant, to: epoch_client::SessionHash) -> Result<(), epoch_client::Error> {
@@ -195,9 +194,9 @@
 //!
 //! # Connect over TLS
 //!
-//! `https://host:port` is called over TLS, and checked against the CAs that the system trusts or
-//! those in [`Options::tls`], where the client's own certificate goes as well. With it, an endpoint
-//! without a scheme is `https://`, and `http://` is refused: nothing is sent in plaintext by
+//! An `https://host:port` endpoint is verified against the system's CAs, or those in
+//! [`Options::tls`], which also holds the client's certificate. With that option set, an endpoint
+//! without a scheme uses `https://` and `http://` is refused, so nothing is sent in plaintext by
 //! mistake. A [`Token`] is never sent in plaintext to another host.
 //!
 //! ```no_run
@@ -231,10 +230,10 @@
 //! # }
 //! ```
 //!
-//! To go on later, or in another process, watch after the cursor of the last event that was dealt
-//! with, or after [`Watch::cursor`] once all that were received have been. When the cluster has
-//! forgotten what follows (`WATCH_COMPACTED`), list first, as here: what a holder has, and then
-//! all that happens from that moment on.
+//! To resume later or in another process, watch after the cursor of the last event that you
+//! processed. If you have processed all received events, [`Watch::cursor`] works too. If the
+//! cluster no longer has the following events (`WATCH_COMPACTED`), list first. This example lists
+//! one holder's scopes, then watches everything after that moment.
 //!
 //! ```no_run
 //! use epoch_client::v1::ListRequest;
@@ -250,7 +249,7 @@
 //!         ..ListRequest::default()
 //!     };
 //!     let answer = client.list(request).await?;
-//!     // With several pages, that of the first: what changes meanwhile is told again.
+//!     // Keep the first page's cursor: the watch then repeats what changes during the listing.
 //!     if cursor.is_none() {
 //!         cursor = Some(answer.cursor.parse()?);
 //!     }
@@ -262,7 +261,7 @@
 //!         break;
 //!     }
 //! }
-//! // A watch is of scopes: the events of other holders are in it.
+//! // A watch filters by scope, so it includes the events of other holders.
 //! let mut watch = client.watch(Watched::All, cursor).await?;
 //! loop {
 //!     let event = watch.next().await?;
@@ -273,9 +272,9 @@
 //!
 //! # Verify certificates, in a resource
 //!
-//! A resource is given a pin by the operator (`epochctl key pin`), and follows the cluster's trust
-//! bundles from there: rotated keys need nothing to be done. What is written goes through a guard as
-//! well, which compares epochs; this tells who the cluster says may write.
+//! The operator gives a resource a pin (`epochctl key pin`). From it, the resource follows the
+//! cluster's trust bundles, so key rotations need no action. Verification shows whom the cluster
+//! granted the scope; writes must also pass a guard, which compares epochs.
 //!
 //! ```no_run
 //! use std::time::{SystemTime, UNIX_EPOCH};
@@ -285,7 +284,7 @@
 //! # async fn example(client: Client, pin: Pin, token: &str) -> Result<(), Box<dyn std::error::Error>> {
 //! let settings = TrustSettings {
 //!     audience: Some("ledger".to_owned()),
-//!     // One stolen node key forges nothing; acquires ask for as many.
+//!     // One stolen node key then forges nothing. Acquires must request as many signatures.
 //!     signatures: 2,
 //!     file: Some("/var/lib/ledger/trust.json".into()),
 //!     ..TrustSettings::default()
@@ -300,9 +299,9 @@
 //!
 //! # Errors
 //!
-//! Every call works to one overall deadline, and goes on to the next node when one does not
-//! answer, with the same request id. When the deadline ends first, the outcome is unknown:
-//! [`Error::outcome_unknown`] says so. A definite refusal is never retried:
+//! Every call has one overall deadline. If a node does not answer, the call moves to the next one
+//! with the same request id. If the deadline passes first, the outcome may be unknown: see
+//! [`Error::outcome_unknown`]. A definite refusal is never retried:
 //!
 //! ```no_run
 //! # async fn example(client: epoch_client::Client) {
@@ -318,89 +317,42 @@
 //! match client.acquire(request).await {
 //!     Ok(grant) => println!("epoch {}", grant.epoch),
 //!     Err(error) if error.reason() == Some(Reason::ScopeHeld) => println!("{error}"),
-//!     Err(error) if error.outcome_unknown() => println!("ask again with request id 1: {error}"),
+//!     Err(error) if error.outcome_unknown() => println!("retry with request id 1: {error}"),
 //!     Err(error) => println!("{error}; {}", error.next_step()),
 //! }
 //! # }
 //! ```
 
-mod acquire;
-mod boottime;
-mod call;
-mod certificate_life;
 mod client;
-mod connector;
-mod dialer;
-mod endpoint;
+mod clock;
 mod error;
 mod event;
-mod grant;
-mod holdings;
-mod keepalive;
-mod lease;
-mod listing;
-mod long_calls;
-mod opening;
-mod options;
-mod pool;
-mod record;
-mod refresh;
-mod registry;
-mod request_id;
-mod retry;
+mod loss;
 mod session;
-mod tls;
-mod tls_connector;
-mod token;
-mod transfer;
+mod sync;
+#[cfg(test)]
+mod tests;
+mod transport;
 mod trust;
 mod watch;
+mod wire;
 
-#[cfg(test)]
-mod acquire_tests;
-#[cfg(test)]
-mod certificate_tests;
-#[cfg(test)]
-mod client_tests;
-#[cfg(test)]
-mod give_back_tests;
-#[cfg(test)]
-mod grant_tests;
-#[cfg(test)]
-mod lease_tests;
-#[cfg(test)]
-mod listing_tests;
-#[cfg(test)]
-mod progress_tests;
-#[cfg(test)]
-mod runtime_tests;
-#[cfg(test)]
-mod session_tests;
-#[cfg(test)]
-mod shutdown_tests;
-#[cfg(test)]
-mod testing;
-#[cfg(test)]
-mod watch_compaction_tests;
-#[cfg(test)]
-mod watch_tests;
-
-pub use acquire::Acquire;
-#[doc(hidden)]
-pub use boottime::Clock;
 pub use client::{Backup, Client};
 #[doc(hidden)]
-pub use connector::Connector;
-pub use endpoint::{Endpoint, EndpointError};
+pub use clock::Clock;
 pub use error::{Error, ErrorKind};
 pub use event::{Event, EventKind};
-pub use grant::{Grant, GrantLoss};
-pub use holdings::{Holding, Waiting};
-pub use options::{ATTEMPT_TIMEOUT_DEFAULT, DEADLINE_DEFAULT, OpenOptions, Options};
-pub use record::{Record, RecordDeleted, RecordOptions, RecordWritten};
-pub use session::{Loss, Session};
-pub use tls::Tls;
-pub use token::{Token, TokenError, TokenFileError};
+pub use loss::{GrantLoss, Loss};
+pub use session::{
+    Acquire, Grant, Holding, OpenOptions, Record, RecordDeleted, RecordOptions, RecordWritten,
+    Session, Waiting,
+};
+#[doc(hidden)]
+pub use transport::dialer::Connector;
+pub use transport::endpoint::{Endpoint, EndpointError};
+pub use transport::options::{ATTEMPT_TIMEOUT_DEFAULT, DEADLINE_DEFAULT, Options};
+pub use transport::tls::Tls;
+pub use transport::token::{Token, TokenError, TokenFileError};
 pub use trust::{REFETCH_AFTER_DEFAULT, TrustFileError, TrustFollower, TrustSettings};
 pub use watch::{Watch, Watched};
 

@@ -1,4 +1,4 @@
-//! Watching scopes: each event once and in order, over reconnects and failovers.
+//! Watching scopes: each event once and in order, across reconnects and failovers.
 
 mod compaction;
 
@@ -12,19 +12,21 @@ use backon::ExponentialBackoff;
 use epoch_core::{Cursor, Reason, Scope};
 use epoch_proto::v1;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient;
-use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Code, Status, Streaming};
+use tokio::time::{Instant, timeout_at};
+use tonic::{Status, Streaming};
 
-use crate::call::{refused, said};
+use self::compaction::CompactionCheck;
 use crate::client::Client;
 use crate::error::Error;
 use crate::event::Event;
-use crate::pool::{Channel, Node};
-use crate::retry::{Verdict, pauses};
-use compaction::Compaction;
+use crate::transport::dialer::Channel;
+use crate::transport::pool::RemoteNode;
+use crate::transport::retry::{AttemptOutcome, backoff};
+use crate::transport::{describe, to_error, within};
+use crate::wire;
 
-/// A node says about once a second how far the log has got. One that says nothing for so long is
-/// cut off, or stopped: the next one is asked.
+/// A node reports its log position about once a second. After this much silence it counts as cut
+/// off or stopped, and the watch moves to the next node.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// What is watched.
@@ -38,11 +40,10 @@ pub enum Watched {
     Prefix(String),
 }
 
-/// Events from one point of the log on: each once and in the order of the log, whatever happens to
-/// nodes and connections meanwhile.
+/// The events after a cursor, each once and in log order, across failures of nodes and connections.
 ///
-/// Nothing is read ahead beyond one answer of the node: who is slow falls behind on the node's
-/// side, goes on from there, and gets `WATCH_COMPACTED` once the node has forgotten what follows.
+/// A watch reads at most one answer ahead. A slow reader falls behind on the node, and gets
+/// `WATCH_COMPACTED` once the node has dropped the events that follow.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
@@ -50,20 +51,16 @@ pub struct Watch {
     /// Everything up to here has been received.
     after: Option<Cursor>,
     received: VecDeque<Event>,
-    stream: Option<(Arc<Node>, Stream)>,
-    opening: Option<(Arc<Node>, Opening)>,
-    /// Since when the stream's next answer has been waited for.
-    waiting: Option<Instant>,
-    compaction: Compaction,
-    pub(crate) silence_max: Duration,
+    stream: Option<(Arc<RemoteNode>, OpenWatchStream)>,
+    opening: Option<(Arc<RemoteNode>, OpeningStream)>,
+    /// When the wait for the stream's next answer began.
+    waiting_since: Option<Instant>,
+    compaction: CompactionCheck,
 }
 
 impl Client {
-    /// Watches scopes, right after a cursor: of an event, or of a list. Without one, from now on:
-    /// what happens after this has returned is seen.
-    ///
-    /// # Errors
-    /// As for every call.
+    /// Watches scopes, starting right after the cursor of an event or a list. Without a cursor, the
+    /// watch sees everything that happens after this call returns.
     pub async fn watch(&self, watched: Watched, after: Option<Cursor>) -> Result<Watch, Error> {
         let mut watch = Watch {
             client: self.clone(),
@@ -72,12 +69,11 @@ impl Client {
             received: VecDeque::new(),
             stream: None,
             opening: None,
-            waiting: None,
-            compaction: Compaction::default(),
-            silence_max: SILENCE_MAX,
+            waiting_since: None,
+            compaction: CompactionCheck::default(),
         };
         if after.is_none() {
-            // The first answer says from where: until then, no reconnect could go on there.
+            // Until the first answer gives a cursor, a reconnect could not resume.
             watch.receive().await?;
         }
         Ok(watch)
@@ -85,13 +81,12 @@ impl Client {
 }
 
 impl Watch {
-    /// The next event. It may be dropped while it waits: nothing is lost by it.
+    /// The next event. Cancel-safe: dropping the future loses nothing.
     ///
     /// # Errors
-    /// `WATCH_COMPACTED` when what follows is not known to the cluster any more, as far as its nodes
-    /// can be reached: list the scopes, and watch after that list's cursor. Unavailable when no node
-    /// has answered for the time of a call: asking again goes on where this ended. Any other
-    /// refusal.
+    /// `WATCH_COMPACTED` if no reachable node has the following events: list the scopes, and watch
+    /// after that list's cursor. Unavailable if no node answered within a call's deadline: calling
+    /// again resumes the watch. Any other refusal.
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             if let Some(event) = self.received.pop_front() {
@@ -101,8 +96,8 @@ impl Watch {
         }
     }
 
-    /// Everything up to here has been received, whether it was an event of these scopes or not. To
-    /// go on in another process, take the cursor of the last event that was dealt with.
+    /// The log position up to which everything has been received, including events of other scopes.
+    /// To resume in another process, use the cursor of the last event that you processed.
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         self.after
@@ -110,17 +105,16 @@ impl Watch {
 
     /// Receives one answer, over a new stream if need be.
     async fn receive(&mut self) -> Result<(), Error> {
-        let deadline = Instant::now() + self.client.options().deadline + self.silence_max;
-        let mut pauses = pauses();
+        let deadline = Instant::now() + self.client.transport().options.deadline + SILENCE_MAX;
+        let mut pauses = backoff();
         loop {
             let (node, status) = match self.attempt().await {
                 Ok(answer) => {
-                    let taken = self.take(answer);
-                    if taken.is_err() {
-                        // Its events are not to be passed over: the next attempt asks for them.
+                    // After a malformed answer, a new stream requests its events again.
+                    return self.accept(answer).map_err(|fault| {
                         self.stream = None;
-                    }
-                    return taken;
+                        Error::malformed("Watch", fault)
+                    });
                 }
                 Err(failed) => failed,
             };
@@ -129,60 +123,57 @@ impl Watch {
         }
     }
 
-    /// Passes on to the next node; an error ends it.
-    // By `&mut`, since a watch is not `Sync`: one that is awaited has to go from thread to thread.
+    /// Handles a failed attempt, and pauses before the next one. An error ends the call.
+    // Takes `&mut self` because a watch is not `Sync`, and this future must be `Send`.
     async fn failed(
         &mut self,
-        node: &Arc<Node>,
+        node: &Arc<RemoteNode>,
         status: Status,
         deadline: Instant,
         pauses: &mut ExponentialBackoff,
     ) -> Result<(), Error> {
-        let verdict = self.client.pool().judge(node, &status);
+        let pool = self.client.transport().pool();
+        let outcome = pool.failed(node, &status);
         if epoch_proto::reason_of(&status) == Some(Reason::WatchCompacted) {
-            self.compaction.said(node, status.clone());
+            self.compaction.compacted(node, status.clone());
         } else {
             self.compaction.unserved(node);
-            if matches!(verdict, Verdict::Refused | Verdict::Failed) {
-                return Err(refused(&status));
+            if matches!(outcome, AttemptOutcome::Refused | AttemptOutcome::Failed) {
+                return Err(to_error(&status));
             }
         }
         let pause = pauses.next().unwrap_or_default();
         let is_late = Instant::now() + pause >= deadline;
-        if let Some(said) = self.compaction.last()
-            && (is_late || self.compaction.next(self.client.pool().known()).is_none())
+        if let Some(compacted) = self.compaction.last()
+            && (is_late || self.compaction.next(pool.known()).is_none())
         {
-            let error = refused(said);
-            self.compaction = Compaction::default();
+            let error = to_error(compacted);
+            self.compaction = CompactionCheck::default();
             return Err(error);
         }
         if is_late {
-            let asked = self.client.pool().shown();
-            let message = format!("no node of {asked} serves the watch: {}", said(&status));
+            let nodes = pool.authorities();
+            let message = format!("no node of {nodes} serves the watch: {}", describe(&status));
             return Err(Error::unavailable(epoch_proto::reason_of(&status), message));
         }
-        tracing::debug!(node = %node.endpoint, error = status.message(), "watching again");
+        tracing::debug!(node = %node.endpoint, error = status.message(), "resuming the watch");
         tokio::time::sleep(pause).await;
         Ok(())
     }
 
-    /// The next answer of the stream, which is opened when there is none.
-    async fn attempt(&mut self) -> Result<v1::WatchResponse, (Arc<Node>, Status)> {
+    /// The stream's next answer. Opens a stream if there is none.
+    async fn attempt(&mut self) -> Result<v1::WatchResponse, (Arc<RemoteNode>, Status)> {
         let (node, stream) = match &mut self.stream {
             Some(open) => open,
             None => {
-                // Kept until it is open: a caller that asks for a moment at a time gets there too.
+                // Stored in `self`, so that a caller who polls with short time-outs makes progress.
                 let (node, opening) = self.opening.get_or_insert_with(|| {
-                    let pool = self.client.pool();
+                    let pool = self.client.transport().pool();
                     let next = self.compaction.next(pool.known());
                     let node = next.unwrap_or_else(|| pool.pick());
-                    let opening = open(
-                        self.client.clone(),
-                        self.watched.clone(),
-                        self.after,
-                        Arc::clone(&node),
-                    );
-                    (node, Opening(Box::pin(opening)))
+                    let request = request(&self.watched, self.after);
+                    let opening = open(self.client.clone(), request, Arc::clone(&node));
+                    (node, OpeningStream(Box::pin(opening)))
                 });
                 let node = Arc::clone(node);
                 let opened = opening.0.as_mut().await;
@@ -193,31 +184,25 @@ impl Watch {
                 }
             }
         };
-        // Counted over calls that were dropped: a caller that asks for a moment at a time leaves a
-        // node that says nothing as well.
-        let waiting = *self.waiting.get_or_insert_with(Instant::now);
-        let answer = timeout_at(waiting + self.silence_max, stream.answers.message()).await;
-        self.waiting = None;
+        // The silence is measured across cancelled calls, so that a caller who polls with short
+        // time-outs also leaves a silent node.
+        let waiting_since = *self.waiting_since.get_or_insert_with(Instant::now);
+        let answer = timeout_at(waiting_since + SILENCE_MAX, stream.answers.message()).await;
+        self.waiting_since = None;
         let answer = match answer {
             Ok(Ok(Some(answer))) => return Ok(answer),
             Ok(Ok(None)) => Status::unavailable("the node ended the watch"),
             Ok(Err(status)) => status,
-            Err(_elapsed) => Status::deadline_exceeded("the node has fallen silent"),
+            Err(_elapsed) => Status::deadline_exceeded("the node stopped sending"),
         };
         Err((Arc::clone(node), answer))
     }
 
-    /// Takes over an answer's events. What has been received before is passed over, and a node
-    /// that is behind takes the cursor nowhere.
-    fn take(&mut self, answer: v1::WatchResponse) -> Result<(), Error> {
-        let malformed = |what: String| {
-            let message = format!("the node's answer to Watch is malformed: {what}");
-            Error::protocol(Code::Internal, message)
-        };
-        let events: Result<Vec<_>, _> = answer.events.into_iter().map(Event::read).collect();
-        let said: Result<Cursor, _> = answer.cursor.parse();
-        let events = events.map_err(malformed)?;
-        let said = said.map_err(|error| malformed(error.to_string()))?;
+    /// Queues an answer's new events. A lagging node never moves the cursor back.
+    fn accept(&mut self, answer: v1::WatchResponse) -> Result<(), String> {
+        let events = answer.events.into_iter().map(Event::from_wire);
+        let events = events.collect::<Result<Vec<_>, _>>()?;
+        let cursor: Cursor = wire::parse(&answer.cursor)?;
         let before = self.after;
         for event in events {
             if self.after < Some(event.cursor) {
@@ -225,60 +210,54 @@ impl Watch {
                 self.received.push_back(event);
             }
         }
-        self.after = self.after.max(Some(said));
-        // One that takes the cursor nowhere proves nothing: a node whose log does not come to the
-        // cursor says so only after a while of such answers.
+        self.after = self.after.max(Some(cursor));
+        // Only progress disproves a compaction: a node whose log never reaches the cursor sends
+        // empty answers for a while before it refuses.
         if self.after > before {
-            self.compaction = Compaction::default();
+            self.compaction = CompactionCheck::default();
         }
         Ok(())
     }
 }
 
-async fn open(
-    client: Client,
-    watched: Watched,
-    after: Option<Cursor>,
-    node: Arc<Node>,
-) -> Result<Stream, Status> {
+fn request(watched: &Watched, after: Option<Cursor>) -> v1::WatchRequest {
     let (scope, prefix) = match watched {
-        Watched::All => (String::new(), String::new()),
-        Watched::Scope(scope) => (scope.as_str().to_owned(), String::new()),
-        Watched::Prefix(prefix) => (String::new(), prefix),
+        Watched::All => ("", ""),
+        Watched::Scope(scope) => (scope.as_str(), ""),
+        Watched::Prefix(prefix) => ("", prefix.as_str()),
     };
-    let request = v1::WatchRequest {
-        scope,
-        prefix,
+    v1::WatchRequest {
+        scope: scope.to_owned(),
+        prefix: prefix.to_owned(),
         after: after.map(|cursor| cursor.to_string()),
-    };
-    let channel = node.long.channel();
-    let mut service = EpochServiceClient::new(Channel::clone(&channel));
-    let opening = service.watch(request);
-    match timeout(client.options().attempt_timeout, opening).await {
-        Ok(Ok(response)) => {
-            client.pool().answered(&node, response.metadata());
-            Ok(Stream {
-                answers: response.into_inner(),
-                _channel: channel,
-            })
-        }
-        Ok(Err(status)) => Err(status),
-        Err(_elapsed) => Err(Status::deadline_exceeded("the node did not answer in time")),
     }
 }
 
-/// A node's answers, and what they come over.
+async fn open(
+    client: Client,
+    request: v1::WatchRequest,
+    node: Arc<RemoteNode>,
+) -> Result<OpenWatchStream, Status> {
+    let (transport, channel) = (client.transport(), node.long_call_channel());
+    let mut service = EpochServiceClient::new(Channel::clone(&channel));
+    let response = within(transport.options.attempt_timeout, service.watch(request)).await?;
+    transport.pool().answered(&node, response.metadata());
+    Ok(OpenWatchStream {
+        answers: response.into_inner(),
+        _channel: channel,
+    })
+}
+
 #[derive(Debug)]
-struct Stream {
+struct OpenWatchStream {
     answers: Streaming<v1::WatchResponse>,
     _channel: Arc<Channel>,
 }
 
-/// A stream on its way.
-struct Opening(Pin<Box<dyn Future<Output = Result<Stream, Status>> + Send>>);
+struct OpeningStream(Pin<Box<dyn Future<Output = Result<OpenWatchStream, Status>> + Send>>);
 
-impl fmt::Debug for Opening {
+impl fmt::Debug for OpeningStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Opening")
+        f.write_str("OpeningStream")
     }
 }

@@ -2,21 +2,27 @@
 
 use epoch_core::{BundleError, SignedBundle};
 use epoch_proto::v1;
+use epoch_proto::v1::trust_service_client::TrustServiceClient;
+use tonic::{Code, Request};
 
-/// Bundles of one chain at most: the nodes renew a bundle when half of its lifetime is over, and
-/// the operator is to sign one long before there are so many.
-pub(crate) const CHAIN_MAX: usize = 1_024;
+use crate::client::Client;
+use crate::error::Error;
+use crate::transport::pool::RemoteNode;
+use crate::transport::{to_error, within};
 
-/// Why a chain cannot be read, whoever vouches for it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ChainError {
-    /// A bundle in it is none.
+/// The longest chain. Nodes renew a bundle at half its lifetime, and the operator should sign one
+/// with the root key long before there are this many.
+const CHAIN_MAX: usize = 1_024;
+
+/// Why a chain cannot be read. Its signatures are not checked here.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ChainError {
+    #[error(transparent)]
+    Call(#[from] Error),
     #[error(transparent)]
     Bundle(#[from] BundleError),
-    /// A page does not go on after the one before it.
     #[error("the node's bundles do not rise in number; check what listens at its address")]
     NotRising,
-    /// There is no end.
     #[error(
         "the chain has more than {CHAIN_MAX} bundles; have an operator sign one with the root key \
          (`epochctl key sign`)"
@@ -24,38 +30,79 @@ pub(crate) enum ChainError {
     TooLong,
 }
 
-/// What has been read of a chain.
 #[derive(Debug, Default)]
-pub(crate) struct Chain {
+pub(super) struct BundleChain {
     /// Oldest first.
-    pub(crate) bundles: Vec<SignedBundle>,
-    /// As of the last page.
-    pub(crate) statements: Vec<String>,
+    pub(super) bundles: Vec<SignedBundle>,
+    /// From the last page.
+    pub(super) statements: Vec<String>,
 }
 
-impl Chain {
-    /// Takes the next page. Whether there is more: then it is asked for after
-    /// [`last`](Self::last).
-    pub(crate) fn take(&mut self, page: v1::BundleResponse) -> Result<bool, ChainError> {
-        let ended = page.bundles.is_empty();
-        for text in &page.bundles {
-            let bundle = SignedBundle::parse(text)?;
-            let last = self.bundles.last().map(|last| last.bundle().rank());
-            if last.is_some_and(|last| bundle.bundle().rank() <= last) {
-                return Err(ChainError::NotRising);
-            }
-            if self.bundles.len() == CHAIN_MAX {
-                return Err(ChainError::TooLong);
-            }
-            self.bundles.push(bundle);
+impl Client {
+    /// Reads all trust bundles after a sequence number, as far back as the chain reaches, and the
+    /// operator's statements. Nothing is verified here.
+    ///
+    /// # Errors
+    /// A bundle cannot be parsed, or the bundles are out of order.
+    pub async fn bundles(&self, after: u64) -> Result<(Vec<SignedBundle>, Vec<String>), Error> {
+        match BundleChain::read(after, |request| self.bundle(request)).await {
+            Ok(chain) => Ok((chain.bundles, chain.statements)),
+            Err(ChainError::Call(error)) => Err(error),
+            Err(error) => Err(Error::protocol(Code::Internal, error.to_string())),
         }
-        self.statements = page.statements;
-        Ok(!ended && self.last() < page.sequence)
+    }
+}
+
+impl BundleChain {
+    /// Reads one node's chain, with a single attempt for each page.
+    pub(super) async fn read_from(
+        client: &Client,
+        node: &RemoteNode,
+        after: u64,
+    ) -> Result<Self, ChainError> {
+        let limit = client.transport().options.attempt_timeout;
+        let page = |request| async move {
+            let mut request = Request::new(request);
+            request.set_timeout(limit);
+            let mut service = TrustServiceClient::new(node.channel.clone());
+            let response = within(limit, service.bundle(request)).await;
+            Ok(response.map_err(|status| to_error(&status))?.into_inner())
+        };
+        Self::read(after, page).await
     }
 
-    /// The sequence number of its newest bundle; 0 without one.
-    pub(crate) fn last(&self) -> u64 {
-        let last = self.bundles.last();
-        last.map_or(0, |last| last.bundle().rank().sequence)
+    async fn read<F>(
+        mut after: u64,
+        page: impl Fn(v1::BundleRequest) -> F,
+    ) -> Result<Self, ChainError>
+    where
+        F: Future<Output = Result<v1::BundleResponse, Error>>,
+    {
+        let mut bundles: Vec<SignedBundle> = Vec::new();
+        loop {
+            let page = page(v1::BundleRequest { after }).await?;
+            for text in &page.bundles {
+                let bundle = SignedBundle::parse(text)?;
+                let rank = bundle.bundle().rank();
+                if bundles
+                    .last()
+                    .is_some_and(|last| rank <= last.bundle().rank())
+                {
+                    return Err(ChainError::NotRising);
+                }
+                if bundles.len() == CHAIN_MAX {
+                    return Err(ChainError::TooLong);
+                }
+                after = rank.sequence;
+                bundles.push(bundle);
+            }
+            if page.bundles.is_empty() || after >= page.sequence {
+                let statements = page.statements;
+                return Ok(Self {
+                    bundles,
+                    statements,
+                });
+            }
+        }
     }
 }

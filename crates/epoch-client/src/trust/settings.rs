@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use epoch_core::{MAX_FUTURE_MS_DEFAULT, SKEW_MS_DEFAULT, Trust, Verifier};
 
-/// How soon the chain is fetched again at the request of a certificate, by default: whoever makes
-/// keys up makes a cluster's nodes no work.
+/// The default of [`TrustSettings::refetch_after`]. It keeps certificates with made-up keys from
+/// loading the cluster.
 pub const REFETCH_AFTER_DEFAULT: Duration = Duration::from_secs(30);
 
 /// How a [`TrustFollower`](crate::TrustFollower) verifies certificates, and how often it fetches.
 #[derive(Debug, Clone)]
 pub struct TrustSettings {
-    /// The resource's own name, which certificates must be for. Without one, those that are for
+    /// The resource's name, which certificates must list. Without one, certificates that are for
     /// any resource verify.
     pub audience: Option<String>,
     /// How many different nodes must have signed a certificate.
@@ -21,10 +21,10 @@ pub struct TrustSettings {
     pub skew_ms: u64,
     /// How far an epoch's time may lie ahead, in milliseconds.
     pub max_future_ms: u64,
-    /// How soon the chain is fetched once more for certificates whose key is not known.
+    /// The shortest time between two fetches that unknown keys trigger.
     pub refetch_after: Duration,
-    /// Where what is trusted is kept, so that a restart cannot be rolled back to an older bundle:
-    /// one process a file. Nowhere when absent.
+    /// Where the trusted bundle is stored, so that a restart cannot roll it back. Use one file for
+    /// each process. With `None`, nothing is stored.
     pub file: Option<PathBuf>,
 }
 

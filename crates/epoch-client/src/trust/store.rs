@@ -1,4 +1,4 @@
-//! What is trusted, in a file: a restart cannot be rolled back.
+//! The trust file, which keeps a restart from rolling back to an older bundle.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use epoch_core::{Pin, StoredTrustError, TRUST_BYTES_MAX, Trust};
 use tempfile::NamedTempFile;
 
-/// Why trust cannot be followed.
+/// Why the trust file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustFileError {
     /// The file cannot be read.
@@ -15,10 +15,10 @@ pub enum TrustFileError {
     Unreadable {
         /// Which file.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// What is in it is not what was stored.
+    /// Its content is not what was stored.
     #[error("{}: {error}", .path.display())]
     Content {
         /// Which file.
@@ -28,31 +28,23 @@ pub enum TrustFileError {
     },
 }
 
-/// The trust in the file; that in the pin alone where there is no file yet.
+/// Loads the stored trust. Without a file, trust starts from the pin.
 pub(super) fn load(pin: Pin, path: &Path) -> Result<Trust, TrustFileError> {
-    let content = File::open(path).and_then(|file| {
-        let mut content = Vec::new();
-        let limit = u64::try_from(TRUST_BYTES_MAX).unwrap_or(u64::MAX);
-        // One byte more than is taken, so that a longer one is refused.
-        file.take(limit.saturating_add(1))
-            .read_to_end(&mut content)?;
-        Ok(content)
-    });
-    let path = || path.to_owned();
-    match content {
-        Ok(content) => Trust::from_json(pin, &content).map_err(|error| TrustFileError::Content {
-            path: path(),
-            error,
-        }),
+    let mut content = Vec::new();
+    // One byte above the limit, so that a longer file is refused and not truncated.
+    let limit = u64::try_from(TRUST_BYTES_MAX + 1).unwrap_or(u64::MAX);
+    let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content));
+    let path = path.to_owned();
+    match read {
+        Ok(_bytes) => {
+            Trust::from_json(pin, &content).map_err(|error| TrustFileError::Content { path, error })
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Trust::new(pin)),
-        Err(error) => Err(TrustFileError::Unreadable {
-            path: path(),
-            error,
-        }),
+        Err(error) => Err(TrustFileError::Unreadable { path, error }),
     }
 }
 
-/// Replaces the file: a crash leaves the old one or the new one, on disk.
+/// Replaces the file atomically and durably.
 pub(super) fn save(trust: &Trust, path: &Path) -> io::Result<()> {
     let folder = match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,

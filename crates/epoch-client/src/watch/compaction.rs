@@ -1,39 +1,37 @@
-//! Which nodes have said that the events after a cursor are gone.
+//! Deciding whether the whole cluster has compacted the events after a cursor.
 
 use std::sync::Arc;
 
 use tonic::Status;
 
-use crate::endpoint::Endpoint;
-use crate::pool::Node;
+use crate::transport::endpoint::Endpoint;
+use crate::transport::pool::RemoteNode;
 
-/// How often a node is asked that does not answer, before the others' word is enough. With the
-/// pauses between them that is about half a second for a node that is down.
+/// How often an unresponsive node is tried before the other nodes' answers are enough. With the
+/// pauses, that takes about half a second for a node that is down.
 const TRIES_MAX: usize = 5;
 
-/// A pass over the nodes, begun by one that said that the events are gone. One that has restarted
-/// knows only of events since then, and others may still have them all: the cluster has forgotten
-/// them once every node that can be reached says so.
+/// One pass over the nodes, started by the first `WATCH_COMPACTED`. A restarted node has only the
+/// events since its restart, while others may have them all. So the events are gone only when every
+/// reachable node says so.
 #[derive(Debug, Default)]
-pub(super) struct Compaction {
-    said: Option<Status>,
-    /// Those that need not be asked again.
+pub(super) struct CompactionCheck {
+    refusal: Option<Status>,
+    /// The nodes that need no further attempt.
     settled: Vec<Endpoint>,
-    /// An entry for each time that a node did not answer, or could not serve.
+    /// One entry for each attempt that a node did not answer or could not serve.
     unserved: Vec<Endpoint>,
 }
 
-impl Compaction {
-    /// `node` said so.
-    pub(super) fn said(&mut self, node: &Node, status: Status) {
+impl CompactionCheck {
+    pub(super) fn compacted(&mut self, node: &RemoteNode, status: Status) {
         self.settled.push(node.endpoint.clone());
-        self.said = Some(status);
+        self.refusal = Some(status);
     }
 
-    /// `node` said nothing about it.
-    pub(super) fn unserved(&mut self, node: &Node) {
-        // Without a pass nobody counts them.
-        if self.said.is_some() {
+    /// Records an attempt on `node` that failed for another reason.
+    pub(super) fn unserved(&mut self, node: &RemoteNode) {
+        if self.refusal.is_some() {
             self.unserved.push(node.endpoint.clone());
             if self.tries(node) >= TRIES_MAX {
                 self.settled.push(node.endpoint.clone());
@@ -41,21 +39,21 @@ impl Compaction {
         }
     }
 
-    /// The node to ask next of those `known`, while a pass is under way: the one tried least.
-    pub(super) fn next(&self, known: Vec<Arc<Node>>) -> Option<Arc<Node>> {
-        self.said.as_ref()?;
+    /// During a pass, the unsettled node with the fewest attempts.
+    pub(super) fn next(&self, known: Vec<Arc<RemoteNode>>) -> Option<Arc<RemoteNode>> {
+        self.refusal.as_ref()?;
         let left = known
             .into_iter()
             .filter(|node| !self.settled.contains(&node.endpoint));
         left.min_by_key(|node| self.tries(node))
     }
 
-    /// What the nodes said, if it has been said.
+    /// The last `WATCH_COMPACTED` of this pass.
     pub(super) fn last(&self) -> Option<&Status> {
-        self.said.as_ref()
+        self.refusal.as_ref()
     }
 
-    fn tries(&self, node: &Node) -> usize {
+    fn tries(&self, node: &RemoteNode) -> usize {
         let tries = self.unserved.iter();
         tries.filter(|tried| **tried == node.endpoint).count()
     }

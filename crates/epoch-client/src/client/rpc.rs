@@ -1,0 +1,368 @@
+//! One method of [`Client`] for each RPC, except Watch. Most are a row of `unary_rpcs!`.
+
+use std::time::Duration;
+
+use epoch_core::{OpenId, Reason};
+use epoch_proto::v1::cluster_service_client::ClusterServiceClient as Cluster;
+use epoch_proto::v1::epoch_service_client::EpochServiceClient as Epochs;
+use epoch_proto::v1::permission_service_client::PermissionServiceClient as Permissions;
+use epoch_proto::v1::record_service_client::RecordServiceClient as Records;
+use epoch_proto::v1::session_service_client::SessionServiceClient as Sessions;
+use epoch_proto::v1::trust_service_client::TrustServiceClient as Trust;
+use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
+use epoch_proto::{duration, v1};
+use tokio_stream::StreamExt as _;
+use tonic::{Request, Response, Status, Streaming};
+use uuid::Uuid;
+
+use super::Client;
+use crate::error::Error;
+use crate::transport::dialer::Channel;
+use crate::transport::pool::LEADER_KEY;
+use crate::transport::{CallEffect, to_error};
+
+/// How long a node may take to change the membership: a leader transfer and two log entries.
+const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
+/// How long a node may take to snapshot the largest state, before the first byte of a backup.
+const BACKUP_WAIT: Duration = Duration::from_secs(600);
+
+/// Calls `Service.method` with retries. With `wait`, see `ClientTransport::call_waiting`.
+macro_rules! call {
+    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr) => {
+        $client
+            .transport()
+            .call($effect, $request, call!($service.$method))
+            .await
+    };
+    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr, wait: $wait:expr) => {
+        $client
+            .transport()
+            .call_waiting($effect, $wait, $request, call!($service.$method))
+            .await
+    };
+    ($service:ident.$method:ident) => {
+        |channel, request| async move { $service::new(channel).$method(request).await }
+    };
+}
+
+/// Defines the methods that send their request unchanged. A row is
+/// `name(Request) -> Response = CallEffect Service.method;`
+macro_rules! unary_rpcs {
+    ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident
+        = $effect:ident $service:ident.$method:ident;)*) => {
+        impl Client {$(
+            $(#[$doc])*
+            pub async fn $name(&self, request: v1::$request) -> Result<v1::$response, Error> {
+                call!(self, CallEffect::$effect, $service.$method, request)
+            }
+        )*}
+    };
+}
+
+unary_rpcs! {
+    /// Closes a session and releases its grants.
+    close(CloseRequest) -> CloseResponse = Repeatable Sessions.close;
+    /// Reads one page of a session's grants and waits.
+    ///
+    /// # Errors
+    /// `SESSION_EXPIRED` if the session is gone.
+    get_session(GetSessionRequest) -> SessionState = Read Sessions.get;
+    /// Lists one page of the live sessions, oldest first, without their ids.
+    list_sessions(ListSessionsRequest) -> ListSessionsResponse = Read Sessions.list;
+
+    /// Acquires several scopes, all or none, without waiting. A repeat with the same request id is
+    /// the same acquire.
+    ///
+    /// # Errors
+    /// `SCOPE_HELD` if another session holds one of them.
+    acquire_many(AcquireManyRequest) -> AcquireManyResponse = Repeatable Epochs.acquire_many;
+    /// Cancels a wait. If its acquire has not arrived yet, a late copy starts no wait.
+    cancel_wait(CancelWaitRequest) -> CancelWaitResponse = Repeatable Epochs.cancel_wait;
+    /// Transfers a grant to another session, at the next epoch. A repeat returns the same epoch
+    /// while the other session has that grant.
+    ///
+    /// # Errors
+    /// `EPOCH_SUPERSEDED` if the grant is no longer current.
+    transfer(TransferRequest) -> TransferResponse = Repeatable Epochs.transfer;
+    /// Releases a grant.
+    ///
+    /// # Errors
+    /// `EPOCH_SUPERSEDED` once a higher epoch exists.
+    release(ReleaseRequest) -> ReleaseResponse = Repeatable Epochs.release;
+    /// Gets a fresh certificate for a current grant.
+    ///
+    /// # Errors
+    /// `EPOCH_SUPERSEDED` if the grant is no longer current.
+    certify(CertifyRequest) -> CertifyResponse = Read Epochs.certify;
+    /// Reads the current state of one scope.
+    get(GetRequest) -> ScopeState = Read Epochs.get;
+    /// Lists one page of the held scopes, in byte order.
+    list(ListRequest) -> ListResponse = Read Epochs.list;
+
+    /// Reads a scope's record.
+    record_get(GetRecordRequest) -> Record = Read Records.get;
+
+    /// Reads one page of the trust bundles from the root key to the current node keys, oldest
+    /// first, and the operator's statements. More pages follow while the last bundle's sequence
+    /// number is below the response's.
+    bundle(BundleRequest) -> BundleResponse = Read Trust.bundle;
+    /// Lists every node's signing keys and their states.
+    keys(KeysRequest) -> KeysResponse = Read Trust.keys;
+    /// Has nodes generate new signing keys. Not retried once it may have taken effect, because a
+    /// repeat would rotate again.
+    rotate_keys(RotateRequest) -> RotateResponse = Once Trust.rotate;
+    /// Removes a signing key from the bundle. Certificates signed by it stop verifying.
+    retire_key(RetireRequest) -> RetireResponse = Repeatable Trust.retire;
+    /// Publishes a bundle that the root key has signed.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if it is not a valid successor of the newest bundle.
+    put_bundle(PutBundleRequest) -> PutBundleResponse = Repeatable Trust.put_bundle;
+    /// Publishes an operator's statement that the root key has signed.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if it does not verify.
+    put_statement(PutStatementRequest) -> PutStatementResponse = Repeatable Trust.put_statement;
+
+    /// Sets a principal's verbs for the scopes under a prefix, replacing those it had there.
+    grant_permission(GrantPermissionRequest) -> GrantPermissionResponse
+        = Repeatable Permissions.grant;
+    /// Removes a principal's verbs for a prefix.
+    revoke_permission(RevokePermissionRequest) -> RevokePermissionResponse
+        = Repeatable Permissions.revoke;
+    /// Lists one page of the principals, with their permissions, tokens and limits.
+    list_permissions(ListPermissionsRequest) -> ListPermissionsResponse = Read Permissions.list;
+    /// Registers a bearer token by its hash.
+    add_token(AddTokenRequest) -> AddTokenResponse = Repeatable Permissions.add_token;
+    /// Removes a bearer token.
+    remove_token(RemoveTokenRequest) -> RemoveTokenResponse = Repeatable Permissions.remove_token;
+    /// Replaces all limits of a principal.
+    set_limits(SetLimitsRequest) -> SetLimitsResponse = Repeatable Permissions.set_limits;
+
+    /// Reads one page of the operators' actions, or of the denials that one node remembers, newest
+    /// first.
+    audit(AuditRequest) -> AuditResponse = Read Cluster.audit;
+    /// Adds a learner and assigns its node id. A repeat with the same addresses returns the same
+    /// id.
+    add_member(AddMemberRequest) -> AddMemberResponse = Repeatable Cluster.add_member;
+    /// Transfers the leadership to another voter. Not retried once it may have taken effect,
+    /// because a repeat could transfer it again.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if that node cannot lead now, or no other node can.
+    transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse = Once Cluster.transfer_leader;
+    /// Raises the format of the cluster's replicated and stored data to the next one. This cannot
+    /// be undone.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if it is not the next format, `NOT_READY` if some node cannot read it.
+    raise_format(RaiseFormatRequest) -> RaiseFormatResponse = Repeatable Cluster.raise_format;
+}
+
+impl Client {
+    /// Opens a session that the caller must keep alive. A missing `open_id` is generated, so every
+    /// attempt opens the same session.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if `open_id` is not a UUID, or is a
+    /// placeholder such as all zeros: two programs would share one session.
+    pub async fn open(&self, mut request: v1::OpenRequest) -> Result<v1::Session, Error> {
+        match &request.open_id {
+            Some(given) => {
+                let checked = given.parse::<OpenId>();
+                checked.map_err(|error| Error::usage(error.to_string()))?;
+            }
+            None => request.open_id = Some(random_id()),
+        }
+        call!(self, CallEffect::Repeatable, Sessions.open, request)
+    }
+
+    /// Sends one keepalive.
+    ///
+    /// # Errors
+    /// `SESSION_EXPIRED` if the session is gone.
+    pub async fn keepalive(&self, request: KeepAliveRequest) -> Result<KeepAliveResponse, Error> {
+        let transport = self.transport();
+        transport
+            .call(CallEffect::Read, request, keepalive_once)
+            .await
+    }
+
+    /// Acquires a scope for a session, or waits for it. A repeat with the same request id is the
+    /// same acquire, and keeps its place in the queue.
+    ///
+    /// The call's deadline counts on top of the wait.
+    ///
+    /// # Errors
+    /// `SCOPE_HELD` if another session holds the scope, `WAIT_EXPIRED` if it did for the whole
+    /// wait.
+    pub async fn acquire(&self, request: v1::AcquireRequest) -> Result<v1::Grant, Error> {
+        // A malformed wait is refused by the node.
+        let wait_ms = request.wait.as_ref().and_then(duration::to_ms);
+        let wait = Duration::from_millis(wait_ms.unwrap_or(0));
+        let attempt = |left: Duration| {
+            let mut attempt = request.clone();
+            if !wait.is_zero() {
+                // At least 1 ms: a retry without a wait would end the wait.
+                attempt.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
+            }
+            attempt
+        };
+        call!(self, CallEffect::Repeatable, Epochs.acquire, attempt, wait: wait)
+    }
+
+    /// Cancels a wait, and releases the grant if the wait had already got one.
+    ///
+    /// # Errors
+    /// After an error the wait may be cancelled and its grant not released.
+    pub async fn give_up_wait(&self, request: v1::CancelWaitRequest) -> Result<(), Error> {
+        let (scope, session_id) = (request.scope.clone(), request.session_id.clone());
+        if let Some(epoch) = self.cancel_wait(request).await?.epoch {
+            let request = v1::ReleaseRequest {
+                scope,
+                epoch,
+                session_id,
+            };
+            self.release(request).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the current grant of a scope. Without an epoch it is not retried once it may have taken
+    /// effect, because a repeat would end the next grant.
+    ///
+    /// # Errors
+    /// `EPOCH_SUPERSEDED` if the epoch is no longer current.
+    pub async fn revoke(&self, request: v1::RevokeRequest) -> Result<v1::RevokeResponse, Error> {
+        let effect = request
+            .epoch
+            .map_or(CallEffect::Once, |_| CallEffect::Repeatable);
+        call!(self, effect, Epochs.revoke, request)
+    }
+
+    /// Writes a scope's record. A missing `intent_id` is generated, so a late or duplicate attempt
+    /// never undoes a later write.
+    ///
+    /// # Errors
+    /// `EPOCH_SUPERSEDED` if the grant is no longer current, `REVISION_MISMATCH` if the record is
+    /// not at the expected revision.
+    pub async fn record_put(
+        &self,
+        mut request: v1::PutRecordRequest,
+    ) -> Result<v1::PutRecordResponse, Error> {
+        request.intent_id.get_or_insert_with(random_id);
+        call!(self, CallEffect::Repeatable, Records.put, request)
+    }
+
+    /// Deletes a scope's record. A missing `intent_id` is generated.
+    ///
+    /// # Errors
+    /// As for [`Client::record_put`].
+    pub async fn record_delete(
+        &self,
+        mut request: v1::DeleteRecordRequest,
+    ) -> Result<v1::DeleteRecordResponse, Error> {
+        request.intent_id.get_or_insert_with(random_id);
+        call!(self, CallEffect::Repeatable, Records.delete, request)
+    }
+
+    /// Reads who is in the cluster, and who leads.
+    pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
+        call!(self, CallEffect::Read, Cluster.status, v1::StatusRequest {})
+    }
+
+    /// Lists the nodes as the leader sees them.
+    pub async fn members(&self) -> Result<v1::MembersResponse, Error> {
+        call!(
+            self,
+            CallEffect::Read,
+            Cluster.members,
+            v1::MembersRequest {}
+        )
+    }
+
+    /// Makes a learner a voter, in place of another voter if one is named.
+    ///
+    /// # Errors
+    /// `NOT_READY` until the learner has caught up.
+    pub async fn promote_member(
+        &self,
+        request: v1::PromoteMemberRequest,
+    ) -> Result<v1::PromoteMemberResponse, Error> {
+        let request = |_left| request;
+        call!(self, CallEffect::Repeatable, Cluster.promote_member, request, wait: MEMBERSHIP_WAIT)
+    }
+
+    /// Removes a node permanently.
+    ///
+    /// # Errors
+    /// `NOT_READY` if too few of the other nodes are reachable.
+    pub async fn remove_member(
+        &self,
+        request: v1::RemoveMemberRequest,
+    ) -> Result<v1::RemoveMemberResponse, Error> {
+        let request = |_left| request;
+        call!(self, CallEffect::Repeatable, Cluster.remove_member, request, wait: MEMBERSHIP_WAIT)
+    }
+
+    /// Streams a backup of everything that one node has applied. The backup is complete only after
+    /// [`Backup::next`] has returned `None`; `epochctl backup status` checks that.
+    pub async fn backup(&self) -> Result<Backup, Error> {
+        let request = |_left| v1::BackupRequest {};
+        call!(self, CallEffect::Read, Cluster.backup, request, wait: BACKUP_WAIT).map(Backup)
+    }
+}
+
+/// The parts of a backup, in order.
+#[derive(Debug)]
+pub struct Backup(Streaming<v1::BackupResponse>);
+
+impl Backup {
+    /// The next part, or `None` at the end.
+    ///
+    /// # Errors
+    /// The stream broke: start a new backup.
+    pub async fn next(&mut self) -> Result<Option<v1::BackupResponse>, Error> {
+        let next = self.0.message().await;
+        next.map_err(|status| to_error(&status))
+    }
+}
+
+fn random_id() -> String {
+    Uuid::new_v4().to_string()
+}
+
+/// Sends one keepalive on a stream of its own.
+async fn keepalive_once(
+    channel: Channel,
+    request: Request<KeepAliveRequest>,
+) -> Result<Response<KeepAliveResponse>, Status> {
+    // The request side stays open until the answer has arrived.
+    let request = request.map(|message| tokio_stream::once(message).chain(tokio_stream::pending()));
+    let response = Sessions::new(channel).keep_alive(request).await?;
+    let (metadata, mut answers, extensions) = response.into_parts();
+    let answer = answers.message().await?;
+    let answer = answer.ok_or_else(keepalive_stream_ended)?;
+    let Some(mut status) = keepalive_refusal(&answer) else {
+        return Ok(Response::from_parts(metadata, answer, extensions));
+    };
+    if let Some(leader) = metadata.get(LEADER_KEY) {
+        status.metadata_mut().insert(LEADER_KEY, leader.clone());
+    }
+    Err(status)
+}
+
+pub(crate) fn keepalive_stream_ended() -> Status {
+    Status::unavailable("the node ended the stream of keepalives")
+}
+
+/// The refusal that a keepalive's answer carries, as the status of a call.
+pub(crate) fn keepalive_refusal(answer: &KeepAliveResponse) -> Option<Status> {
+    let text = answer.reason.as_deref()?;
+    let message = answer.message.as_deref();
+    let message = message.unwrap_or("the keepalive was refused");
+    Some(match Reason::parse(text) {
+        Some(reason) => epoch_proto::refusal(reason, message, &[]),
+        None => Status::unknown(format!("{message} [{text}]")),
+    })
+}

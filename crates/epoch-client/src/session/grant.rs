@@ -1,0 +1,335 @@
+//! One scope held by a session.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use epoch_core::{Epoch, Incarnation, Position, Scope};
+use epoch_proto::v1;
+use tokio_util::sync::CancellationToken;
+
+use super::Session;
+use super::refresh::{self, CertificateLifetime};
+use super::registry::GrantKey;
+use crate::error::Error;
+use crate::loss::GrantLoss;
+use crate::sync::{lock, spawn_cleanup};
+use crate::wire;
+
+/// One scope held by a session, with the certificate to attach to each write. The certificate is
+/// refreshed in the background.
+///
+/// A grant keeps its session open, and clones share the grant. Dropping the last clone releases the
+/// scope, best effort: in the background inside a tokio runtime, otherwise when the session ends.
+/// Prefer [`Grant::release`]. [`Grant::keep`] leaves the scope held.
+///
+/// Until a background release completes, the session still holds the scope in the cluster, and
+/// acquiring it again may fail with `ALREADY_HELD`. Call `release().await` first.
+#[derive(Debug, Clone)]
+pub struct Grant {
+    handle: Arc<GrantHandle>,
+}
+
+#[derive(Debug)]
+pub(super) struct GrantHandle {
+    session: Session,
+    shared: Arc<SharedGrant>,
+    kept: AtomicBool,
+}
+
+/// A grant's state, shared by its handle and the session's background work.
+#[derive(Debug)]
+pub(super) struct SharedGrant {
+    id: GrantIdentity,
+    audience: Vec<String>,
+    /// How many nodes sign the next certificate; 0 means one.
+    signatures: AtomicU32,
+    certificate: Mutex<CachedCertificate>,
+    lost: CancellationToken,
+    loss: OnceLock<GrantLoss>,
+}
+
+/// What the cluster assigned to a grant.
+#[derive(Debug)]
+pub(super) struct GrantIdentity {
+    pub(super) scope: Scope,
+    pub(super) epoch: Epoch,
+    pub(super) incarnation: Incarnation,
+    pub(super) position: Position,
+}
+
+/// What an acquire chooses for each of its grants.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) struct GrantOptions {
+    pub(super) audience: Vec<String>,
+    pub(super) lock_delay_ms: Option<u64>,
+    pub(super) metadata: String,
+    /// How many nodes sign the certificate; 0 means one.
+    pub(super) signatures: u32,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct CachedCertificate {
+    pub(super) token: Arc<str>,
+    pub(super) requested_ms: u64,
+}
+
+impl Grant {
+    /// The grant in the answer to an acquire.
+    pub(super) fn from_wire(
+        session: Session,
+        scope: &Scope,
+        options: &GrantOptions,
+        granted: v1::Grant,
+    ) -> Result<Self, Error> {
+        if granted.scope != scope.as_str() || granted.session_id != session.id().to_string() {
+            return Err(malformed_grant(
+                "it is for another scope or session".to_owned(),
+            ));
+        }
+        let id = GrantIdentity {
+            scope: scope.clone(),
+            epoch: wire::epoch(granted.epoch).map_err(malformed_grant)?,
+            incarnation: wire::parse(&granted.incarnation).map_err(malformed_grant)?,
+            position: wire::position(granted.position).map_err(malformed_grant)?,
+        };
+        Ok(Self::new(session, id, options, granted.certificate))
+    }
+
+    /// Registers a grant. If the session has it already, this shares its state and its handle.
+    pub(super) fn new(
+        session: Session,
+        id: GrantIdentity,
+        options: &GrantOptions,
+        token: String,
+    ) -> Self {
+        let certificate = CachedCertificate {
+            token: token.into(),
+            requested_ms: session.shared().clock.now_ms(),
+        };
+        let mut registry = session.shared().registry();
+        let shared = match registry.live(&(id.scope.clone(), id.epoch)) {
+            Some((shared, handle)) => {
+                shared.update_certificate(certificate);
+                if let Some(handle) = handle {
+                    return Self { handle };
+                }
+                shared
+            }
+            None => Arc::new(SharedGrant {
+                id,
+                audience: options.audience.clone(),
+                signatures: AtomicU32::new(options.signatures),
+                certificate: Mutex::new(certificate),
+                lost: session.shared().lost.child_token(),
+                loss: OnceLock::new(),
+            }),
+        };
+        let handle = Arc::new(GrantHandle {
+            session: session.clone(),
+            shared,
+            kept: AtomicBool::new(false),
+        });
+        registry.insert(&handle.shared, Arc::downgrade(&handle));
+        drop(registry);
+        refresh::schedule(session.shared(), &handle.shared);
+        Self { handle }
+    }
+
+    /// The scope.
+    #[must_use]
+    pub fn scope(&self) -> &Scope {
+        &self.shared().id.scope
+    }
+
+    /// The epoch.
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        self.shared().id.epoch
+    }
+
+    /// The incarnation of the cluster that granted it.
+    #[must_use]
+    pub fn incarnation(&self) -> Incarnation {
+        self.shared().id.incarnation
+    }
+
+    /// The grant's position in the log.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.shared().id.position
+    }
+
+    /// The newest certificate: a compact JWT, or several separated by commas if more signatures
+    /// were requested. It is refreshed after three quarters of its lifetime.
+    #[must_use]
+    pub fn certificate(&self) -> Arc<str> {
+        Arc::clone(&lock(&self.shared().certificate).token)
+    }
+
+    /// The session that holds it.
+    #[must_use]
+    pub fn session(&self) -> &Session {
+        &self.handle.session
+    }
+
+    /// Waits until the grant is known to be lost: its session is lost, the cluster has ended it, or
+    /// it was released.
+    pub async fn lost(&self) {
+        // `loss` reads the clock, which may be ahead of the keepalive task.
+        if self.loss().is_none() {
+            self.shared().lost.cancelled().await;
+        }
+    }
+
+    /// A token that is cancelled when the grant is known to be lost. Give it to work that must stop
+    /// then.
+    #[must_use]
+    pub fn lost_token(&self) -> CancellationToken {
+        self.shared().lost.clone()
+    }
+
+    /// Whether the grant is known to be lost.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.loss().is_some()
+    }
+
+    /// Why the grant is lost, or `None` if it is not known to be. Reads the clock, like
+    /// [`Session::loss`].
+    #[must_use]
+    pub fn loss(&self) -> Option<GrantLoss> {
+        let own = self.shared().loss.get().copied();
+        own.or_else(|| self.session().loss().map(GrantLoss::Session))
+    }
+
+    /// Sets how many nodes sign future certificates. See
+    /// [`Acquire::signatures`](crate::Acquire::signatures).
+    pub fn set_signatures(&self, nodes: u32) {
+        self.shared().signatures.store(nodes, Ordering::Relaxed);
+    }
+
+    /// Gets a fresh certificate, and returns it.
+    ///
+    /// # Errors
+    /// After `EPOCH_SUPERSEDED` the grant is lost. For a lost grant this fails without a call.
+    pub async fn certify(&self) -> Result<Arc<str>, Error> {
+        let session = self.session();
+        let call = refresh::certify(session.client(), session.shared(), self.shared());
+        self.call(call).await
+    }
+
+    /// Releases the scope; the grant is lost here at once. Returns whether it was still held. May
+    /// be called again after an error.
+    ///
+    /// # Errors
+    /// If the grant was lost in another way, this fails without a call.
+    pub async fn release(&self) -> Result<bool, Error> {
+        self.check_not_lost_except(GrantLoss::Released)?;
+        let (session, key) = (self.session().shared(), self.shared().key());
+        // Work must stop before the cluster can grant the scope to another session.
+        session.registry().give_up(&key, GrantLoss::Released);
+        session.release(self.session().client(), &key).await
+    }
+
+    /// Leaves the scope held until the session ends: dropping the last clone no longer releases it.
+    /// Its [`lost_token`](Self::lost_token) still signals the loss.
+    pub fn keep(self) {
+        self.handle.kept.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn shared(&self) -> &Arc<SharedGrant> {
+        &self.handle.shared
+    }
+
+    /// Runs a call under this grant, unless the grant is lost, and stops it if the session is lost.
+    /// An answer that the grant is superseded loses it.
+    pub(super) async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        if let Some(loss) = self.loss() {
+            return Err(Error::grant_lost(self.scope(), loss));
+        }
+        let session = self.session();
+        let result = session.until_lost(call).await;
+        result.inspect_err(|error| session.shared().call_failed(&self.shared().key(), error))
+    }
+
+    /// Fails if the grant is lost by anything but `own`. The call that causes `own` may be
+    /// repeated.
+    pub(super) fn check_not_lost_except(&self, own: GrantLoss) -> Result<(), Error> {
+        match self.loss() {
+            Some(loss) if loss != own => Err(Error::grant_lost(self.scope(), loss)),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+impl Drop for GrantHandle {
+    fn drop(&mut self) {
+        if self.kept.load(Ordering::Relaxed) {
+            return;
+        }
+        let key = self.shared.key();
+        let session = Arc::clone(self.session.shared());
+        let needs_release = session.registry().handle_dropped(&key, self);
+        // If this handle's session is about to close, that frees the scope as well.
+        if needs_release && session.current_loss().is_none() && !self.session.closes_when_dropped()
+        {
+            let client = self.session.client().clone();
+            let release = async move { session.release(&client, &key).await };
+            spawn_cleanup("a dropped grant was not released", release);
+        }
+    }
+}
+
+impl SharedGrant {
+    pub(super) fn key(&self) -> GrantKey {
+        (self.id.scope.clone(), self.id.epoch)
+    }
+
+    pub(super) fn epoch(&self) -> Epoch {
+        self.id.epoch
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.lost.is_cancelled()
+    }
+
+    /// Ends the grant here, permanently. The first cause is kept.
+    pub(super) fn lose(&self, loss: GrantLoss) {
+        if self.loss.set(loss).is_ok() {
+            tracing::debug!(scope = %self.id.scope, epoch = %self.id.epoch, %loss, "grant lost");
+        }
+        self.lost.cancel();
+    }
+
+    /// `None` if the certificate cannot be read.
+    pub(super) fn certificate_lifetime(&self) -> Option<CertificateLifetime> {
+        let certificate = lock(&self.certificate).clone();
+        CertificateLifetime::of(&certificate.token, certificate.requested_ms)
+    }
+
+    /// Keeps whichever certificate was requested later.
+    pub(super) fn update_certificate(&self, fresh: CachedCertificate) {
+        let mut certificate = lock(&self.certificate);
+        if certificate.requested_ms <= fresh.requested_ms {
+            *certificate = fresh;
+        }
+    }
+
+    pub(super) fn certify_request(&self, session_id: String) -> v1::CertifyRequest {
+        v1::CertifyRequest {
+            scope: self.id.scope.as_str().to_owned(),
+            epoch: self.id.epoch.get(),
+            session_id,
+            audience: self.audience.clone(),
+            signatures: self.signatures.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// The call has succeeded, so it has taken effect although its answer is unusable.
+pub(super) fn malformed_grant(fault: String) -> Error {
+    Error::malformed("a call for a grant", fault).with_outcome_unknown(true)
+}

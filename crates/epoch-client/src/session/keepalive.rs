@@ -1,0 +1,422 @@
+//! The keepalives of all sessions of a client: one background task, one stream to the leader.
+
+mod handle;
+mod schedule;
+mod stream;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use backon::ExponentialBackoff;
+use epoch_core::{Reason, SessionId};
+use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use self::handle::KeepaliveCommand;
+use self::schedule::{KeepaliveSchedule, KeepaliveStage, SentKeepalive};
+use self::stream::{KeepaliveStreams, StreamEvent};
+use super::lease::KeepalivePace;
+use super::shared::SharedSession;
+use super::{holdings, refresh};
+use crate::client::{Client, keepalive_refusal};
+use crate::clock::Clock;
+use crate::loss::Loss;
+use crate::transport::options::Options;
+use crate::transport::pool::NodePool;
+use crate::transport::retry::backoff;
+
+pub(super) use self::handle::KeepaliveHandle;
+
+/// After a failure, the most keepalives in flight until the new node has served one. That is enough
+/// to test the node, and little load for a cluster without a leader.
+const PROBES: usize = 16;
+/// The pause for a session that was refused while others were served: its expiry is in progress, or
+/// the node has just lost the leadership.
+const RETRY_MS: u64 = 100;
+/// Answers and commands handled before the next keepalives go out.
+const EVENTS_MAX: usize = 1_024;
+
+struct KeepaliveTask {
+    /// For refreshes and listings. It uses this task's connections, because the caller's runtime
+    /// may be blocked.
+    client: Client,
+    commands: mpsc::UnboundedReceiver<KeepaliveCommand>,
+    clock: Clock,
+    attempt_ms: u64,
+    sessions: BTreeMap<SessionId, TrackedSession>,
+    schedule: KeepaliveSchedule,
+    streams: KeepaliveStreams,
+    /// After a failure, nothing is sent before this time.
+    resume_ms: u64,
+    /// Set from a failure until the next served keepalive.
+    pauses: Option<ExponentialBackoff>,
+}
+
+struct TrackedSession {
+    shared: Arc<SharedSession>,
+    pace: KeepalivePace,
+    stage: KeepaliveStage,
+    /// The first keepalive is sent at once, and without a digest: an acquire may be in flight.
+    has_sent: bool,
+}
+
+impl KeepaliveTask {
+    fn new(
+        options: Options,
+        pool: Arc<NodePool>,
+        commands: mpsc::UnboundedReceiver<KeepaliveCommand>,
+    ) -> Self {
+        Self {
+            commands,
+            clock: options.clock.clone(),
+            attempt_ms: u64::try_from(options.attempt_timeout.as_millis()).unwrap_or(u64::MAX),
+            client: Client::over(Arc::clone(&pool), options),
+            sessions: BTreeMap::new(),
+            schedule: KeepaliveSchedule::default(),
+            streams: KeepaliveStreams::new(pool),
+            resume_ms: 0,
+            pauses: None,
+        }
+    }
+
+    /// Runs until the client and all its sessions are dropped.
+    async fn run(mut self) {
+        let mut commands = Vec::new();
+        let mut answers = Vec::new();
+        loop {
+            let wake_ms = self.wake_ms();
+            tokio::select! {
+                biased;
+                received = self.commands.recv_many(&mut commands, EVENTS_MAX) => {
+                    if received == 0 {
+                        return;
+                    }
+                }
+                _ = self.streams.events.recv_many(&mut answers, EVENTS_MAX) => {}
+                () = self.clock.sleep_until(wake_ms) => {}
+            }
+            let now_ms = self.clock.now_ms();
+            for command in commands.drain(..) {
+                self.command(command);
+            }
+            for (stream, event) in answers.drain(..) {
+                match event {
+                    StreamEvent::Answer(answer) => self.answer(stream, &answer, now_ms),
+                    StreamEvent::Ended(status) => {
+                        tracing::debug!(error = status.message(), "a keepalive stream has ended");
+                        self.stream_failed(stream, &status, now_ms);
+                    }
+                }
+            }
+            self.work_due(now_ms);
+            self.send_ready(now_ms);
+        }
+    }
+
+    /// When there is something to do next.
+    fn wake_ms(&self) -> Option<u64> {
+        let sending = self.schedule.has_ready() && self.room() > 0;
+        let resume_ms = sending.then_some(self.resume_ms);
+        self.schedule.next_ms().into_iter().chain(resume_ms).min()
+    }
+
+    /// How many keepalives may go out now.
+    fn room(&self) -> usize {
+        match self.pauses {
+            None => usize::MAX,
+            Some(_) => self.streams.room(PROBES),
+        }
+    }
+
+    fn command(&mut self, command: KeepaliveCommand) {
+        match command {
+            KeepaliveCommand::Track(shared) => self.track(shared),
+            KeepaliveCommand::Forget(id) => self.remove(id),
+            KeepaliveCommand::Wake(id) => {
+                let Some(session) = self.sessions.get(&id) else {
+                    return;
+                };
+                let stage = match session.stage {
+                    // Progress was made meanwhile.
+                    KeepaliveStage::Idle { stalled: true, .. } if !session.shared.is_stalled() => {
+                        KeepaliveStage::Ready
+                    }
+                    KeepaliveStage::Idle { .. }
+                    | KeepaliveStage::Ready
+                    | KeepaliveStage::InFlight(_) => session.stage,
+                };
+                self.set_stage(id, stage);
+            }
+        }
+    }
+
+    fn track(&mut self, shared: Arc<SharedSession>) {
+        if shared.current_loss().is_some() {
+            return;
+        }
+        let id = shared.id;
+        let (draw, _) = id.open_id.0.as_u64_pair();
+        let pace = KeepalivePace::new(shared.lease().ttl_ms(), draw);
+        // Ready at once: a stream carries loss notices only for sessions that have used it.
+        let stage = KeepaliveStage::Ready;
+        let session = TrackedSession {
+            shared,
+            pace,
+            stage,
+            has_sent: false,
+        };
+        self.sessions.insert(id, session);
+        self.set_stage(id, stage);
+    }
+
+    fn remove(&mut self, id: SessionId) {
+        if self.sessions.remove(&id).is_some() {
+            self.streams.forget(id);
+            self.schedule.remove(id);
+        }
+        if self.sessions.is_empty() {
+            self.streams.close();
+        }
+    }
+
+    fn set_stage(&mut self, id: SessionId, stage: KeepaliveStage) {
+        let Some(session) = self.sessions.get_mut(&id) else {
+            return;
+        };
+        session.stage = stage;
+        let lease = session.shared.lease();
+        let stage_ms = stage.ends_ms(lease, self.attempt_ms);
+        let refresh_ms = session.shared.registry().refresh_ms();
+        let times = stage_ms.into_iter().chain(refresh_ms);
+        let wake_ms = times.fold(lease.ends_ms(), u64::min);
+        let lease_end_ms = matches!(stage, KeepaliveStage::Ready).then_some(lease.ends_ms());
+        self.schedule.set(id, wake_ms, lease_end_ms);
+    }
+
+    fn answer(&mut self, stream: u64, answer: &KeepAliveResponse, now_ms: u64) {
+        let id = answer.session_id.parse::<SessionId>().ok();
+        let Some((&id, session)) = id.and_then(|id| self.sessions.get_key_value(&id)) else {
+            return;
+        };
+        if !answer.lost.is_empty() {
+            for lost in &answer.lost {
+                session.shared.registry().loss_notified(lost);
+            }
+            return;
+        }
+        let refusal = keepalive_refusal(answer);
+        let reason = refusal.as_ref().and_then(epoch_proto::reason_of);
+        // Expiry is final, so it does not matter which request this answers.
+        if reason == Some(Reason::SessionExpired) {
+            session.shared.lose(Loss::Expired);
+            self.streams.served(stream, now_ms);
+            self.remove(id);
+            return;
+        }
+        let Some(sent) = self.streams.answered(stream, id) else {
+            return;
+        };
+        let is_latest = session.stage == KeepaliveStage::InFlight(sent);
+        let next_ms = session.pace.after(sent.sent_ms);
+        let stage = match (&refusal, reason) {
+            (None, _) if is_latest => {
+                session.shared.acknowledged(sent.sent_ms);
+                KeepaliveStage::idle(next_ms)
+            }
+            // A late answer renews from its own send time. A newer keepalive is still awaited.
+            (None, _) => {
+                session.shared.renew(sent.sent_ms);
+                match session.stage {
+                    KeepaliveStage::Ready => KeepaliveStage::idle(next_ms),
+                    stage => stage,
+                }
+            }
+            (Some(_), _) if !is_latest => return,
+            (Some(_), Some(Reason::SessionStalled)) => {
+                if session.shared.refused_as_stalled(sent.progress) {
+                    KeepaliveStage::idle(now_ms + RETRY_MS)
+                } else {
+                    KeepaliveStage::Idle {
+                        due_ms: next_ms,
+                        stalled: true,
+                    }
+                }
+            }
+            (Some(status), reason) => {
+                tracing::debug!(error = status.message(), "a keepalive was refused");
+                let denied = matches!(
+                    reason,
+                    Some(Reason::Unauthenticated | Reason::PermissionDenied)
+                );
+                session.shared.keepalives.set_denied(denied);
+                if self.streams.served_since(stream, sent.sent_ms) {
+                    self.set_stage(id, KeepaliveStage::idle(now_ms + RETRY_MS));
+                } else {
+                    self.stream_failed(stream, status, now_ms);
+                }
+                return;
+            }
+        };
+        if refusal.is_none() {
+            self.digest_compared(&session.shared, answer.grants_differ);
+        }
+        self.streams.served(stream, now_ms);
+        self.pauses = None;
+        self.set_stage(id, stage);
+    }
+
+    fn digest_compared(&self, session: &Arc<SharedSession>, differs: bool) {
+        if !differs {
+            session.registry().digest_matches();
+        } else if session.registry().digest_differs() {
+            tokio::spawn(holdings::reconcile(
+                self.client.clone(),
+                Arc::clone(session),
+            ));
+        }
+    }
+
+    /// After a stream has ended or its node has refused, moves its sessions to another node, after
+    /// a pause.
+    fn stream_failed(&mut self, stream: u64, status: &Status, now_ms: u64) {
+        if self.streams.failed(stream, status) {
+            self.pause(now_ms);
+            self.ready_all_idle();
+        }
+        self.resend_all_of(stream);
+    }
+
+    /// A new stream starts with a keepalive for every session. A stream carries loss notices only
+    /// for sessions that have used it, and a grant may have been lost between the two streams.
+    fn ready_all_idle(&mut self) {
+        self.make_ready(|stage| matches!(stage, KeepaliveStage::Idle { stalled: false, .. }));
+    }
+
+    fn pause(&mut self, now_ms: u64) {
+        let pause = self.pauses.get_or_insert_with(backoff).next();
+        let pause = pause.unwrap_or(Duration::ZERO).as_millis();
+        self.resume_ms = now_ms + u64::try_from(pause).unwrap_or(u64::MAX);
+    }
+
+    /// Abandons the requests in flight on a stream. They are sent again on another one.
+    fn resend_all_of(&mut self, stream: u64) {
+        self.make_ready(
+            |stage| matches!(stage, KeepaliveStage::InFlight(sent) if sent.stream == stream),
+        );
+    }
+
+    fn make_ready(&mut self, which: impl Fn(KeepaliveStage) -> bool) {
+        let chosen = self
+            .sessions
+            .iter()
+            .filter(|(_, session)| which(session.stage));
+        for id in chosen.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.set_stage(id, KeepaliveStage::Ready);
+        }
+    }
+
+    /// Handles what is due by the clock: keepalives, overdue answers, lapsed leases and certificate
+    /// refreshes.
+    fn work_due(&mut self, now_ms: u64) {
+        for id in self.schedule.take_due(now_ms) {
+            let Some(session) = self.sessions.get(&id) else {
+                continue;
+            };
+            if session.shared.current_loss().is_some() {
+                self.remove(id);
+                continue;
+            }
+            let due = session.shared.registry().take_refreshes(now_ms);
+            if !due.is_empty() {
+                let shared = Arc::clone(&session.shared);
+                tokio::spawn(refresh::refresh(self.client.clone(), shared, due));
+            }
+            let ends_ms = session
+                .stage
+                .ends_ms(session.shared.lease(), self.attempt_ms);
+            let over = ends_ms.is_some_and(|ms| ms <= now_ms);
+            let stage = if over {
+                KeepaliveStage::Ready
+            } else {
+                session.stage
+            };
+            if let (true, KeepaliveStage::InFlight(sent)) = (over, session.stage) {
+                self.overdue(sent.stream, sent.sent_ms, now_ms);
+            }
+            self.set_stage(id, stage);
+        }
+    }
+
+    /// Handles an overdue answer. The next keepalive uses a new stream, so that the two answers
+    /// cannot be confused; it goes to the next node, unless this one is serving other sessions. If
+    /// the overdue answer still arrives, it counts.
+    fn overdue(&mut self, stream: u64, sent_ms: u64, now_ms: u64) {
+        if !self.streams.served_since(stream, sent_ms) {
+            if self.streams.unanswered(stream) {
+                self.pause(now_ms);
+            }
+            self.resend_all_of(stream);
+        }
+        self.drain(stream);
+    }
+
+    fn drain(&mut self, stream: u64) {
+        if let Some(dropped) = self.streams.drain(stream) {
+            self.resend_all_of(dropped);
+        }
+    }
+
+    /// Sends the ready keepalives that there is room for, the most urgent first.
+    fn send_ready(&mut self, now_ms: u64) {
+        if !self.schedule.has_ready() || now_ms < self.resume_ms {
+            return;
+        }
+        if let Some(old) = self.streams.outdated(now_ms) {
+            self.drain(old);
+        }
+        if !self.streams.is_open() {
+            self.ready_all_idle();
+        }
+        let stream = self.streams.current(now_ms);
+        for id in self.schedule.take_ready(self.room()) {
+            let Some(session) = self.sessions.get_mut(&id) else {
+                continue;
+            };
+            if session.shared.current_loss().is_some() {
+                self.remove(id);
+                continue;
+            }
+            let compares = std::mem::replace(&mut session.has_sent, true);
+            let sent = SentKeepalive {
+                stream,
+                sent_ms: now_ms,
+                progress: session.shared.progress_mark(),
+            };
+            let request = KeepAliveRequest {
+                session_id: id.to_string(),
+                grants: compares.then(|| session.shared.registry().digest_to_send().to_string()),
+                progress: sent.progress,
+                notify: true,
+            };
+            self.streams.send(id, sent, request);
+            self.set_stage(id, KeepaliveStage::InFlight(sent));
+        }
+    }
+}
+
+/// Without this task nothing renews the sessions or signals their lapse, so they are lost with it.
+impl Drop for KeepaliveTask {
+    fn drop(&mut self) {
+        self.commands.close();
+        while let Ok(command) = self.commands.try_recv() {
+            if let KeepaliveCommand::Track(shared) = command {
+                shared.lose(Loss::Lapsed);
+            }
+        }
+        for session in self.sessions.values() {
+            session.shared.lose(Loss::Lapsed);
+        }
+    }
+}

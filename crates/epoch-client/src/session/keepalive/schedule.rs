@@ -1,0 +1,113 @@
+//! When the keepalive task next looks at each session.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use epoch_core::SessionId;
+
+use crate::session::lease::LocalLease;
+
+/// The state of a session's next keepalive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeepaliveStage {
+    Idle {
+        due_ms: u64,
+        /// The last keepalive was refused as stalled.
+        stalled: bool,
+    },
+    /// Due, and sent as soon as a stream has room.
+    Ready,
+    InFlight(SentKeepalive),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SentKeepalive {
+    pub(super) stream: u64,
+    pub(super) sent_ms: u64,
+    pub(super) progress: Option<u64>,
+}
+
+impl KeepaliveStage {
+    pub(super) fn idle(due_ms: u64) -> Self {
+        Self::Idle {
+            due_ms,
+            stalled: false,
+        }
+    }
+
+    /// When this stage times out. No answer is awaited longer than `attempt_ms_max`.
+    pub(super) fn ends_ms(&self, lease: LocalLease, attempt_ms_max: u64) -> Option<u64> {
+        match self {
+            Self::Idle { due_ms, .. } => Some(*due_ms),
+            Self::Ready => None,
+            Self::InFlight(sent) => {
+                let attempt_ms = lease.attempt_ms().min(attempt_ms_max);
+                Some(sent.sent_ms.saturating_add(attempt_ms))
+            }
+        }
+    }
+}
+
+/// All sessions by wake-up time, and those that are ready to send by the end of their lease.
+#[derive(Debug, Default)]
+pub(super) struct KeepaliveSchedule {
+    slots: BTreeMap<SessionId, ScheduleSlot>,
+    queue: BTreeSet<(u64, SessionId)>,
+    ready: BTreeSet<(u64, SessionId)>,
+}
+
+#[derive(Debug)]
+struct ScheduleSlot {
+    wake_ms: u64,
+    /// Set while the session is ready to send.
+    lease_end_ms: Option<u64>,
+}
+
+impl KeepaliveSchedule {
+    /// Reschedules a session. With `lease_end_ms` it is also ready to send.
+    pub(super) fn set(&mut self, id: SessionId, wake_ms: u64, lease_end_ms: Option<u64>) {
+        self.remove(id);
+        self.queue.insert((wake_ms, id));
+        if let Some(lease_end_ms) = lease_end_ms {
+            self.ready.insert((lease_end_ms, id));
+        }
+        self.slots.insert(
+            id,
+            ScheduleSlot {
+                wake_ms,
+                lease_end_ms,
+            },
+        );
+    }
+
+    pub(super) fn remove(&mut self, id: SessionId) {
+        if let Some(slot) = self.slots.remove(&id) {
+            self.queue.remove(&(slot.wake_ms, id));
+            if let Some(lease_end_ms) = slot.lease_end_ms {
+                self.ready.remove(&(lease_end_ms, id));
+            }
+        }
+    }
+
+    pub(super) fn next_ms(&self) -> Option<u64> {
+        self.queue.first().map(|(wake_ms, _)| *wake_ms)
+    }
+
+    /// Takes the sessions that are due. The caller must reschedule or remove each.
+    pub(super) fn take_due(&mut self, now_ms: u64) -> Vec<SessionId> {
+        let due = std::iter::from_fn(|| match self.next_ms()? <= now_ms {
+            true => self.queue.pop_first(),
+            false => None,
+        });
+        due.map(|(_, id)| id).collect()
+    }
+
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes up to `count` ready sessions, the most urgent first. The caller must reschedule each.
+    pub(super) fn take_ready(&mut self, count: usize) -> Vec<SessionId> {
+        let ready = std::iter::from_fn(|| self.ready.pop_first());
+        ready.take(count).map(|(_, id)| id).collect()
+    }
+}

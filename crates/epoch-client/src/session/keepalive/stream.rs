@@ -1,0 +1,231 @@
+//! The keepalive streams: one in use, and a few older ones that may still deliver answers.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use epoch_core::SessionId;
+use epoch_proto::v1::session_service_client::SessionServiceClient;
+use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
+
+use super::schedule::SentKeepalive;
+use crate::client::keepalive_stream_ended;
+use crate::transport::pool::{NodePool, RemoteNode};
+
+/// How long a stream is used. Only its first metadata names the leader, so this bounds how long
+/// keepalives are forwarded by a former leader.
+const AGE_MS_MAX: u64 = 30_000;
+/// Answers queued for the task. More wait in the connection.
+const ANSWERS_MAX: usize = 1_024;
+/// How many old streams are still read. An answer may take as long as a few attempts.
+const DRAINING_MAX: usize = 3;
+
+#[derive(Debug)]
+pub(super) enum StreamEvent {
+    Answer(KeepAliveResponse),
+    Ended(Status),
+}
+
+pub(super) struct KeepaliveStreams {
+    pool: Arc<NodePool>,
+    next_number: u64,
+    current: Option<KeepaliveStream>,
+    /// The oldest first.
+    draining: VecDeque<KeepaliveStream>,
+    sender: mpsc::Sender<(u64, StreamEvent)>,
+    /// Each with the number of its stream.
+    pub(super) events: mpsc::Receiver<(u64, StreamEvent)>,
+}
+
+struct KeepaliveStream {
+    number: u64,
+    node: Arc<RemoteNode>,
+    opened_ms: u64,
+    /// `None` once the stream is draining. Bounded by the sessions: each has one request in flight.
+    requests: Option<mpsc::UnboundedSender<KeepAliveRequest>>,
+    /// Each session's unanswered request. There is at most one, so an answer always belongs to it:
+    /// after a time-out, a session uses another stream.
+    in_flight: BTreeMap<SessionId, SentKeepalive>,
+    served_ms: Option<u64>,
+    reader: AbortHandle,
+}
+
+impl Drop for KeepaliveStream {
+    fn drop(&mut self) {
+        self.reader.abort();
+    }
+}
+
+impl KeepaliveStreams {
+    pub(super) fn new(pool: Arc<NodePool>) -> Self {
+        let (sender, events) = mpsc::channel(ANSWERS_MAX);
+        Self {
+            pool,
+            next_number: 0,
+            current: None,
+            draining: VecDeque::new(),
+            sender,
+            events,
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// The number of the stream in use. If there is none, opens one to the pool's next node.
+    pub(super) fn current(&mut self, now_ms: u64) -> u64 {
+        if let Some(current) = &self.current {
+            return current.number;
+        }
+        self.next_number += 1;
+        let (number, node) = (self.next_number, self.pool.pick());
+        let (requests, receiver) = mpsc::unbounded_channel();
+        let (pool, to, events) = (
+            Arc::clone(&self.pool),
+            Arc::clone(&node),
+            self.sender.clone(),
+        );
+        let reader = tokio::spawn(async move {
+            let read = read_answers(number, &pool, &to, receiver, &events).await;
+            let status = read.err().unwrap_or_else(keepalive_stream_ended);
+            // This fails only if the keepalive task has ended.
+            drop(events.send((number, StreamEvent::Ended(status))).await);
+        });
+        self.current = Some(KeepaliveStream {
+            number,
+            node,
+            opened_ms: now_ms,
+            requests: Some(requests),
+            in_flight: BTreeMap::new(),
+            served_ms: None,
+            reader: reader.abort_handle(),
+        });
+        number
+    }
+
+    /// How many keepalives may be sent now. Until the stream's node has served one, at most
+    /// `probes` may be in flight.
+    pub(super) fn room(&self, probes: usize) -> usize {
+        match &self.current {
+            Some(current) if current.served_ms.is_some() => usize::MAX,
+            Some(current) => probes.saturating_sub(current.in_flight.len()),
+            None => probes,
+        }
+    }
+
+    /// Sends on the stream in use.
+    pub(super) fn send(&mut self, id: SessionId, sent: SentKeepalive, request: KeepAliveRequest) {
+        if let Some(current) = &mut self.current {
+            current.in_flight.insert(id, sent);
+            if let Some(requests) = &current.requests {
+                // A closed stream is reported by its `Ended` event.
+                drop(requests.send(request));
+            }
+        }
+    }
+
+    /// Takes the request that an answer on that stream belongs to, even if it has timed out.
+    pub(super) fn answered(&mut self, number: u64, id: SessionId) -> Option<SentKeepalive> {
+        self.stream(number)?.in_flight.remove(&id)
+    }
+
+    /// Ignores all further answers for that session.
+    pub(super) fn forget(&mut self, id: SessionId) {
+        for stream in self.current.iter_mut().chain(&mut self.draining) {
+            stream.in_flight.remove(&id);
+        }
+    }
+
+    /// Records that the stream's node has served a request.
+    pub(super) fn served(&mut self, number: u64, now_ms: u64) {
+        if let Some(stream) = self.stream(number) {
+            stream.served_ms = Some(now_ms);
+        }
+    }
+
+    /// Whether the node of that stream has served a request since `sent_ms`.
+    pub(super) fn served_since(&mut self, number: u64, sent_ms: u64) -> bool {
+        let served_ms = self.stream(number).and_then(|stream| stream.served_ms);
+        served_ms.is_some_and(|served_ms| served_ms > sent_ms)
+    }
+
+    /// The stream in use, if it is too old or does not lead to the leader.
+    pub(super) fn outdated(&self, now_ms: u64) -> Option<u64> {
+        let current = self.current.as_ref()?;
+        let aged = now_ms.saturating_sub(current.opened_ms) > AGE_MS_MAX;
+        // A forwarded keepalive costs one more hop.
+        let elsewhere = || self.pool.pick().endpoint != current.node.endpoint;
+        (aged || elsewhere()).then_some(current.number)
+    }
+
+    /// Stops sending on that stream, but keeps reading it. Returns the oldest draining stream if
+    /// that is dropped to make room.
+    pub(super) fn drain(&mut self, number: u64) -> Option<u64> {
+        let mut stream = self.current.take_if(|stream| stream.number == number)?;
+        // The node answers what it has, and ends the stream.
+        stream.requests = None;
+        self.draining.push_back(stream);
+        if self.draining.len() <= DRAINING_MAX {
+            return None;
+        }
+        self.draining.pop_front().map(|stream| stream.number)
+    }
+
+    /// Drops a stream that has ended, or whose node does not serve. Returns whether it was in use.
+    pub(super) fn failed(&mut self, number: u64, status: &Status) -> bool {
+        self.draining.retain(|stream| stream.number != number);
+        let failed = self.current.take_if(|stream| stream.number == number);
+        if let Some(stream) = &failed {
+            self.pool.failed(&stream.node, status);
+        }
+        failed.is_some()
+    }
+
+    /// Reports a time-out to the pool, if that stream is in use. Returns whether it is.
+    pub(super) fn unanswered(&self, number: u64) -> bool {
+        let current = self.current.as_ref();
+        let current = current.filter(|stream| stream.number == number);
+        if let Some(stream) = current {
+            self.pool.unanswered(&stream.node);
+        }
+        current.is_some()
+    }
+
+    pub(super) fn close(&mut self) {
+        self.current = None;
+        self.draining.clear();
+    }
+
+    fn stream(&mut self, number: u64) -> Option<&mut KeepaliveStream> {
+        let mut streams = self.current.iter_mut().chain(&mut self.draining);
+        streams.find(|stream| stream.number == number)
+    }
+}
+
+async fn read_answers(
+    number: u64,
+    pool: &NodePool,
+    node: &RemoteNode,
+    requests: mpsc::UnboundedReceiver<KeepAliveRequest>,
+    events: &mpsc::Sender<(u64, StreamEvent)>,
+) -> Result<(), Status> {
+    let requests = UnboundedReceiverStream::new(requests);
+    let mut service = SessionServiceClient::new(node.channel.clone());
+    let response = service.keep_alive(requests).await?;
+    pool.answered(node, response.metadata());
+    let mut answers = response.into_inner();
+    while let Some(answer) = answers.message().await? {
+        if events
+            .send((number, StreamEvent::Answer(answer)))
+            .await
+            .is_err()
+        {
+            return Ok(());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,185 @@
+//! Opening and resuming sessions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use epoch_core::{Holder, OpenId, Thumbprint};
+use epoch_proto::{duration, v1};
+use uuid::Uuid;
+
+use super::lease::LocalLease;
+use super::request_id::RequestIds;
+use super::shared::SharedSession;
+use super::{Session, SessionHandle};
+use crate::client::Client;
+use crate::error::Error;
+use crate::sync::spawn_cleanup;
+use crate::wire;
+
+/// How a session is opened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenOptions {
+    /// How long the session lives without an acknowledged keepalive: from 1 s to 24 h, in whole
+    /// milliseconds.
+    pub ttl: Duration,
+    /// From 1 s to 24 h. The session is renewed only while [`Session::progress`] has been called
+    /// within this time, and ends at most one TTL later. Without a limit it is renewed for as long
+    /// as the process runs, even if its work is stuck.
+    pub stall_limit: Option<Duration>,
+    /// The thumbprint of the holder's own public key. Certificates name it, and a gateway demands
+    /// proof of possession, so a copied certificate is useless.
+    pub holder_key: Option<Thumbprint>,
+}
+
+impl OpenOptions {
+    /// A session of this TTL, without a stall limit.
+    #[must_use]
+    pub fn new(ttl: Duration) -> Self {
+        Self {
+            ttl,
+            stall_limit: None,
+            holder_key: None,
+        }
+    }
+
+    /// Sets [`OpenOptions::stall_limit`].
+    #[must_use]
+    pub fn with_stall_limit(mut self, stall_limit: Duration) -> Self {
+        self.stall_limit = Some(stall_limit);
+        self
+    }
+
+    /// Sets [`OpenOptions::holder_key`].
+    #[must_use]
+    pub fn with_holder_key(mut self, holder_key: Thumbprint) -> Self {
+        self.holder_key = Some(holder_key);
+        self
+    }
+}
+
+impl Client {
+    /// Opens a session that keeps itself alive. `ttl` is from 1 s to 24 h. If the future is dropped
+    /// or times out, a session that was opened anyway is closed in the background.
+    ///
+    /// # Errors
+    /// Opening took longer than the TTL, or the client is [shut down](Client::shutdown).
+    pub async fn open_session(&self, holder: &Holder, ttl: Duration) -> Result<Session, Error> {
+        self.open_session_with(holder, OpenOptions::new(ttl)).await
+    }
+
+    /// Like [`Client::open_session`], with more options.
+    pub async fn open_session_with(
+        &self,
+        holder: &Holder,
+        options: OpenOptions,
+    ) -> Result<Session, Error> {
+        Session::open(self.clone(), holder, options, None).await
+    }
+
+    /// Opens a session under the caller's own open id, or takes over the live session with that id
+    /// and its grants. This is for a worker that restarts; pass the same `options` as before. An
+    /// acquire with [`Acquire::reissue`](crate::Acquire::reissue) then moves a scope that the
+    /// session still holds to the next epoch, which fences the previous process.
+    ///
+    /// The open id is a secret: anyone who knows it can act in the session. Dropping the session
+    /// does not close it, because the next process may have taken it over. Release its grants and
+    /// let it expire.
+    ///
+    /// # Errors
+    /// As for [`Client::open_session`]. `REQUEST_ID_REUSED` if the live session with that id was
+    /// opened with other parameters.
+    pub async fn resume_session(
+        &self,
+        open_id: OpenId,
+        holder: &Holder,
+        options: OpenOptions,
+    ) -> Result<Session, Error> {
+        Session::open(self.clone(), holder, options, Some(open_id)).await
+    }
+}
+
+impl Session {
+    async fn open(
+        client: Client,
+        holder: &Holder,
+        options: OpenOptions,
+        resumed: Option<OpenId>,
+    ) -> Result<Self, Error> {
+        client.sessions().check_not_shut_down()?;
+        let ttl_ms = whole_ms("TTL", options.ttl)?;
+        let stall_limit = options.stall_limit;
+        let stall_limit_ms = stall_limit.map(|limit| whole_ms("stall limit", limit));
+        let request = v1::OpenRequest {
+            holder: holder.as_str().to_owned(),
+            ttl: Some(duration::from_ms(ttl_ms)),
+            open_id: Some(resumed.map_or_else(Uuid::new_v4, |id| id.0).to_string()),
+            stall_limit: stall_limit_ms.transpose()?.map(duration::from_ms),
+            holder_key: options.holder_key.map(|key| key.to_string()),
+        };
+        // The lease counts from the first attempt, which may be the one that opens the session.
+        let sent_ms = client.transport().options.clock.now_ms();
+        let opened = match resumed {
+            None => open_or_undo(&client, request).await?,
+            Some(_) => client.open(request).await?,
+        };
+        let malformed = |fault: &str| Error::malformed("Open", fault);
+        let id = wire::parse(&opened.session_id).map_err(|fault| malformed(&fault))?;
+        let granted_ms = opened.ttl.as_ref().and_then(duration::to_ms);
+        let granted_ms = granted_ms.ok_or_else(|| malformed("it has no TTL"))?;
+        let lease = LocalLease::new(sent_ms, granted_ms.min(ttl_ms));
+        let shared = Arc::new(SharedSession::new(
+            &client,
+            id,
+            lease,
+            stall_limit.is_some(),
+        ));
+        shared.keepalives.track(&shared);
+        let handle = Arc::new(SessionHandle {
+            client,
+            shared,
+            request_ids: RequestIds::new(resumed.is_some()),
+            closes_on_drop: resumed.is_none(),
+        });
+        let session = Self { handle };
+        // After a concurrent shutdown this fails, and the drop closes the session.
+        session.client().sessions().insert(session.shared())?;
+        session.check_not_lost()?;
+        Ok(session)
+    }
+}
+
+/// Checks only that the API can express it. The cluster checks the bounds.
+fn whole_ms(what: &str, time: Duration) -> Result<u64, Error> {
+    u64::try_from(time.as_millis())
+        .map_err(|_too_long| Error::usage(format!("the {what} is too long; give at most 24 h")))
+}
+
+/// Opens a session. If the future is dropped or the outcome is unknown, the session is closed in
+/// the background, so that it does not linger for a TTL of up to a day.
+async fn open_or_undo(client: &Client, request: v1::OpenRequest) -> Result<v1::Session, Error> {
+    let mut undo = UndoOpen(client, Some(request.clone()));
+    let opened = client.open(request).await;
+    if !opened.as_ref().is_err_and(Error::outcome_unknown) {
+        undo.1 = None;
+    }
+    opened
+}
+
+/// When dropped with a request, closes the session that the request may have opened.
+struct UndoOpen<'a>(&'a Client, Option<v1::OpenRequest>);
+
+impl Drop for UndoOpen<'_> {
+    fn drop(&mut self) {
+        if let Some(request) = self.1.take() {
+            let client = self.0.clone();
+            spawn_cleanup(
+                "an abandoned session was not closed; it expires",
+                async move {
+                    // Only an answer has the session's id. The same open id gives the same session.
+                    let session_id = client.open(request).await?.session_id;
+                    client.close(v1::CloseRequest { session_id }).await
+                },
+            );
+        }
+    }
+}

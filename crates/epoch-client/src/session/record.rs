@@ -1,0 +1,113 @@
+//! Records: one small value for each scope, which only its current grant can write.
+
+use epoch_core::{Epoch, IntentId, Scope};
+use epoch_proto::v1;
+
+use super::grant::Grant;
+use crate::client::Client;
+use crate::error::Error;
+
+/// A scope's record. It outlives the grant that wrote it: the next holder reads it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    /// The value, if there is one.
+    pub value: Option<Vec<u8>>,
+    /// The revision of the value or of its deletion; 0 if none is known.
+    pub revision: u64,
+    /// The epoch of the grant that wrote or removed it.
+    pub epoch: Option<Epoch>,
+}
+
+impl Client {
+    /// Reads a scope's record. This needs no grant, and the scope need not be held.
+    pub async fn get_record(&self, scope: &Scope) -> Result<Record, Error> {
+        let scope = scope.as_str().to_owned();
+        let record = self.record_get(v1::GetRecordRequest { scope }).await?;
+        let epoch = record.epoch.map(Epoch::new).transpose();
+        Ok(Record {
+            value: record.value,
+            revision: record.revision,
+            epoch: epoch.map_err(|fault| Error::malformed("GetRecord", fault))?,
+        })
+    }
+}
+
+/// The conditions of a write or a deletion, beside the grant.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RecordOptions {
+    /// The revision that the record must be at, 0 for no record. `None` accepts any.
+    pub expected_revision: Option<u64>,
+    /// Names this action, so that a repeat changes nothing. The latest 16 of each scope are kept.
+    /// If absent, one is generated, so the retries of one call count once.
+    pub intent_id: Option<IntentId>,
+}
+
+/// The result of writing a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecordWritten {
+    /// Its revision. Revisions rise with every change of the scope's record.
+    pub revision: u64,
+    /// The intent had taken effect before, with this revision; nothing was changed now.
+    pub replayed: bool,
+}
+
+/// The result of deleting a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecordDeleted {
+    /// The revision of the removal.
+    pub revision: u64,
+    /// Whether there was a value.
+    pub deleted: bool,
+    /// The intent had taken effect before, with this revision; nothing was changed now.
+    pub replayed: bool,
+}
+
+impl Grant {
+    /// Writes the scope's record, at most 4 KiB. The cluster checks the grant and writes in one
+    /// step, so a handover blocks the old holder at once.
+    ///
+    /// # Errors
+    /// After `EPOCH_SUPERSEDED` the grant is lost. `REVISION_MISMATCH` if the record is not at the
+    /// expected revision.
+    pub async fn put_record(
+        &self,
+        value: impl Into<Vec<u8>>,
+        options: RecordOptions,
+    ) -> Result<RecordWritten, Error> {
+        let request = v1::PutRecordRequest {
+            scope: self.scope().as_str().to_owned(),
+            epoch: self.epoch().get(),
+            session_id: self.session().id().to_string(),
+            value: value.into(),
+            expected_revision: options.expected_revision,
+            intent_id: options.intent_id.map(|id| id.as_str().to_owned()),
+        };
+        let call = self.session().client().record_put(request);
+        let answer = self.call(call).await?;
+        Ok(RecordWritten {
+            revision: answer.revision,
+            replayed: answer.replayed,
+        })
+    }
+
+    /// Removes the scope's record.
+    ///
+    /// # Errors
+    /// As for [`Grant::put_record`].
+    pub async fn delete_record(&self, options: RecordOptions) -> Result<RecordDeleted, Error> {
+        let request = v1::DeleteRecordRequest {
+            scope: self.scope().as_str().to_owned(),
+            epoch: self.epoch().get(),
+            session_id: self.session().id().to_string(),
+            expected_revision: options.expected_revision,
+            intent_id: options.intent_id.map(|id| id.as_str().to_owned()),
+        };
+        let call = self.session().client().record_delete(request);
+        let answer = self.call(call).await?;
+        Ok(RecordDeleted {
+            revision: answer.revision,
+            deleted: answer.deleted,
+            replayed: answer.replayed,
+        })
+    }
+}

@@ -1,0 +1,147 @@
+//! Tests of the client against scripted nodes, by subject, and their shared fixtures.
+//!
+//! All but those in `threads` and two in `calls` connect in memory under paused time. They never
+//! wait for real, and do not depend on the machine's speed.
+
+mod acquire;
+mod calls;
+mod fake_node;
+mod grants;
+mod lease;
+mod reconcile;
+mod sessions;
+mod threads;
+mod trust;
+mod watch;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::fake_node::FakeNode;
+use self::fake_node::FakeReply::{self, Late, Proxy, Refuse, Serve, Silence};
+use crate::v1::{
+    AcquireRequest, CertifyRequest, CloseRequest, GetSessionRequest, KeepAliveRequest, OpenRequest,
+    PutRecordRequest, ReleaseRequest,
+};
+use crate::*;
+
+const TTL: Duration = Duration::from_secs(10);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn scope(name: &str) -> Scope {
+    name.parse().unwrap()
+}
+
+fn holder() -> Holder {
+    "agent".parse().unwrap()
+}
+
+/// An unsigned certificate with this lifetime.
+fn certificate_for(lifetime: Duration, name: &str) -> String {
+    let claims = format!(
+        r#"{{"iat":0,"exp":{},"name":"{name}"}}"#,
+        lifetime.as_secs()
+    );
+    format!("header.{}.signature", URL_SAFE_NO_PAD.encode(claims))
+}
+
+fn session_grant(scope: &str, epoch: u64) -> v1::SessionGrant {
+    v1::SessionGrant {
+        scope: scope.to_owned(),
+        epoch,
+        position: Some(v1::Position::default()),
+        ..v1::SessionGrant::default()
+    }
+}
+
+/// A lease clock that follows the runtime's, plus the time spent in suspend.
+#[derive(Debug, Clone, Default)]
+struct SuspendableClock(Arc<AtomicU64>);
+
+impl SuspendableClock {
+    /// Suspends the machine: timers stand still, and the lease clock does not.
+    fn suspend(&self, time: Duration) {
+        let ms = u64::try_from(time.as_millis()).unwrap();
+        self.0.fetch_add(ms, Ordering::Relaxed);
+    }
+
+    fn options(&self) -> Options {
+        let (began, suspended) = (Instant::now(), Arc::clone(&self.0));
+        let clock = Clock::given(move || {
+            let awake = u64::try_from(began.elapsed().as_millis()).unwrap();
+            // Not from zero: a machine has been up for a while.
+            1_000_000 + awake + suspended.load(Ordering::Relaxed)
+        });
+        Options {
+            clock,
+            ..Options::default()
+        }
+    }
+}
+
+fn nodes<const N: usize>() -> [FakeNode; N] {
+    std::array::from_fn(|_| FakeNode::start())
+}
+
+/// A client that reaches these nodes in memory.
+fn client(nodes: &[&FakeNode]) -> Client {
+    client_with(nodes, SuspendableClock::default().options())
+}
+
+fn client_with(nodes: &[&FakeNode], mut options: Options) -> Client {
+    let fakes: Vec<FakeNode> = nodes.iter().copied().cloned().collect();
+    options.connector = Some(Connector::new(move |uri| {
+        let at = uri.authority().unwrap().as_str();
+        let node = fakes.iter().find(|node| node.endpoint.authority() == at);
+        std::future::ready(node.unwrap().connect())
+    }));
+    Client::connect(nodes.iter().map(|node| node.endpoint.clone()), options).unwrap()
+}
+
+async fn open(client: &Client) -> Session {
+    client.open_session(&holder(), TTL).await.unwrap()
+}
+
+async fn open_many(client: &Client, count: usize, ttl: Duration) -> Vec<Session> {
+    let open = |client: Client| async move { client.open_session(&holder(), ttl).await.unwrap() };
+    let opening: JoinSet<_> = vec![client.clone(); count].into_iter().map(open).collect();
+    opening.join_all().await
+}
+
+async fn node_and_session() -> (FakeNode, Session) {
+    let node = FakeNode::start();
+    let session = open(&client(&[&node])).await;
+    (node, session)
+}
+
+/// The grant is of the scope `s`, at epoch 42.
+async fn node_and_grant() -> (FakeNode, Session, Grant) {
+    let (node, session) = node_and_session().await;
+    let grant = session.acquire(&scope("s")).await.unwrap();
+    (node, session, grant)
+}
+
+/// Enough paused time for several keepalives and all background work.
+async fn settle() {
+    sleep(TTL * 2).await;
+}
+
+/// Checks `condition` once a second, for up to an hour of paused time.
+async fn until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + SECOND * 3_600;
+    while !condition() {
+        assert!(Instant::now() < deadline, "the condition never held");
+        sleep(SECOND).await;
+    }
+}
+
+#[track_caller]
+fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
+    result.unwrap_err().kind()
+}

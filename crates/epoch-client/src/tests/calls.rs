@@ -1,0 +1,142 @@
+//! Single calls: leader following, retries and deadlines.
+
+use tokio::net::TcpListener;
+use tonic::Code;
+
+use super::fake_node::WatchStep;
+use super::*;
+
+fn request() -> AcquireRequest {
+    AcquireRequest {
+        scope: "s".to_owned(),
+        request_id: 9,
+        ..AcquireRequest::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_named_in_an_answer_or_a_refusal_gets_the_next_attempt() {
+    for (reply, at_leader) in [(Serve, 2), (Refuse(Reason::NoLeader), 3)] {
+        let [follower, other, leader] = nodes();
+        follower.script().leader = Some(leader.endpoint.clone());
+        follower.reply::<AcquireRequest>(&[reply]);
+        let client = client(&[&follower, &other, &leader]);
+        for _ in 0..3 {
+            client.acquire(request()).await.unwrap();
+        }
+        let counts = [follower, other, leader].map(|node| node.count::<AcquireRequest>());
+        assert_eq!(counts, [1, 0, at_leader], "{reply:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_lost_answer_the_next_node_gets_the_same_request_and_a_refusal_proves_nothing() {
+    let [first, second] = nodes();
+    first.reply::<AcquireRequest>(&[Silence]);
+    second.reply::<AcquireRequest>(&[Serve, Refuse(Reason::ScopeHeld)]);
+    client(&[&first, &second]).acquire(request()).await.unwrap();
+    assert_eq!(first.requests::<AcquireRequest>(), [request()]);
+    assert_eq!(second.requests::<AcquireRequest>(), [request()]);
+
+    let refused = client(&[&first, &second]).acquire(request()).await;
+    let error = refused.unwrap_err();
+    assert_eq!(error.reason(), Some(Reason::ScopeHeld));
+    assert!(error.outcome_unknown());
+}
+
+#[tokio::test(start_paused = true)]
+async fn transient_refusals_and_a_proxys_errors_are_retried_with_the_same_request() {
+    let reasons = [Reason::NoLeader, Reason::NoQuorum, Reason::Overloaded];
+    let limits = [Code::ResourceExhausted, Code::Aborted, Code::Unavailable];
+    let resets = [Code::Internal, Code::Unknown, Code::Cancelled];
+    let failures = [reasons.map(Refuse), limits.map(Proxy), resets.map(Proxy)].concat();
+    let node = FakeNode::start();
+    node.reply::<AcquireRequest>(&[&failures[..], &[Serve]].concat());
+    client(&[&node]).acquire(request()).await.unwrap();
+    assert_eq!(node.requests::<AcquireRequest>(), vec![request(); 10]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_definite_refusal_is_not_retried() {
+    for reason in [
+        Reason::ScopeHeld,
+        Reason::EpochSuperseded,
+        Reason::InvalidArgument,
+    ] {
+        let node = FakeNode::start();
+        node.reply::<AcquireRequest>(&[Refuse(reason), Serve]);
+        let error = client(&[&node]).acquire(request()).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Refused(reason));
+        assert!(!error.outcome_unknown());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revoke_without_an_epoch_is_not_retried_once_it_may_have_taken_effect() {
+    let node = FakeNode::start();
+    node.reply::<v1::RevokeRequest>(&[Refuse(Reason::NoQuorum), Serve]);
+    let revoked = client(&[&node]).revoke(v1::RevokeRequest::default()).await;
+    let error = revoked.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Refused(Reason::NoQuorum));
+    assert!(error.outcome_unknown());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_above_the_nodes_size_limit_is_too_large() {
+    let mut large = request();
+    large.metadata = "x".repeat(5 << 20);
+    let refused = client(&[&FakeNode::start()]).acquire(large).await;
+    assert_eq!(kind(refused), ErrorKind::Refused(Reason::TooLarge));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_deadline_ends_a_call_even_in_the_middle_of_an_attempt() {
+    let node = FakeNode::start();
+    node.reply::<AcquireRequest>(&[Late(30_000)]);
+    let options = Options {
+        attempt_timeout: SECOND * 60,
+        ..Options::default()
+    };
+    let error = client_with(&[&node], options)
+        .acquire(request())
+        .await
+        .unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable(None));
+    assert!(error.outcome_unknown());
+}
+
+#[tokio::test]
+async fn a_closed_port_is_skipped_and_leaves_no_unknown_outcome() {
+    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr();
+    let closed: Endpoint = closed.unwrap().to_string().parse().unwrap();
+    let options = Options {
+        deadline: Duration::from_millis(300),
+        ..Options::default()
+    };
+    let client = Client::connect([closed.clone()], options).unwrap();
+    let error = client.acquire(request()).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable(None));
+    assert!(!error.outcome_unknown(), "{error}");
+
+    let node = FakeNode::start_on_tcp().await;
+    let client = Client::connect([closed, node.endpoint], Options::default()).unwrap();
+    client.acquire(request()).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_longest_durations_overflow_nothing() {
+    let node = FakeNode::start_on_tcp().await;
+    node.script().watches = vec![vec![WatchStep::Events(&[], "7.0")]];
+    let options = Options {
+        deadline: Duration::MAX,
+        attempt_timeout: Duration::MAX,
+        ping_interval: Duration::MAX,
+        ping_timeout: Duration::MAX,
+        ..Options::default()
+    };
+    let client = Client::connect([node.endpoint], options).unwrap();
+    client.acquire(request()).await.unwrap();
+    client.watch(Watched::All, None).await.unwrap();
+    open(&client).await.close().await.unwrap();
+    client.shutdown().await.unwrap();
+}

@@ -1,0 +1,497 @@
+//! A gRPC server that records each request and replies as a test has scripted.
+
+use std::any::{Any, TypeId};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Mutex, MutexGuard};
+
+use epoch_core::GrantsDigest;
+use tokio::io::DuplexStream;
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
+use tonic::transport::server::{Router, Server};
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::*;
+use crate::transport::pool::LEADER_KEY;
+use crate::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
+use crate::v1::epoch_service_server::{EpochService, EpochServiceServer};
+use crate::v1::record_service_server::{RecordService, RecordServiceServer};
+use crate::v1::session_service_server::{SessionService, SessionServiceServer};
+use crate::v1::trust_service_server::{TrustService, TrustServiceServer};
+
+/// The streams of one connection: as many as load balancers commonly allow.
+pub(super) const STREAMS_MAX: u32 = 100;
+/// Listings and bundle chains are paged at this size, whatever limit is requested.
+const PAGE_ROWS: usize = 2;
+const INCARNATION: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum FakeReply {
+    Serve,
+    Refuse(Reason),
+    /// The answer is lost.
+    Silence,
+    /// The answer is this many milliseconds late.
+    Late(u64),
+    /// A proxy answers in the node's place.
+    Proxy(Code),
+}
+
+/// What a node sends in a watch. After the last step it is silent.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum WatchStep {
+    /// The cursors of some events, and the answer's own cursor.
+    Events(&'static [&'static str], &'static str),
+    Fail(Reason),
+    End,
+}
+
+type TimedRequest = (Instant, Box<dyn Any + Send>);
+
+/// A node's state, which tests change.
+#[derive(Debug, Default)]
+pub(super) struct NodeScript {
+    /// By request type: one reply for each call, and the last for all later calls.
+    replies: BTreeMap<TypeId, Vec<FakeReply>>,
+    requests: BTreeMap<TypeId, Vec<TimedRequest>>,
+    /// Overrides the replies to the keepalives of these sessions.
+    pub(super) keepalives_of: BTreeMap<String, Vec<FakeReply>>,
+    pub(super) leader: Option<Endpoint>,
+    /// Whether connections in memory are refused.
+    pub(super) down: bool,
+    pub(super) connects: usize,
+    /// The epoch and the certificate of the next grant.
+    pub(super) epoch: u64,
+    pub(super) certificate: String,
+    /// The epoch that a cancelled wait had been granted.
+    pub(super) cancelled_epoch: Option<u64>,
+    /// What every session holds, and waits for.
+    pub(super) grants: Vec<v1::SessionGrant>,
+    pub(super) waits: Vec<v1::SessionWait>,
+    /// Whether the digests in keepalives are compared with `grants`.
+    pub(super) compares: bool,
+    pub(super) always_differs: bool,
+    /// If set, a listing waits for a permit after it has been read.
+    pub(super) listing_gate: Option<Arc<Semaphore>>,
+    /// Whether a keepalive that repeats `served_mark` is refused as stalled.
+    pub(super) wants_progress: bool,
+    pub(super) served_mark: Option<u64>,
+    /// One list for each watch. Further watches are silent.
+    pub(super) watches: Vec<Vec<WatchStep>>,
+    /// Trust bundles with their sequence numbers.
+    pub(super) bundles: Vec<(u64, String)>,
+    pub(super) statements: Vec<String>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct FakeNode {
+    pub(super) endpoint: Endpoint,
+    script: Arc<Mutex<NodeScript>>,
+    called: Arc<Notify>,
+    connections: mpsc::UnboundedSender<io::Result<DuplexStream>>,
+}
+
+impl FakeNode {
+    /// A node in memory that serves every call until its script says otherwise.
+    pub(super) fn start() -> Self {
+        static NUMBER: AtomicU64 = AtomicU64::new(1);
+        let name = format!("node-{}.invalid:1", NUMBER.fetch_add(1, Ordering::Relaxed));
+        let (connections, incoming) = mpsc::unbounded_channel();
+        let node = Self {
+            endpoint: name.parse().unwrap(),
+            script: Arc::default(),
+            called: Arc::default(),
+            connections,
+        };
+        node.script().epoch = 42;
+        let incoming = UnboundedReceiverStream::new(incoming);
+        tokio::spawn(node.router().serve_with_incoming(incoming));
+        node
+    }
+
+    pub(super) async fn start_on_tcp() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut node = Self::start();
+        node.endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
+        let incoming = TcpListenerStream::new(listener);
+        tokio::spawn(node.router().serve_with_incoming(incoming));
+        node
+    }
+
+    fn router(&self) -> Router {
+        Server::builder()
+            .max_concurrent_streams(STREAMS_MAX)
+            .add_service(SessionServiceServer::new(self.clone()))
+            .add_service(EpochServiceServer::new(self.clone()))
+            .add_service(RecordServiceServer::new(self.clone()))
+            .add_service(ClusterServiceServer::new(self.clone()))
+            .add_service(TrustServiceServer::new(self.clone()))
+    }
+
+    pub(super) fn connect(&self) -> io::Result<DuplexStream> {
+        self.script().connects += 1;
+        let (ours, theirs) = tokio::io::duplex(64 * 1024);
+        if self.script().down || self.connections.send(Ok(theirs)).is_err() {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        Ok(ours)
+    }
+
+    pub(super) fn script(&self) -> MutexGuard<'_, NodeScript> {
+        self.script.lock().unwrap()
+    }
+
+    /// Scripts the replies to requests of type `R`. The last one repeats.
+    pub(super) fn reply<R: Any>(&self, replies: &[FakeReply]) {
+        self.script()
+            .replies
+            .insert(TypeId::of::<R>(), replies.to_vec());
+    }
+
+    /// The requests of type `R` so far, with their arrival times.
+    pub(super) fn timed<R: Any + Clone>(&self) -> Vec<(Instant, R)> {
+        let script = self.script();
+        let requests = script
+            .requests
+            .get(&TypeId::of::<R>())
+            .into_iter()
+            .flatten();
+        let typed = |request: &dyn Any| request.downcast_ref::<R>().unwrap().clone();
+        requests
+            .map(|(at, request)| (*at, typed(request.as_ref())))
+            .collect()
+    }
+
+    pub(super) fn requests<R: Any + Clone>(&self) -> Vec<R> {
+        self.each(|request: R| request)
+    }
+
+    /// One field of each request of type `R`.
+    pub(super) fn each<R: Any + Clone, T>(&self, field: impl Fn(R) -> T) -> Vec<T> {
+        let requests = self.timed().into_iter();
+        requests.map(|(_, request)| field(request)).collect()
+    }
+
+    pub(super) fn count<R: Any>(&self) -> usize {
+        self.script()
+            .requests
+            .get(&TypeId::of::<R>())
+            .map_or(0, Vec::len)
+    }
+
+    /// Waits until `count` requests of type `R` have arrived, and then until all tasks are idle.
+    pub(super) async fn received<R: Any>(&self, count: usize) {
+        while self.count::<R>() < count {
+            let called = timeout(SECOND * 3_600, self.called.notified());
+            called.await.expect("the request never came");
+        }
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    /// Records a request, and takes its scripted reply.
+    fn record<R: Any + Send>(&self, request: R) -> FakeReply {
+        let (mut script, id) = (self.script(), TypeId::of::<R>());
+        let entry = script.requests.entry(id).or_default();
+        entry.push((Instant::now(), Box::new(request)));
+        self.called.notify_waiters();
+        script.replies.get_mut(&id).map_or(Serve, next_reply)
+    }
+
+    fn respond<T>(&self, message: T) -> Response<T> {
+        let mut response = Response::new(message);
+        if let Some(leader) = &self.script().leader {
+            let leader = leader.authority().parse().unwrap();
+            response.metadata_mut().insert(LEADER_KEY, leader);
+        }
+        response
+    }
+
+    fn refusal(&self, reason: Reason) -> Status {
+        let mut status = epoch_proto::refusal(reason, "refused by the test", &[]);
+        *status.metadata_mut() = self.respond(()).metadata().clone();
+        status
+    }
+
+    async fn unary<R: Any + Send + Clone, T>(
+        &self,
+        request: R,
+        answer: fn(&NodeScript, R) -> T,
+    ) -> Result<Response<T>, Status> {
+        let reply = self.record(request.clone());
+        let answer = answer(&self.script(), request);
+        let gate = self.script().listing_gate.clone();
+        if let Some(gate) = gate.filter(|_| TypeId::of::<R>() == TypeId::of::<GetSessionRequest>())
+        {
+            gate.acquire().await.unwrap().forget();
+        }
+        match reply {
+            Serve => {}
+            Refuse(reason) => return Err(self.refusal(reason)),
+            Silence => std::future::pending().await,
+            Late(ms) => sleep(Duration::from_millis(ms)).await,
+            Proxy(code) => return Err(Status::new(code, "a proxy's answer")),
+        }
+        Ok(self.respond(answer))
+    }
+
+    /// The answer to a keepalive and its delay in milliseconds, unless it is lost.
+    fn keepalive(&self, request: KeepAliveRequest) -> Option<(v1::KeepAliveResponse, u64)> {
+        let reply = self.record(request.clone());
+        let mut script = self.script();
+        let own = script.keepalives_of.get_mut(&request.session_id);
+        let (mut reason, late_ms) = match own.map_or(reply, next_reply) {
+            Serve => (None, 0),
+            Late(ms) => (None, ms),
+            Refuse(reason) => (Some(reason), 0),
+            Silence | Proxy(_) => return None,
+        };
+        if script.wants_progress && request.progress == script.served_mark {
+            reason = Some(Reason::SessionStalled);
+        } else if reason.is_none() {
+            script.served_mark = request.progress;
+        }
+        let digest = script
+            .grants
+            .iter()
+            .fold(GrantsDigest::default(), |digest, grant| {
+                digest.with(&grant.scope, Epoch::new(grant.epoch).unwrap())
+            });
+        let differs = request
+            .grants
+            .is_some_and(|theirs| theirs != digest.to_string());
+        let answer = v1::KeepAliveResponse {
+            session_id: request.session_id,
+            reason: reason.map(|reason| reason.to_string()),
+            grants_differ: (script.compares && differs) || script.always_differs,
+            ..v1::KeepAliveResponse::default()
+        };
+        Some((answer, late_ms))
+    }
+
+    async fn serve_keepalives(
+        self,
+        mut requests: Streaming<KeepAliveRequest>,
+        answers: AnswerSender<v1::KeepAliveResponse>,
+    ) {
+        while let Ok(Some(request)) = requests.message().await {
+            if let Some((answer, late_ms)) = self.keepalive(request) {
+                let answers = answers.clone();
+                tokio::spawn(async move {
+                    if late_ms > 0 {
+                        sleep(Duration::from_millis(late_ms)).await;
+                    }
+                    drop(answers.send(Ok(answer)));
+                });
+            }
+        }
+    }
+
+    async fn serve_watch(
+        self,
+        request: v1::WatchRequest,
+        answers: AnswerSender<v1::WatchResponse>,
+    ) {
+        self.record(request);
+        let steps = self.script().watches.extract_if(.., |_| true).next();
+        let event = |cursor: &&str| v1::Event {
+            kind: "granted".to_owned(),
+            scope: "a".to_owned(),
+            epoch: 42,
+            cursor: (*cursor).to_owned(),
+            ..v1::Event::default()
+        };
+        for step in steps.unwrap_or_default() {
+            drop(answers.send(match step {
+                WatchStep::Events(events, cursor) => Ok(v1::WatchResponse {
+                    events: events.iter().map(event).collect(),
+                    cursor: cursor.to_owned(),
+                }),
+                WatchStep::Fail(reason) => Err(self.refusal(reason)),
+                WatchStep::End => return,
+            }));
+            // tonic drops the messages that it has buffered when an error follows at once.
+            sleep(Duration::from_millis(1)).await;
+        }
+        answers.closed().await;
+    }
+}
+
+fn next_reply(replies: &mut Vec<FakeReply>) -> FakeReply {
+    match replies[..] {
+        [last] => last,
+        _ => replies.remove(0),
+    }
+}
+
+impl NodeScript {
+    fn open(&self, request: OpenRequest) -> v1::Session {
+        v1::Session {
+            session_id: format!("{}.7.0", request.open_id.unwrap()),
+            ttl: request.ttl,
+            ..v1::Session::default()
+        }
+    }
+
+    /// The waits follow the grants.
+    fn page(&self, request: GetSessionRequest) -> v1::SessionState {
+        let from: usize = request.page.map_or(0, |page| page.parse().unwrap());
+        let grants: Vec<_> = self
+            .grants
+            .iter()
+            .skip(from)
+            .take(PAGE_ROWS)
+            .cloned()
+            .collect();
+        let waits = self
+            .waits
+            .iter()
+            .skip(from.saturating_sub(self.grants.len()));
+        let has_more = from + PAGE_ROWS < self.grants.len() + self.waits.len();
+        v1::SessionState {
+            waits: waits.take(PAGE_ROWS - grants.len()).cloned().collect(),
+            grants,
+            next_page: has_more.then(|| (from + PAGE_ROWS).to_string()),
+            ..v1::SessionState::default()
+        }
+    }
+
+    fn grant(&self, scope: String, session_id: &str, epoch: u64) -> v1::Grant {
+        v1::Grant {
+            scope,
+            epoch,
+            session_id: session_id.to_owned(),
+            certificate: self.certificate.clone(),
+            incarnation: INCARNATION.to_owned(),
+            position: Some(v1::Position::default()),
+            ..v1::Grant::default()
+        }
+    }
+
+    fn grant_many(&self, request: v1::AcquireManyRequest) -> v1::AcquireManyResponse {
+        let scopes = request.scopes.into_iter().zip(self.epoch..);
+        let grants = scopes.map(|(scope, epoch)| self.grant(scope, &request.session_id, epoch));
+        v1::AcquireManyResponse {
+            grants: grants.collect(),
+        }
+    }
+
+    fn bundle(&self, request: v1::BundleRequest) -> v1::BundleResponse {
+        let later = self
+            .bundles
+            .iter()
+            .filter(|(number, _)| *number > request.after);
+        v1::BundleResponse {
+            bundles: later
+                .take(PAGE_ROWS)
+                .map(|(_, text)| text.clone())
+                .collect(),
+            statements: self.statements.clone(),
+            sequence: self.bundles.last().map_or(0, |(number, _)| *number),
+        }
+    }
+}
+
+type AnswerSender<T> = mpsc::UnboundedSender<Result<T, Status>>;
+
+/// Implements a service. A unary method answers with its function, or else the default message.
+macro_rules! fake_service {
+    ($service:ident {
+        $($method:ident($request:ident) -> $response:ident $(= $answer:expr)?;)*
+    } $(stream $streaming:ident($input:ty) -> $stream:ident<$item:ident> = $serve:expr;)?) => {
+        #[tonic::async_trait]
+        impl $service for FakeNode {
+            $(async fn $method(
+                &self,
+                request: Request<v1::$request>,
+            ) -> Result<Response<v1::$response>, Status> {
+                self.unary(request.into_inner(), fake_service!(@answer $($answer)?)).await
+            })*
+
+            $(type $stream = UnboundedReceiverStream<Result<v1::$item, Status>>;
+
+            async fn $streaming(
+                &self,
+                request: Request<$input>,
+            ) -> Result<Response<Self::$stream>, Status> {
+                let (sender, receiver) = mpsc::unbounded_channel();
+                tokio::spawn(($serve)(self.clone(), request.into_inner(), sender));
+                Ok(self.respond(UnboundedReceiverStream::new(receiver)))
+            })?
+        }
+    };
+    (@answer) => { |_, _| Default::default() };
+    (@answer $answer:expr) => { $answer };
+}
+
+fake_service! {
+    SessionService {
+        open(OpenRequest) -> Session = NodeScript::open;
+        close(CloseRequest) -> CloseResponse = |_, _| v1::CloseResponse { closed: true };
+        get(GetSessionRequest) -> SessionState = NodeScript::page;
+        list(ListSessionsRequest) -> ListSessionsResponse;
+    }
+    stream keep_alive(Streaming<KeepAliveRequest>) -> KeepAliveStream<KeepAliveResponse>
+        = FakeNode::serve_keepalives;
+}
+
+fake_service! {
+    EpochService {
+        acquire(AcquireRequest) -> Grant
+            = |script, request| script.grant(request.scope, &request.session_id, script.epoch);
+        acquire_many(AcquireManyRequest) -> AcquireManyResponse = NodeScript::grant_many;
+        cancel_wait(CancelWaitRequest) -> CancelWaitResponse = |script, _| {
+            let epoch = script.cancelled_epoch;
+            v1::CancelWaitResponse { cancelled: epoch.is_none(), epoch }
+        };
+        release(ReleaseRequest) -> ReleaseResponse = |_, _| v1::ReleaseResponse { released: true };
+        transfer(TransferRequest) -> TransferResponse
+            = |_, request| v1::TransferResponse { scope: request.scope, epoch: request.epoch + 1 };
+        certify(CertifyRequest) -> CertifyResponse
+            = |script, _| v1::CertifyResponse { certificate: script.certificate.clone() };
+        revoke(RevokeRequest) -> RevokeResponse;
+        get(GetRequest) -> ScopeState;
+        list(ListRequest) -> ListResponse;
+    }
+    stream watch(v1::WatchRequest) -> WatchStream<WatchResponse> = FakeNode::serve_watch;
+}
+
+fake_service! {
+    RecordService {
+        put(PutRecordRequest) -> PutRecordResponse
+            = |_, _| v1::PutRecordResponse { revision: 7, replayed: false };
+        get(GetRecordRequest) -> Record = |_, request| {
+            let value = Some(b"stored".to_vec());
+            v1::Record { scope: request.scope, value, revision: 7, epoch: Some(42) }
+        };
+        delete(DeleteRecordRequest) -> DeleteRecordResponse
+            = |_, _| v1::DeleteRecordResponse { revision: 8, deleted: true, replayed: false };
+    }
+}
+
+fake_service! {
+    TrustService {
+        bundle(BundleRequest) -> BundleResponse = NodeScript::bundle;
+        keys(KeysRequest) -> KeysResponse;
+        rotate(RotateRequest) -> RotateResponse;
+        retire(RetireRequest) -> RetireResponse;
+        put_bundle(PutBundleRequest) -> PutBundleResponse;
+        put_statement(PutStatementRequest) -> PutStatementResponse;
+    }
+}
+
+fake_service! {
+    ClusterService {
+        status(StatusRequest) -> StatusResponse
+            = |_, _| v1::StatusResponse { incarnation: INCARNATION.into(), ..Default::default() };
+        audit(AuditRequest) -> AuditResponse;
+        members(MembersRequest) -> MembersResponse;
+        add_member(AddMemberRequest) -> AddMemberResponse;
+        promote_member(PromoteMemberRequest) -> PromoteMemberResponse;
+        remove_member(RemoveMemberRequest) -> RemoveMemberResponse;
+        transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse;
+        raise_format(RaiseFormatRequest) -> RaiseFormatResponse;
+    }
+    stream backup(v1::BackupRequest) -> BackupStream<BackupResponse> = |_, _, _| async {};
+}

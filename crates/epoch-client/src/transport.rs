@@ -1,0 +1,51 @@
+//! Everything between a call and a node: endpoints, credentials, connections, leader following and
+//! retries. It knows nothing of sessions.
+
+mod call;
+pub(crate) mod dialer;
+pub(crate) mod endpoint;
+pub(crate) mod options;
+pub(crate) mod pool;
+pub(crate) mod retry;
+pub(crate) mod tls;
+pub(crate) mod token;
+
+use std::sync::{Arc, Mutex};
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use self::options::Options;
+use self::pool::NodePool;
+use crate::error::Error;
+use crate::sync::lock;
+
+pub(crate) use call::{CallEffect, describe, to_error, within};
+
+/// A client's connections to its cluster.
+#[derive(Debug)]
+pub(crate) struct ClientTransport {
+    pool: Mutex<Arc<NodePool>>,
+    pub(crate) options: Options,
+    /// The cause of the last call that reached no node.
+    pub(crate) unreachable: watch::Sender<Option<Error>>,
+}
+
+impl ClientTransport {
+    pub(crate) fn new(pool: Arc<NodePool>, options: Options) -> Self {
+        Self {
+            pool: Mutex::new(pool),
+            options,
+            unreachable: watch::Sender::new(None),
+        }
+    }
+
+    /// The pool, reconnected in the current runtime if its own runtime has shut down.
+    pub(crate) fn pool(&self) -> Arc<NodePool> {
+        let mut pool = lock(&self.pool);
+        if pool.runtime_has_ended() && Handle::try_current().is_ok() {
+            *pool = pool.reconnect();
+        }
+        Arc::clone(&pool)
+    }
+}

@@ -1,0 +1,273 @@
+//! One call: attempts on one node after another, within one deadline.
+
+use std::collections::BTreeMap;
+
+use std::time::Duration;
+
+use epoch_core::Reason;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tonic::{Code, Request, Response, Status};
+
+use super::ClientTransport;
+use super::dialer::Channel;
+use super::endpoint::Endpoint;
+use super::options::DURATION_MAX;
+use super::retry::{AttemptOutcome, backoff, classify, sources};
+use super::tls::{self, Tls};
+use crate::error::{Error, ErrorKind};
+
+/// Whether a call is safe to send twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CallEffect {
+    /// It changes nothing.
+    Read,
+    /// It changes something, and the cluster recognises a repeat.
+    Repeatable,
+    /// It changes something, and a repeat would change more.
+    Once,
+}
+
+impl ClientTransport {
+    /// Sends `request` until a node gives a final answer or the deadline passes.
+    pub(crate) async fn call<Req, Res, Fut>(
+        &self,
+        effect: CallEffect,
+        request: Req,
+        send: impl Fn(Channel, Request<Req>) -> Fut,
+    ) -> Result<Res, Error>
+    where
+        Req: Clone,
+        Fut: Future<Output = Result<Response<Res>, Status>>,
+    {
+        self.call_waiting(effect, Duration::ZERO, |_left| request.clone(), send)
+            .await
+    }
+
+    /// Like [`call`](Self::call), for a request that a node may hold for up to `wait`. Each attempt
+    /// builds its request from what is left of the wait. The deadline and the attempt time-out
+    /// count on top of the wait.
+    pub(crate) async fn call_waiting<Req, Res, Fut>(
+        &self,
+        effect: CallEffect,
+        wait: Duration,
+        request: impl Fn(Duration) -> Req,
+        send: impl Fn(Channel, Request<Req>) -> Fut,
+    ) -> Result<Res, Error>
+    where
+        Fut: Future<Output = Result<Response<Res>, Status>>,
+    {
+        let wait = wait.min(DURATION_MAX);
+        let wait_end = Instant::now() + wait;
+        let deadline = wait_end + self.options.deadline;
+        let mut pauses = backoff();
+        let mut attempts = Attempts {
+            effect,
+            unknown: false,
+            failures: BTreeMap::new(),
+            refusal: None,
+        };
+        loop {
+            let node = self.pool().pick();
+            let now = Instant::now();
+            let left = wait_end.saturating_duration_since(now);
+            let attempt_end = (now + left + self.options.attempt_timeout).min(deadline);
+            let mut attempt = Request::new(request(left));
+            attempt.set_timeout(attempt_end.saturating_duration_since(now));
+            let long = (!wait.is_zero()).then(|| node.long_call_channel());
+            let channel = long.as_deref().unwrap_or(&node.channel).clone();
+            match timeout_at(attempt_end, send(channel, attempt)).await {
+                Ok(Ok(response)) => {
+                    self.pool().answered(&node, response.metadata());
+                    return Ok(response.into_inner());
+                }
+                Ok(Err(status)) => {
+                    let outcome = self.pool().failed(&node, &status);
+                    attempts.failed(&node.endpoint, outcome, status)?;
+                }
+                Err(_elapsed) => {
+                    self.pool().unanswered(&node);
+                    attempts.failed(&node.endpoint, AttemptOutcome::Unknown, timed_out())?;
+                }
+            }
+            if attempts.reached_nobody(self) {
+                let unreachable = attempts.unreachable(self);
+                let mut failures = attempts.failures.values();
+                if failures.all(|status| tls::is_other_protocol(status)) {
+                    return Err(unreachable);
+                }
+                self.unreachable.send_replace(Some(unreachable));
+            }
+            let pause = pauses.next().unwrap_or(Duration::ZERO);
+            let next = Instant::now() + pause;
+            if next >= deadline {
+                return Err(attempts.timed_out(self, wait + self.options.deadline));
+            }
+            tracing::debug!(node = %node.endpoint, ?pause, "retrying");
+            sleep_until(next).await;
+        }
+    }
+}
+
+/// Runs a single attempt with a time limit.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    attempt: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let result = timeout(limit, attempt).await;
+    result.unwrap_or_else(|_elapsed| Err(timed_out()))
+}
+
+fn timed_out() -> Status {
+    Status::deadline_exceeded("the node did not answer in time")
+}
+
+/// The failed attempts of one call.
+struct Attempts {
+    effect: CallEffect,
+    /// Whether one of them may have taken effect.
+    unknown: bool,
+    /// The last failure at each endpoint where no node answered.
+    failures: BTreeMap<Endpoint, Status>,
+    /// The last refusal by a node. It explains more than the failures to reach the others.
+    refusal: Option<Status>,
+}
+
+impl Attempts {
+    /// Counts a failed attempt; an error ends the call.
+    fn failed(
+        &mut self,
+        at: &Endpoint,
+        outcome: AttemptOutcome,
+        status: Status,
+    ) -> Result<(), Error> {
+        let unknown = matches!(outcome, AttemptOutcome::Unknown | AttemptOutcome::Failed);
+        self.unknown |= unknown && self.effect != CallEffect::Read;
+        let retry = match outcome {
+            AttemptOutcome::Refused | AttemptOutcome::Failed => false,
+            AttemptOutcome::NotDone => true,
+            // The first attempt may have succeeded, and a second one would take effect as well.
+            AttemptOutcome::Unknown => self.effect != CallEffect::Once,
+        };
+        if !retry {
+            let error = to_error(&status);
+            let error = match error.kind() {
+                ErrorKind::Protocol(code) => {
+                    Error::protocol(code, format!("{}: {error}", at.authority()))
+                }
+                _ => error,
+            };
+            return Err(error.with_outcome_unknown(self.unknown));
+        }
+        if epoch_proto::is_refusal(&status) {
+            self.refusal = Some(status);
+        } else {
+            self.failures.insert(at.clone(), status);
+        }
+        Ok(())
+    }
+
+    /// Whether every endpoint was tried, and no node has answered.
+    fn reached_nobody(&self, transport: &ClientTransport) -> bool {
+        let tried = |endpoint: &Endpoint| self.failures.contains_key(endpoint);
+        self.refusal.is_none() && transport.pool().endpoints().all(tried)
+    }
+
+    /// The error that names what happened at each endpoint.
+    fn unreachable(&self, transport: &ClientTransport) -> Error {
+        let mut by_cause: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (endpoint, status) in &self.failures {
+            let endpoints = by_cause.entry(root_cause(status)).or_default();
+            endpoints.push(endpoint.authority());
+        }
+        let causes = by_cause.iter();
+        let causes = causes.map(|(cause, at)| format!("{} ({cause})", at.join(", ")));
+        let causes = causes.collect::<Vec<_>>().join(", ");
+        let message = format!("no epochd node answers at {causes}");
+        // A node that rejects a client certificate may just close the connection.
+        let tls = transport.options.tls.as_ref();
+        let general_step = if tls.is_some_and(Tls::has_client_certificate) {
+            "check that the nodes run at these addresses, and in their logs whether they refuse this \
+             client's certificate"
+        } else {
+            "check that the nodes run, and that these are their client addresses"
+        };
+        let mut failures = self.failures.values();
+        let tls_step = failures.find_map(|status| tls::next_step(status));
+        Error::unavailable(None, message)
+            .with_outcome_unknown(self.unknown)
+            .with_next_step(tls_step.unwrap_or(general_step))
+    }
+
+    fn timed_out(self, transport: &ClientTransport, within: Duration) -> Error {
+        let Some(refusal) = &self.refusal else {
+            return self.unreachable(transport);
+        };
+        let (nodes, text) = (transport.pool().authorities(), describe(refusal));
+        let reason = epoch_proto::reason_of(refusal);
+        // Drop the node's advice to retry: the call has done so.
+        let advice = reason.map(|reason| format!("; {}", reason.next_step()));
+        let text = advice
+            .and_then(|advice| text.strip_suffix(&advice))
+            .unwrap_or(&text);
+        let message = format!("no node of {nodes} served the call within {within:?}: {text}");
+        Error::unavailable(reason, message).with_outcome_unknown(self.unknown)
+    }
+}
+
+/// The root cause of a transport failure: the layers above it only say "transport error".
+fn root_cause(status: &Status) -> String {
+    if tls::is_other_protocol(status) {
+        return "something else listens there".to_owned();
+    }
+    let root = sources(status).last();
+    root.map_or_else(|| describe(status), ToString::to_string)
+}
+
+/// The error for a status that ends a call.
+pub(crate) fn to_error(status: &Status) -> Error {
+    let text = describe(status);
+    match (epoch_proto::reason_of(status), status.code()) {
+        (Some(reason), _) => Error::refused(reason, status.message()),
+        // tonic's code for a message above the server's size limit.
+        (None, Code::OutOfRange) => Error::refused(Reason::TooLarge, text),
+        (None, code) if epoch_proto::is_refusal(status) => Error::protocol(code, text),
+        // For example a node's peer port, or another gRPC server.
+        (None, code) if classify(status) == AttemptOutcome::Refused => {
+            Error::protocol(code, format!("not a client listener? {text}"))
+        }
+        (None, _) => Error::unavailable(None, text),
+    }
+}
+
+/// A status with its chain of causes: the transport's own messages say almost nothing.
+pub(crate) fn describe(status: &Status) -> String {
+    let mut text = match status.message() {
+        "" => status.code().description().to_owned(),
+        message => message.to_owned(),
+    };
+    for cause in sources(status).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_without_a_message_is_described_by_its_code() {
+        let error = to_error(&Status::unimplemented(""));
+        assert_eq!(error.kind(), ErrorKind::Protocol(Code::Unimplemented));
+        let code = Code::Unimplemented.description();
+        assert!(error.to_string().ends_with(code), "{error}");
+    }
+
+    #[test]
+    fn a_proxys_error_is_not_a_protocol_error() {
+        let error = to_error(&Status::resource_exhausted("too many requests"));
+        assert_eq!(error.kind(), ErrorKind::Unavailable(None));
+    }
+}

@@ -1,0 +1,346 @@
+//! The nodes that a client knows, and which one gets the next attempt.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use super::dialer::{Channel, Dialer};
+use super::endpoint::Endpoint;
+use super::options::Options;
+use super::retry::{AttemptOutcome, classify};
+use super::tls::Tls;
+use crate::error::Error;
+use crate::sync::lock;
+
+/// The metadata key under which every answer names the leader.
+pub(crate) const LEADER_KEY: &str = "epochd-leader";
+/// How long leader hints to an unresponsive node are ignored. Followers keep naming a dead leader
+/// until they have elected the next one, about a second later.
+const AVOID_FOR: Duration = Duration::from_secs(1);
+/// The most long calls on one connection. Load balancers commonly allow 100 to 128 streams, and
+/// nodes of the first release 1,024.
+const LONG_CALLS_PER_CONNECTION_MAX: usize = 100;
+
+/// One node and the connections to it.
+#[derive(Debug)]
+pub(crate) struct RemoteNode {
+    pub(crate) endpoint: Endpoint,
+    /// For calls that are answered at once.
+    pub(crate) channel: Channel,
+    dialer: Dialer,
+    /// Each long call holds a clone of its connection's `Arc`.
+    long_call_channels: Mutex<Vec<Arc<Channel>>>,
+}
+
+impl RemoteNode {
+    fn new(endpoint: Endpoint, options: &Options) -> Result<Arc<Self>, Error> {
+        let dialer = Dialer::new(&endpoint, options)?;
+        Ok(Arc::new(Self {
+            endpoint,
+            channel: dialer.connect(),
+            dialer,
+            long_call_channels: Mutex::default(),
+        }))
+    }
+
+    /// A connection for a waiting acquire or a stream; keep it until the call ends. Also closes
+    /// idle connections.
+    ///
+    /// Servers limit the streams of an HTTP/2 connection and silently hold back the rest. So long
+    /// calls share no connection with short ones, and many long calls use several.
+    pub(crate) fn long_call_channel(&self) -> Arc<Channel> {
+        let mut channels = lock(&self.long_call_channels);
+        let has_room = |it: &&Arc<Channel>| Arc::strong_count(it) <= LONG_CALLS_PER_CONNECTION_MAX;
+        let with_room = channels.iter().find(has_room).map(Arc::clone);
+        channels.retain(|channel| Arc::strong_count(channel) > 1);
+        with_room.unwrap_or_else(|| {
+            let channel = Arc::new(self.dialer.connect());
+            channels.push(Arc::clone(&channel));
+            channel
+        })
+    }
+}
+
+/// The configured nodes, and the leader that the last answer named.
+#[derive(Debug)]
+pub(crate) struct NodePool {
+    configured: Vec<Arc<RemoteNode>>,
+    options: Options,
+    route: Mutex<NodeChoice>,
+    /// Closed when the runtime that drives the connections shuts down.
+    runtime: oneshot::Sender<()>,
+}
+
+#[derive(Debug, Default)]
+struct NodeChoice {
+    /// The index of the configured node to try while no leader is known.
+    next: usize,
+    /// At most one node is remembered beside the configured ones.
+    leader: Option<Arc<RemoteNode>>,
+    avoided: Option<(Endpoint, Instant)>,
+}
+
+impl NodeChoice {
+    fn has_leader(&self, endpoint: &Endpoint) -> bool {
+        self.leader
+            .as_ref()
+            .is_some_and(|leader| leader.endpoint == *endpoint)
+    }
+}
+
+impl NodePool {
+    pub(crate) fn new(endpoints: Vec<Endpoint>, mut options: Options) -> Result<Self, Error> {
+        if endpoints.is_empty() {
+            return Err(Error::usage(
+                "no endpoints were given; name at least one node",
+            ));
+        }
+        let has_tls = options.tls.is_some();
+        let with_scheme = |endpoint: Endpoint| endpoint.with_default_scheme(has_tls);
+        let endpoints: Vec<_> = endpoints.into_iter().map(with_scheme).collect();
+        if has_tls && let Some(plain) = endpoints.iter().find(|endpoint| !endpoint.is_tls()) {
+            return Err(Error::usage(format!(
+                "{plain} is plaintext, but a CA or a certificate is given: write https://, or \
+                 omit them"
+            )));
+        }
+        if !has_tls && endpoints.iter().any(Endpoint::is_tls) {
+            options.tls = Some(Tls::new(None, None)?);
+        }
+        let node = |endpoint| RemoteNode::new(endpoint, &options);
+        Ok(Self {
+            configured: endpoints.into_iter().map(node).collect::<Result<_, _>>()?,
+            options,
+            route: Mutex::default(),
+            runtime: runtime_sentinel(),
+        })
+    }
+
+    /// The same nodes and leader, with new connections in the current runtime. A connection lives
+    /// in the runtime that made it.
+    pub(crate) fn reconnect(&self) -> Arc<Self> {
+        let again =
+            |known: &Arc<RemoteNode>| RemoteNode::new(known.endpoint.clone(), &self.options).ok();
+        let route = lock(&self.route);
+        Arc::new(Self {
+            configured: self.configured.iter().filter_map(again).collect(),
+            options: self.options.clone(),
+            route: Mutex::new(NodeChoice {
+                next: route.next,
+                leader: route.leader.as_ref().and_then(again),
+                avoided: None,
+            }),
+            runtime: runtime_sentinel(),
+        })
+    }
+
+    pub(crate) fn runtime_has_ended(&self) -> bool {
+        self.runtime.is_closed()
+    }
+
+    /// The node for the next attempt: the leader, if it is known.
+    pub(crate) fn pick(&self) -> Arc<RemoteNode> {
+        let route = lock(&self.route);
+        let leader = route.leader.as_ref();
+        Arc::clone(leader.unwrap_or(&self.configured[route.next]))
+    }
+
+    /// The configured nodes and the leader.
+    pub(crate) fn known(&self) -> Vec<Arc<RemoteNode>> {
+        let mut known = self.configured.clone();
+        if let Some(leader) = &lock(&self.route).leader
+            && known.iter().all(|node| node.endpoint != leader.endpoint)
+        {
+            known.push(Arc::clone(leader));
+        }
+        known
+    }
+
+    /// Records that `node` did not answer, and moves to the next node.
+    pub(crate) fn unanswered(&self, node: &RemoteNode) {
+        let mut route = lock(&self.route);
+        route.avoided = Some((node.endpoint.clone(), Instant::now()));
+        self.skip(&mut route, node);
+    }
+
+    /// Records that `node` cannot serve now, and moves to the leader it names or to the next node.
+    fn unserved(&self, node: &RemoteNode, metadata: &MetadataMap) {
+        self.answered(node, metadata);
+        // After the hint: a leader that has lost its quorum still names itself.
+        self.skip(&mut lock(&self.route), node);
+    }
+
+    /// Follows the leader hint in an answer of `node`.
+    pub(crate) fn answered(&self, node: &RemoteNode, metadata: &MetadataMap) {
+        let hint = metadata.get(LEADER_KEY).and_then(|hint| hint.to_str().ok());
+        let Some(leader) = hint.and_then(|hint| node.endpoint.leader(hint)) else {
+            return;
+        };
+        let mut route = lock(&self.route);
+        let avoids =
+            |(node, since): &(Endpoint, Instant)| *node == leader && since.elapsed() < AVOID_FOR;
+        if route.has_leader(&leader) || route.avoided.as_ref().is_some_and(avoids) {
+            return;
+        }
+        let known = self.configured.iter().find(|node| node.endpoint == leader);
+        let connect = || RemoteNode::new(leader, &self.options);
+        match known.cloned().map_or_else(connect, Ok) {
+            Ok(leader) => route.leader = Some(leader),
+            Err(error) => tracing::debug!(%error, "the leader's address cannot be used"),
+        }
+    }
+
+    /// Classifies a failed attempt on `node`, and chooses the node for the next one.
+    pub(crate) fn failed(&self, node: &RemoteNode, status: &Status) -> AttemptOutcome {
+        let outcome = classify(status);
+        match (epoch_proto::reason_of(status), outcome) {
+            (_, AttemptOutcome::Refused | AttemptOutcome::Failed) => {
+                self.answered(node, status.metadata())
+            }
+            (Some(_), AttemptOutcome::NotDone | AttemptOutcome::Unknown) => {
+                self.unserved(node, status.metadata());
+            }
+            (None, AttemptOutcome::NotDone | AttemptOutcome::Unknown) => self.unanswered(node),
+        }
+        outcome
+    }
+
+    /// The configured endpoints.
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        self.configured.iter().map(|node| &node.endpoint)
+    }
+
+    /// The configured endpoints, for messages.
+    pub(crate) fn authorities(&self) -> String {
+        let shown: Vec<_> = self.endpoints().map(Endpoint::authority).collect();
+        shown.join(", ")
+    }
+
+    /// Skips `node` only if it is still the current choice: another call may have moved on already.
+    fn skip(&self, route: &mut NodeChoice, node: &RemoteNode) {
+        if route.has_leader(&node.endpoint) {
+            route.leader = None;
+        }
+        if self.configured[route.next].endpoint == node.endpoint {
+            route.next = (route.next + 1) % self.configured.len();
+        }
+    }
+}
+
+/// A sender that is closed when the current runtime shuts down.
+fn runtime_sentinel() -> oneshot::Sender<()> {
+    let (sender, receiver) = oneshot::channel();
+    // The task runs until the pool drops the sender.
+    tokio::spawn(receiver);
+    sender
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pool_of(endpoints: &[&str], options: &Options) -> Result<NodePool, Error> {
+        let endpoints = endpoints.iter().map(|text| text.parse().unwrap());
+        NodePool::new(endpoints.collect(), options.clone())
+    }
+
+    fn pool() -> NodePool {
+        pool_of(&["a:1", "b:1", "c:1"], &Options::default()).unwrap()
+    }
+
+    fn hint(text: &str) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        metadata.insert(LEADER_KEY, text.parse().unwrap());
+        metadata
+    }
+
+    fn picked(pool: &NodePool) -> String {
+        pool.pick().endpoint.authority().to_owned()
+    }
+
+    #[tokio::test]
+    async fn a_leader_hint_is_followed_even_to_an_unconfigured_node() {
+        let pool = pool();
+        pool.answered(&pool.pick(), &hint("c:1"));
+        assert_eq!(picked(&pool), "c:1");
+        pool.answered(&pool.pick(), &hint("d:1"));
+        assert_eq!(picked(&pool), "d:1");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hints_to_a_dead_leader_are_ignored_for_the_time_of_an_election() {
+        let pool = pool();
+        let a = pool.pick();
+        pool.answered(&a, &hint("b:1"));
+        pool.unanswered(&pool.pick());
+        assert_eq!(picked(&pool), "a:1");
+        pool.answered(&a, &hint("b:1"));
+        assert_eq!(picked(&pool), "a:1");
+        tokio::time::advance(AVOID_FOR).await;
+        pool.answered(&a, &hint("b:1"));
+        assert_eq!(picked(&pool), "b:1");
+    }
+
+    #[tokio::test]
+    async fn each_failure_moves_to_the_next_node_even_if_the_node_names_itself() {
+        let pool = pool();
+        for next in ["b:1", "c:1", "a:1"] {
+            pool.unserved(&pool.pick(), &MetadataMap::new());
+            assert_eq!(picked(&pool), next);
+        }
+        pool.unserved(&pool.pick(), &hint("a:1"));
+        assert_eq!(picked(&pool), "b:1");
+    }
+
+    #[tokio::test]
+    async fn a_pool_needs_an_endpoint() {
+        assert!(pool_of(&[], &Options::default()).is_err());
+    }
+
+    #[tokio::test]
+    async fn with_tls_options_nothing_is_sent_in_plaintext() {
+        let options = Options {
+            tls: Some(Tls::new(None, None).unwrap()),
+            ..Options::default()
+        };
+        let pool = pool_of(&["a:1"], &options).unwrap();
+        assert!(pool.pick().endpoint.is_tls());
+        pool.answered(&pool.pick(), &hint("b:1"));
+        assert!(pool.pick().endpoint.is_tls());
+        let refused = pool_of(&["http://a:1"], &options).unwrap_err();
+        assert!(refused.to_string().contains("https://"), "{refused}");
+    }
+
+    #[tokio::test]
+    async fn a_token_is_not_sent_in_plaintext_to_another_host() {
+        let options = Options {
+            token: Some("token".parse().unwrap()),
+            ..Options::default()
+        };
+        assert!(pool_of(&["a:1"], &options).is_err());
+        assert!(pool_of(&["https://a:1"], &options).is_ok());
+        let pool = pool_of(&["127.0.0.1:1"], &options).unwrap();
+        pool.answered(&pool.pick(), &hint("a:1"));
+        assert_eq!(picked(&pool), "127.0.0.1:1", "a hint does not lead there");
+    }
+
+    #[tokio::test]
+    async fn long_calls_get_a_new_connection_when_all_are_full_and_idle_ones_are_closed() {
+        let node = pool().pick();
+        let connections = || lock(&node.long_call_channels).len();
+        let calls = 0..=2 * LONG_CALLS_PER_CONNECTION_MAX;
+        let mut calls: Vec<_> = calls.map(|_| node.long_call_channel()).collect();
+        assert_eq!(connections(), 3);
+        // The next call takes the place that became free on the first connection.
+        calls.remove(0);
+        calls.push(node.long_call_channel());
+        assert_eq!(connections(), 3);
+        calls.clear();
+        let _next = node.long_call_channel();
+        assert_eq!(connections(), 1);
+    }
+}

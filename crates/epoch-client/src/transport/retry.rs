@@ -1,0 +1,184 @@
+//! Which failures are worth another attempt. Both matches are exhaustive, so a new reason needs a
+//! decision here.
+
+use std::error::Error;
+use std::time::Duration;
+
+use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
+use epoch_core::Reason;
+use tonic::{Code, ConnectError, Status};
+
+/// The first pause between attempts. With jitter, up to twice this.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The longest pause before jitter, which at most doubles it. It bounds how late a client notices
+/// the end of an election.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// What a failed attempt says about the request, and about another attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AttemptOutcome {
+    /// It was refused, and a retry would be too.
+    Refused,
+    /// It had no effect. Another node, or the same one later, may accept it.
+    NotDone,
+    /// It may have taken effect, or still may. A retry finds out.
+    Unknown,
+    /// It may have taken effect, and a retry is not known to help.
+    Failed,
+}
+
+pub(crate) fn classify(status: &Status) -> AttemptOutcome {
+    match epoch_proto::reason_of(status) {
+        Some(reason) => of_reason(reason),
+        None if epoch_proto::is_refusal(status) => of_newer_reason(status.code()),
+        // There was no connection to send on.
+        None if sources(status).any(|error| error.is::<ConnectError>()) => AttemptOutcome::NotDone,
+        None => of_code(status.code()),
+    }
+}
+
+fn of_reason(reason: Reason) -> AttemptOutcome {
+    match reason {
+        // `WatchLimit` is per node: another one may have room.
+        Reason::NoLeader | Reason::Overloaded | Reason::RateLimited | Reason::WatchLimit => {
+            AttemptOutcome::NotDone
+        }
+        // The grant may exist and lack only its certificate.
+        Reason::NoQuorum | Reason::ClockUntrusted => AttemptOutcome::Unknown,
+        Reason::Internal => AttemptOutcome::Failed,
+        Reason::EpochSuperseded
+        | Reason::ScopeHeld
+        | Reason::AlreadyHeld
+        | Reason::AlreadyWaiting
+        | Reason::LockDelayed
+        | Reason::WaitExpired
+        | Reason::WaitCancelled
+        | Reason::RequestIdReused
+        | Reason::RequestIdTooOld
+        | Reason::SessionExpired
+        | Reason::SessionStalled
+        | Reason::TargetExpired
+        | Reason::CertificateInvalid
+        | Reason::Unauthenticated
+        | Reason::PermissionDenied
+        | Reason::SessionLimit
+        | Reason::GrantLimit
+        | Reason::KeyLimit
+        | Reason::QueueFull
+        | Reason::WaitLimit
+        | Reason::RecordLimit
+        | Reason::PermissionLimit
+        | Reason::WatchCompacted
+        | Reason::NotReady
+        | Reason::TooLarge
+        | Reason::ClockPoisoned
+        | Reason::InvalidArgument
+        | Reason::RevisionMismatch
+        | Reason::IntentReused
+        | Reason::EpochForked
+        | Reason::IncarnationVoid
+        | Reason::EpochExhausted
+        | Reason::Unimplemented
+        | Reason::NotFound => AttemptOutcome::Refused,
+    }
+}
+
+/// For a reason that only newer nodes know. The transient ones have the code `Unavailable`.
+fn of_newer_reason(code: Code) -> AttemptOutcome {
+    match code {
+        Code::Unavailable => AttemptOutcome::Unknown,
+        _ => AttemptOutcome::Refused,
+    }
+}
+
+/// A status without a reason comes from the transport, or from a proxy or load balancer.
+fn of_code(code: Code) -> AttemptOutcome {
+    match code {
+        // A connection that breaks shows as any of these: tonic maps HTTP/2's REFUSED_STREAM to
+        // Unavailable, CANCEL to Cancelled, ENHANCE_YOUR_CALM to ResourceExhausted, and most others
+        // to Internal or Unknown. Proxies answer with ResourceExhausted or Aborted beyond a limit of
+        // their own.
+        Code::Unavailable
+        | Code::Cancelled
+        | Code::DeadlineExceeded
+        | Code::Unknown
+        | Code::Internal
+        | Code::ResourceExhausted
+        | Code::Aborted => AttemptOutcome::Unknown,
+        Code::Ok
+        | Code::InvalidArgument
+        | Code::NotFound
+        | Code::AlreadyExists
+        | Code::PermissionDenied
+        | Code::FailedPrecondition
+        | Code::OutOfRange
+        | Code::Unimplemented
+        | Code::DataLoss
+        | Code::Unauthenticated => AttemptOutcome::Refused,
+    }
+}
+
+/// The chain of errors below a status.
+pub(super) fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |error| (*error).source())
+}
+
+/// The pauses between the attempts of a call. The caller's deadline ends them.
+pub(crate) fn backoff() -> ExponentialBackoff {
+    backoff_between(PAUSE_MIN, PAUSE_MAX)
+}
+
+/// Endless pauses that double from `min` to `max`, with jitter so that clients spread out.
+pub(crate) fn backoff_between(min: Duration, max: Duration) -> ExponentialBackoff {
+    ExponentialBuilder::default()
+        .with_min_delay(min)
+        .with_max_delay(max)
+        .with_jitter()
+        .without_max_times()
+        .build()
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic_types::{ErrorDetails, StatusExt as _};
+
+    use super::*;
+
+    #[test]
+    fn every_reason_that_asks_for_the_same_ids_is_retried() {
+        for &reason in Reason::ALL {
+            let again = matches!(
+                of_reason(reason),
+                AttemptOutcome::NotDone | AttemptOutcome::Unknown
+            );
+            if reason.next_step().contains("same ids") {
+                assert!(again, "{reason}");
+            }
+            if reason.next_step().contains("do not retry") {
+                assert!(!again, "{reason}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_proxys_limit_is_retried_and_a_newer_nodes_limit_is_final() {
+        let of_proxy = Status::resource_exhausted("too many requests");
+        assert_eq!(classify(&of_proxy), AttemptOutcome::Unknown);
+        let info = ErrorDetails::with_error_info("NEW_LIMIT", epoch_proto::ERROR_DOMAIN, []);
+        let of_node = |code| Status::with_error_details(code, "", info.clone());
+        assert_eq!(
+            classify(&of_node(Code::ResourceExhausted)),
+            AttemptOutcome::Refused
+        );
+        assert_eq!(
+            classify(&of_node(Code::Unavailable)),
+            AttemptOutcome::Unknown
+        );
+    }
+
+    #[test]
+    fn pauses_are_endless_and_bounded() {
+        let bounded = backoff().take(100).filter(|pause| *pause <= PAUSE_MAX * 2);
+        assert_eq!(bounded.count(), 100);
+    }
+}

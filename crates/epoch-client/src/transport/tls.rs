@@ -1,0 +1,202 @@
+//! A client's TLS settings, and advice for failed handshakes.
+
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+
+use epoch_core::without_bom;
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
+
+use crate::error::Error;
+
+/// A client's TLS settings: the CAs that it trusts, and its own certificate. Cheap to clone.
+#[derive(Clone)]
+pub struct Tls(Arc<ClientConfig>);
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tls").finish_non_exhaustive()
+    }
+}
+
+impl Tls {
+    /// `ca`: the CAs that sign the nodes' certificates, as PEM; `None` for the system's CAs.
+    /// `certificate`: the client's certificate chain and its private key, both as PEM.
+    ///
+    /// # Errors
+    /// An input is not valid PEM of its kind, or the key does not match the certificate.
+    pub fn new(ca: Option<&[u8]>, certificate: Option<(&[u8], &[u8])>) -> Result<Self, Error> {
+        let roots = match ca {
+            Some(pem) => roots(certificates(pem, "the CA")?)?,
+            None => system_roots(),
+        };
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| Error::usage(format!("TLS cannot be set up: {error}")))?
+            .with_root_certificates(roots);
+        let config = match certificate {
+            None => config.with_no_client_auth(),
+            Some((chain, key)) => {
+                let chain = certificates(chain, "the client's certificate")?;
+                let key = PrivateKeyDer::from_pem_slice(without_bom(key)).map_err(|_not_a_key| {
+                    Error::usage(
+                        "the client's key is not an unencrypted private key in PEM (BEGIN PRIVATE KEY)",
+                    )
+                })?;
+                config.with_client_auth_cert(chain, key).map_err(|error| {
+                    Error::usage(format!(
+                        "the client's certificate cannot be used with its key: {error}"
+                    ))
+                })?
+            }
+        };
+        Ok(Self(Arc::new(config)))
+    }
+
+    pub(crate) fn has_client_certificate(&self) -> bool {
+        self.0.client_auth_cert_resolver.has_certs()
+    }
+
+    pub(crate) fn http2_config(&self) -> Arc<ClientConfig> {
+        let mut config = ClientConfig::clone(&self.0);
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Arc::new(config)
+    }
+
+    /// For HTTP clients that set ALPN themselves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn http_config(&self) -> ClientConfig {
+        ClientConfig::clone(&self.0)
+    }
+}
+
+fn certificates(pem: &[u8], whose: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
+    match CertificateDer::pem_slice_iter(without_bom(pem)).collect::<Result<Vec<_>, _>>() {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        Ok(_) | Err(_) => Err(Error::usage(format!(
+            "{whose} has no certificate in PEM (BEGIN CERTIFICATE), or a damaged one"
+        ))),
+    }
+}
+
+fn roots(certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, Error> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates {
+        roots
+            .add(certificate)
+            .map_err(|error| Error::usage(format!("the CA cannot be used: {error}")))?;
+    }
+    Ok(roots)
+}
+
+/// If the system has no CAs, every handshake fails, and that error explains it.
+fn system_roots() -> RootCertStore {
+    let found = rustls_native_certs::load_native_certs();
+    for error in &found.errors {
+        tracing::debug!(%error, "a CA of the system cannot be read");
+    }
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.certs);
+    roots
+}
+
+type Cause = dyn std::error::Error + 'static;
+
+/// Advice for a failure that TLS caused.
+pub(crate) fn next_step(failure: &Cause) -> Option<&'static str> {
+    causes(failure).find_map(|error| match error.downcast_ref() {
+        Some(error) => Some(next_step_after(error)),
+        None => is_not_http2(error).then_some(
+            "check the address: what answers there does not speak plaintext HTTP/2. If it is an epochd \
+             node that serves TLS, write https://, or give its CA",
+        ),
+    })
+}
+
+/// Whether the other end speaks another protocol, so that no request can have reached a node.
+pub(crate) fn is_other_protocol(failure: &Cause) -> bool {
+    causes(failure).any(|error| {
+        matches!(error.downcast_ref(), Some(rustls::Error::InvalidMessage(_)))
+            || is_not_http2(error)
+    })
+}
+
+/// Recognises h2's message for a TLS alert or an HTTP/1 response where it expected a frame.
+fn is_not_http2(error: &Cause) -> bool {
+    error.to_string().contains("frame with invalid size")
+}
+
+fn causes(failure: &Cause) -> impl Iterator<Item = &Cause> {
+    std::iter::successors(Some(failure), |error| source_of(*error))
+}
+
+/// `io::Error::source` skips the error that it wraps, so that one is taken by `get_ref`.
+fn source_of(error: &Cause) -> Option<&Cause> {
+    match error.downcast_ref::<io::Error>() {
+        Some(error) => error.get_ref().map(|inner| inner as _),
+        None => error.source(),
+    }
+}
+
+fn next_step_after(error: &rustls::Error) -> &'static str {
+    use rustls::Error as Tls;
+    match error {
+        // `BadSignature`: another CA of the same name.
+        Tls::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        ) => {
+            "give the CA that signs the nodes' certificates; the one given, or those that the \
+             system trusts, did not sign this one"
+        }
+        Tls::InvalidCertificate(
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+        ) => "use a name or address that the node's certificate lists, or add this name to it",
+        Tls::InvalidCertificate(
+            CertificateError::Expired | CertificateError::ExpiredContext { .. },
+        ) => "renew the node's certificate, or correct this host's clock",
+        Tls::InvalidCertificate(_) => "replace the node's certificate",
+        Tls::InvalidMessage(_) => {
+            "check the address: what answers there does not speak TLS (http:// is for plaintext)"
+        }
+        Tls::AlertReceived(
+            AlertDescription::CertificateRequired
+            | AlertDescription::BadCertificate
+            | AlertDescription::UnknownCA
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::CertificateExpired
+            | AlertDescription::AccessDenied,
+        ) => {
+            "give a client certificate that the node accepts: signed by its client CA, not expired, \
+             and not a node's own"
+        }
+        _ => "check certificates and addresses: the connection could not be secured",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn input_that_is_not_pem_is_refused_by_name() {
+        let refused = Tls::new(Some(b"x"), None).unwrap_err();
+        assert!(refused.to_string().contains("the CA"), "{refused}");
+        let refused = Tls::new(None, Some((b"x", b"y"))).unwrap_err();
+        assert!(refused.to_string().contains("client's"), "{refused}");
+    }
+
+    #[test]
+    fn a_tls_failure_is_found_below_io_errors() {
+        let unknown = rustls::Error::from(CertificateError::UnknownIssuer);
+        let failure = io::Error::other(io::Error::other(unknown));
+        assert!(next_step(&failure).unwrap().contains("CA"));
+        let alert = io::Error::other("connection error detected: frame with invalid size");
+        assert!(next_step(&alert).unwrap().contains("https://"));
+        assert_eq!(next_step(&io::Error::other("else")), None);
+    }
+}
