@@ -1,32 +1,31 @@
-//! Fuzz targets: whatever arrives from outside never panics, and is never taken for what it is not.
+//! Fuzz targets: no input from outside causes a panic, and no invalid input is accepted.
 //!
-//! A target is a function of bytes that says whether it took them as valid, and panics where a
-//! promise about them does not hold. `scripts/fuzz TARGET` runs one under libFuzzer; the tests of
-//! this package run every file of the corpus through every target.
+//! A target takes bytes, returns whether it accepted them, and panics if an invariant is broken.
+//! `scripts/fuzz TARGET` runs one under libFuzzer. This package's tests run every file of the
+//! corpus through every target.
 //!
-//! Nobody guesses a signature, so a text that begins with `!` is signed here first: see
+//! A fuzzer cannot guess a signature, so an input that starts with `!` is signed first: see
 //! [`world::text`].
 
 #![allow(
     clippy::expect_used,
     clippy::panic,
-    reason = "to panic is how a target says that a promise does not hold"
+    reason = "a target reports a broken invariant by a panic"
 )]
 
 mod mutate;
+mod requests;
 mod signed;
 mod stored;
 pub mod world;
 
-mod requests;
-
 pub use self::mutate::mutate;
 
-/// Whether the input was taken as valid.
-pub type Target = fn(&[u8]) -> bool;
+/// Returns whether the input was accepted.
+pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, Target); 12] = [
+pub const TARGETS: [(&str, FuzzTarget); 12] = [
     ("batch", stored::batch),
     ("bundle", signed::bundle),
     ("certificate", signed::certificate),
@@ -44,14 +43,14 @@ pub const TARGETS: [(&str, Target); 12] = [
 /// Runs the input through one target.
 ///
 /// # Panics
-/// A promise does not hold, or there is no such target.
+/// An invariant is broken, or there is no such target.
 pub fn run(name: &str, input: &[u8]) -> bool {
     let found = TARGETS.iter().find(|(target, _)| *target == name);
     let (_, target) = found.expect("one of the targets");
     target(input)
 }
 
-/// A fuzz target's program, for libFuzzer: half of the changes it makes know JSON.
+/// Defines a target's libFuzzer program. Half of its mutations are JSON-aware.
 #[macro_export]
 macro_rules! program {
     ($name:literal) => {

@@ -1,25 +1,25 @@
-//! Changes to inputs that know JSON: a byte changed at random mostly makes no JSON at all, and says
-//! nothing of what is done with a member that is short, large, missing or of another kind.
+//! JSON-aware mutation. A random byte change rarely leaves valid JSON, so it would not test members
+//! that are short, large, missing or of another type.
 
 use serde_json::{Value, json};
 
-/// Changes one place of one JSON document in the input; none where there is no document, or it
-/// does not fit `max` bytes any more.
+/// Changes one value of one JSON document in the input. `None` if there is no document, or the
+/// result exceeds `max` bytes.
 #[must_use]
 pub fn mutate(input: &[u8], max: usize, seed: u32) -> Option<Vec<u8>> {
-    let mut random = Random(u64::from(seed));
+    let mut random = SplitMix64(u64::from(seed));
     let documents = documents(input);
     let (start, end, mut document) = random.one_of(documents)?;
-    let places = count(&document);
-    let mut place = random.below(places);
-    change(&mut document, &mut place, &mut random);
+    let values = count(&document);
+    let mut index = random.below(values);
+    change(&mut document, &mut index, &mut random);
     let document = serde_json::to_vec(&document).ok()?;
     let parts = [input.get(..start)?, &document, input.get(end..)?];
     let changed = parts.concat();
     (changed.len() <= max && changed != input).then_some(changed)
 }
 
-/// Where there is JSON, and what it says.
+/// The start, end and value of each JSON object in the input.
 fn documents(input: &[u8]) -> Vec<(usize, usize, Value)> {
     let mut found = Vec::new();
     let mut at = 0;
@@ -48,25 +48,25 @@ fn count(value: &Value) -> usize {
     within + 1
 }
 
-/// Changes the value that is `place` values further on; whether it was in here.
-fn change(value: &mut Value, place: &mut usize, random: &mut Random) -> bool {
-    if *place == 0 {
-        *value = other(value, random);
+/// Replaces the value that is `index` values further on. Returns whether it was within `value`.
+fn change(value: &mut Value, index: &mut usize, random: &mut SplitMix64) -> bool {
+    if *index == 0 {
+        *value = replacement(value, random);
         return true;
     }
-    *place -= 1;
+    *index -= 1;
     match value {
-        Value::Array(items) => items.iter_mut().any(|item| change(item, place, random)),
+        Value::Array(items) => items.iter_mut().any(|item| change(item, index, random)),
         Value::Object(members) => {
             let mut values = members.values_mut();
-            values.any(|member| change(member, place, random))
+            values.any(|member| change(member, index, random))
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
     }
 }
 
-/// Another value in its place: of its own kind more often than not.
-fn other(value: &Value, random: &mut Random) -> Value {
+/// A replacement for `value`, usually of the same type.
+fn replacement(value: &Value, random: &mut SplitMix64) -> Value {
     let own = match value {
         Value::String(text) => {
             let cut = text.floor_char_boundary(random.below(text.len() + 1));
@@ -128,10 +128,10 @@ fn other(value: &Value, random: &mut Random) -> Value {
     random.one_of(any).unwrap_or_default()
 }
 
-/// `SplitMix64`: libFuzzer gives a seed, and must get the same for the same.
-struct Random(u64);
+/// Mutations must be a pure function of libFuzzer's seed.
+struct SplitMix64(u64);
 
-impl Random {
+impl SplitMix64 {
     fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;

@@ -1,5 +1,5 @@
-//! Requests as clients send them, to the services of a real node that has no leader: each is
-//! routed, read and parsed, and then refused for want of one.
+//! Client requests to a real node that has no leader. Each is routed and parsed, and then refused
+//! as unavailable.
 
 use std::sync::LazyLock;
 
@@ -14,16 +14,16 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::runtime::{Builder, Runtime};
 use tower::ServiceExt as _;
 
-/// One of three nodes, alone.
-struct Alone {
+/// One node of three, without its peers.
+struct LoneNode {
     runtime: Runtime,
     router: Router,
     _server: Server,
 }
 
-static ALONE: LazyLock<Alone> = LazyLock::new(|| Alone::start().expect("a node that starts"));
+static NODE: LazyLock<LoneNode> = LazyLock::new(|| LoneNode::start().expect("a node that starts"));
 
-impl Alone {
+impl LoneNode {
     fn start() -> anyhow::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let folder = tempfile::tempdir()?;
@@ -35,7 +35,7 @@ impl Alone {
             client_listen: free.clone(),
             peer_listen: free.clone(),
             admin_listen: free,
-            // It never asks for votes, so nothing but requests decides what it does.
+            // It never campaigns, so only the requests decide what it does.
             timing: Timing {
                 heartbeat_ms: 1_000_000_000,
                 election_min_ms: 3_000_000_000,
@@ -53,8 +53,8 @@ impl Alone {
             let router = server.client_router()?;
             anyhow::Ok((server, router))
         })?;
-        // It has no entries to write, and what it has open stays open: nobody has to remove the
-        // folder when libFuzzer ends the process.
+        // The node writes no entries and keeps its files open. Removing the folder now leaves
+        // nothing behind when libFuzzer kills the process.
         drop(folder);
         Ok(Self {
             runtime,
@@ -63,7 +63,7 @@ impl Alone {
         })
     }
 
-    /// The answer, with as much of its body as is there at once: a watch has no end.
+    /// The response, with only the part of its body that is ready: a watch never ends.
     fn answer(&self, request: Request<Body>) -> (Response<()>, Vec<u8>) {
         self.runtime.block_on(async {
             let answered = self.router.clone().oneshot(request).await;
@@ -78,12 +78,12 @@ impl Alone {
     }
 }
 
-/// A request of HTTP: a line with method and target, header lines, an empty line, the body.
+/// An HTTP request: a line with method and target, header lines, an empty line, and the body.
 pub(crate) fn http(input: &[u8]) -> bool {
     let Some(request) = read(input) else {
         return false;
     };
-    let (answer, body) = ALONE.answer(request);
+    let (answer, body) = NODE.answer(request);
     let status = answer.status();
     assert!(
         status != StatusCode::INTERNAL_SERVER_ERROR,
@@ -93,10 +93,10 @@ pub(crate) fn http(input: &[u8]) -> bool {
     let content_type = answer.headers().get(header::CONTENT_TYPE);
     if content_type.is_some_and(|value| value == "application/problem+json") && !body.is_empty() {
         let problem: serde_json::Value = serde_json::from_slice(&body).expect("a JSON document");
-        let told = |member: &str| problem.get(member).is_some_and(|told| told.is_string());
-        assert!(told("reason") && told("detail"), "{problem}");
+        let has = |member: &str| problem.get(member).is_some_and(|value| value.is_string());
+        assert!(has("reason") && has("detail"), "{problem}");
     }
-    // What nobody but a leader can answer was read without fault.
+    // A request that is refused only because there is no leader was parsed successfully.
     status.is_success() || status == StatusCode::SERVICE_UNAVAILABLE
 }
 
@@ -114,7 +114,7 @@ fn read(input: &[u8]) -> Option<Request<Body>> {
     request.body(body.into()).ok()
 }
 
-/// A call of gRPC: a line with its path, then the message.
+/// A gRPC call: a line with its path, then the message.
 pub(crate) fn grpc(input: &[u8]) -> bool {
     let Some(at) = input.iter().position(|byte| *byte == b'\n') else {
         return false;
@@ -135,8 +135,8 @@ pub(crate) fn grpc(input: &[u8]) -> bool {
     let Ok(request) = request else {
         return false;
     };
-    let (answer, body) = ALONE.answer(request);
-    // As above: UNAVAILABLE. Streams say it in their trailers, after messages or none.
+    let (answer, body) = NODE.answer(request);
+    // 14 is UNAVAILABLE. A stream sends its status in the trailers instead.
     let status = answer.headers().get("grpc-status");
     status.is_some_and(|status| status == "14") || (status.is_none() && !body.is_empty())
 }

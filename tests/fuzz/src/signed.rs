@@ -1,4 +1,4 @@
-//! Texts that somebody signs: certificates, bundles, statements, offers of keys, and proofs.
+//! Signed texts: certificates, bundles, statements, key offers and proofs.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -10,7 +10,7 @@ use epoch_core::{
 
 use crate::world::{self, METHOD, NOW_MS, ROOT, URL, cluster, pin, signed_by, trust};
 
-/// After a certificate of now has expired, in milliseconds.
+/// A time at which the certificates of `NOW_MS` have expired.
 const LATER_MS: u64 = NOW_MS + 13 * 3_600_000;
 
 /// A certificate under a plain key set.
@@ -25,7 +25,7 @@ pub(crate) fn certificate(input: &[u8]) -> bool {
     };
     let signers = text.split(',').map(world::signer);
     assert!(signers.into_iter().all(|number| number <= 3));
-    assert_one_spelling(&certificate, |claims| {
+    assert_round_trip(&certificate, |claims| {
         let again = signed_by(TextKind::Certificate, &[1], claims);
         VERIFIER.verify(&again.expect("it fits"), NOW_MS)
     });
@@ -44,7 +44,7 @@ pub(crate) fn quorum_certificate(input: &[u8]) -> bool {
         return false;
     };
     let verdict = VERIFIER.verify(&text, NOW_MS);
-    // At first, when it is remembered, and when it has expired.
+    // Uncached, cached, and expired.
     for now_ms in [NOW_MS, NOW_MS, LATER_MS] {
         let cached = CACHED.verify(&text, now_ms).map(|shared| (*shared).clone());
         assert_eq!(cached, VERIFIER.verify(&text, now_ms));
@@ -54,15 +54,15 @@ pub(crate) fn quorum_certificate(input: &[u8]) -> bool {
     };
     let nodes: BTreeSet<_> = text.split(',').map(world::signer).collect();
     assert!(nodes.len() >= 2 && nodes.iter().all(|number| *number <= 3));
-    assert_one_spelling(&certificate, |claims| {
+    assert_round_trip(&certificate, |claims| {
         let again = signed_by(TextKind::Certificate, &[1, 2], claims);
         VERIFIER.verify(&again.expect("it fits"), NOW_MS)
     });
     true
 }
 
-/// What was read is what would be written: nothing in it went unread.
-fn assert_one_spelling<E: std::fmt::Debug>(
+/// The parsed claims survive being written, signed and parsed again.
+fn assert_round_trip<E: std::fmt::Debug>(
     certificate: &Certificate,
     verify: impl Fn(&str) -> Result<Certificate, E>,
 ) {
@@ -70,7 +70,7 @@ fn assert_one_spelling<E: std::fmt::Debug>(
     assert_eq!(again.claims(), certificate.claims());
 }
 
-/// Bundles, with an empty line between, offered one by one to who has pinned the root.
+/// Bundles separated by empty lines, offered one by one to a verifier that has pinned the root.
 pub(crate) fn bundle(input: &[u8]) -> bool {
     let text = |part: &[u8]| world::text(TextKind::Bundle, part);
     let mut trust = Trust::new(pin());
@@ -104,7 +104,7 @@ pub(crate) fn bundle(input: &[u8]) -> bool {
     all
 }
 
-/// An input at its empty lines.
+/// Splits an input at its empty lines.
 fn parts(input: &[u8]) -> Vec<&[u8]> {
     let mut parts = Vec::new();
     let mut rest = input;
@@ -155,7 +155,7 @@ pub(crate) fn key_offer(input: &[u8]) -> bool {
     endorsed
 }
 
-/// Whom the header of a part names as its signer.
+/// The key id in a part's header.
 fn kid(part: &str) -> String {
     let header = part.split('.').next().unwrap_or_default();
     let header = world::decoded(header);
@@ -164,13 +164,13 @@ fn kid(part: &str) -> String {
     kid.expect("a signer's name").to_owned()
 }
 
-/// A holder's proof for one request; or his public key.
+/// A holder's proof for one request, or its public key.
 pub(crate) fn proof(input: &[u8]) -> bool {
     if let Ok(thumbprint) = Thumbprint::of_jwk(input) {
         assert_eq!(thumbprint.to_string().parse(), Ok(thumbprint));
         return true;
     }
-    // What is signed has a header of its own here: of the other kinds none is a proof.
+    // A proof has a header of its own, so the kind does not matter here.
     let Some(text) = world::text(TextKind::Certificate, input) else {
         return false;
     };
@@ -187,6 +187,6 @@ pub(crate) fn proof(input: &[u8]) -> bool {
     }
     assert_eq!(world::signer(&text), world::HOLDER);
     let again = verifier.verify(&text, presented, NOW_MS);
-    assert!(again.is_err(), "taken twice: {text}");
+    assert!(again.is_err(), "accepted twice: {text}");
     true
 }

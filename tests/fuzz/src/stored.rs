@@ -1,4 +1,4 @@
-//! What is read from files and from the log: keys, what is trusted, and commands.
+//! Inputs from files and from the log: keys, stored trust and commands.
 
 use epoch_core::{KeySet, RootKey, Trust};
 use epoch_machine::Format;
@@ -6,7 +6,7 @@ use epoch_store::codec::{decode_batch, encode_batch};
 
 use crate::world::pin;
 
-/// The file in which a resource keeps what it trusts.
+/// A resource's trust file.
 pub(crate) fn stored_trust(input: &[u8]) -> bool {
     let Ok(trust) = Trust::from_json(pin(), input) else {
         return false;
@@ -43,7 +43,7 @@ pub(crate) fn batch(input: &[u8]) -> bool {
     let Ok(batch) = decode_batch(input) else {
         return false;
     };
-    // Nothing in it was dropped. Its fields may have stood in another order, which says nothing.
+    // Nothing was dropped. Only the lengths are compared, because fields may be in any order.
     let again = encode_batch(&batch, Format::FIRST);
     assert_eq!(again.len(), input.len());
     assert!(decode_batch(&again).is_ok_and(|again| again == batch));

@@ -1,5 +1,5 @@
-//! The keys, names and times that all targets share. Seeds are no secrets: a key is 32 times its
-//! number, the root's is [`ROOT`], nodes 1 to 3 have keys 1 to 3, the holder has [`HOLDER`].
+//! The keys, names and times that all targets share. A key's seed is its number, repeated 32 times.
+//! Nodes 1 to 3 have the keys 1 to 3, the root has [`ROOT`] and the holder [`HOLDER`].
 
 use std::sync::LazyLock;
 
@@ -20,9 +20,9 @@ pub const NOW_MS: u64 = NOW_S * 1_000;
 pub const ROOT: u8 = 9;
 /// The holder key's number.
 pub const HOLDER: u8 = 7;
-/// The request that a proof is for.
+/// The method of the request that a proof is for.
 pub const METHOD: &str = "PUT";
-/// Where it goes.
+/// The URL of that request.
 pub const URL: &str = "https://files.example.org/reports/7";
 
 /// The cluster.
@@ -32,7 +32,7 @@ pub fn cluster() -> ClusterId {
     id.parse().expect("a cluster id")
 }
 
-/// Its life.
+/// The cluster's incarnation.
 #[must_use]
 pub fn incarnation() -> Incarnation {
     let id = "018f4d1c-0000-7000-8000-000000000001";
@@ -98,7 +98,7 @@ pub fn trust() -> Trust {
     trust
 }
 
-/// What these keys sign together, if anything can be that is signed so.
+/// The payload signed by all these keys. `None` if they cannot compose a valid text.
 #[must_use]
 pub fn signed_by(kind: TextKind, numbers: &[u8], payload: &str) -> Option<String> {
     let signatures: Vec<_> = numbers
@@ -128,11 +128,9 @@ pub fn signature(number: u8, signed: &str) -> String {
     URL_SAFE_NO_PAD.encode(pair.sign(signed.as_bytes()))
 }
 
-/// The text that an input stands for: itself, or, where it begins with `!`, what somebody with good
-/// keys makes of it. A line then says who signs, the rest is the payload: the numbers of keys, for
-/// a text of this kind (`!13`), or one number and a header of its own (`!1{"alg":"EdDSA"}`).
-///
-/// None where it stands for nothing.
+/// The text that an input stands for, if any. That is the input itself, unless it starts with `!`.
+/// Then its first line names the signers and the rest is the payload. The line has key numbers for
+/// a text of this kind (`!13`), or one number and a custom header (`!1{"alg":"EdDSA"}`).
 #[must_use]
 pub fn text(kind: TextKind, input: &[u8]) -> Option<String> {
     let Some(order) = input.strip_prefix(b"!") else {
@@ -150,30 +148,29 @@ pub fn text(kind: TextKind, input: &[u8]) -> Option<String> {
     Some(forged(*numbers.first()?, header, payload))
 }
 
-/// The number of the key that signed one part of a text that was taken as valid; panics if the part
-/// is not exactly what that key makes: whoever passes a text on could change it then.
+/// The number of the key that signed one part of an accepted text.
 ///
 /// # Panics
-/// None of the keys signed the part.
+/// The part is not exactly what one of the keys signs, so signatures are malleable or forged.
 #[must_use]
 pub fn signer(part: &str) -> u8 {
     let (signed, found) = part.rsplit_once('.').expect("a compact JWS");
     let mut keys = (1..=3).chain([ROOT, HOLDER]);
     let by = keys.find(|number| signature(*number, signed) == found);
-    by.unwrap_or_else(|| panic!("taken, though no key made it: {part}"))
+    by.unwrap_or_else(|| panic!("accepted, though no key signed it: {part}"))
 }
 
 /// A segment of a compact JWS, as text.
 ///
 /// # Panics
-/// It is none.
+/// It is not base64url of UTF-8.
 #[must_use]
 pub fn decoded(segment: &str) -> String {
     let bytes = URL_SAFE_NO_PAD.decode(segment).expect("base64url");
     String::from_utf8(bytes).expect("UTF-8")
 }
 
-/// A certificate that is bound to the holder's key: its text, and what it says.
+/// A certificate that is bound to the holder's key, as text and verified.
 #[must_use]
 pub fn bound() -> &'static (String, Certificate) {
     static BOUND: LazyLock<(String, Certificate)> = LazyLock::new(|| {
@@ -185,7 +182,7 @@ pub fn bound() -> &'static (String, Certificate) {
     &BOUND
 }
 
-/// Claims of a certificate of now, bound to the holder's key or not.
+/// The claims of a current certificate, optionally bound to the holder's key.
 #[must_use]
 pub fn claims(bound: bool) -> Claims {
     let fence = Fence {

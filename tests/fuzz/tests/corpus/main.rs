@@ -1,4 +1,4 @@
-//! The corpus: valid inputs of each kind, and what else has been worth keeping.
+//! The corpus: valid inputs of each kind, and invalid ones worth keeping.
 
 #![allow(
     clippy::unwrap_used,
@@ -15,9 +15,9 @@ use std::path::PathBuf;
 
 use epoch_fuzz::{TARGETS, mutate, run};
 
-/// Beginning of the names of files that their own target takes as valid.
+/// The name prefix of the files that their own target must accept.
 const VALID: &str = "valid-";
-/// In all. It is copied with every clone.
+/// The whole corpus is in every clone of the repository.
 const CORPUS_BYTES_MAX: usize = 48 << 10;
 
 fn folder() -> PathBuf {
@@ -40,7 +40,7 @@ fn corpus() -> BTreeMap<(String, String), Vec<u8>> {
 }
 
 #[test]
-fn the_corpus_has_what_this_code_takes_as_valid() {
+fn the_stored_seeds_are_current_and_every_target_has_a_valid_one() {
     let rewrite = std::env::var("EPOCHD_GOLDEN").as_deref() == Ok("rewrite");
     let seeds = seeds::all();
     for (target, name, bytes) in &seeds {
@@ -52,7 +52,7 @@ fn the_corpus_has_what_this_code_takes_as_valid() {
         let stored = fs::read(folder.join(name)).unwrap_or_default();
         assert!(
             stored == *bytes,
-            "{target}/{name} is another; EPOCHD_GOLDEN=rewrite makes it anew"
+            "{target}/{name} differs; EPOCHD_GOLDEN=rewrite regenerates it"
         );
     }
     for (name, _) in TARGETS {
@@ -64,18 +64,18 @@ fn the_corpus_has_what_this_code_takes_as_valid() {
 }
 
 #[test]
-fn every_file_runs_through_every_target_and_its_own_takes_what_is_valid() {
+fn every_file_runs_through_every_target_and_its_own_accepts_only_valid_ones() {
     let corpus = corpus();
     assert!(corpus.values().map(Vec::len).sum::<usize>() <= CORPUS_BYTES_MAX);
     let mut wrong = Vec::new();
     for ((own, file), bytes) in &corpus {
         for (target, run) in TARGETS {
-            let taken = run(bytes);
-            if target == own && taken != file.starts_with(VALID) {
+            let accepted = run(bytes);
+            if target == own && accepted != file.starts_with(VALID) {
                 wrong.push(format!("{own}/{file}"));
             }
         }
-        // Cut short, it has to be refused without panic as well.
+        // A truncated input must not cause a panic either.
         for end in [
             bytes.len() / 3,
             bytes.len() / 2,
@@ -84,11 +84,11 @@ fn every_file_runs_through_every_target_and_its_own_takes_what_is_valid() {
             run(own, &bytes[..end]);
         }
     }
-    assert!(wrong.is_empty(), "taken for what they are not: {wrong:?}");
+    assert!(wrong.is_empty(), "wrongly accepted or refused: {wrong:?}");
 }
 
 #[test]
-fn changes_that_know_json_reach_every_member_and_leave_the_rest() {
+fn json_mutations_reach_every_member_and_keep_the_surrounding_bytes() {
     let input = b"!9\n{\"a\":\"text\",\"b\":{\"c\":7}}\n\ntail";
     let mut seen = BTreeSet::new();
     for seed in 0..4_000 {

@@ -20,7 +20,7 @@ use epoch_store::codec::encode_batch;
 use serde_json::json;
 use uuid::Uuid;
 
-/// A target, the name of the file, and what is in it.
+/// A target, the name of the file, and its content.
 type Seed = (&'static str, String, Vec<u8>);
 
 fn seed(target: &'static str, name: &str, content: impl AsRef<[u8]>) -> Seed {
@@ -38,9 +38,9 @@ pub(crate) fn all() -> Vec<Seed> {
     all
 }
 
-/// As it is written for who is to sign it here.
-fn order(who: &str, payload: &str) -> String {
-    format!("!{who}\n{payload}")
+/// An input that `world::text` signs with the keys in `signers`.
+fn unsigned(signers: &str, payload: &str) -> String {
+    format!("!{signers}\n{payload}")
 }
 
 fn header(typ: &str, number: u8) -> String {
@@ -53,19 +53,23 @@ fn certificates() -> Vec<Seed> {
     let bound = world::claims(true).to_json();
     let named = plain.replacen('{', r#"{"aud":["reports","files"],"#, 1);
     let by = |numbers: &[u8]| signed_by(TextKind::Certificate, numbers, &plain).unwrap();
-    let of = |own: u8| order(&format!("{own}{}", header("epoch+jwt", own)), &plain);
+    let of = |own: u8| unsigned(&format!("{own}{}", header("epoch+jwt", own)), &plain);
     vec![
         seed("certificate", "valid-text", by(&[1])),
-        seed("certificate", "valid-claims", order("2", &plain)),
-        seed("certificate", "valid-bound", order("3", &bound)),
-        seed("certificate", "valid-audiences", order("1", &named)),
+        seed("certificate", "valid-claims", unsigned("2", &plain)),
+        seed("certificate", "valid-bound", unsigned("3", &bound)),
+        seed("certificate", "valid-audiences", unsigned("1", &named)),
         seed("certificate", "valid-header", of(1)),
-        seed("certificate", "refused-root", order("9", &plain)),
-        seed("certificate", "refused-header", order("1{}", &plain)),
+        seed("certificate", "refused-root", unsigned("9", &plain)),
+        seed("certificate", "refused-header", unsigned("1{}", &plain)),
         seed("quorum_certificate", "valid-text", by(&[1, 3])),
-        seed("quorum_certificate", "valid-claims", order("321", &bound)),
+        seed(
+            "quorum_certificate",
+            "valid-claims",
+            unsigned("321", &bound),
+        ),
         seed("quorum_certificate", "refused-one", by(&[2])),
-        seed("quorum_certificate", "refused-root", order("19", &plain)),
+        seed("quorum_certificate", "refused-root", unsigned("19", &plain)),
         seed(
             "quorum_certificate",
             "refused-twice",
@@ -86,8 +90,8 @@ fn bundles() -> Vec<Seed> {
     let (first, second) = (first.to_json(), second.to_json());
     let text = |numbers: &[u8], payload| signed_by(TextKind::Bundle, numbers, payload).unwrap();
     let chain = [text(&[ROOT], &first), text(&[1, 3], &second)].join("\n\n");
-    let orders = [order("9", &first), order("23", &second)].join("\n\n");
-    let few = [order("9", &first), order("2", &second)].join("\n\n");
+    let payloads = [unsigned("9", &first), unsigned("23", &second)].join("\n\n");
+    let few = [unsigned("9", &first), unsigned("2", &second)].join("\n\n");
     let offer = |own: u8, endorser| {
         let offer = key(own).offer(cluster(), incarnation(), 2, endorser);
         offer.unwrap().to_text().to_owned()
@@ -97,13 +101,13 @@ fn bundles() -> Vec<Seed> {
     vec![
         seed("bundle", "valid-first", text(&[ROOT], &first)),
         seed("bundle", "valid-chain", chain),
-        seed("bundle", "valid-payloads", orders),
+        seed("bundle", "valid-payloads", payloads),
         seed("bundle", "refused-minority", few),
-        seed("bundle", "refused-nodes", order("123", &first)),
+        seed("bundle", "refused-nodes", unsigned("123", &first)),
         seed("key_offer", "valid-text", offer(4, Some(&key(2)))),
-        seed("key_offer", "valid-payload", order("42", &payload)),
+        seed("key_offer", "valid-payload", unsigned("42", &payload)),
         seed("key_offer", "refused-unendorsed", offer(4, None)),
-        seed("key_offer", "refused-another", order("43", &payload)),
+        seed("key_offer", "refused-another", unsigned("43", &payload)),
     ]
 }
 
@@ -125,9 +129,9 @@ fn statements() -> Vec<Seed> {
     let text = signed_by(TextKind::Statement, &[ROOT], &future).unwrap();
     vec![
         seed("statement", "valid-text", text),
-        seed("statement", "valid-clock", order("9", &clock)),
-        seed("statement", "valid-future", order("9", &future)),
-        seed("statement", "refused-node", order("1", &clock)),
+        seed("statement", "valid-clock", unsigned("9", &clock)),
+        seed("statement", "valid-future", unsigned("9", &future)),
+        seed("statement", "refused-node", unsigned("1", &clock)),
     ]
 }
 
@@ -141,7 +145,7 @@ fn proofs() -> Vec<Seed> {
     let header = json!({ "typ": "dpop+jwt", "alg": "EdDSA", "jwk": jwk });
     let another = URL.replace("https", "http");
     let elsewhere = payload.replace(URL, &another);
-    let of = |payload: &str| order(&format!("{HOLDER}{header}"), payload);
+    let of = |payload: &str| unsigned(&format!("{HOLDER}{header}"), payload);
     vec![
         seed("proof", "valid-text", &made),
         seed("proof", "valid-payload", of(&payload)),
