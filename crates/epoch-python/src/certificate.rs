@@ -8,11 +8,11 @@ use epoch_core::{
 };
 use pyo3::prelude::*;
 
-use crate::failure::Failure;
+use crate::error::ErrorDetail;
 
 /// A fence as its columns: incarnation, epoch, the five parts of its position, holder, grant hash.
 #[derive(Debug, FromPyObject, IntoPyObject)]
-struct FenceRow(
+struct FenceColumns(
     String,
     u64,
     u32,
@@ -24,8 +24,8 @@ struct FenceRow(
     Option<String>,
 );
 
-impl FenceRow {
-    fn parse(self) -> Result<Fence, Failure> {
+impl FenceColumns {
+    fn parse(self) -> Result<Fence, ErrorDetail> {
         let Self(incarnation, epoch, group, term, leader, index, offset, holder, hash) = self;
         let parse = || -> Result<Fence, Box<dyn Error>> {
             let grant = match holder.zip(hash) {
@@ -50,24 +50,24 @@ impl FenceRow {
         };
         parse().map_err(|error| {
             let message = format!("the table epoch_fence holds a row that is not valid ({error})");
-            Failure::refused(Reason::NotReady, message)
+            ErrorDetail::refused(Reason::NotReady, message)
                 .with("next_step", "restore the database and reseed its fences")
         })
     }
 }
 
-/// What a write is answered: whether it is a replay, whether the fence rises, and the refusal as JSON.
+/// The decision on a write: whether it is a replay, whether the fence rises, and the refusal as JSON.
 type Decided = (bool, bool, Option<String>);
 
 /// A certificate that has been verified.
-#[pyclass(frozen, module = "epochd._native")]
+#[pyclass(frozen, module = "epochd._native", name = "Certificate")]
 #[derive(Debug)]
-pub(crate) struct Certificate(pub(crate) epoch_core::Certificate);
+pub(crate) struct NativeCertificate(pub(crate) epoch_core::Certificate);
 
 #[pymethods]
-impl Certificate {
+impl NativeCertificate {
     /// What a fence becomes when this certificate raises it.
-    fn fence(&self) -> FenceRow {
+    fn fence(&self) -> FenceColumns {
         let fence = self.0.fence();
         let Position {
             group,
@@ -77,7 +77,7 @@ impl Certificate {
             offset,
         } = fence.position;
         let grant = fence.grant.as_ref();
-        FenceRow(
+        FenceColumns(
             fence.incarnation.to_string(),
             fence.epoch.get(),
             group,
@@ -90,19 +90,19 @@ impl Certificate {
         )
     }
 
-    /// Judges a write. `recorded` is the payload digest that is stored under the intent's id.
+    /// Decides a write. `recorded` is the payload digest that is stored under the intent's id.
     fn decide(
         &self,
         scope: &str,
-        fence: Option<FenceRow>,
+        fence: Option<FenceColumns>,
         intent: Option<(String, [u8; 32])>,
         recorded: Option<[u8; 32]>,
         expected_revision: Option<u64>,
         revision: u64,
-    ) -> Result<Decided, Failure> {
+    ) -> Result<Decided, ErrorDetail> {
         let intent = match intent {
             Some((id, payload)) => Some(Intent {
-                id: id.parse().map_err(Failure::usage)?,
+                id: id.parse().map_err(ErrorDetail::usage)?,
                 payload: PayloadDigest(payload),
             }),
             None => None,
@@ -113,8 +113,8 @@ impl Certificate {
             outcome: Vec::new(),
             revision: 0,
         });
-        let scope = Scope::parse(scope).map_err(Failure::usage)?;
-        let fence = fence.map(FenceRow::parse).transpose()?;
+        let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
+        let fence = fence.map(FenceColumns::parse).transpose()?;
         let decision = decide(&Attempt {
             scope: &scope,
             fence: fence.as_ref(),
@@ -132,14 +132,14 @@ impl Certificate {
         })
     }
 
-    /// Judges a barrier: whether the fence rises, and the refusal as JSON.
+    /// Decides a barrier: whether the fence rises, and the refusal as JSON.
     fn decide_advance(
         &self,
         scope: &str,
-        fence: Option<FenceRow>,
-    ) -> Result<(bool, Option<String>), Failure> {
-        let scope = Scope::parse(scope).map_err(Failure::usage)?;
-        let fence = fence.map(FenceRow::parse).transpose()?;
+        fence: Option<FenceColumns>,
+    ) -> Result<(bool, Option<String>), ErrorDetail> {
+        let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
+        let fence = fence.map(FenceColumns::parse).transpose()?;
         Ok(match decide_advance(&scope, fence.as_ref(), &self.0) {
             Advance::Raise(_) => (true, None),
             Advance::Unchanged => (false, None),
@@ -148,11 +148,11 @@ impl Certificate {
     }
 }
 
-impl Certificate {
+impl NativeCertificate {
     /// A refusal with the fields that the PostgreSQL guard gives it.
     fn detail(&self, refusal: &Refusal, raises_fence: bool) -> String {
-        let failure = Failure::refused(refusal.reason(), refusal)
-            // The refusal's own words end with the next step.
+        let failure = ErrorDetail::refused(refusal.reason(), refusal)
+            // The refusal's message already ends with the next step.
             .with("next_step", "")
             .with("holder", self.0.grant().map(|grant| grant.holder.as_str()))
             .with("incarnation", self.0.incarnation().to_string())

@@ -12,15 +12,15 @@ use pyo3::prelude::*;
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use crate::certificate::Certificate;
-use crate::failure::Failure;
-use crate::lease::{Lease, Request, Tickets};
+use crate::certificate::NativeCertificate;
+use crate::error::ErrorDetail;
+use crate::lease::{LeaseRequest, NativeLease, Tickets};
 use crate::per_process::PerProcess;
-use crate::runtime::{Mailbox, Runtime, Ticket};
+use crate::runtime::{Mailbox, NativeRuntime, Ticket};
 
 /// The attributes of `epochd._settings.Settings` that are needed here.
 #[derive(FromPyObject)]
-struct Settings {
+struct ConnectArguments {
     endpoints: Vec<String>,
     holder: String,
     deadline: f64,
@@ -31,19 +31,19 @@ struct Settings {
     pin: Option<String>,
 }
 
-impl Settings {
-    fn options(&self) -> Result<Options, Failure> {
+impl ConnectArguments {
+    fn options(&self) -> Result<Options, ErrorDetail> {
         let deadline = duration(self.deadline)?;
         let identity = self.identity.as_ref();
         let identity = identity.map(|(cert, key)| (cert.as_slice(), key.as_slice()));
         let tls = (self.ca.is_some() || identity.is_some())
             .then(|| Tls::new(self.ca.as_deref(), identity))
             .transpose()
-            .map_err(|error| Failure::usage(format!("{error}; check ca, cert and key")))?;
+            .map_err(|error| ErrorDetail::usage(format!("{error}; check ca, cert and key")))?;
         let token = match (&self.token, &self.token_file) {
-            (Some(text), _) => Some(trimmed(text).parse().map_err(Failure::usage)?),
+            (Some(text), _) => Some(trimmed(text).parse().map_err(ErrorDetail::usage)?),
             (None, Some(path)) => Some(Token::from_file(path).map_err(|error| {
-                Failure::usage(format!("token_file {path:?}: {}", error_chain(&error)))
+                ErrorDetail::usage(format!("token_file {path:?}: {}", error_chain(&error)))
             })?),
             (None, None) => None,
         };
@@ -57,16 +57,16 @@ impl Settings {
     }
 }
 
-fn duration(seconds: f64) -> Result<Duration, Failure> {
-    Duration::try_from_secs_f64(seconds).map_err(Failure::usage)
+fn duration(seconds: f64) -> Result<Duration, ErrorDetail> {
+    Duration::try_from_secs_f64(seconds).map_err(ErrorDetail::usage)
 }
 
-#[pyclass(frozen, module = "epochd._native")]
+#[pyclass(frozen, module = "epochd._native", name = "Client")]
 #[derive(Debug)]
-pub(crate) struct Client(PerProcess<Arc<Inner>>);
+pub(crate) struct NativeClient(PerProcess<Arc<SharedNativeClient>>);
 
 #[derive(Debug)]
-pub(crate) struct Inner {
+pub(crate) struct SharedNativeClient {
     pub(crate) client: epoch_client::Client,
     pub(crate) holder: Holder,
     pub(crate) mailbox: Arc<Mailbox>,
@@ -77,61 +77,68 @@ pub(crate) struct Inner {
 }
 
 #[pymethods]
-impl Client {
+impl NativeClient {
     #[new]
-    fn new(runtime: &Runtime, settings: Settings) -> Result<Self, Failure> {
+    fn new(runtime: &NativeRuntime, settings: ConnectArguments) -> Result<Self, ErrorDetail> {
         let endpoints = settings.endpoints.iter().map(|text| text.parse());
         let endpoints: Result<Vec<Endpoint>, _> = endpoints.collect();
-        let endpoints = endpoints.map_err(Failure::usage)?;
+        let endpoints = endpoints.map_err(ErrorDetail::usage)?;
         let pin = settings.pin.as_deref().map(str::parse).transpose();
         let _in_runtime = runtime.handle.enter();
-        Ok(Self(PerProcess::new(Arc::new(Inner {
+        Ok(Self(PerProcess::new(Arc::new(SharedNativeClient {
             client: epoch_client::Client::connect(endpoints, settings.options()?)?,
-            holder: Holder::parse(&settings.holder).map_err(Failure::usage)?,
+            holder: Holder::parse(&settings.holder).map_err(ErrorDetail::usage)?,
             mailbox: Arc::clone(&runtime.mailbox),
             runtime: runtime.handle.clone(),
-            pin: pin.map_err(Failure::usage)?,
+            pin: pin.map_err(ErrorDetail::usage)?,
             verifier: Mutex::new(None),
         }))))
     }
 
     /// Starts to take a scope for `lease`, and answers each of the tickets exactly once.
-    fn hold(&self, lease: &Lease, terms: Terms, tickets: Tickets) -> Result<(), Failure> {
-        let mut open = OpenOptions::new(duration(terms.ttl)?);
-        open.stall_limit = terms.stall_limit.map(duration).transpose()?;
-        let request = Request {
-            scope: terms.scope.parse().map_err(Failure::usage)?,
+    fn hold(
+        &self,
+        lease: &NativeLease,
+        arguments: GrantArguments,
+        tickets: Tickets,
+    ) -> Result<(), ErrorDetail> {
+        let mut open = OpenOptions::new(duration(arguments.ttl)?);
+        open.stall_limit = arguments.stall_limit.map(duration).transpose()?;
+        let request = LeaseRequest {
+            scope: arguments.scope.parse().map_err(ErrorDetail::usage)?,
             open,
-            wait: duration(terms.wait)?,
-            lock_delay: duration(terms.lock_delay)?,
-            metadata: terms.metadata,
-            audience: terms.audience,
-            signatures: terms.signatures,
+            wait: duration(arguments.wait)?,
+            lock_delay: duration(arguments.lock_delay)?,
+            metadata: arguments.metadata,
+            audience: arguments.audience,
+            signatures: arguments.signatures,
         };
         lease.start(Arc::clone(self.0.get()?), request, tickets)
     }
 
     /// Answers with the chain of trust bundles, as `epochctl key bundle` prints it.
-    fn fetch_chain(&self, ticket: Ticket) -> Result<(), Failure> {
-        let inner = Arc::clone(self.0.get()?);
+    fn fetch_chain(&self, ticket: Ticket) -> Result<(), ErrorDetail> {
+        let shared = Arc::clone(self.0.get()?);
         self.0.get()?.runtime.spawn(async move {
-            inner.mailbox.post(ticket, inner.fetch_chain().await);
+            shared.mailbox.post(ticket, shared.fetch_chain().await);
         });
         Ok(())
     }
 
     /// Answers with a fresh certificate, which the lease keeps.
-    fn certify(&self, lease: &Lease, ticket: Ticket) -> Result<(), Failure> {
-        let (inner, grant) = (Arc::clone(self.0.get()?), lease.grant()?.clone());
+    fn certify(&self, lease: &NativeLease, ticket: Ticket) -> Result<(), ErrorDetail> {
+        let (shared, grant) = (Arc::clone(self.0.get()?), lease.grant()?.clone());
         self.0.get()?.runtime.spawn(async move {
             let fresh = grant.certify().await.map(|fresh| fresh.to_string());
-            inner.mailbox.post(ticket, fresh.map_err(Failure::from));
+            shared
+                .mailbox
+                .post(ticket, fresh.map_err(ErrorDetail::from));
         });
         Ok(())
     }
 
-    /// Verifies a certificate. The failure says `needs_bundles` if a fresh chain may help.
-    fn verify(&self, token: &str, now_ms: u64) -> Result<Certificate, Failure> {
+    /// Verifies a certificate. The error has `needs_bundles` set if a fresh chain may help.
+    fn verify(&self, token: &str, now_ms: u64) -> Result<NativeCertificate, ErrorDetail> {
         let verifier = self.0.get()?.verifier.lock();
         let verifier = verifier.unwrap_or_else(PoisonError::into_inner);
         let (message, needs_bundles, reason) = match verifier.as_ref() {
@@ -141,18 +148,18 @@ impl Client {
                 Reason::CertificateInvalid,
             ),
             Some(verifier) => match verifier.verify(token, now_ms) {
-                Ok(certificate) => return Ok(Certificate(certificate)),
+                Ok(certificate) => return Ok(NativeCertificate(certificate)),
                 Err(error) => (error.to_string(), error.needs_newer_keys(), error.reason()),
             },
         };
         let message = format!("the certificate does not verify: {message}");
-        Err(Failure::refused(reason, message).with("needs_bundles", needs_bundles))
+        Err(ErrorDetail::refused(reason, message).with("needs_bundles", needs_bundles))
     }
 }
 
-/// The attributes of `epochd._settings.Terms`; durations in seconds.
+/// The attributes of `epochd._settings.GrantArguments`; durations in seconds.
 #[derive(FromPyObject)]
-struct Terms {
+struct GrantArguments {
     scope: String,
     ttl: f64,
     wait: f64,
@@ -163,12 +170,12 @@ struct Terms {
     signatures: u32,
 }
 
-impl Inner {
-    async fn fetch_chain(&self) -> Result<String, Failure> {
+impl SharedNativeClient {
+    async fn fetch_chain(&self) -> Result<String, ErrorDetail> {
         let (bundles, statements) = self.client.bundles(0).await?;
         let verifier = self.verifier_of(&bundles).map_err(|error| {
             let message = format!("the cluster's trust bundles are refused: {error}");
-            Failure::refused(Reason::CertificateInvalid, message).with(
+            ErrorDetail::refused(Reason::CertificateInvalid, message).with(
                 "next_step",
                 "check that the endpoints and the pin name one cluster",
             )

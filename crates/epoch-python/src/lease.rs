@@ -11,8 +11,8 @@ use pyo3::prelude::*;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::client::Inner as Client;
-use crate::failure::Failure;
+use crate::client::SharedNativeClient;
+use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
 use crate::runtime::Ticket;
 
@@ -20,7 +20,7 @@ use crate::runtime::Ticket;
 const PROGRESS_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct LeaseRequest {
     pub(crate) scope: Scope,
     pub(crate) open: OpenOptions,
     pub(crate) wait: Duration,
@@ -30,66 +30,66 @@ pub(crate) struct Request {
     pub(crate) signatures: u32,
 }
 
-/// Answered in this order: the scope is held (or why not); it is held no more; the session is closed.
+/// Answered in this order: the scope is granted or refused, the grant ends, the session is closed.
 #[derive(Debug, Clone, Copy, FromPyObject)]
 pub(crate) struct Tickets(Ticket, Ticket, Ticket);
 
-#[pyclass(frozen, module = "epochd._native")]
+#[pyclass(frozen, module = "epochd._native", name = "Lease")]
 #[derive(Debug)]
-pub(crate) struct Lease(PerProcess<(Arc<State>, DropGuard)>);
+pub(crate) struct NativeLease(PerProcess<(Arc<SharedNativeLease>, DropGuard)>);
 
 #[derive(Debug, Default)]
-struct State {
+struct SharedNativeLease {
     grant: OnceLock<Grant>,
     ending: CancellationToken,
 }
 
 #[pymethods]
-impl Lease {
+impl NativeLease {
     #[new]
     fn new() -> Self {
-        let state = Arc::<State>::default();
+        let state = Arc::<SharedNativeLease>::default();
         let ends_when_dropped = state.ending.clone().drop_guard();
         Self(PerProcess::new((state, ends_when_dropped)))
     }
 
-    /// Gives up the wait or the grant.
-    fn end(&self) -> Result<(), Failure> {
+    /// Cancels the wait, or releases the grant.
+    fn end(&self) -> Result<(), ErrorDetail> {
         self.state()?.ending.cancel();
         Ok(())
     }
 
     /// Raises if the grant is lost. It reads the clock, so it is right at once after a SIGSTOP.
-    fn check(&self) -> Result<(), Failure> {
+    fn check(&self) -> Result<(), ErrorDetail> {
         let grant = self.grant()?;
         grant
             .loss()
-            .map_or(Ok(()), |loss| Err(Failure::lost(grant, loss)))
+            .map_or(Ok(()), |loss| Err(ErrorDetail::lost(grant, loss)))
     }
 
-    fn progress(&self) -> Result<(), Failure> {
+    fn progress(&self) -> Result<(), ErrorDetail> {
         self.grant()?.session().progress();
         Ok(())
     }
 
-    fn certificate(&self) -> Result<String, Failure> {
+    fn certificate(&self) -> Result<String, ErrorDetail> {
         Ok(self.grant()?.certificate().to_string())
     }
 
     /// The grant's incarnation and epoch.
-    fn rank(&self) -> Result<(String, u64), Failure> {
+    fn rank(&self) -> Result<(String, u64), ErrorDetail> {
         let grant = self.grant()?;
         Ok((grant.incarnation().to_string(), grant.epoch().get()))
     }
 }
 
-impl Lease {
+impl NativeLease {
     pub(crate) fn start(
         &self,
-        client: Arc<Client>,
-        request: Request,
+        client: Arc<SharedNativeClient>,
+        request: LeaseRequest,
         tickets: Tickets,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ErrorDetail> {
         let state = Arc::clone(self.state()?);
         client.runtime.clone().spawn(async move {
             let mut session = None;
@@ -103,7 +103,7 @@ impl Lease {
                 }
                 Some(Err(error)) => client.mailbox.post(granted, Err(error.into())),
                 None => {
-                    let given_up = Failure::usage("the client was closed during the wait");
+                    let given_up = ErrorDetail::usage("the client was closed during the wait");
                     client.mailbox.post(granted, Err(given_up));
                 }
             }
@@ -112,26 +112,26 @@ impl Lease {
                 Some(session) => close(session).await,
                 None => Ok(()),
             };
-            let result = result.map(|()| String::new()).map_err(Failure::from);
+            let result = result.map(|()| String::new()).map_err(ErrorDetail::from);
             client.mailbox.post(closed, result);
         });
         Ok(())
     }
 
-    fn state(&self) -> Result<&Arc<State>, Failure> {
+    fn state(&self) -> Result<&Arc<SharedNativeLease>, ErrorDetail> {
         Ok(&self.0.get()?.0)
     }
 
-    pub(crate) fn grant(&self) -> Result<&Grant, Failure> {
+    pub(crate) fn grant(&self) -> Result<&Grant, ErrorDetail> {
         let grant = self.state()?.grant.get();
-        grant.ok_or_else(|| Failure::usage("the scope is not granted yet"))
+        grant.ok_or_else(|| ErrorDetail::usage("the scope is not granted yet"))
     }
 }
 
 /// Leaves the session in `opened`, so that it can be closed also when this future is dropped.
 async fn acquire(
-    client: &Client,
-    request: &Request,
+    client: &SharedNativeClient,
+    request: &LeaseRequest,
     opened: &mut Option<Session>,
 ) -> Result<Grant, Error> {
     let opening = client

@@ -2,7 +2,7 @@
 
 use std::{mem, process};
 
-use crate::failure::Failure;
+use crate::error::ErrorDetail;
 
 /// A value that only the process that made it uses and drops.
 ///
@@ -22,11 +22,11 @@ impl<T> PerProcess<T> {
         }
     }
 
-    pub(crate) fn get(&self) -> Result<&T, Failure> {
+    pub(crate) fn get(&self) -> Result<&T, ErrorDetail> {
         let own = self.value.as_ref();
         own.filter(|_| self.process_id == process::id())
             .ok_or_else(|| {
-                Failure::usage(format!(
+                ErrorDetail::usage(format!(
                     "this grant belongs to process {} and does not survive fork; take a grant in \
                      the child",
                     self.process_id

@@ -8,43 +8,43 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Handle};
 
-use crate::failure::Failure;
+use crate::error::ErrorDetail;
 
 /// Python's number for a result that it waits for.
 pub(crate) type Ticket = u64;
 
 /// A ticket, whether the call succeeded, and its text or its failure as JSON.
-type Letter = (Ticket, bool, String);
+type CallResult = (Ticket, bool, String);
 
 /// Results that Python has not collected yet: at most one for each ticket.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    letters: Mutex<Vec<Letter>>,
+    results: Mutex<Vec<CallResult>>,
     bell: PipeWriter,
 }
 
 impl Mailbox {
-    pub(crate) fn post(&self, ticket: Ticket, result: Result<String, Failure>) {
-        let mut letters = self.letters();
-        letters.push(match result {
+    pub(crate) fn post(&self, ticket: Ticket, result: Result<String, ErrorDetail>) {
+        let mut results = self.results();
+        results.push(match result {
             Ok(text) => (ticket, true, text),
             Err(failure) => (ticket, false, failure.to_json()),
         });
-        // One byte a batch, so the pipe never fills. If the write fails, nobody reads any more.
-        if letters.len() == 1 {
+        // One byte a batch, so the pipe never fills. A failed write means that the reader is gone.
+        if results.len() == 1 {
             drop((&self.bell).write_all(&[0]));
         }
     }
 
-    fn letters(&self) -> MutexGuard<'_, Vec<Letter>> {
-        self.letters.lock().unwrap_or_else(PoisonError::into_inner)
+    fn results(&self) -> MutexGuard<'_, Vec<CallResult>> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// One for each process. It is never shut down: its thread ends with the process.
-#[pyclass(frozen, module = "epochd._native")]
+#[pyclass(frozen, module = "epochd._native", name = "Runtime")]
 #[derive(Debug)]
-pub(crate) struct Runtime {
+pub(crate) struct NativeRuntime {
     pub(crate) handle: Handle,
     pub(crate) mailbox: Arc<Mailbox>,
     /// Readable when there is something to collect.
@@ -53,7 +53,7 @@ pub(crate) struct Runtime {
 }
 
 #[pymethods]
-impl Runtime {
+impl NativeRuntime {
     #[new]
     fn new() -> io::Result<Self> {
         let (reader, bell): (PipeReader, _) = io::pipe()?;
@@ -65,7 +65,7 @@ impl Runtime {
         let made = Self {
             handle: runtime.handle().clone(),
             mailbox: Arc::new(Mailbox {
-                letters: Mutex::default(),
+                results: Mutex::default(),
                 bell,
             }),
             bell: reader.as_raw_fd(),
@@ -75,7 +75,7 @@ impl Runtime {
         Ok(made)
     }
 
-    fn collect(&self) -> Vec<Letter> {
-        mem::take(&mut self.mailbox.letters())
+    fn collect(&self) -> Vec<CallResult> {
+        mem::take(&mut self.mailbox.results())
     }
 }

@@ -15,6 +15,7 @@ import sqlalchemy
 from psycopg.rows import dict_row
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
+from support import IS_LONG
 
 POSTGRES = [
     "psycopg",
@@ -28,7 +29,9 @@ POSTGRES = [
     "sqlalchemy-asyncpg-connection",
     "sqlalchemy-asyncpg-session",
 ]
-POOLED = ["psycopg", "psycopg-async", "asyncpg", "sqlalchemy-psycopg-session"]
+#: A pooler affects only how statements are prepared, which is one setting of each base driver.
+POOLED = ["psycopg", "asyncpg"]
+POOLED += ["psycopg-async", "sqlalchemy-psycopg-session"] if IS_LONG else []
 SQLITE = [
     "sqlite3",
     "sqlalchemy-pysqlite-connection",
@@ -62,7 +65,7 @@ class Connected:
 class Database:
     driver: str
     #: A URL, or the path of a SQLite file.
-    place: str
+    location: str
     #: Reads what is committed, on another connection.
     query: Callable[[str], list[Any]]
 
@@ -91,7 +94,7 @@ class Database:
     async def _psycopg(self, stack: AsyncExitStack) -> Connected:
         kind: Any = psycopg.AsyncConnection if "async" in self.driver else psycopg.Connection
         options = {"autocommit": "autocommit" in self.driver, "prepare_threshold": None}
-        opened = await done(kind.connect(self.place, row_factory=dict_row, **options))
+        opened = await done(kind.connect(self.location, row_factory=dict_row, **options))
         connection = await stack.enter_async_context(entered(opened))
         if "pipeline" in self.driver:
             stack.enter_context(connection.pipeline())
@@ -101,20 +104,20 @@ class Database:
     async def _asyncpg(self, stack: AsyncExitStack) -> Connected:
         connection: Any
         if "pool" in self.driver:
-            pool = asyncpg.create_pool(self.place, min_size=1, max_size=1)
+            pool = asyncpg.create_pool(self.location, min_size=1, max_size=1)
             pool = await stack.enter_async_context(pool)
             connection = await stack.enter_async_context(pool.acquire())
         else:
             # As asyncpg demands behind PgBouncer.
-            connection = await asyncpg.connect(self.place, statement_cache_size=0)
+            connection = await asyncpg.connect(self.location, statement_cache_size=0)
             stack.push_async_callback(connection.close)
         begin = connection.transaction
         return Connected(connection, begin, begin, connection.execute)
 
     async def _sqlalchemy(self, stack: AsyncExitStack) -> Connected:
         _, dbapi, kind = self.driver.split("-")
-        url = self.place.replace("postgresql:", f"postgresql+{dbapi}:")
-        url = f"sqlite+{dbapi}:///{self.place}" if self.is_sqlite else url
+        url = self.location.replace("postgresql:", f"postgresql+{dbapi}:")
+        url = f"sqlite+{dbapi}:///{self.location}" if self.is_sqlite else url
         is_async = dbapi in ("asyncpg", "aiosqlite")
         create: Any = create_async_engine if is_async else sqlalchemy.create_engine
         engine = create(url, connect_args={"prepare_threshold": None} if dbapi == "psycopg" else {})
@@ -130,7 +133,7 @@ class Database:
         )
 
     async def _sqlite3(self, stack: AsyncExitStack) -> Connected:
-        connection = stack.enter_context(closing(sqlite3.connect(self.place)))
+        connection = stack.enter_context(closing(sqlite3.connect(self.location)))
         connection.row_factory = lambda _, row: {"row": row}
         # sqlite3 has no nested blocks: an inner one ends the whole transaction.
         return Connected(connection, lambda: connection, lambda: connection, connection.execute)

@@ -82,7 +82,7 @@ async def opened(kind: str, url: str, **options: Any) -> AsyncIterator[Any]:
             )
 
 
-class Worker:
+class SaverWorker:
     """A saver, an event loop for it, and the context in which its grants are held."""
 
     def __init__(self, stack: ExitStack, kind: str, url: str, **options: Any) -> None:
@@ -127,6 +127,6 @@ class Worker:
 
 
 @contextmanager
-def team(kind: str, url: str, size: int, **options: Any) -> Iterator[list[Worker]]:
+def team(kind: str, url: str, size: int, **options: Any) -> Iterator[list[SaverWorker]]:
     with ExitStack() as stack:
-        yield [Worker(stack, kind, url, **options) for _ in range(size)]
+        yield [SaverWorker(stack, kind, url, **options) for _ in range(size)]

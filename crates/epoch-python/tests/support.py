@@ -77,18 +77,18 @@ class Worker:
             command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, env=environment
         )
 
-    def says(self) -> str:
+    def read_line(self) -> str:
         assert self.process.stdout is not None
         line: str = self.process.stdout.readline()
         assert line, f"it has ended: {self.process.communicate(timeout=PATIENCE)[1]}"
         return line.rstrip("\n")
 
-    def go_on(self) -> None:
+    def send_line(self) -> None:
         assert self.process.stdin is not None
         self.process.stdin.write("\n")
         self.process.stdin.flush()
 
-    def ends(self) -> tuple[int, str]:
+    def wait(self) -> tuple[int, str]:
         """Its exit code and its stderr."""
         errors = self.process.communicate(timeout=PATIENCE)[1]
         return self.process.returncode, errors

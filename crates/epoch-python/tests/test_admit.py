@@ -37,11 +37,16 @@ def insert(table: str, report_id: str, body: str) -> str:
 
 
 @in_event_loop
-async def test_a_write_is_admitted_once_and_replayed_with_its_outcome(
+async def test_a_write_is_undone_by_a_rollback_admitted_once_and_replayed_with_its_outcome(
     client: epochd.Client, database: Database, scope: str, report_id: str
 ) -> None:
     intent = "it's 100% :new; --"
     async with database.connect() as db, client.grant(scope) as g:
+        with pytest.raises(ZeroDivisionError):
+            async with entered(g.transaction(db.connection, intent=intent)):
+                await done(db.execute(insert("report", report_id, "undone")))
+                raise ZeroDivisionError
+        assert (database.bodies("report", report_id), database.fence(scope)) == ([], [])
         async with entered(db.begin()):
             first = await done(g.admit(db.connection, intent=intent, payload="é"))
             await done(db.execute(insert("report", report_id, "one")))
@@ -55,20 +60,6 @@ async def test_a_write_is_admitted_once_and_replayed_with_its_outcome(
     assert first == epochd.Admission(replayed=False, revision=1)
     assert database.bodies("report", report_id) == ["one"]
     assert database.fence(scope) == [(g.epoch, 8)]
-
-
-@in_event_loop
-async def test_a_rollback_takes_the_admission_with_it(
-    client: epochd.Client, database: Database, scope: str, report_id: str
-) -> None:
-    async with database.connect() as db, client.grant(scope) as g:
-        with pytest.raises(ZeroDivisionError):
-            async with entered(g.transaction(db.connection, intent="a")):
-                await done(db.execute(insert("report", report_id, "one")))
-                raise ZeroDivisionError
-        assert (database.bodies("report", report_id), database.fence(scope)) == ([], [])
-        async with entered(g.transaction(db.connection, intent="a")) as admission:
-            assert not admission.replayed
 
 
 @in_event_loop
@@ -113,9 +104,9 @@ async def test_catching_a_refusal_does_not_let_earlier_work_commit(
             await done(db.execute(insert("note", report_id, "in the same block")))
             with pytest.raises(epochd.RevisionMismatch):
                 await done(g.admit(db.connection, expected_revision=7))
-        # After a rollback to a savepoint the caller expects the commit to work, so it is told.
-        told = pytest.raises(Exception, match="guard refused this transaction")
-        with nullcontext() if database.is_sqlite else told:
+        # After a rollback to a savepoint the caller expects the commit to work, so it must fail.
+        commit_fails = pytest.raises(Exception, match="guard refused this transaction")
+        with nullcontext() if database.is_sqlite else commit_fails:
             async with entered(db.begin()):
                 await done(db.execute(insert("note", report_id, "in the outer block")))
                 with pytest.raises(epochd.RevisionMismatch):

@@ -6,7 +6,7 @@ import os
 import socket
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import timedelta
 from typing import Any
 
@@ -16,11 +16,13 @@ from support import epochctl
 import epochd
 
 
-@pytest.mark.parametrize("ttl", [90, 90.0, "90", " 1m 30s\r\n", "1.5 Minutes", timedelta(0, 90)])
-def test_a_duration_is_seconds_a_timedelta_or_text(scope: str, ttl: Any) -> None:
-    with epochd.connect(holder=scope, ttl=ttl) as client, client.grant(scope):
+def test_a_duration_is_seconds_a_timedelta_or_text(scope: str) -> None:
+    ttls: list[Any] = [90.0, "90", " 1m 30s\r\n", "1.5 Minutes", timedelta(0, 90)]
+    with epochd.connect(holder=scope, ttl=90) as client, ExitStack() as grants:
+        for number, ttl in enumerate([None, *ttls]):
+            grants.enter_context(client.grant(f"{scope}/{number}", ttl=ttl))
         sessions = epochctl("session", "list")["sessions"]
-    assert [session["ttl"] for session in sessions if session["holder"] == scope] == ["90s"]
+    assert [session["ttl"] for session in sessions if session["holder"] == scope] == ["90s"] * 6
 
 
 def test_endpoints_are_text_or_a_list_and_an_empty_variable_is_unset(

@@ -19,13 +19,12 @@ from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import empty_checkpoint
 from langgraph.checkpoint.postgres import PostgresSaver
 from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
-from savers import KINDS, Worker, config_of, rows, tables, team, tips
-from support import PATIENCE, in_event_loop, revoke, until
+from savers import KINDS, SaverWorker, config_of, rows, tables, team, tips
+from support import IS_LONG, PATIENCE, in_event_loop, revoke, until
 
 import epochd
 from epochd.langgraph import AsyncFencedSaver, FencedSaver
 
-every_kind = pytest.mark.parametrize("kind", KINDS)
 both_kinds = pytest.mark.parametrize("kind", ["sync", "async"])
 
 
@@ -39,14 +38,14 @@ def thread() -> str:
     return uuid.uuid4().hex
 
 
-def history(worker: Worker, thread: str) -> RunnableConfig:
+def history(worker: SaverWorker, thread: str) -> RunnableConfig:
     """Two checkpoints of the run that is named like the thread, and a pending write."""
     tip = worker.puts(worker.puts(config_of(thread), "one", thread), "two", thread)
     worker.does("put_writes", tip, [("notes", "pending")], "task")
     return tip
 
 
-def changes(worker: Worker, thread: str, tip: RunnableConfig) -> list[Callable[[], object]]:
+def changes(worker: SaverWorker, thread: str, tip: RunnableConfig) -> list[Callable[[], object]]:
     """Every call that changes a thread."""
     return [
         lambda: worker.puts(tip, "late"),
@@ -60,7 +59,8 @@ def changes(worker: Worker, thread: str, tip: RunnableConfig) -> list[Callable[[
     ]
 
 
-@every_kind
+# The next test shows the refusal on single connections.
+@pytest.mark.parametrize("kind", KINDS if IS_LONG else ["sync-pool", "async-pool"])
 def test_a_replaced_worker_is_refused_and_stores_nothing(
     client: epochd.Client, admin: psycopg.Connection[Any], url: str, thread: str, kind: str
 ) -> None:
@@ -90,7 +90,7 @@ def test_after_several_takeovers_only_the_last_owner_writes_and_one_tip_remains(
 ) -> None:
     with team(kind, url, 4) as workers:
         tip = config_of(thread)
-        earlier: list[tuple[Worker, RunnableConfig]] = []
+        earlier: list[tuple[SaverWorker, RunnableConfig]] = []
         for number, worker in enumerate(workers):
             grant = worker.holds(client, thread)
             tip = worker.puts(tip, str(number))
@@ -132,16 +132,16 @@ class Stalling(JsonPlusSerializer):
 
     def __init__(self) -> None:
         super().__init__()
-        self.reached, self.go_on = threading.Event(), threading.Event()
+        self.reached, self.resume = threading.Event(), threading.Event()
 
     def dumps_typed(self, obj: Any) -> tuple[str, bytes]:
         if obj == ["stalls"]:
             self.reached.set()
-            assert self.go_on.wait(PATIENCE)
+            assert self.resume.wait(PATIENCE)
         return super().dumps_typed(obj)
 
 
-@every_kind
+@pytest.mark.parametrize("kind", KINDS)
 def test_a_takeover_between_check_and_commit_does_not_fork_the_thread(
     client: epochd.Client, admin: psycopg.Connection[Any], url: str, thread: str, kind: str
 ) -> None:
@@ -157,8 +157,8 @@ def test_a_takeover_between_check_and_commit_does_not_fork_the_thread(
             read = threads.submit(b.does, "get_tuple", config_of(thread))
             until(lambda: read.done() or admin.execute(blocked).fetchall())
         finally:
-            serde.go_on.set()
-        tip = b.puts(read.result().config, "goes on")
+            serde.resume.set()
+        tip = b.puts(read.result().config, "next")
         assert read.result().config == admitted.result()
         with pytest.raises(epochd.Superseded):
             a.puts(admitted.result(), "late")
@@ -252,6 +252,7 @@ def test_a_connection_that_would_never_commit_is_refused(url: str) -> None:
 
 
 def test_langgraph_is_an_optional_extra() -> None:
-    program = "import sys; sys.modules['langgraph'] = None; import epochd; import epochd.langgraph"
+    uninstall = "import sys; sys.modules.update(langgraph=None, langchain_core=None)"
+    program = f"{uninstall}; import epochd; import epochd.langgraph"
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "extra [langgraph]" in ran.stderr.splitlines()[-1]

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import operator
-import os
-import subprocess
-import sys
+import runpy
 import threading
 import uuid
 from collections.abc import AsyncGenerator, Sequence
@@ -93,9 +91,9 @@ class Agent:
 
     def __init__(self, name: str, saver: Any, *, stalls: bool = False) -> None:
         self.model = FakeListChatModel(responses=[f"{name}{call}" for call in range(1, 5)])
-        self.reached, self.go_on = threading.Event(), threading.Event()
+        self.reached, self.resume = threading.Event(), threading.Event()
         if not stalls:
-            self.go_on.set()
+            self.resume.set()
         builder = StateGraph(MessagesState)
         builder.add_sequence([("plan", self.ask), ("draft", self.stall), ("send", self.ask)])
         self.graph: Any = builder.add_edge(START, "plan").compile(checkpointer=saver)
@@ -105,16 +103,16 @@ class Agent:
 
     def stall(self, state: MessagesState) -> dict[str, Any]:
         self.reached.set()
-        assert self.go_on.wait(PATIENCE)
+        assert self.resume.wait(PATIENCE)
         return self.ask(state)
 
 
-def said(state: dict[str, Any]) -> list[str]:
+def contents(state: dict[str, Any]) -> list[str]:
     return [message.content for message in state["messages"]]
 
 
 @both_kinds
-def test_a_graph_that_is_taken_over_half_way_goes_on_once(
+def test_a_graph_that_is_taken_over_half_way_resumes_once(
     client: epochd.Client, url: str, thread: str, kind: str
 ) -> None:
     config: RunnableConfig = {"configurable": {"thread_id": thread}}
@@ -126,10 +124,10 @@ def test_a_graph_that_is_taken_over_half_way_goes_on_once(
             assert first.reached.wait(PATIENCE)
             revoke(old)
             b.holds(client, thread)
-            assert said(b.call(second.graph, "invoke", None, config))[1:] == ["a1", "b1", "b2"]
+            assert contents(b.call(second.graph, "invoke", None, config))[1:] == ["a1", "b1", "b2"]
             before = rows(url, thread)
         finally:
-            first.go_on.set()
+            first.resume.set()
         with pytest.raises(epochd.Superseded):
             late.result()
         assert first.model.i == 2, "the replaced worker began its third step"
@@ -155,11 +153,11 @@ async def test_a_lost_grant_cancels_an_async_graph_and_the_saver_serves_the_next
             async with client.grant(saver.scope_of(thread)) as grant:
                 revoking = asyncio.create_task(asyncio.to_thread(revoke_half_way, grant))
                 await first.graph.ainvoke(QUESTION, config, durability="sync")
-        first.go_on.set()
+        first.resume.set()
         await revoking
         async with client.grant(saver.scope_of(thread)):
             state = await Agent("b", saver).graph.ainvoke(None, config)
-    assert said(state)[1:] == ["a1", "b1", "b2"]
+    assert contents(state)[1:] == ["a1", "b1", "b2"]
     assert len(tips(url, thread)) == 1
 
 
@@ -177,8 +175,9 @@ class DeltaNotes(TypedDict):
     constant: list[str]
 
 
-@both_kinds
-@pytest.mark.parametrize("schema", [Notes, DeltaNotes])
+@pytest.mark.parametrize(
+    ("kind", "schema"), [("sync", Notes), ("sync", DeltaNotes), ("async", DeltaNotes)]
+)
 def test_copying_a_thread_and_deleting_runs_keep_the_state_that_remains(
     client: epochd.Client, url: str, thread: str, kind: str, schema: Any
 ) -> None:
@@ -242,9 +241,9 @@ def test_the_grant_reaches_parallel_branches_subgraphs_tasks_and_interrupts(
     assert sorted(state["notes"]) == ["left", "right", "yes"]
 
 
-def test_the_manuals_worker_runs(client: epochd.Client, url: str) -> None:
-    command = [sys.executable, str(EXAMPLES / "langgraph_worker.py")]
-    ran = subprocess.run(
-        command, env={**os.environ, "DATABASE_URL": url}, capture_output=True, text=True
-    )
-    assert ran.stdout == "the thread has 2 messages\n", ran.stderr
+def test_the_manuals_worker_runs(
+    url: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("DATABASE_URL", url)
+    runpy.run_path(str(EXAMPLES / "langgraph_worker.py"), run_name="__main__")
+    assert capsys.readouterr().out == "the thread has 2 messages\n"

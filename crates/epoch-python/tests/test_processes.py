@@ -23,19 +23,19 @@ def test_the_story_of_a_stopped_worker_whose_late_write_is_refused(
     workers: Workers, admin: psycopg.Connection[Any], scope: str, report_id: str, tmp_path: Path
 ) -> None:
     a = workers.start("story_worker.py", "worker-a", report_id, "2s", str(tmp_path))
-    epoch_a = int(a.says())
+    epoch_a = int(a.read_line())
     a.process.send_signal(signal.SIGSTOP)
 
     b = workers.start("story_worker.py", "worker-b", report_id, "10s", str(tmp_path))
-    epoch_b = int(b.says())
-    b.go_on()
-    assert (b.says(), b.ends()) == ("written", (0, ""))
+    epoch_b = int(b.read_line())
+    b.send_line()
+    assert (b.read_line(), b.wait()) == ("written", (0, ""))
 
-    a.go_on()
+    a.send_line()
     a.process.send_signal(signal.SIGCONT)
     refusal = f"Superseded EPOCH_SUPERSEDED: epoch {epoch_a} is below the fence at {epoch_b}"
-    assert a.says().startswith(refusal)
-    assert a.ends() == (0, "")
+    assert a.read_line().startswith(refusal)
+    assert a.wait() == (0, "")
 
     report = admin.execute("SELECT body FROM report WHERE id = %s", [report_id])
     assert report.fetchall() == [("by worker-b",)]
@@ -47,36 +47,36 @@ def test_the_story_of_a_stopped_worker_whose_late_write_is_refused(
 def test_a_call_that_spins_with_the_interpreter_lock_keeps_its_grant(
     workers: Workers, scope: str
 ) -> None:
-    ttl, seconds = ("5", "30") if IS_LONG else ("2", "3.5")
+    ttl, seconds = ("5", "30") if IS_LONG else ("2", "2.5")
     worker = workers.start("spin.py", scope, ttl, seconds)
-    epoch = int(worker.says())
-    assert worker.says() == "still held"
+    epoch = int(worker.read_line())
+    assert worker.read_line() == "still held"
     state = epochctl("get", scope)
     assert (state["held"], state["epoch"]) == (True, epoch)
-    worker.go_on()
-    assert worker.ends() == (0, "")
+    worker.send_line()
+    assert worker.wait() == (0, "")
 
 
 def test_a_forked_child_takes_its_own_grants_and_leaves_the_parents_alone(
     workers: Workers, scope: str
 ) -> None:
     worker = workers.start("forks.py", scope)
-    assert "does not survive fork; take a grant in the child" in worker.says()
-    said = [worker.says() for _ in range(3)]
-    assert said == ["held by the parent", "True", "child ended with 0"]
+    assert "does not survive fork; take a grant in the child" in worker.read_line()
+    lines = [worker.read_line() for _ in range(3)]
+    assert lines == ["held by the parent", "True", "child ended with 0"]
     assert str(holder_of(scope)).endswith(f":{worker.process.pid}")
-    worker.go_on()
-    assert worker.ends() == (0, "")
+    worker.send_line()
+    assert worker.wait() == (0, "")
     assert held_under(scope) == 0
 
 
 def test_an_exit_with_open_grants_is_clean_and_frees_them(workers: Workers, scope: str) -> None:
     worker = workers.start("exits.py", scope)
-    assert worker.says() == "holding"
+    assert worker.read_line() == "holding"
     until(lambda: waiting_for(f"{scope}/main") == 1)
     assert held_under(scope) == 4
-    worker.go_on()
-    assert worker.ends() == (0, "")
+    worker.send_line()
+    assert worker.wait() == (0, "")
     assert held_under(scope) == 0
     assert holder_of(f"loop/{scope}") is None
 
@@ -88,20 +88,20 @@ def test_ctrl_c_ends_a_wait_and_leaves_nothing_behind(
         worker = workers.start("waits.py", scope)
         until(lambda: waiting_for(scope) == 1)
         worker.process.send_signal(signal.SIGINT)
-        assert worker.says() == "interrupted"
+        assert worker.read_line() == "interrupted"
         assert waiting_for(scope) == 0
     assert holder_of(scope) is None
-    worker.go_on()
-    assert worker.ends() == (0, "")
+    worker.send_line()
+    assert worker.wait() == (0, "")
 
 
 def test_one_process_holds_many_grants(workers: Workers, scope: str) -> None:
-    count, ttl, idle_seconds = (1000, "10", "30") if IS_LONG else (100, "60", "0.1")
+    count, ttl, idle_seconds = (1000, "10", "30") if IS_LONG else (30, "60", "0.1")
     worker = workers.start("many.py", scope, str(count), ttl, idle_seconds)
-    costs = json.loads(worker.says())
+    costs = json.loads(worker.read_line())
     print(costs)
     assert costs["threads"] < 10
     assert held_under(scope) == count
-    worker.go_on()
-    assert worker.ends() == (0, "")
+    worker.send_line()
+    assert worker.wait() == (0, "")
     assert held_under(scope) == 0

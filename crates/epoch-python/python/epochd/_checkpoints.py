@@ -60,12 +60,12 @@ FOR_PRUNE = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"
 PRUNE_TRIES = 10
 
 
-class Owners:
+class ThreadScopes:
     """Maps a thread to its scope, and finds the caller's grant of it."""
 
     def __init__(self, template: str, grant_for: GrantFor | None) -> None:
         self.template = _settings.text("scope", template)
-        self._grant_for = grant_for or _held
+        self._grant_for = grant_for or _grant_if_held
         try:
             self._parts = list(string.Formatter().parse(template))
         except ValueError as error:
@@ -104,7 +104,7 @@ class Owners:
         return statement, (self.template, list(TABLES))
 
 
-def _held(scope: str | None = None) -> Grant | None:
+def _grant_if_held(scope: str | None = None) -> Grant | None:
     try:
         return current_grant(scope)
     except UsageError:
@@ -120,7 +120,7 @@ def keeps_context(method: Method) -> Method:
 
     def bind(saver: object) -> Callable[..., Any]:
         bound: Callable[..., Any] = method.__get__(saver)
-        if _held() is None:
+        if _grant_if_held() is None:
             return bound
         context = contextvars.copy_context()
         # A context can be entered by one thread at a time.

@@ -11,8 +11,8 @@ from . import _native, _settings
 from ._cluster import Cluster
 from ._errors import UsageError, translated
 from ._hold import Hold
-from ._lease import Lease, give_back, give_back_async, leases_of
-from ._settings import Duration, Path, Settings, Terms, seconds, text
+from ._lease import Lease, leases_of, release, release_async
+from ._settings import Duration, GrantArguments, Path, Settings, seconds, text
 
 #: A cluster has no more voters than this.
 _SIGNATURES_MAX = 9
@@ -92,7 +92,7 @@ class Client:
         for so long after this worker has died. `metadata` is shown with the grant. `audience` and
         `signatures` are for guards that demand them of a certificate.
         """
-        terms = Terms(
+        arguments = GrantArguments(
             scope=_settings.scope(scope),
             ttl=self._ttl if ttl is None else seconds("ttl", ttl, least=1),
             wait=seconds("wait", wait),
@@ -102,15 +102,15 @@ class Client:
             audience=_settings.texts("audience", audience),
             signatures=_settings.whole("signatures", signatures, 1, _SIGNATURES_MAX),
         )
-        return Hold(lambda: Lease(self._open_cluster(), terms))
+        return Hold(lambda: Lease(self._open_cluster(), arguments))
 
     def close(self) -> None:
-        """Gives back every scope of this client. Blocks that still run have lost their grant."""
-        give_back(self._close())
+        """Releases every scope of this client. Blocks that still run lose their grant."""
+        release(self._close())
 
     async def aclose(self) -> None:
         """As `close`, without blocking the event loop."""
-        await give_back_async(self._close())
+        await release_async(self._close())
 
     def __enter__(self) -> Client:
         self._open_cluster()

@@ -72,7 +72,7 @@ class Superseded(Refused, GrantLost):
 
 
 class IncarnationVoid(Refused, GrantLost):
-    """The cluster was restored from a backup after it gave this grant."""
+    """The cluster was restored from a backup after it issued this grant."""
 
 
 class EpochForked(Refused, GrantLost):

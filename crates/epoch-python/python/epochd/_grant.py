@@ -25,10 +25,10 @@ class Grant:
         self._lease = lease
         incarnation, epoch = lease.rank()
         #: The name of what is held.
-        self.scope: str = lease.terms.scope
+        self.scope: str = lease.arguments.scope
         #: The fencing token: higher than that of every earlier grant of the scope.
         self.epoch: int = epoch
-        #: The cluster's life that gave the epoch. It changes when a backup is restored.
+        #: The incarnation that issued the epoch. It changes when a backup is restored.
         self.incarnation: str = incarnation
         #: This worker's name.
         self.holder: str = lease.cluster.holder
@@ -45,7 +45,7 @@ class Grant:
         self._lease.check()
 
     def progress(self) -> None:
-        """Says that the work is moving. A grant with a `stall_limit` is kept only by this."""
+        """Reports progress. A grant with a `stall_limit` is renewed only while this is called."""
         self._lease.progress()
 
     @overload

@@ -105,7 +105,7 @@ class Guard(ABC):
                 except Exception as failure:
                     log.warning("the refusal was not recorded: %s", failure)
                     await self._roll_back()
-            await self._stand_in(savepoints)
+            await self._restore_savepoints(savepoints)
         except Exception as failure:
             log.warning("the connection failed during the rollback: %s", failure)
 
@@ -127,5 +127,5 @@ class Guard(ABC):
         """Records the refusal, commits, and begins the next transaction."""
 
     @abstractmethod
-    async def _stand_in(self, savepoints: list[str]) -> None:
+    async def _restore_savepoints(self, savepoints: list[str]) -> None:
         """Makes the empty transaction look to the driver like the one that was rolled back."""

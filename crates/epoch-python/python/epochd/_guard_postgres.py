@@ -52,10 +52,10 @@ class PostgresGuard(Guard):
         return Admission(replayed, revision, None if outcome is None else bytes(outcome))
 
     async def _finish(self, intent: str, outcome: bytes) -> None:
-        await self._call(_FINISH, scope=self.lease.terms.scope, intent=intent, outcome=outcome)
+        await self._call(_FINISH, scope=self.lease.arguments.scope, intent=intent, outcome=outcome)
 
     async def _advance(self) -> bool:
-        return bool((await self._present(_ADVANCE, scope=self.lease.terms.scope))[0])
+        return bool((await self._present(_ADVANCE, scope=self.lease.arguments.scope))[0])
 
     async def _before_transaction(self) -> None:
         """Imports a new key now. In the caller's transaction, other importers wait for its end."""
@@ -116,7 +116,7 @@ class PostgresGuard(Guard):
         await self._call(_RECORD, detail=json.dumps(refusal.detail), certificate=self.certificate)
         await self.driver.run("COMMIT AND CHAIN")
 
-    async def _stand_in(self, savepoints: list[str]) -> None:
+    async def _restore_savepoints(self, savepoints: list[str]) -> None:
         """The transaction stays failed, as after any SQL error.
 
         A rollback to a savepoint mends that, and the caller would believe that its earlier work

@@ -127,7 +127,7 @@ class SqliteGuard(Guard):
             await self._raise_fence(certificate)
         if is_replay and recorded is not None:
             return Admission(True, recorded[2], recorded[1] or None)
-        await self._note(write, revision + 1, intents)
+        await self._record_write(write, revision + 1, intents)
         return Admission(False, revision + 1)
 
     async def _require_writable_tables(self) -> None:
@@ -137,7 +137,7 @@ class SqliteGuard(Guard):
                 "before your commit; use `with grant.transaction(connection):`"
             )
 
-    async def _note(self, write: Write, revision: int, intents: int) -> None:
+    async def _record_write(self, write: Write, revision: int, intents: int) -> None:
         """Records the intent and the revision, and forgets intents that are too old or too many."""
         values = {"scope": write.scope, "revision": revision, "now": _now_ms()}
         if write.intent is not None:
@@ -160,7 +160,7 @@ class SqliteGuard(Guard):
                 "are stored; store less",
                 {"reason": "TOO_LARGE"},
             )
-        scope, epoch = self.lease.terms.scope, self.lease.rank()[1]
+        scope, epoch = self.lease.arguments.scope, self.lease.rank()[1]
         values = {"scope": scope, "intent": intent, "epoch": epoch, "outcome": outcome}
         is_open = await self.driver.sqlite_is_in_transaction()
         if not is_open or not await self.driver.run(_FINISH, values):
@@ -171,7 +171,7 @@ class SqliteGuard(Guard):
             )
 
     async def _advance(self) -> bool:
-        self._attempt = (self.lease.terms.scope, "barrier")
+        self._attempt = (self.lease.arguments.scope, "barrier")
         certificate = await self._verify()
         await lock(self.driver)
         raises, refusal = await self._decide_advance(certificate)
@@ -228,7 +228,7 @@ class SqliteGuard(Guard):
         await self.driver.run("COMMIT")
         await self.driver.run("BEGIN")
 
-    async def _stand_in(self, savepoints: list[str]) -> None:
+    async def _restore_savepoints(self, savepoints: list[str]) -> None:
         for name in savepoints:
             await self.driver.run(f"SAVEPOINT {name}")
 

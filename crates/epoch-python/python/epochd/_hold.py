@@ -11,7 +11,7 @@ from typing import Any, Callable
 from ._calls import awaitable, when_done
 from ._errors import UsageError
 from ._grant import Grant
-from ._lease import GIVE_BACK_SECONDS, Lease, give_back, give_back_async
+from ._lease import RELEASE_SECONDS, Lease, release, release_async
 
 #: The grants of the blocks that the caller is in, the innermost first.
 _current: ContextVar[tuple[Grant, ...]] = ContextVar("epochd.grants", default=())
@@ -33,7 +33,7 @@ def current_grant(scope: str | None = None) -> Grant:
 
 
 class Hold:
-    """What `Client.grant` returns. `with` or `async with` takes the scope and gives it back."""
+    """What `Client.grant` returns. `with` or `async with` acquires and releases the scope."""
 
     def __init__(self, new_lease: Callable[[], Lease]) -> None:
         self._new_lease = new_lease
@@ -47,7 +47,7 @@ class Hold:
             lease.require_granted()
             return self._enter(lease)
         except BaseException:
-            give_back([lease], GIVE_BACK_SECONDS)
+            release([lease], RELEASE_SECONDS)
             raise
 
     def __exit__(
@@ -60,7 +60,7 @@ class Hold:
         if lease.is_inherited:
             return
         loss = lease.loss()
-        give_back([lease], _patience(error))
+        release([lease], _release_timeout(error))
         if loss is not None and error is None:
             raise loss
 
@@ -76,7 +76,7 @@ class Hold:
             lease.end()
             raise
         except BaseException:
-            await give_back_async([lease], GIVE_BACK_SECONDS)
+            await release_async([lease], RELEASE_SECONDS)
             raise
 
     async def __aexit__(
@@ -94,7 +94,7 @@ class Hold:
             # A coroutine that is being closed must not suspend.
             lease.end()
             return
-        await give_back_async([lease], _patience(error))
+        await release_async([lease], _release_timeout(error))
         if loss is not None and (error is None or was_cancelled_by_loss):
             raise loss
 
@@ -116,9 +116,9 @@ class Hold:
         return self._lease
 
 
-def _patience(error: BaseException | None) -> float | None:
-    """Ctrl-C and cancellation do not wait long for a cluster that is away."""
-    return None if error is None or isinstance(error, Exception) else GIVE_BACK_SECONDS
+def _release_timeout(error: BaseException | None) -> float | None:
+    """Ctrl-C and cancellation do not wait long for an unreachable cluster."""
+    return None if error is None or isinstance(error, Exception) else RELEASE_SECONDS
 
 
 class _Canceller:
@@ -129,7 +129,7 @@ class _Canceller:
         assert task is not None
         self._task: asyncio.Task[Any] | None = task
         self._has_cancelled = False
-        self._message = f"the grant of {lease.terms.scope!r} is lost"
+        self._message = f"the grant of {lease.arguments.scope!r} is lost"
         if sys.version_info >= (3, 11):
             self._earlier = task.cancelling()
         when_done(lease.lost, self._cancel)

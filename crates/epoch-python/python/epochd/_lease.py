@@ -1,4 +1,4 @@
-"""The life of one grant: asked for, held, lost or given back."""
+"""One grant, from its acquire until it is lost or released."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from . import _native
 from ._calls import awaitable, calls
 from ._cluster import Cluster
 from ._errors import GrantLost, ScopeHeld, UsageError, translated
-from ._settings import Duration, Terms, seconds
+from ._settings import Duration, GrantArguments, seconds
 
-#: How long an interrupt or the interpreter's exit waits for scopes to be given back, in seconds.
-#: A scope that is not given back by then is freed when its TTL ends.
-GIVE_BACK_SECONDS = 3.0
+#: How long an interrupt or the interpreter's exit waits for scopes to be released, in seconds.
+#: A scope that is not released by then is freed when its TTL ends.
+RELEASE_SECONDS = 3.0
 
 log = logging.getLogger("epochd")
 
@@ -33,9 +33,9 @@ _starting = threading.RLock()
 class Lease:
     """A native lease with the futures of its three events."""
 
-    def __init__(self, cluster: Cluster, terms: Terms) -> None:
+    def __init__(self, cluster: Cluster, arguments: GrantArguments) -> None:
         self.cluster = cluster
-        self.terms = terms
+        self.arguments = arguments
         self._native = _native.Lease()
         self.is_over = threading.Event()
         self._process_id = os.getpid()
@@ -51,11 +51,11 @@ class Lease:
     def start(self) -> None:
         with _starting:
             if _is_exiting and threading.current_thread().daemon:
-                # Nobody would give this scope back. It ends the thread without a traceback.
+                # Nobody would release this scope. It ends the thread without a traceback.
                 raise SystemExit
             # First, so that nobody waits for the close of a lease that never began.
             with translated():
-                self.cluster.native.hold(self._native, self.terms, self._tickets)
+                self.cluster.native.hold(self._native, self.arguments, self._tickets)
             _open[self.closed] = self
         # No callback refers to the lease: a cycle would keep a closed client's connections open.
         is_over = self.is_over
@@ -72,11 +72,11 @@ class Lease:
         try:
             self.granted.result()
         except ScopeHeld as held:
-            # The cluster's own words are about request ids, and do not name the scope.
+            # The cluster's message is about request ids, and does not name the scope.
             is_delayed = held.reason == "LOCK_DELAYED"
             state = "is in its last holder's lock delay" if is_delayed else "has another holder"
             raise ScopeHeld(
-                f"{self.terms.scope!r} {state}, after a wait of {self.terms.wait:g} s; "
+                f"{self.arguments.scope!r} {state}, after a wait of {self.arguments.wait:g} s; "
                 "try again later, or give more `wait`",
                 held.detail,
             ) from None
@@ -115,7 +115,7 @@ class Lease:
                 return self._cause or lost
         if self._cause is None and self._is_ended:
             return GrantLost(
-                f"the grant of {self.terms.scope!r} was released when its block ended or its "
+                f"the grant of {self.arguments.scope!r} was released when its block ended or its "
                 "client was closed; take a new grant"
             )
         return self._cause
@@ -136,9 +136,9 @@ class Lease:
 
 
 def _forget(closed: Future[str]) -> None:
-    scope, error = _open.pop(closed).terms.scope, closed.exception()
+    scope, error = _open.pop(closed).arguments.scope, closed.exception()
     if error is not None:
-        log.warning("%r was not given back, and is freed when its TTL ends: %s", scope, error)
+        log.warning("%r was not released, and is freed when its TTL ends: %s", scope, error)
 
 
 class Lost:
@@ -166,7 +166,7 @@ def leases_of(cluster: Cluster) -> list[Lease]:
     return [lease for lease in _open.copy().values() if lease.cluster is cluster]
 
 
-def give_back(leases: Iterable[Lease], timeout: float | None = None) -> None:
+def release(leases: Iterable[Lease], timeout: float | None = None) -> None:
     """Ends the leases and waits until the cluster has freed their scopes."""
     closes = []
     for lease in leases:
@@ -176,8 +176,8 @@ def give_back(leases: Iterable[Lease], timeout: float | None = None) -> None:
         concurrent.futures.wait(closes, timeout)
 
 
-async def give_back_async(leases: Iterable[Lease], timeout: float | None = None) -> None:
-    """As `give_back`. If it is cancelled, the scopes are still freed in the background."""
+async def release_async(leases: Iterable[Lease], timeout: float | None = None) -> None:
+    """As `release`. If it is cancelled, the scopes are still freed in the background."""
     closes = []
     for lease in leases:
         lease.end()
@@ -187,11 +187,11 @@ async def give_back_async(leases: Iterable[Lease], timeout: float | None = None)
 
 
 @atexit.register
-def _give_all_back() -> None:
+def _release_all() -> None:
     global _is_exiting
     with _starting:
         _is_exiting = True
-    give_back(_open.copy().values(), GIVE_BACK_SECONDS)
+    release(_open.copy().values(), RELEASE_SECONDS)
 
 
 def _after_fork() -> None:

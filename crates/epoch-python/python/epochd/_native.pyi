@@ -4,7 +4,7 @@ from typing import final
 
 from typing_extensions import TypeAlias
 
-from ._settings import Settings, Terms
+from ._settings import GrantArguments, Settings
 
 _Fence: TypeAlias = tuple[str, int, int, int, int, int, int, str | None, str | None]
 
@@ -34,7 +34,9 @@ class Runtime:
 @final
 class Client:
     def __new__(cls, runtime: Runtime, settings: Settings) -> Client: ...
-    def hold(self, lease: Lease, terms: Terms, tickets: tuple[int, int, int]) -> None: ...
+    def hold(
+        self, lease: Lease, arguments: GrantArguments, tickets: tuple[int, int, int]
+    ) -> None: ...
     def fetch_chain(self, ticket: int) -> None: ...
     def certify(self, lease: Lease, ticket: int) -> None: ...
     def verify(self, token: str, now_ms: int) -> Certificate: ...

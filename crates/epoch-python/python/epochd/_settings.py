@@ -37,8 +37,8 @@ class Settings:
 
 
 @dataclass(frozen=True)
-class Terms:
-    """What a grant is asked for with. Durations are seconds."""
+class GrantArguments:
+    """The arguments of `Client.grant`. Durations are seconds."""
 
     scope: str
     ttl: float

@@ -38,7 +38,7 @@ except ImportError as error:
     ) from error
 
 from . import _checkpoints as shared
-from ._checkpoints import GrantFor, Owners
+from ._checkpoints import GrantFor, ThreadScopes
 
 __all__ = ["AsyncFencedSaver", "FencedSaver"]
 
@@ -67,7 +67,7 @@ class FencedSaver(PostgresSaver):
     ) -> None:
         shared.require_autocommit(conn)
         super().__init__(conn, pipe, serde)
-        self._owners = Owners(scope, grant_for)
+        self._scopes = ThreadScopes(scope, grant_for)
 
     @classmethod
     @contextmanager
@@ -86,12 +86,12 @@ class FencedSaver(PostgresSaver):
 
     def scope_of(self, thread_id: object) -> str:
         """The scope to hold while this thread runs."""
-        return self._owners.scope_of(thread_id)
+        return self._scopes.scope_of(thread_id)
 
     def protect(self, guard_schema: str = "epoch_guard") -> None:
         """Makes the database refuse plain savers. The tables' owner calls it after `setup`."""
         with self._admitted([]) as db:
-            db.execute(*self._owners.protection(guard_schema))
+            db.execute(*self._scopes.protection(guard_schema))
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         self._barrier(config)
@@ -160,13 +160,13 @@ class FencedSaver(PostgresSaver):
         return PostgresSaver(db, serde=self.serde)
 
     def _barrier(self, config: RunnableConfig | None) -> None:
-        if config and (grant := self._owners.grant_of(_thread(config))):
+        if config and (grant := self._scopes.grant_of(_thread(config))):
             with self._connection() as db:
                 grant.advance(db)
 
     @contextmanager
     def _admitted(self, threads: Sequence[str], first: str = "") -> Iterator[Connection[DictRow]]:
-        owned = self._owners.required(threads)
+        owned = self._scopes.required(threads)
         with self._connection() as db, db.transaction():
             if first:
                 db.execute(first)
@@ -203,7 +203,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
     ) -> None:
         shared.require_autocommit(conn)
         super().__init__(conn, pipe, serde)
-        self._owners = Owners(scope, grant_for)
+        self._scopes = ThreadScopes(scope, grant_for)
 
     @classmethod
     @asynccontextmanager
@@ -222,12 +222,12 @@ class AsyncFencedSaver(AsyncPostgresSaver):
 
     def scope_of(self, thread_id: object) -> str:
         """The scope to hold while this thread runs."""
-        return self._owners.scope_of(thread_id)
+        return self._scopes.scope_of(thread_id)
 
     async def protect(self, guard_schema: str = "epoch_guard") -> None:
         """As `FencedSaver.protect`."""
         async with self._admitted([]) as db:
-            await db.execute(*self._owners.protection(guard_schema))
+            await db.execute(*self._scopes.protection(guard_schema))
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         await self._barrier(config)
@@ -302,7 +302,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
         return AsyncPostgresSaver(db, serde=self.serde)
 
     async def _barrier(self, config: RunnableConfig | None) -> None:
-        if config and (grant := self._owners.grant_of(_thread(config))):
+        if config and (grant := self._scopes.grant_of(_thread(config))):
             async with self._connection() as db:
                 await grant.advance(db)
 
@@ -310,7 +310,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
     async def _admitted(
         self, threads: Sequence[str], first: str = ""
     ) -> AsyncIterator[AsyncConnection[DictRow]]:
-        owned = self._owners.required(threads)
+        owned = self._scopes.required(threads)
         async with self._connection() as db, db.transaction():
             if first:
                 await db.execute(first)

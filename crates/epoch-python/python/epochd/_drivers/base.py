@@ -80,7 +80,7 @@ class Driver(ABC):
         return future.result()
 
     async def shielded(self, steps: Coroutine[Any, Any, None]) -> None:
-        """Lets a clean-up finish before a cancellation goes on: the connection is in use by it."""
+        """Delays a cancellation until a clean-up has finished, since that uses the connection."""
         if not self.is_async:
             return await steps
         task = asyncio.ensure_future(steps)

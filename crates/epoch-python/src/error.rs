@@ -18,9 +18,9 @@ create_exception!(
 
 /// What `epochd._errors.from_json` makes an exception of.
 #[derive(Debug)]
-pub(crate) struct Failure(Value);
+pub(crate) struct ErrorDetail(Value);
 
-impl Failure {
+impl ErrorDetail {
     /// `kind` names the exception's class where the reason alone does not.
     fn new(kind: Option<&str>, reason: Option<Reason>, message: &str, next_step: &str) -> Self {
         let reason = reason.map(Reason::as_str);
@@ -63,7 +63,7 @@ impl Failure {
     }
 }
 
-impl From<Error> for Failure {
+impl From<Error> for ErrorDetail {
     fn from(error: Error) -> Self {
         let (kind, reason) = match error.kind() {
             ErrorKind::Usage => (None, Some(Reason::InvalidArgument)),
@@ -86,8 +86,8 @@ impl From<Error> for Failure {
     }
 }
 
-impl From<Failure> for PyErr {
-    fn from(failure: Failure) -> Self {
+impl From<ErrorDetail> for PyErr {
+    fn from(failure: ErrorDetail) -> Self {
         Failed::new_err(failure.to_json())
     }
 }
