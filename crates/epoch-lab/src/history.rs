@@ -6,7 +6,7 @@ use std::time::Duration;
 use epoch_core::{Certificate, Epoch, RequestId, SessionId};
 
 use crate::promise::{Violation, exactly_one, no_late_write, unique_and_rising};
-use crate::record::{AdmissionKind, AdmittedWrite, AnsweredGrant, IssuedGrant};
+use crate::record::{AdmissionKind, AdmittedWrite, AnsweredGrant, LoggedGrant};
 
 /// The answers that any number of clients received, and the writes that one resource admitted.
 #[derive(Debug, Clone, Default)]
@@ -35,7 +35,7 @@ impl History {
         span: CallSpan,
     ) {
         self.answered.push(AnsweredGrant {
-            grant: IssuedGrant {
+            grant: LoggedGrant {
                 scope: certificate.scope().clone(),
                 incarnation: certificate.incarnation(),
                 epoch: certificate.epoch(),

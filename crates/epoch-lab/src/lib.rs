@@ -23,6 +23,6 @@ pub use promise::{
     unique_and_rising,
 };
 pub use record::{
-    AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, IssuedGrant,
-    KeepaliveAck, ObservedExpiry,
+    AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, KeepaliveAck,
+    LoggedGrant, ObservedExpiry,
 };

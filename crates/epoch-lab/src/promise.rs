@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use epoch_core::{Epoch, Incarnation};
 
 use crate::record::{
-    AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, IssuedGrant, KeepaliveAck,
+    AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, KeepaliveAck, LoggedGrant,
     ObservedExpiry,
 };
 
@@ -82,7 +82,7 @@ fn rank(record: &AnsweredGrant) -> (Incarnation, Epoch) {
 /// The first two records that have the same key and different grants.
 fn conflict<'a, K: Ord, R>(
     records: impl Iterator<Item = (K, &'a R)>,
-    grant: impl Fn(&R) -> &IssuedGrant,
+    grant: impl Fn(&R) -> &LoggedGrant,
 ) -> Option<(&'a R, &'a R)> {
     let mut seen = BTreeMap::new();
     records
@@ -96,7 +96,7 @@ fn conflict<'a, K: Ord, R>(
 /// The first answer that is not in the log.
 pub fn committed_before_seen(
     answered: &[AnsweredGrant],
-    log: &[IssuedGrant],
+    log: &[LoggedGrant],
 ) -> Result<(), Violation> {
     let log: BTreeSet<_> = log.iter().collect();
     match answered.iter().find(|answer| !log.contains(&answer.grant)) {

@@ -4,7 +4,7 @@ use epoch_core::{Epoch, Incarnation, Position, RequestId, Scope, SessionId};
 
 /// The identity of a grant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct IssuedGrant {
+pub struct LoggedGrant {
     /// The scope that was granted.
     pub scope: Scope,
     /// The incarnation of the cluster that granted it.
@@ -21,7 +21,7 @@ pub struct IssuedGrant {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnsweredGrant {
     /// The grant in the answer.
-    pub grant: IssuedGrant,
+    pub grant: LoggedGrant,
     /// When the call was sent. Any monotonic clock or counter will do, if all records share it.
     pub sent: u64,
     /// When the answer arrived, on the same clock.
@@ -32,7 +32,7 @@ pub struct AnsweredGrant {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedGrant {
     /// The grant.
-    pub grant: IssuedGrant,
+    pub grant: LoggedGrant,
     /// The log position that the grant claims.
     pub position: Position,
 }

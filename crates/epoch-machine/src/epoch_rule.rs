@@ -12,7 +12,7 @@ pub(crate) fn floor(now_ms: u64) -> Option<u64> {
 }
 
 /// The epoch of a new grant: above the scope's last one, and above every epoch of every scope
-/// that was granted at an earlier time. The second part is what keeps epochs rising when the
+/// that was granted at an earlier time. The second part keeps epochs rising when the
 /// state that held `last` is lost to a restore or a rolled-back disk.
 ///
 /// `None` when there is no such epoch below 2^53: never a wrap.

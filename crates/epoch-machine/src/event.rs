@@ -1,20 +1,16 @@
-//! What applying an entry brought about, beside the outcomes: for leases and timers of the leader,
-//! for watches, and for metrics.
+//! The events of applying an entry, for the leader's leases and timers, for watches and for metrics.
 
-use std::sync::Arc;
+use epoch_core::{Cursor, Epoch, Holder, RequestId, Scope, SessionId};
 
-use epoch_core::{Cursor, Epoch, Holder, RequestId, SessionId};
+use crate::{LockDelay, SessionKey, Ttl, Wait};
 
-use crate::command::{SessionKey, Ttl};
-use crate::terms::{LockDelay, Wait};
-
-/// One thing that happened.
+/// One change of the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
-    /// A session was opened, or a live one was opened again by a client that missed the answer: it
-    /// counts its TTL from this Open.
+pub enum StateEvent {
+    /// A session was opened, or a live one was opened again by a client that missed the reply. Its
+    /// TTL counts from this open.
     SessionOpened {
-        /// Which.
+        /// The session.
         session: SessionKey,
         /// Its time to live.
         ttl: Ttl,
@@ -23,7 +19,7 @@ pub enum Event {
     },
     /// A session has ended.
     SessionEnded {
-        /// Which.
+        /// The session.
         session: SessionKey,
         /// By expiry, not by its own Close.
         expired: bool,
@@ -32,39 +28,39 @@ pub enum Event {
     Grant(GrantEvent),
     /// An acquire waits in its scope's queue.
     WaitBegun {
-        /// For what.
-        scope: Arc<str>,
-        /// Whose.
+        /// The scope.
+        scope: Scope,
+        /// The waiting session.
         session: SessionKey,
-        /// Under which request id.
+        /// The id of the acquire.
         request_id: RequestId,
-        /// For how long at most.
+        /// How long it may wait.
         wait: Wait,
     },
-    /// An acquire waits no longer.
+    /// An acquire has left its queue.
     WaitEnded {
-        /// For what.
-        scope: Arc<str>,
-        /// Whose.
+        /// The scope.
+        scope: Scope,
+        /// The waiting session.
         session: SessionKey,
-        /// Under which request id.
+        /// The id of the acquire.
         request_id: RequestId,
         /// Why.
         end: WaitEnd,
     },
-    /// A scope lost by expiry is kept from all.
+    /// A lock delay has started.
     DelayBegun {
-        /// Which.
-        scope: Arc<str>,
-        /// The epoch that was lost.
+        /// The scope.
+        scope: Scope,
+        /// The epoch that expired.
         epoch: Epoch,
-        /// For how long.
+        /// Its duration.
         delay: LockDelay,
     },
-    /// It is not any more.
+    /// A lock delay has ended.
     DelayEnded {
-        /// Which.
-        scope: Arc<str>,
+        /// The scope.
+        scope: Scope,
     },
 }
 
@@ -73,7 +69,7 @@ pub enum Event {
 pub enum WaitEnd {
     /// The scope was granted.
     Granted,
-    /// Its time ran out, or its caller went away.
+    /// It timed out, or its caller disconnected.
     Expired,
     /// The session cancelled it.
     Cancelled,
@@ -84,14 +80,14 @@ pub enum WaitEnd {
 /// A grant began or ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantEvent {
-    /// Where it stands in the log.
+    /// Its position in the log.
     pub cursor: Cursor,
     /// Replicated time, in milliseconds since 1970.
     pub time_ms: u64,
     /// What happened.
     pub kind: GrantEventKind,
     /// In which scope.
-    pub scope: Arc<str>,
+    pub scope: Scope,
     /// The scope's epoch from then on; when the grant has just ended, the one that ended.
     pub epoch: Epoch,
     /// The epoch that ended by it.
@@ -100,7 +96,7 @@ pub struct GrantEvent {
     pub request_id: Option<RequestId>,
     /// The new holder, or the one that lost it.
     pub who: Option<(Holder, SessionId)>,
-    /// The session that gave it to another.
+    /// The session that transferred it.
     pub from: Option<SessionKey>,
 }
 
@@ -113,7 +109,7 @@ pub enum GrantEventKind {
     Released,
     /// Its session expired.
     Expired,
-    /// An operator ended it, or burnt an epoch of a free scope.
+    /// An operator ended it, or skipped an epoch of a free scope.
     Revoked,
     /// Its session gave it to another.
     Transferred,

@@ -1,31 +1,27 @@
 //! Formats: the versions of all that is replicated and stored.
 //!
-//! A cluster is at one format at a time, which is a part of its state: [`State::format`]. What it
-//! proposes, what [`apply`](crate::apply) makes of it, its hash, and what is stored of it follow
-//! that one, so that nodes of different versions stay equal until an operator raises it.
+//! A cluster is at one format at a time, which is part of its state. Commands, their effects, the state
+//! hash and stored files follow that format, so nodes of different versions stay equal until an
+//! operator raises it.
 //!
-//! A format only adds to the one before: members of rows and commands, or kinds of them, and also
-//! actions and reasons that audit records name. They are absent in states of earlier formats, so
-//! raising one changes no bytes and no hash of what is there. Where something is added, what proposes
-//! it looks at the state's format first, and the decoder refuses it in anything of an earlier one:
-//! [`Format::DRILL`] shows each such place.
+//! A format only adds to the previous one: fields or kinds of rows and commands, audit actions and
+//! reasons. So raising it changes no existing byte or hash. A new part is proposed only once the state's
+//! format has it, and its `format` method makes the decoder refuse it in older data.
+//! [`Format::DRILL`] is the worked example.
 
 use std::error::Error;
 use std::fmt;
-
-use crate::admin::{AdminKey, AdminRow};
-use crate::state::State;
 
 /// A version of all that is replicated and stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Format(pub u8);
 
 impl Format {
-    /// What clusters begin with.
+    /// The format of a new cluster.
     pub const FIRST: Self = Self(1);
-    /// What this version reads at most.
+    /// The highest format that this version reads.
     pub const NEWEST: Self = Self::FIRST;
-    /// The one after it, for drills only, to show that a cluster can be raised. It adds
+    /// The next one, for drills only, to show that a cluster can be raised. It adds
     /// [`Limits::drill`](crate::Limits::drill), in commands and in rows.
     pub const DRILL: Self = Self(Self::NEWEST.0 + 1);
 
@@ -72,8 +68,7 @@ impl fmt::Display for Readable {
     }
 }
 
-/// Something that another version of this program has written, and this one cannot read. It is
-/// no damage.
+/// Data in a format that this version cannot read. It is not damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this cluster is at format {format}, this version reads {readable}: use {} one",
@@ -82,27 +77,18 @@ impl fmt::Display for Readable {
 pub struct Unreadable {
     /// Its format.
     pub format: Format,
-    /// What can be read.
+    /// The formats that this version reads.
     pub readable: Readable,
 }
 
 impl Unreadable {
-    /// What an error comes from, if it comes from this.
+    /// Finds this error among the sources of another.
     #[must_use]
     pub fn behind(error: &(dyn Error + 'static)) -> Option<Self> {
         match error.downcast_ref() {
             Some(unreadable) => Some(*unreadable),
             None => error.source().and_then(Self::behind),
         }
-    }
-}
-
-impl State {
-    /// The format that the cluster is at.
-    #[must_use]
-    pub fn format(&self) -> Format {
-        let row = self.rows.admin().get(&AdminKey::Format);
-        row.and_then(AdminRow::format).unwrap_or(Format::FIRST)
     }
 }
 

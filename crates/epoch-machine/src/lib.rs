@@ -1,8 +1,11 @@
-//! The pure state machine that hands out epochs.
+//! The pure state machine that issues epochs, and the stored form of all that is replicated.
 //!
-//! [`apply`] is a function of the state, the entry's place in the log and the batch: it reads no
-//! clock, no randomness and no unordered map, and does no I/O, so that every node that applies the
-//! same log has the same state. Time arrives as the batch's `wall_ms`.
+//! [`apply`] is a function of the state, the entry's log position and the batch. It reads no clock,
+//! randomness or unordered map and does no I/O, so all nodes that apply the same log have the same
+//! state. Time arrives as the batch's `wall_ms`.
+//!
+//! This file lists the schema. Each kind of row or command has one file in `rows/` or `commands/`,
+//! one message in `proto/epochd/state/v1/state.proto`, and its entry here.
 #![deny(
     clippy::indexing_slicing,
     clippy::as_conversions,
@@ -18,61 +21,104 @@
     )
 )]
 
-mod admin;
 mod apply;
-mod audit;
-mod changes;
+mod batch;
 mod command;
 mod epoch_rule;
 mod event;
 mod format;
 mod hash;
-mod limits;
 mod load;
 mod outcome;
-mod permission;
-mod record;
+mod queries;
 mod restore;
-mod rows;
+mod signing_keys;
 mod state;
+mod stored;
+mod table;
 mod terms;
 #[cfg(test)]
 mod tests;
-mod token;
 
-pub use admin::{AdminKey, AdminRow, KeptStatement, Offer, Permission, Retired, StatementTopic};
-pub use apply::apply;
-pub use audit::{AuditAction, AuditRecord, AuditTarget, TARGET_BYTES_MAX, TargetError};
-pub use changes::{Changes, RowChange};
-pub use command::{
-    Batch, Command, Entry, HolderKey, Leadership, NodeChange, SCOPES_MAX, Scopes, ScopesError,
-    SessionKey, TTL_MS_MAX, TTL_MS_MIN, Ttl, TtlError,
-};
-pub use event::{Event, GrantEvent, GrantEventKind, WaitEnd};
-pub use format::{Format, Readable, Unreadable};
-pub use hash::StateHash;
-pub use limits::{Limits, Usage};
-pub use load::{
-    Head, HeldRow, LoadError, Loader, RecordRow, ScopeRow, SessionRow, SpentRow, StandingRow,
-    WaitRow,
-};
-pub use outcome::{Applied, ForeignLeadership, Grant, Outcome, Refusal};
-pub use permission::{PREFIX_BYTES_MAX, Prefix, PrefixError, Verb, Verbs, VerbsError};
-pub use record::{
-    DoneIntent, INTENTS_KEPT, IntentDigest, REMOVED_KEPT_MS, Record, VALUE_BYTES_MAX, Value,
-    ValueError,
-};
-pub use restore::{NewLife, RestoreError};
-pub use rows::SpentUse;
-pub use state::{
-    AHEAD_MS_MAX, AUDIT_KEPT, AuditPage, BUNDLES_MAX, CERTIFICATE_LIFE_S, Counts, GRANTS_MAX,
-    HeldState, KEYS_OF_NODE_MAX, KeyStanding, LIMITED_MAX, NodeKey, NodeNeeded, OFFERS_MAX,
-    PERMISSIONS_MAX, PERMISSIONS_OF_ONE_MAX, Page, PermissionPage, QUEUE_MAX, QueuedWait,
-    RECORD_BYTES_MAX, RETIRED_KEPT, Requested, SESSIONS_MAX, SPENT_IDS_KEPT, ScopeState,
-    SessionItem, SessionPage, SessionPlace, SessionState, State, TOKENS_MAX, TOKENS_OF_ONE_MAX,
-    WAITS_MAX,
-};
-pub use terms::{
-    LockDelay, METADATA_BYTES_MAX, Metadata, MetadataError, Terms, WAIT_MS_MAX, Wait, WaitError,
-};
-pub use token::{LABEL_BYTES_MAX, LabelError, Token, TokenHash, TokenLabel};
+mod rows {
+    pub(crate) mod audit;
+    pub(crate) mod bundle;
+    pub(crate) mod format;
+    pub(crate) mod limits;
+    pub(crate) mod node;
+    pub(crate) mod offer;
+    pub(crate) mod permission;
+    pub(crate) mod record;
+    pub(crate) mod retired;
+    pub(crate) mod rotation;
+    pub(crate) mod scope;
+    pub(crate) mod session;
+    pub(crate) mod spent;
+    pub(crate) mod statement;
+    pub(crate) mod token;
+    pub(crate) mod wait;
+}
+
+// In the order of a snapshot, which is the order of the rows' key tags: append new ones.
+table::tables! {
+    sessions: Session(session::SessionState),
+    scopes: Scope(scope::ScopeRow),
+    spent: Spent(spent::SpentRow),
+    waits: Wait(wait::WaitRow),
+    records: Record(record::ScopeRecord),
+    permissions: Permission(permission::Permission),
+    tokens: Token(token::Token),
+    limits: Limits(limits::Limits),
+    audit: Audit(audit::AuditRecord),
+    bundles: Bundle(bundle::BundleRow),
+    offers: Offer(offer::OfferRow),
+    rotations: Rotation(rotation::RotationRow),
+    retired: Retired(retired::RetiredRow),
+    statements: Statement(statement::StatementRow),
+    nodes: Node(node::NodeRow),
+    format: Format(format::FormatRow),
+}
+
+/// The commands. Each value is already checked for form; [`apply`] checks it against the state.
+pub mod commands {
+    mod acquire;
+    mod acquire_many;
+    mod add_token;
+    mod cancel_wait;
+    mod change_node;
+    mod close;
+    mod end_delay;
+    mod end_wait;
+    mod expire;
+    mod grant_permission;
+    mod offer_key;
+    mod open;
+    mod put_bundle;
+    mod put_statement;
+    mod raise_format;
+    mod release;
+    mod remove_token;
+    mod retire_key;
+    mod revoke;
+    mod revoke_permission;
+    mod rotate_keys;
+    mod set_limits;
+    mod transfer;
+    mod transfer_leader;
+    mod write_record;
+
+    crate::command::commands! {
+        acquire::Acquire, acquire_many::AcquireMany, add_token::AddToken, cancel_wait::CancelWait,
+        change_node::ChangeNode, close::Close, end_delay::EndDelay, end_wait::EndWait,
+        expire::Expire, grant_permission::GrantPermission, offer_key::OfferKey, open::Open,
+        put_bundle::PutBundle, put_statement::PutStatement, raise_format::RaiseFormat,
+        release::Release, remove_token::RemoveToken, retire_key::RetireKey, revoke::Revoke,
+        revoke_permission::RevokePermission, rotate_keys::RotateKeys, set_limits::SetLimits,
+        transfer::Transfer, transfer_leader::TransferLeader, write_record::WriteRecord,
+    }
+}
+
+pub(crate) use self::command::CommandKind;
+pub use self::commands::{Command, NodeChange, SCOPES_MAX, Scopes, ScopesError};
+pub use self::{apply::*, batch::*, event::*, format::*, hash::*, load::*, outcome::*};
+pub use self::{queries::*, restore::*, signing_keys::*, state::*, stored::*, table::*, terms::*};

@@ -1,276 +1,225 @@
-//! The state as rows, for snapshots and checkpoints.
+//! Rebuilds a state from stored rows, and checks that it is the state that was stored.
 
-mod loader;
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+use std::sync::Arc;
 
-use epoch_core::{ClusterId, Epoch, Holder, Incarnation, OpenId, Principal, RequestId, Scope};
+use epoch_core::{ClusterId, Incarnation};
+use prost::Message as _;
 
-use crate::admin::{AdminKey, AdminRow};
-use crate::command::{HolderKey, Leadership, SessionKey, Ttl};
-use crate::record::Record;
-use crate::rows::{Place, Row, Spent, SpentUse, Standing, Waiting};
-use crate::state::{SessionState, State};
-use crate::terms::{LockDelay, Terms, Wait};
+use crate::{AnyRow, DecodeError, Format, GrantOrigin, Leadership, State, StateHash};
+use crate::{Stored as _, Tables, decode_whole, field, proto};
 
-pub use loader::{LoadError, Loader};
+/// Rows are inserted in runs of this many, so that little work is left after the last one.
+const RUN_ROWS: usize = 4_096;
 
-/// What is not a row.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Head {
-    /// The cluster.
-    pub cluster_id: ClusterId,
-    /// This life of its state.
-    pub incarnation: Incarnation,
-    /// The Raft group.
-    pub group: u32,
-    /// Replicated time, in milliseconds since 1970.
-    pub now_ms: u64,
-}
-
-/// A session as a row.
+/// The part of a stored state that precedes its rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SessionRow {
-    /// The position of its Open.
-    pub key: SessionKey,
-    /// Chosen by the client.
-    pub open_id: OpenId,
-    /// Whom it acts for.
-    pub holder: Holder,
-    /// Its time to live.
-    pub ttl: Ttl,
-    /// How long keepalives renew it without progress.
-    pub stall_limit: Option<Ttl>,
-    /// Who opened it, where that is known.
-    pub principal: Option<Principal>,
-    /// The thumbprint of the key that its holder proves to have.
-    pub holder_key: Option<HolderKey>,
-    /// The highest request id forgotten; 0 when none is.
-    pub forgotten: u64,
+pub struct StateHeader {
+    /// The state without its rows.
+    pub empty: State,
+    /// The format. The file stores it after its magic.
+    pub format: Format,
+    /// How many rows each section has: sessions, scopes, spent ids, waits, records, and all others.
+    sections: [u64; 6],
+    hash: StateHash,
 }
 
-/// A scope as a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScopeRow {
-    /// Which.
-    pub scope: Scope,
-    /// Its last epoch.
-    pub epoch: Epoch,
-    /// How it stands.
-    pub standing: StandingRow,
-}
-
-/// How a scope stands, as part of a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StandingRow {
-    /// Held by nobody, and kept from all for a lock delay if it is not zero.
-    Free(LockDelay),
-    /// Held.
-    Held(HeldRow),
-}
-
-/// A current grant as part of a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeldRow {
-    /// Whose.
-    pub session: SessionKey,
-    /// Under which request id; `None` when it was transferred.
-    pub request_id: Option<RequestId>,
-    /// Under which leadership it was granted.
-    pub leadership: Leadership,
-    /// At which log index.
-    pub index: u64,
-    /// At which offset of the batch.
-    pub offset: u32,
-    /// What else was asked for.
-    pub terms: Terms,
-    /// The grant it was before, when it was transferred.
-    pub before: Option<(SessionKey, Epoch)>,
-}
-
-/// A request id that binds nothing any more, as a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SpentRow {
-    /// Whose.
-    pub session: SessionKey,
-    /// Which.
-    pub request_id: RequestId,
-    /// For which scope.
-    pub scope: Scope,
-    /// What it was.
-    pub what: SpentUse,
-}
-
-/// A wait as a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WaitRow {
-    /// For what.
-    pub scope: Scope,
-    /// The log index of its acquire.
-    pub index: u64,
-    /// Its offset in the batch.
-    pub offset: u32,
-    /// Whose.
-    pub session: SessionKey,
-    /// Under which request id.
-    pub request_id: RequestId,
-    /// For how long at most.
-    pub wait: Wait,
-    /// What else was asked for.
-    pub terms: Terms,
-}
-
-/// A record as a row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecordRow {
-    /// Whose record.
-    pub scope: Scope,
-    /// The record.
-    pub record: Record,
-}
-
-impl State {
-    /// What is not a row.
+impl StateHeader {
+    /// The stored header of `state`.
     #[must_use]
-    pub fn head(&self) -> Head {
-        Head {
-            cluster_id: self.cluster_id,
-            incarnation: self.incarnation,
-            group: self.group,
-            now_ms: self.now_ms,
-        }
-    }
-
-    /// Sessions as rows, in order.
-    pub fn session_rows(&self) -> impl Iterator<Item = SessionRow> {
-        let sessions = self.rows.sessions().iter();
-        sessions.map(|(key, session)| SessionRow::new(*key, session))
-    }
-
-    /// Scopes as rows, in byte order.
-    pub fn scope_rows(&self) -> impl Iterator<Item = ScopeRow> {
-        let scopes = self.rows.scopes().iter();
-        scopes.filter_map(|(name, row)| ScopeRow::new(name, row))
-    }
-
-    /// Request ids that bind nothing any more, in order.
-    pub fn spent_rows(&self) -> impl Iterator<Item = SpentRow> {
-        let spent = self.rows.spent().iter();
-        spent.filter_map(|((session, request_id), spent)| {
-            SpentRow::new(*session, *request_id, spent)
-        })
-    }
-
-    /// Waits, queue after queue, each in its order.
-    pub fn wait_rows(&self) -> impl Iterator<Item = WaitRow> {
-        let waits = self.rows.waits().iter();
-        waits.filter_map(|(place, waiting)| WaitRow::new(place, waiting))
-    }
-
-    /// Records, by scope in byte order.
-    pub fn record_rows(&self) -> impl Iterator<Item = RecordRow> {
-        let records = self.rows.records().iter();
-        records.filter_map(|(name, record)| RecordRow::new(name, record))
-    }
-
-    /// Rare rows, in the order of their keys.
-    pub fn admin_rows(&self) -> impl Iterator<Item = AdminRow> {
-        self.rows.admin().values().cloned()
-    }
-
-    pub(crate) fn session_row(&self, key: SessionKey) -> Option<SessionRow> {
-        let session = self.rows.sessions().get(&key)?;
-        Some(SessionRow::new(key, session))
-    }
-
-    pub(crate) fn scope_row(&self, name: &str) -> Option<ScopeRow> {
-        ScopeRow::new(name, self.rows.scopes().get(name)?)
-    }
-
-    pub(crate) fn spent_row(&self, session: SessionKey, request_id: RequestId) -> Option<SpentRow> {
-        let spent = self.rows.spent().get(&(session, request_id))?;
-        SpentRow::new(session, request_id, spent)
-    }
-
-    pub(crate) fn wait_row(&self, place: &Place) -> Option<WaitRow> {
-        WaitRow::new(place, self.rows.waits().get(place)?)
-    }
-
-    pub(crate) fn record_row(&self, name: &str) -> Option<RecordRow> {
-        RecordRow::new(name, self.rows.records().get(name)?)
-    }
-
-    pub(crate) fn admin_row(&self, key: &AdminKey) -> Option<AdminRow> {
-        self.rows.admin().get(key).cloned()
-    }
-}
-
-impl SessionRow {
-    fn new(key: SessionKey, session: &SessionState) -> Self {
-        Self {
-            key,
-            open_id: session.open_id,
-            holder: session.holder.clone(),
-            ttl: session.ttl,
-            stall_limit: session.stall_limit,
-            principal: session.principal.clone(),
-            holder_key: session.holder_key,
-            forgotten: session.forgotten,
-        }
-    }
-}
-
-// None of these is ever `None`: every name in the maps was a scope when it came in.
-impl ScopeRow {
-    fn new(name: &str, row: &Row) -> Option<Self> {
-        let standing = match &row.standing {
-            Standing::Free(delay) => StandingRow::Free(*delay),
-            Standing::Held(held) => StandingRow::Held(HeldRow {
-                session: held.session(),
-                request_id: held.request_id,
-                leadership: held.origin.leadership,
-                index: held.index,
-                offset: held.offset,
-                terms: held.terms().clone(),
-                before: held.origin.before,
-            }),
+    pub fn encode(state: &State) -> Vec<u8> {
+        let counts = state.counts();
+        let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+        let message = proto::SnapshotHead {
+            cluster_id: state.cluster_id.0.store(),
+            incarnation: state.incarnation.0.store(),
+            group: state.group,
+            now_ms: state.now_ms,
+            sessions: count(counts.sessions),
+            scopes: count(counts.rows),
+            spent: count(counts.spent),
+            waits: count(counts.waits),
+            records: count(counts.records),
+            admin: count(counts.admin),
+            state_hash: state.hash().to_bytes().store(),
         };
-        Some(Self {
-            scope: Scope::parse(name).ok()?,
-            epoch: row.epoch,
-            standing,
+        message.encode_to_vec()
+    }
+
+    /// Reads a stored header.
+    ///
+    /// # Errors
+    /// It is malformed.
+    pub fn decode(bytes: &[u8], format: Format) -> Result<Self, DecodeError> {
+        let head: proto::SnapshotHead = decode_whole(bytes)?;
+        let cluster_id = ClusterId(field!(head.cluster_id));
+        let mut empty = State::new(
+            cluster_id,
+            Incarnation(field!(head.incarnation)),
+            head.group,
+        );
+        empty.now_ms = head.now_ms;
+        Ok(Self {
+            empty,
+            format,
+            sections: [
+                head.sessions,
+                head.scopes,
+                head.spent,
+                head.waits,
+                head.records,
+                head.admin,
+            ],
+            hash: StateHash::from_bytes(field!(head.state_hash)),
         })
+    }
+
+    /// How many rows follow. The number is untrusted: use it to bound loops, never to allocate.
+    #[must_use]
+    pub fn rows(&self) -> u64 {
+        self.sections.into_iter().fold(0, u64::saturating_add)
     }
 }
 
-impl SpentRow {
-    fn new(session: SessionKey, request_id: RequestId, spent: &Spent) -> Option<Self> {
-        Some(Self {
-            session,
-            request_id,
-            scope: Scope::parse(&spent.scope).ok()?,
-            what: spent.what,
-        })
+/// A decoded row. Its kind is hidden: storage needs only its key.
+#[derive(Debug, Clone)]
+pub struct Row(pub(crate) AnyRow);
+
+impl Row {
+    /// Reads a stored row of a state of `format`.
+    ///
+    /// # Errors
+    /// It is malformed, out of bounds, or of a later format.
+    pub fn decode(bytes: &[u8], format: Format) -> Result<Self, DecodeError> {
+        AnyRow::decode(bytes, format).map(Self)
+    }
+
+    /// The key, as in [`RowChange::Removed`](crate::RowChange::Removed).
+    #[must_use]
+    pub fn key(&self) -> Vec<u8> {
+        self.0.key_bytes()
+    }
+
+    /// Its place in [`StateHeader::sections`].
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "all other kinds share a section"
+    )]
+    fn section(&self) -> usize {
+        match self.0 {
+            AnyRow::Session(..) => 0,
+            AnyRow::Scope(..) => 1,
+            AnyRow::Spent(..) => 2,
+            AnyRow::Wait(..) => 3,
+            AnyRow::Record(..) => 4,
+            _ => 5,
+        }
     }
 }
 
-impl WaitRow {
-    fn new(place: &Place, waiting: &Waiting) -> Option<Self> {
-        Some(Self {
-            scope: Scope::parse(&place.scope).ok()?,
-            index: place.index,
-            offset: place.offset,
-            session: waiting.session,
-            request_id: waiting.request_id,
-            wait: waiting.wait,
-            terms: waiting.terms.clone(),
-        })
+/// Why stored rows are not the state that their header describes.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// A row is malformed or out of bounds.
+    #[error("a row is malformed")]
+    Malformed(#[from] DecodeError),
+    /// The header counts other rows than there are.
+    #[error("its rows are not those that its header counts")]
+    Miscounted,
+    /// A bound or a relation between rows is broken.
+    #[error("its rows are inconsistent: {0}")]
+    Inconsistent(String),
+    /// The rows are consistent, but one is missing, added or changed.
+    #[error("the state's hash is {found}; its header says {expected}")]
+    StateHash {
+        /// According to the header.
+        expected: StateHash,
+        /// According to the rows.
+        found: StateHash,
+    },
+}
+
+impl LoadError {
+    pub(crate) fn duplicate(key: &impl Debug) -> Self {
+        Self::Inconsistent(format!("two rows for {key:?}"))
+    }
+
+    /// Fails with `problem` unless `holds`.
+    pub(crate) fn unless(holds: bool, problem: impl Display) -> Result<(), Self> {
+        holds
+            .then_some(())
+            .ok_or_else(|| Self::Inconsistent(problem.to_string()))
     }
 }
 
-impl RecordRow {
-    fn new(name: &str, record: &Record) -> Option<Self> {
-        Some(Self {
-            scope: Scope::parse(name).ok()?,
-            record: record.clone(),
-        })
+/// Builds a state from a header and its rows, in their order.
+#[derive(Debug)]
+pub struct Loader {
+    pub(crate) state: State,
+    /// The origins that plain grants share.
+    pub(crate) origins: BTreeMap<Leadership, Arc<GrantOrigin>>,
+    /// Its sections count the rows that are still to come.
+    header: StateHeader,
+    /// Rows of one section that are not in the state yet.
+    run: Vec<AnyRow>,
+}
+
+impl Loader {
+    /// Starts with no rows.
+    #[must_use]
+    pub fn new(header: StateHeader) -> Self {
+        Self {
+            state: header.empty.clone(),
+            origins: BTreeMap::new(),
+            header,
+            run: Vec::new(),
+        }
+    }
+
+    /// Adds the next row.
+    ///
+    /// # Errors
+    /// The header expects another kind, or this row or an earlier one is inconsistent.
+    pub fn add(&mut self, row: Row) -> Result<(), LoadError> {
+        let mut sections = self.header.sections.iter_mut().enumerate();
+        let next = sections.find(|(_, left)| **left > 0);
+        let (_, left) = next
+            .filter(|(at, _)| *at == row.section())
+            .ok_or(LoadError::Miscounted)?;
+        *left -= 1;
+        self.run.push(row.0);
+        if *left > 0 && self.run.len() < RUN_ROWS {
+            return Ok(());
+        }
+        // Inserting in order leaves a map's leaves half full. Every other row first, then the rest,
+        // takes a fifth less memory.
+        let mut rest = Vec::new();
+        for (at, row) in std::mem::take(&mut self.run).into_iter().enumerate() {
+            match at % 2 {
+                0 => row.load(self)?,
+                _ => rest.push(row),
+            }
+        }
+        rest.into_iter().try_for_each(|row| row.load(self))
+    }
+
+    /// The state that was stored.
+    ///
+    /// # Errors
+    /// Rows are missing or inconsistent, or their hash or format is not the header's.
+    pub fn finish(self) -> Result<State, LoadError> {
+        if self.header.rows() > 0 {
+            return Err(LoadError::Miscounted);
+        }
+        Tables::check(&self.state)?;
+        LoadError::unless(
+            self.state.format() == self.header.format,
+            "another format than its header's",
+        )?;
+        match (self.header.hash, self.state.hash()) {
+            (expected, found) if expected == found => Ok(self.state),
+            (expected, found) => Err(LoadError::StateHash { expected, found }),
+        }
     }
 }

@@ -1,41 +1,39 @@
-//! What comes out of the log: one outcome for each command.
+//! The results of applying an entry: one outcome for each command.
 
 use epoch_core::{
     BUNDLE_NODES_MAX, Epoch, Holder, NodeId, Position, Reason, RequestId, Scope, SessionId,
 };
 
-use crate::command::Ttl;
-use crate::event::Event;
-use crate::format::Format;
-use crate::state::QUEUE_MAX;
-use crate::terms::Terms;
+use crate::{Format, GrantTerms, QUEUE_MAX, StateEvent, Ttl};
 
-/// What came of an entry.
+pub(crate) type CommandResult = Result<Outcome, CommandError>;
+
+/// The result of applying an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
     /// One outcome for each command, in order.
     pub outcomes: Vec<Outcome>,
     /// What happened, in order.
-    pub events: Vec<Event>,
+    pub events: Vec<StateEvent>,
 }
 
 /// A current grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Grant {
-    /// What is held.
+pub struct IssuedGrant {
+    /// The scope.
     pub scope: Scope,
     /// The fencing token.
     pub epoch: Epoch,
-    /// For whom.
+    /// Its holder.
     pub holder: Holder,
-    /// By which session.
+    /// Its session.
     pub session: SessionId,
-    /// Under which request id; `None` when it was transferred.
+    /// The id of its acquire; `None` if it was transferred unasked.
     pub request_id: Option<RequestId>,
-    /// Where in the log.
+    /// Its log position.
     pub position: Position,
-    /// What else was asked for.
-    pub terms: Terms,
+    /// The lock delay and metadata.
+    pub terms: GrantTerms,
 }
 
 /// The outcome of one command.
@@ -68,28 +66,28 @@ pub enum Outcome {
         /// Grants that ended with it.
         ended: usize,
     },
-    /// The scope is the session's.
+    /// The session holds the scope.
     Granted {
         /// The grant.
-        grant: Grant,
+        grant: IssuedGrant,
         /// False when this request id had it already.
         new: bool,
     },
-    /// The scope is not, and the acquire waits in its queue.
+    /// The acquire waits in the scope's queue.
     Waiting,
-    /// All the scopes are the session's.
+    /// The session holds all the scopes.
     GrantedMany {
         /// The grants, in the caller's order.
-        grants: Vec<Grant>,
+        grants: Vec<IssuedGrant>,
         /// False when these request ids had them already.
         new: bool,
     },
-    /// One of the scopes cannot be taken: none is.
+    /// One of the scopes is unavailable, so none was taken.
     RefusedMany {
-        /// Which.
+        /// That scope.
         scope: Scope,
         /// Why.
-        refusal: Refusal,
+        refusal: CommandError,
     },
     /// A CancelWait took effect, or found nothing to do.
     WaitCancelled {
@@ -108,7 +106,7 @@ pub enum Outcome {
         /// Whether a delay ended by it.
         ended: bool,
     },
-    /// The scope is the other session's.
+    /// The other session holds the scope.
     Transferred {
         /// Its epoch.
         epoch: Epoch,
@@ -117,9 +115,9 @@ pub enum Outcome {
     },
     /// The record is as asked for.
     RecordWritten {
-        /// The revision that came of it.
+        /// The resulting revision.
         revision: u64,
-        /// Whether there was a value to remove; true for a write.
+        /// False for a delete that found no value.
         had_effect: bool,
         /// True when the intent had taken effect before.
         replayed: bool,
@@ -133,73 +131,41 @@ pub enum Outcome {
     Revoked {
         /// Of which scope.
         scope: Scope,
-        /// The epoch burnt.
+        /// The epoch, which nobody holds.
         epoch: Epoch,
-        /// Where in the log.
+        /// Its log position.
         position: Position,
         /// True when a grant ended by it.
         ended: bool,
     },
-    /// The permission is given.
-    PermissionGranted,
-    /// A RevokePermission took effect, or found nothing to do.
-    PermissionRevoked {
-        /// False when there was no such permission.
-        revoked: bool,
+    /// An operator's command succeeded.
+    Done {
+        /// False if it found its work already done.
+        changed: bool,
     },
-    /// The token is known.
-    TokenAdded {
-        /// False when it was known before.
-        new: bool,
-    },
-    /// A RemoveToken took effect, or found nothing to do.
-    TokenRemoved {
-        /// False when there was no such token.
-        removed: bool,
-    },
-    /// The limits are as asked for.
-    LimitsSet,
-    /// The bundle is the newest, or was it before.
-    BundlePut,
-    /// The key is offered, or in the bundle already.
-    KeyOffered,
     /// These nodes are asked for new keys.
     RotationWanted {
-        /// Which.
+        /// Their ids.
         nodes: Vec<NodeId>,
     },
-    /// A RetireKey took effect, or found it done.
-    KeyRetired {
-        /// False when it was retired before.
-        retired: bool,
-    },
-    /// The statement is kept.
-    StatementPut,
     /// A ChangeNode took effect, or had before.
     NodeChanged {
         /// Which node.
         node: NodeId,
     },
-    /// The leadership may be handed on.
-    LeaderTransferNoted,
-    /// The cluster is at the format that was asked for.
-    FormatRaised {
-        /// False when it was before.
-        raised: bool,
-    },
     /// The command changed nothing.
-    Refused(Refusal),
+    Refused(CommandError),
 }
 
 /// The batch was made under another leadership than the one that wrote it to the log. It changed
-/// nothing; its callers propose again, except what only that leadership could know (an expiry).
+/// nothing; its callers propose again. Expiries are dropped: only that leadership could judge them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the batch was made under another leadership; nothing changed")]
 pub struct ForeignLeadership;
 
 /// Why a command changed nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum CommandError {
     /// No such session.
     #[error("the session has expired or was closed")]
     SessionExpired,
@@ -234,10 +200,10 @@ pub enum Refusal {
     #[error("{QUEUE_MAX} acquires wait for the scope already")]
     QueueFull,
     /// Too many waits.
-    #[error("the cluster keeps no more waits")]
+    #[error("the cluster has reached its limit of waits")]
     WaitLimit,
     /// The session to transfer to is not there.
-    #[error("the session to transfer to has expired, was closed, or never was")]
+    #[error("the session to transfer to has expired, was closed, or does not exist")]
     TargetExpired,
     /// A transfer to the session that has the grant.
     #[error(
@@ -254,7 +220,7 @@ pub enum Refusal {
     #[error("the intent id was used before, for another action")]
     IntentReused,
     /// Too many bytes of records.
-    #[error("the cluster keeps no more bytes of records")]
+    #[error("the cluster has reached its limit on the size of all records")]
     RecordLimit,
     /// The grant has ended.
     #[error("the grant has ended")]
@@ -305,10 +271,10 @@ pub enum Refusal {
     #[error("the scope has no epochs left below 2^53")]
     EpochExhausted,
     /// Too many sessions.
-    #[error("the cluster keeps no more sessions")]
+    #[error("the cluster has reached its limit of sessions")]
     SessionLimit,
     /// Too many grants.
-    #[error("the cluster keeps no more grants")]
+    #[error("the cluster has reached its limit of grants")]
     GrantLimit,
     /// Too many keys.
     #[error(
@@ -318,15 +284,15 @@ pub enum Refusal {
     KeyLimit,
     /// The bundle does not follow the newest one, or is not signed as it must be.
     #[error(
-        "the bundle does not follow the newest one, or is not signed as it must be; fetch the chain, \
+        "the bundle does not follow the newest one, or lacks the required signatures; fetch the chain, \
          and sign its successor"
     )]
     BundleInvalid,
-    /// Too many bundles since the last one that the root key signed.
+    /// The chain of bundles is full.
     #[error("the chain of bundles is too long; sign the next one with the root key")]
     BundleLimit,
-    /// The offer's signatures do not hold, or the key was in use before.
-    #[error("the offered key is not signed as it must be, or was retired")]
+    /// The offer's signatures are invalid, or the key was in use before.
+    #[error("the offered key lacks the required signatures, or was retired")]
     OfferInvalid,
     /// No node of that number has a signing key.
     #[error("no such node has a signing key")]
@@ -357,7 +323,7 @@ pub enum Refusal {
     #[error("the statement is not signed by the root key, is for another cluster, or has expired")]
     StatementInvalid,
     /// A statement of the same kind that was issued later is kept.
-    #[error("a statement of this kind that was issued later is kept already; make a new one")]
+    #[error("the cluster already has a later statement of this kind; make a new one")]
     StatementOlder,
     /// The format asked for does not follow the cluster's.
     #[error("the cluster is at format {format}; it is raised by one at a time, and never lowered")]
@@ -365,7 +331,7 @@ pub enum Refusal {
         /// The cluster's.
         format: Format,
     },
-    /// The principal has no permission for this. Says neither for what nor whose it is.
+    /// The principal has no permission for this. The message reveals nothing about the scope.
     #[error("this is not permitted; ask an operator for the permission")]
     PermissionDenied,
     /// The first permission is not to operate.
@@ -379,16 +345,16 @@ pub enum Refusal {
     )]
     LastOperator,
     /// Too many permissions.
-    #[error("the cluster keeps no more permissions, or no more of one principal; remove some")]
+    #[error("the cluster or this principal has reached its limit of permissions; remove some")]
     PermissionLimit,
     /// Too many tokens.
-    #[error("the cluster keeps no more tokens, or no more of one principal; remove some")]
+    #[error("the cluster or this principal has reached its limit of tokens; remove some")]
     TokenLimit,
-    /// The token or its label stands for another.
+    /// The token or its label is already in use.
     #[error("the token or its label is used already; remove that one, or use another")]
     TokenReused,
     /// Too many principals with limits.
-    #[error("the cluster keeps no more limits; remove those of another principal")]
+    #[error("too many principals have limits; remove those of another principal")]
     LimitsLimit,
     /// The principal has as many sessions as it may.
     #[error("the principal has as many sessions as it may have; close some")]
@@ -401,7 +367,7 @@ pub enum Refusal {
     PrincipalWaitLimit,
 }
 
-impl Refusal {
+impl CommandError {
     /// The public reason.
     #[must_use]
     pub fn reason(&self) -> Reason {
@@ -451,56 +417,17 @@ impl Refusal {
 
     /// The scope's last epoch, where the refusal names one.
     #[must_use]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "few errors name the scope's epoch"
+    )]
     pub fn epoch(&self) -> Option<Epoch> {
-        match self {
+        match *self {
             Self::ScopeHeld { epoch }
             | Self::AlreadyHeld { epoch }
-            | Self::LockDelayed { epoch } => Some(*epoch),
-            Self::Superseded { epoch } => *epoch,
-            Self::SessionExpired
-            | Self::AlreadyWaiting
-            | Self::WaitExpired
-            | Self::WaitCancelled
-            | Self::QueueFull
-            | Self::WaitLimit
-            | Self::TargetExpired
-            | Self::TargetIsSelf
-            | Self::RevisionMismatch { .. }
-            | Self::IntentReused
-            | Self::RecordLimit
-            | Self::NotTheHolder { .. }
-            | Self::RequestIdReused
-            | Self::OpenIdReused
-            | Self::RequestIdsOver
-            | Self::RequestIdTooOld { .. }
-            | Self::EpochUnknown { .. }
-            | Self::EpochExhausted
-            | Self::ClockUntrusted
-            | Self::ClockPoisoned
-            | Self::SessionLimit
-            | Self::GrantLimit
-            | Self::KeyLimit
-            | Self::BundleInvalid
-            | Self::BundleLimit
-            | Self::OfferInvalid
-            | Self::NodeUnknown
-            | Self::KeyUnknown
-            | Self::LastKey
-            | Self::OfferLimit
-            | Self::NodeLimit
-            | Self::StatementInvalid
-            | Self::StatementOlder
-            | Self::FormatNotNext { .. }
-            | Self::PermissionDenied
-            | Self::FirstOperator
-            | Self::LastOperator
-            | Self::PermissionLimit
-            | Self::TokenLimit
-            | Self::TokenReused
-            | Self::LimitsLimit
-            | Self::PrincipalSessionLimit
-            | Self::PrincipalGrantLimit
-            | Self::PrincipalWaitLimit => None,
+            | Self::LockDelayed { epoch } => Some(epoch),
+            Self::Superseded { epoch } => epoch,
+            _ => None,
         }
     }
 }

@@ -14,7 +14,7 @@ macro_rules! ensure {
 
 mod changes;
 mod consistent;
-mod hash;
+pub(crate) mod golden;
 mod inputs;
 mod keys;
 mod load;

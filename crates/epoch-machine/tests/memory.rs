@@ -8,6 +8,7 @@
 )]
 
 use epoch_core::{ClusterId, Holder, Incarnation, OpenId, RequestId, Scope, SessionId};
+use epoch_machine::commands::{Acquire, Open};
 use epoch_machine::{Batch, Command, Entry, Leadership, Outcome, State, Ttl, apply};
 use uuid::Uuid;
 
@@ -51,13 +52,15 @@ fn a_held_scope_of_64_bytes_takes_at_most_400() {
         Incarnation(Uuid::from_u128(2)),
         0,
     );
-    let open = |number: u64| Command::Open {
-        open_id: OpenId(Uuid::from_u128(number.into())),
-        holder: Holder::parse("agent").unwrap(),
-        ttl: Ttl::from_ms(10_000).unwrap(),
-        stall_limit: None,
-        principal: None,
-        holder_key: None,
+    let open = |number: u64| {
+        Command::Open(Open {
+            open_id: OpenId(Uuid::from_u128(number.into())),
+            holder: Holder::parse("agent").unwrap(),
+            ttl: Ttl::from_ms(10_000).unwrap(),
+            stall_limit: None,
+            principal: None,
+            holder_key: None,
+        })
     };
     let outcomes = applied(&mut state, 1, (0..SESSIONS).map(open).collect());
     let sessions: Vec<SessionId> = outcomes
@@ -74,14 +77,14 @@ fn a_held_scope_of_64_bytes_takes_at_most_400() {
             let number = index * 100 + u64::from(session.offset);
             // Multiplying by an odd number spreads the names: no order helps or hurts.
             let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            Command::Acquire {
+            Command::Acquire(Acquire {
                 scope: Scope::parse(&format!("{spread:016x}/{:0>47}", "")).unwrap(),
                 session: *session,
                 request_id: RequestId::new(index + 1).unwrap(),
-                terms: epoch_machine::Terms::default(),
+                terms: epoch_machine::GrantTerms::default(),
                 wait: epoch_machine::Wait::default(),
                 reissue: false,
-            }
+            })
         };
         applied(
             &mut state,

@@ -1,80 +1,67 @@
-//! The checkpoint: which rows have changed since a snapshot. A start loads that snapshot with the
-//! changed rows laid over it, and applies only what the log has after them. It makes starts fast,
-//! and is never the only copy: snapshots and the log are.
+//! The checkpoint holds the rows that changed since a snapshot. A start loads that snapshot, overlays
+//! these rows, and replays only the log after them. It is never the only copy: snapshots and the log
+//! hold the same.
 //!
-//! # Promises
+//! # Guarantees
 //!
-//! - What is loaded is a state that was saved: it has the hash that its head names.
-//! - A table that is damaged, half written, of another cluster or of a snapshot that is gone is
-//!   named in the log and removed; the node starts from a snapshot.
-//! - Trouble inside the table's code (panics, hangs) ends neither the start nor the process, as
-//!   long as the process's panic hook asks [`contains_panic`]. Where it ends the process all the
-//!   same, the next start finds the marker `<folder>.opening`, and removes the table unread.
-//! - Once a save has returned, it survives a power failure. During a save a power failure may
-//!   cost the whole checkpoint: the table reuses space that it has handed to the disk, but not
-//!   waited for.
-//! - Saves on top of a table whose file was damaged before may be lost again: sled can take damage
-//!   for the end of its file, go on from there, and come upon what was behind it at a later start.
-//!   What is loaded then is an older state that was saved, or none. This lasts until the next
-//!   chain at most, since the first chain that a process begins gets a new table.
+//! - A loaded state is one that was saved: it has the hash that its head names.
+//! - A table that is damaged, half written, foreign, or based on a missing snapshot is logged and
+//!   removed. The node then starts from a snapshot.
+//! - A panic or hang inside sled ends neither the start nor the process, provided that the panic hook
+//!   asks [`contains_panic`]. If the process dies anyway, the next start finds the marker
+//!   `<folder>.opening` and removes the table unread.
+//! - A finished save survives a power failure. One during a save may cost the whole checkpoint,
+//!   because sled reuses space that it has not synced yet.
+//! - Saves on top of a damaged file may be lost: sled can mistake damage for the end of the file,
+//!   and meet the old tail at a later start. An older saved state is then loaded, or none. This
+//!   ends with the next chain, because a process's first chain gets a new table.
 //!
 //! # Chains
 //!
-//! A chain begins at a snapshot, its base, or at the fresh state before the first entry, and each
-//! save adds to it what has changed since the one before. The next snapshot begins another chain.
-//! So a table holds what the log has changed between two snapshots at most, and the last of it
-//! wins for each row.
+//! A chain starts at a snapshot, its base, or at the empty state. Each save appends the changes since
+//! the previous save, and the last change of a row wins. The next snapshot starts a new chain.
 //!
-//! A table with every row under a key of its own would need no base. With sled and 1M rows of held
-//! scopes that was measured, on one machine: 660 MiB to 3 GiB resident, 640 to 750 MB of file for
-//! 150 MB of rows, 10 s to write and 4 s to load it, where a snapshot loads in 0.7 s. Large values
-//! under keys that only rise, removed again now and then, cost 15 to 35 MiB resident for good,
-//! about twice their length on the disk, and 0.5 s for 100 MB.
+//! One sled key for each row would need no base, but costs too much. For 1M held scopes (150 MB of
+//! rows) it took 660 MiB to 3 GiB of memory, 640 to 750 MB of disk, 10 s to write and 4 s to load;
+//! a snapshot loads in 0.7 s. Chunks under rising keys take 15 to 35 MiB of memory, about twice
+//! their size on disk, and 0.5 s for 100 MB.
 //!
 //! # Table
 //!
-//! One tree of sled, in a folder that only sled writes in.
+//! One sled tree, in a folder of its own.
 //!
 //! | key | value |
 //! | --- | --- |
 //! | 0 | the head |
-//! | 1, number (8, big-endian) | a chunk: the changed rows of one save, or some of them |
+//! | 1, number (8, big-endian) | a chunk of changed rows |
 //!
-//! A chunk has about 2 KiB, or one item of at most 6 KiB: a leaf of sled has up to 16 values, and
-//! from 128 KiB on sled would keep it in a file of its own, which it never syncs; a leaf or two of
-//! each of its 256 cache shards stay in memory whatever the cache may hold. It is a sequence of
-//! items, each with its length (2, little-endian) before it:
+//! A chunk has about 2 KiB, or one item of at most 6 KiB. A sled leaf holds up to 16 values, and from
+//! 128 KiB on it would go into a blob file, which sled never syncs. Each of sled's 256 cache shards
+//! also keeps a leaf or two in memory, whatever the cache size.
 //!
-//! | first byte | what |
-//! | --- | --- |
-//! | 0 | a row, as a row of a snapshot |
-//! | 1 | the key of a session that is gone: log index (8), offset (4) |
-//! | 2 | the name of a scope that is gone |
-//! | 3 | the key of a spent request id that is gone: log index (8), offset (4), request id (8) |
-//! | 4 | the key of a wait that is gone: name of the scope, 0 (1), log index (8), offset (4) |
-//! | 5 | the name of the scope whose record is gone |
-//! | 6 | the key of a rare row that is gone: its kind (1), then of a signing key (1) node (8) and key (32), of a permission (2) principal, 0 (1) and prefix, of a token (3) its hash (32), of limits (4) the principal, of an audit record (5) its number (8) |
+//! A chunk is a sequence of items, each after its length (2, little-endian). An item is the byte 0
+//! and a stored row, or the key of a removed row, which never begins with 0.
 //!
-//! Numbers in keys are big-endian, so that keys are ordered as rows are in a snapshot. The head, numbers little-endian:
+//! The head, with little-endian numbers:
 //!
 //! | bytes | what |
 //! | --- | --- |
 //! | 8 | magic `EPOCHCKP` |
 //! | 4 | the state's format; rows may be of earlier ones |
-//! | 1 | 1 when the base is a snapshot, 0 when it is the fresh state |
+//! | 1 | 1 if the base is a snapshot, 0 if it is the empty state |
 //! | 8 | the index of the base, or 0 |
 //! | 8 | its term, or 0 |
 //! | 8 | index of the last entry applied |
 //! | 8 | its term |
 //! | 4 | length of the opaque part |
 //! | | the opaque part |
-//! | | the head of a snapshot: it counts the rows and has the state's hash |
+//! | | the state's header, as in a snapshot |
 //! | 8 | number of the first chunk |
 //! | 8 | how many chunks there are |
 //!
-//! The head is written with the last chunks of a save, in one batch. Chunks that it does not count
-//! are what is left of a save that was cut off, and removed by the next one. Numbers rise over all
-//! chains of a table: no chunk is ever taken for one of another chain.
+//! The head is written in one batch with the last chunks of a save. Chunks that it does not count are
+//! leftovers of an interrupted save, and the next save removes them. Chunk numbers rise across chains,
+//! so no chunk is mistaken for one of another chain.
 
 mod changed;
 mod chunk;
@@ -82,7 +69,6 @@ mod contained;
 mod error;
 mod folder;
 mod head;
-mod key;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -93,32 +79,33 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use epoch_core::error_chain;
-use epoch_machine::{Changes, State, Unreadable};
+use epoch_machine::{Changes, ROW_BYTES_MAX, State, Unreadable};
 
 pub use self::contained::contains_panic;
 pub use self::error::{CheckpointError, ChunkError, OffReason, TableError, Unusable};
 
-use self::contained::{Trouble, contained};
+use self::contained::{SledFailure, contained};
 use self::folder::Marker;
-use self::head::{Head, HeadBytes};
-use self::table::Table;
+use self::head::{CheckpointHead, HeadBytes};
+use self::table::SledTable;
 use crate::fs::FileSystem;
-use crate::snapshot::read::Rows;
+use crate::snapshot::read::RowReader;
 use crate::snapshot::{DamageKind, SnapshotFile, SnapshotMeta};
 
-/// Items are put together in chunks of up to this many bytes.
+/// Items are packed into chunks of up to this many bytes.
 const CHUNK_BYTES: usize = 2 << 10;
 /// Largest chunk, of a single item, in bytes.
 const CHUNK_BYTES_MAX: usize = 6 << 10;
-/// Largest head, in bytes: there is one, so its leaf stays small enough.
+const _: () = assert!(ROW_BYTES_MAX + 3 <= CHUNK_BYTES_MAX);
+/// Largest head, in bytes. There is only one, so its leaf stays small enough.
 const HEAD_BYTES_MAX: usize = 32 << 10;
-/// A new chain gets a new table, too, when the file is larger than this, in bytes, and ...
+/// A new chain also gets a new table if the file has more bytes than this, and ...
 const REBUILD_BYTES_MIN: u64 = 256 << 20;
-/// ... this many times as large as what is in it.
+/// ... is this many times as large as its content.
 const REBUILD_FACTOR: u64 = 8;
-/// How long the table may take for a step, and ...
+/// How long sled may take for a step, plus ...
 const STEP_TIME: Duration = Duration::from_secs(30);
-/// ... how many bytes of its file add a second: a slow disk's pace, at which opening reads it.
+/// ... one second for this many bytes of its file, which opening reads at a slow disk's pace.
 const STEP_BYTES_PER_S: u64 = 4 << 20;
 
 /// The snapshot that a chain begins at.
@@ -157,7 +144,7 @@ pub struct Chain {
 /// What a save did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Saved {
-    /// It went on with the chain.
+    /// It continued the chain.
     Appended {
         /// Bytes of the chunks written.
         bytes: u64,
@@ -167,14 +154,14 @@ pub enum Saved {
         /// Bytes of the chunks written.
         bytes: u64,
     },
-    /// The changes follow on nothing that is kept. There is no checkpoint now, until changes
-    /// follow on a snapshot.
+    /// The changes continue neither the chain nor a snapshot. There is no checkpoint until the next
+    /// snapshot.
     Nothing,
 }
 
-/// A chain with its place in the table.
+/// A chain and its chunks.
 #[derive(Clone, Debug)]
-struct Held {
+struct StoredChain {
     chain: Chain,
     chunks: Range<u64>,
 }
@@ -182,15 +169,15 @@ struct Held {
 /// A node's checkpoint. Calls block.
 pub struct Checkpoint {
     folder: PathBuf,
-    table: Option<Table>,
-    held: Option<Held>,
+    table: Option<SledTable>,
+    held: Option<StoredChain>,
     /// The number of the next chunk.
     next: u64,
     /// Whether there may be chunks that the head does not count.
-    trace: bool,
-    /// Whether the table is one that another process made.
+    has_leftovers: bool,
+    /// Whether an earlier process made the table.
     inherited: bool,
-    /// From which size of the file on there may be another table.
+    /// [`REBUILD_BYTES_MIN`], which tests lower.
     rebuild_bytes_min: u64,
     /// Whether sled has hung or panicked: it is not called again.
     off: bool,
@@ -207,9 +194,8 @@ impl fmt::Debug for Checkpoint {
 }
 
 impl Checkpoint {
-    /// Opens the checkpoint in `folder`, which is made if missing, and reads which chain it holds,
-    /// if there is one of the cluster, incarnation and group of `fresh`. One that is of no use is
-    /// named in the log and removed.
+    /// Opens the checkpoint in `folder`, which is created if missing, and reads which chain it
+    /// holds. An unusable one, or one of another group than `fresh`, is logged and removed.
     ///
     /// # Errors
     /// The folder cannot be made or emptied, or is open elsewhere; or the checkpoint is of a format
@@ -223,7 +209,7 @@ impl Checkpoint {
             table: None,
             held: None,
             next: 0,
-            trace: false,
+            has_leftovers: false,
             inherited: false,
             rebuild_bytes_min: REBUILD_BYTES_MIN,
             off: false,
@@ -241,34 +227,34 @@ impl Checkpoint {
         folder::remove_unfinished(folder)?;
         marker.set()?;
         let found = match open_table(folder, fresh) {
-            Ok((table, head, trace)) => {
+            Ok((table, head, has_leftovers)) => {
                 checkpoint.table = Some(table);
-                checkpoint.trace = trace;
+                checkpoint.has_leftovers = has_leftovers;
                 checkpoint.inherited = true;
                 checkpoint.hold(&head);
                 Ok(checkpoint.chain())
             }
-            Err(Trouble::Failed(TableError::InUse)) => {
+            Err(SledFailure::Failed(TableError::InUse)) => {
                 marker.remove()?;
                 return Err(CheckpointError::InUse(folder.to_path_buf()));
             }
-            Err(trouble) => {
-                if let Trouble::Failed(error) = &trouble
+            Err(failure) => {
+                if let SledFailure::Failed(error) = &failure
                     && let Some(unreadable) = Unreadable::behind(error)
                 {
                     marker.remove()?;
                     return Err(CheckpointError::Format(unreadable));
                 }
-                Err(checkpoint.give_up(trouble.into())?)
+                Err(checkpoint.give_up(failure.into())?)
             }
         };
         marker.remove()?;
         Ok((checkpoint, found))
     }
 
-    fn hold(&mut self, head: &Head) {
+    fn hold(&mut self, head: &CheckpointHead) {
         self.next = head.chunks.end;
-        self.held = Some(Held {
+        self.held = Some(StoredChain {
             chain: Chain {
                 base: head.base,
                 index: head.meta.index,
@@ -277,7 +263,7 @@ impl Checkpoint {
         });
     }
 
-    /// Removes a checkpoint that is of no use.
+    /// Removes an unusable checkpoint.
     fn give_up(&mut self, why: Unusable) -> Result<Unusable, CheckpointError> {
         let checkpoint = self.folder.display();
         tracing::warn!(
@@ -285,7 +271,7 @@ impl Checkpoint {
             error = error_chain(&why),
             "the checkpoint is of no use: a start does without"
         );
-        // A panic was only its own; what hangs or has died may be needed by any table.
+        // A panic affects only this table. A hung or dead sled thread affects all of them.
         if let Unusable::Gone(OffReason::Stalled(_) | OffReason::ThreadDied | OffReason::Earlier) =
             why
         {
@@ -299,7 +285,7 @@ impl Checkpoint {
     fn remove(&mut self) -> Result<(), CheckpointError> {
         self.held = None;
         if let Some(table) = self.table.take() {
-            // Letting go of it is work of sled's, too; however that ends, it is gone.
+            // Dropping it runs sled's code too. However that ends, the table is gone.
             let let_go = move |_: &_| {
                 drop(table);
                 Ok(())
@@ -315,9 +301,8 @@ impl Checkpoint {
         self.held.as_ref().map(|held| held.chain)
     }
 
-    /// Loads the state that was saved last, checked in full: the rows of `base`, which must be the
-    /// chain's, with the changed ones laid over them. `None` when there is no chain. One that does
-    /// not make a state is named in the log and removed.
+    /// Loads the state that was saved last, and checks it in full. `base` must be the chain's base.
+    /// `None` if there is no chain. A chain that does not yield the state is logged and removed.
     ///
     /// Beside the state, memory is needed for the changed rows.
     ///
@@ -328,12 +313,12 @@ impl Checkpoint {
         fs: &dyn FileSystem,
         base: Option<&SnapshotFile>,
     ) -> Result<Result<Option<(State, SnapshotMeta)>, Unusable>, CheckpointError> {
-        let Some(Held { chain, chunks }) = self.held.clone() else {
+        let Some(StoredChain { chain, chunks }) = self.held.clone() else {
             return Ok(Ok(None));
         };
         match self.load_chain(fs, base, chain, chunks) {
             Ok(loaded) => Ok(Ok(Some(loaded))),
-            Err(trouble) => self.give_up(trouble.into()).map(Err),
+            Err(failure) => self.give_up(failure.into()).map(Err),
         }
     }
 
@@ -343,18 +328,18 @@ impl Checkpoint {
         base: Option<&SnapshotFile>,
         chain: Chain,
         chunks: Range<u64>,
-    ) -> Result<(State, SnapshotMeta), Trouble> {
+    ) -> Result<(State, SnapshotMeta), SledFailure> {
         let base = match (chain.base, base) {
             (None, _) => None,
             (Some(named), Some(file)) if named == Base::from(&file.meta) => Some(file),
-            (Some(named), _) => return Err(Trouble::Failed(TableError::NoBase(named))),
+            (Some(named), _) => return Err(SledFailure::Failed(TableError::NoBase(named))),
         };
         let table = self.table.take().ok_or(TableError::NoHead);
-        let table = table.map_err(Trouble::Failed)?;
+        let table = table.map_err(SledFailure::Failed)?;
         let marker = Marker::beside(&self.folder);
         marker.set().map_err(in_folder)?;
         let read = contained(self.step_time_max(), &mut || (), move |steps| {
-            let head = table.guarded(Table::head)?;
+            let head = table.guarded(SledTable::head)?;
             let format = head.state.format;
             let changed = table.guarded(|table| table.changed(chunks, format, steps))?;
             Ok((table, head, changed))
@@ -366,24 +351,22 @@ impl Checkpoint {
         let rows = base.map(|file| open_rows(fs, file)).transpose();
         let state = rows
             .map_err(|kind| TableError::DamagedBase(Box::new(kind)))
-            .and_then(|rows| changed.over(rows, head))
-            .map_err(Trouble::Failed)?;
+            .and_then(|rows| changed.over(rows, head.state))
+            .map_err(SledFailure::Failed)?;
         Ok((state, meta))
     }
 
     /// Saves `state`. `changes` are those since the state at index `since`, `None` being the fresh
     /// one, and `base` is the newest snapshot that is kept. Durable when this returns.
     ///
-    /// Where `changes` follow on `base`, they begin a chain; otherwise, where they follow on what
-    /// was saved last, they go on with its chain; otherwise they are of no use, and there is no
-    /// checkpoint until the next snapshot.
+    /// If `changes` start at `base`, they begin a chain. If they start at the last save, they continue
+    /// its chain. Otherwise there is no checkpoint until the next snapshot.
     ///
     /// `pace` is called between batches of 768 KiB: a caller that sleeps there leaves processor
     /// and disk to the log.
     ///
     /// # Errors
-    /// [`CheckpointError`]: the chain has ended then. With [`CheckpointError::HeadTooLarge`] it has
-    /// not, but goes on only from where it was.
+    /// Any error ends the chain, except [`CheckpointError::HeadTooLarge`], which leaves it as it was.
     pub fn save(
         &mut self,
         state: &State,
@@ -430,7 +413,7 @@ impl Checkpoint {
         let old_chunks = self.held.take().map_or(next..next, |held| held.chunks);
         let replaced = begins && (self.inherited || self.is_bloated(&old_chunks));
         let old = self.table.take();
-        let trace = std::mem::replace(&mut self.trace, false);
+        let has_leftovers = std::mem::replace(&mut self.has_leftovers, false);
         let (state, changes, head) = (state.clone(), changes.clone(), head.clone());
         let folder = self.folder.clone();
         let written = contained(self.step_time_max(), pace, move |steps| {
@@ -440,11 +423,11 @@ impl Checkpoint {
                 Some(table) => table,
                 None => {
                     folder::clear(&folder).map_err(Box::new)?;
-                    Table::open(&folder)?
+                    SledTable::open(&folder)?
                 }
             };
             let written = table.guarded(|table| {
-                if trace && !is_new {
+                if has_leftovers && !is_new {
                     table.remove_others(&old_chunks, steps)?;
                 }
                 let after = if begins { next..next } else { old_chunks };
@@ -459,11 +442,11 @@ impl Checkpoint {
             }
             Ok((table, written))
         });
-        let (table, written) = written.map_err(|trouble| self.stop(trouble))?;
+        let (table, written) = written.map_err(|failure| self.stop(failure))?;
         self.table = Some(table);
         self.inherited &= !begins;
         self.next = written.chunks.end;
-        self.held = Some(Held {
+        self.held = Some(StoredChain {
             chain,
             chunks: written.chunks,
         });
@@ -475,12 +458,12 @@ impl Checkpoint {
         })
     }
 
-    /// After a panic or a hang it ends checkpoints for this process, and has the next one begin
-    /// with an empty one: it must not go the same way.
-    fn stop(&mut self, trouble: Trouble) -> CheckpointError {
-        let reason = match trouble {
-            Trouble::Failed(error) => return error.into(),
-            Trouble::Gone(reason) => reason,
+    /// After a panic or a hang, turns checkpoints off for this process. The marker makes the next
+    /// process start with an empty table.
+    fn stop(&mut self, failure: SledFailure) -> CheckpointError {
+        let reason = match failure {
+            SledFailure::Failed(error) => return error.into(),
+            SledFailure::Gone(reason) => reason,
         };
         self.off = true;
         match Marker::beside(&self.folder).set() {
@@ -500,24 +483,24 @@ impl Checkpoint {
     }
 }
 
-impl From<Trouble> for Unusable {
-    fn from(trouble: Trouble) -> Self {
-        match trouble {
-            Trouble::Failed(error) => Self::Table(error),
-            Trouble::Gone(reason) => Self::Gone(reason),
+impl From<SledFailure> for Unusable {
+    fn from(failure: SledFailure) -> Self {
+        match failure {
+            SledFailure::Failed(error) => Self::Table(error),
+            SledFailure::Gone(reason) => Self::Gone(reason),
         }
     }
 }
 
-/// The file beside the checkpoint's folder that is there while the checkpoint is opened or read.
-/// Where a start finds it, the last process may have died of that.
+/// The file beside the checkpoint's folder that exists while the checkpoint is opened or read. If a
+/// start finds it, reading the checkpoint may have killed the last process.
 #[must_use]
 pub fn marker_file(folder: &Path) -> PathBuf {
     Marker::beside(folder).path().to_path_buf()
 }
 
-fn in_folder(error: CheckpointError) -> Trouble {
-    Trouble::Failed(TableError::Folder(Box::new(error)))
+fn in_folder(error: CheckpointError) -> SledFailure {
+    SledFailure::Failed(TableError::Folder(Box::new(error)))
 }
 
 fn step_time_max(folder: &Path) -> Duration {
@@ -527,30 +510,25 @@ fn step_time_max(folder: &Path) -> Duration {
 }
 
 /// The table, its head, and whether there are chunks besides those that the head counts.
-fn open_table(folder: &Path, fresh: &State) -> Result<(Table, Head, bool), Trouble> {
-    if folder::has_blobs(folder).map_err(Trouble::Failed)? {
-        return Err(Trouble::Failed(TableError::Blobs));
+fn open_table(
+    folder: &Path,
+    fresh: &State,
+) -> Result<(SledTable, CheckpointHead, bool), SledFailure> {
+    if folder::has_blobs(folder).map_err(SledFailure::Failed)? {
+        return Err(SledFailure::Failed(TableError::Blobs));
     }
-    let owner = fresh.head();
-    let path = folder.to_path_buf();
+    let (path, fresh) = (folder.to_path_buf(), fresh.clone());
     contained(step_time_max(folder), &mut || (), move |_| {
-        let table = Table::open(&path)?;
-        let head = table.guarded(Table::head)?;
-        if !same_owner(&head.state.head, &owner) {
+        let table = SledTable::open(&path)?;
+        let head = table.guarded(SledTable::head)?;
+        if !head.state.empty.is_of_same_group(&fresh) {
             return Err(TableError::Foreign);
         }
-        let trace = table.guarded(|table| table.has_others(&head.chunks))?;
-        Ok((table, head, trace))
+        let has_leftovers = table.guarded(|table| table.has_others(&head.chunks))?;
+        Ok((table, head, has_leftovers))
     })
 }
 
-fn open_rows(fs: &dyn FileSystem, file: &SnapshotFile) -> Result<Rows, DamageKind> {
-    Rows::open(fs.open_to_read(&file.path)?)
-}
-
-/// Whether two states are of the same cluster, incarnation and group.
-pub(crate) fn same_owner(one: &epoch_machine::Head, other: &epoch_machine::Head) -> bool {
-    one.cluster_id == other.cluster_id
-        && one.incarnation == other.incarnation
-        && one.group == other.group
+fn open_rows(fs: &dyn FileSystem, file: &SnapshotFile) -> Result<RowReader, DamageKind> {
+    RowReader::open(fs.open_to_read(&file.path)?)
 }

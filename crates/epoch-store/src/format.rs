@@ -1,8 +1,7 @@
 //! Which formats this process can read.
 //!
-//! Whatever is stored says in its first bytes the format of the state that it is of: batches that of
-//! the state they were proposed in. What cannot be read is never taken for damage: it ends in
-//! [`Unreadable`](epoch_machine::Unreadable).
+//! Everything stored begins with its format. An unreadable format is never mistaken for damage: the
+//! error is [`Unreadable`](epoch_machine::Unreadable).
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -34,11 +33,11 @@ pub fn read_drill_format() {
 mod tests {
     use bytes::Bytes;
     use epoch_core::Principal;
-    use epoch_machine::{AdminRow, Batch, Command, Leadership, Limits, State, Unreadable};
+    use epoch_machine::commands::{RaiseFormat, SetLimits};
+    use epoch_machine::{Batch, Command, Leadership, Limits, State, Unreadable};
 
     use super::*;
     use crate::checkpoint::{Checkpoint, CheckpointError, Saved};
-    use crate::codec::{DecodeError, decode_batch, encode_batch};
     use crate::recovery::{RecoverError, Recovery, StorePaths, recover};
     use crate::snapshot::{self, DamageKind, SnapshotMeta, Snapshots};
     use crate::testing::{apply_batch, fresh_state};
@@ -56,11 +55,11 @@ mod tests {
     }
 
     fn raise(to: Format) -> Batch {
-        batch(Command::RaiseFormat { by: None, to })
+        batch(Command::RaiseFormat(RaiseFormat { by: None, to }))
     }
 
     fn limit(drill: Option<u32>) -> Batch {
-        batch(Command::SetLimits {
+        batch(Command::SetLimits(SetLimits {
             by: None,
             principal: Principal::parse("agent").unwrap(),
             limits: Limits {
@@ -68,7 +67,7 @@ mod tests {
                 drill,
                 ..Limits::default()
             },
-        })
+        }))
     }
 
     /// The state, raised one by one.
@@ -94,35 +93,6 @@ mod tests {
         let said = unreadable.to_string();
         assert!(said.starts_with("this cluster is at format 3, "), "{said}");
         assert!(said.ends_with(": use a newer one"), "{said}");
-    }
-
-    #[test]
-    fn batches_have_what_their_format_has() {
-        read_drill_format();
-        for (batch, format) in [
-            (limit(None), Format::FIRST),
-            (limit(None), Format::DRILL),
-            (limit(Some(7)), Format::DRILL),
-            (raise(Format::DRILL), Format::DRILL),
-        ] {
-            let bytes = encode_batch(&batch, format);
-            assert_eq!(decode_batch(&bytes).unwrap(), batch);
-        }
-        let later = encode_batch(&limit(Some(7)), Format::FIRST);
-        let refused = decode_batch(&later).unwrap_err();
-        assert!(matches!(refused, DecodeError::Later(_)), "{refused}");
-    }
-
-    #[test]
-    fn who_cannot_read_a_format_stops_at_the_batch_that_raises_to_it() {
-        let bytes = encode_batch(&raise(UNREADABLE), Format::DRILL);
-        assert_says_so(&decode_batch(&bytes).unwrap_err());
-        // One that says otherwise of itself was not written like this.
-        read_drill_format();
-        let mut bytes = encode_batch(&raise(Format::DRILL), Format::FIRST).to_vec();
-        bytes[3] = Format::FIRST.0;
-        let refused = decode_batch(&bytes).unwrap_err();
-        assert!(matches!(refused, DecodeError::Later(_)), "{refused}");
     }
 
     #[test]
@@ -152,10 +122,6 @@ mod tests {
         let second = snapshots.write(&state, &meta(3), &mut || ()).unwrap().file;
         let (loaded, _) = snapshot::load(&RealFs, &second).unwrap();
         assert_eq!((&loaded, loaded.hash()), (&state, state.hash()));
-        assert!(loaded.admin_rows().any(|row| matches!(
-            row,
-            AdminRow::Limits { limits, .. } if limits.drill == Some(7)
-        )));
     }
 
     fn start(places: &StorePaths) -> Result<Recovery, RecoverError> {

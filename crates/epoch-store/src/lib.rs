@@ -10,16 +10,14 @@
 //! - [`snapshot`]: the whole state as a file, for starts, lagging peers and purging the log.
 //! - [`checkpoint`]: what has changed since a snapshot, in a table, for fast starts.
 //! - [`recovery`]: the start: the newest state, and whether the log goes on from it.
-//! - [`codec`]: log batches and snapshot rows as bytes, checked in full when they are read.
 //! - [`readable`]: the formats of all this that can be read.
 //! - [`write_durably`] and [`read_bounded`]: small files that are there whole or not at all;
 //!   [`write_sealed`] and [`read_sealed`]: with a hash, so that damage is found.
 //!
-//! Architecture invariant: this crate knows no consensus library and no async runtime. Votes and
-//! log ids are opaque bytes; calls block.
+//! Architecture invariant: this crate knows no consensus library and no async runtime. Calls block.
+//! Votes and log ids are opaque bytes, and rows are bytes with keys: their form is `epoch-machine`'s.
 
 pub mod checkpoint;
-pub mod codec;
 mod durable_file;
 mod folder_lock;
 mod format;

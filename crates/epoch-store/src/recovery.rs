@@ -18,7 +18,7 @@ use std::sync::Arc;
 use epoch_core::error_chain;
 use epoch_machine::{State, Unreadable};
 
-use crate::checkpoint::{Base, Checkpoint, CheckpointError, same_owner};
+use crate::checkpoint::{Base, Checkpoint, CheckpointError};
 use crate::fs::FileSystem;
 use crate::log::{Log, LogOptions, OpenError};
 use crate::snapshot::{self, FolderError, SnapshotFile, SnapshotMeta, Snapshots};
@@ -187,7 +187,7 @@ fn newest_state(
             return Ok(Some((state, meta, StateSource::Checkpoint)));
         }
         match snapshot::load(fs, file) {
-            Ok((state, _)) if !same_owner(&state.head(), &fresh.head()) => {
+            Ok((state, _)) if !state.is_of_same_group(fresh) => {
                 return Err(RecoverError::Foreign(file.path.clone()));
             }
             Ok((state, meta)) => return Ok(Some((state, meta, StateSource::Snapshot))),

@@ -1,13 +1,13 @@
 //! Full snapshots of the state as files: written here, read back at start, and sent to and
 //! received from peers as they are.
 //!
-//! # Promises
+//! # Guarantees
 //!
 //! - A file has its final name only once all of it is on the disk.
 //! - A file is read back whole and as it was written, or refused and named. What is read back has
 //!   the state hash of what was written.
-//! - Two whole files are kept, and [`Snapshots::purgeable`] is never above the older: when the
-//!   newer one goes bad, the older and the log still make the state.
+//! - Two whole files are kept, and [`Snapshots::purgeable`] is never above the older: if the
+//!   newer one is damaged, the older one and the log still yield the state.
 //! - Rows are streamed: neither writing nor reading holds an encoded snapshot in memory. Writing
 //!   syncs a MiB at a time, and pauses where the caller says so.
 //!
@@ -28,9 +28,9 @@
 //! | | one zstd frame: the rows |
 //! | 32 | SHA-256 of everything before |
 //!
-//! Each row is its length (4 bytes) and a protobuf message: the head, which counts the others, then
-//! sessions, scopes, spent request ids, waits, records and rare rows, each kind in the order of its
-//! keys. The head also has the state's hash. The frame ends with the last row, the file with the SHA-256.
+//! Each row is its length (4 bytes) and a protobuf message: first the state's header, which
+//! counts the others and has the state's hash, then all rows in the order of their keys. The frame ends
+//! with the last row, and the file with the SHA-256.
 
 mod body;
 mod chunks;
@@ -57,7 +57,7 @@ pub use receive::Incoming;
 pub use snapshots::{KEPT, Snapshots};
 pub use write::{Written, write};
 
-/// Largest opaque part, in bytes: membership with addresses, of far more nodes than make sense.
+/// Largest opaque part, in bytes: enough for a membership far larger than any in use.
 pub const META_BYTES_MAX: usize = 256 << 10;
 /// Largest file, in bytes, so that a peer that never stops sending does not fill the disk: more than
 /// four million grants and a million waits take with the longest names and metadata, uncompressed.
@@ -70,12 +70,12 @@ pub struct SnapshotMeta {
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// What the consensus layer keeps with it (log id, membership); not looked at here. At most
+    /// What the consensus layer keeps with it (log id, membership); opaque here. At most
     /// [`META_BYTES_MAX`].
     pub opaque: Bytes,
 }
 
-/// A snapshot on disk, whole when it was named.
+/// A snapshot on disk. It was intact when it was last read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
     /// Where it is.

@@ -1,7 +1,5 @@
 //! What the tests of several modules share.
 
-pub(crate) mod rows;
-mod trust;
 mod workload;
 
 use std::fs;
@@ -13,9 +11,9 @@ use uuid::Uuid;
 
 use crate::SplitMix;
 
-pub(crate) use workload::Workload;
+pub(crate) use workload::RandomBatches;
 
-/// A place in something of `len` parts.
+/// A random index below `len`.
 pub(crate) fn index_below(random: &mut SplitMix, len: usize) -> usize {
     usize::try_from(random.below(len as u64)).unwrap()
 }
@@ -110,9 +108,9 @@ pub(crate) fn apply_batch(state: &mut State, index: u64, batch: &Batch) -> Vec<O
     apply(state, entry, batch).unwrap().outcomes
 }
 
-/// A state with rows of every kind, of several leaderships.
+/// A state with sessions, grants, waits and records.
 pub(crate) fn random_state(seed: u64, batches: u64) -> State {
-    let mut workload = Workload::new(seed, 2_000, 20);
+    let mut workload = RandomBatches::new(seed, 2_000, 20);
     let mut state = fresh_state();
     for index in 1..=batches {
         workload.advance(&mut state, index);

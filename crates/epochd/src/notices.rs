@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use epoch_core::{Epoch, SessionId};
-use epoch_machine::{Event, GrantEvent, GrantEventKind, SessionKey};
+use epoch_machine::{GrantEvent, GrantEventKind, SessionKey, StateEvent};
 use tokio::sync::mpsc;
 
 /// The most unread notices of one stream. A stream that falls further behind is ended. Its client
@@ -18,7 +18,7 @@ pub(crate) enum Notice {
     /// The session itself has ended.
     Session(SessionId),
     /// One grant.
-    Grant(SessionId, Arc<str>, Epoch, GrantEventKind),
+    Grant(SessionId, epoch_core::Scope, Epoch, GrantEventKind),
 }
 
 /// The subscribed streams.
@@ -51,26 +51,25 @@ impl Notices {
     }
 
     /// Sends the losses among the events of one log entry.
-    pub(crate) fn publish(&self, events: &[Event]) {
+    pub(crate) fn publish(&self, events: &[StateEvent]) {
         let mut streams = self.streams();
         if streams.sessions.is_empty() {
             return;
         }
         for event in events {
             match event {
-                Event::SessionEnded { session, .. } => streams.send(*session, Notice::Session),
-                Event::Grant(grant) => {
+                StateEvent::SessionEnded { session, .. } => streams.send(*session, Notice::Session),
+                StateEvent::Grant(grant) => {
                     if let Some((session, epoch)) = lost(grant) {
-                        let lost =
-                            |id| Notice::Grant(id, Arc::clone(&grant.scope), epoch, grant.kind);
+                        let lost = |id| Notice::Grant(id, grant.scope.clone(), epoch, grant.kind);
                         streams.send(session, lost);
                     }
                 }
-                Event::SessionOpened { .. }
-                | Event::WaitBegun { .. }
-                | Event::WaitEnded { .. }
-                | Event::DelayBegun { .. }
-                | Event::DelayEnded { .. } => {}
+                StateEvent::SessionOpened { .. }
+                | StateEvent::WaitBegun { .. }
+                | StateEvent::WaitEnded { .. }
+                | StateEvent::DelayBegun { .. }
+                | StateEvent::DelayEnded { .. } => {}
             }
         }
     }
@@ -179,8 +178,8 @@ mod tests {
         SessionKey { index, offset: 0 }.with(OpenId(Uuid::from_u128(9)))
     }
 
-    fn session_ended(index: u64) -> Event {
-        Event::SessionEnded {
+    fn session_ended(index: u64) -> StateEvent {
+        StateEvent::SessionEnded {
             session: SessionKey::from(&id(index)),
             expired: true,
         }
@@ -201,14 +200,14 @@ mod tests {
         );
         for (kind, from, who) in [(GrantEventKind::Revoked, None, 1), transfer] {
             let epoch = Epoch::new(7).unwrap();
-            notices.publish(&[Event::Grant(GrantEvent {
+            notices.publish(&[StateEvent::Grant(GrantEvent {
                 kind,
                 ended: Some(epoch),
                 who: Some(("h".parse().unwrap(), id(who))),
                 from,
                 ..crate::watch::tests::event("s", 8, 0)
             })]);
-            let lost = Ok(Notice::Grant(id(1), "s".into(), epoch, kind));
+            let lost = Ok(Notice::Grant(id(1), "s".parse().unwrap(), epoch, kind));
             assert_eq!([&to_one.try_recv(), &to_other.try_recv()], [&lost; 2]);
         }
         notices.publish(&[session_ended(3), session_ended(2)]);

@@ -13,7 +13,8 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
-use epoch_machine::{Command, Prefix, TokenHash, TokenLabel, Verb, Verbs};
+use epoch_machine::commands::{AddToken, GrantPermission, PutBundle};
+use epoch_machine::{Command, Permission, Prefix, TokenHash, TokenLabel, Verb, Verbs};
 use epoch_store::{RealFs, read_bounded};
 use serde::{Deserialize, Serialize};
 
@@ -124,28 +125,34 @@ impl Seed {
         let Ok(Some(bundle)) = self.bundle() else {
             return Vec::new();
         };
-        let mut commands = vec![Command::PutBundle {
+        let mut commands = vec![Command::PutBundle(PutBundle {
             by: None,
             bundle: Arc::new(bundle),
-        }];
+        })];
         if let Some(operator) = &self.operator {
             let principal = || operator.principal.clone();
             let verbs = Verbs::new([Verb::Operate, Verb::Read, Verb::Revoke]).ok();
             // Add the token first: the first permission closes the cluster, and must leave a way
             // in.
             let label = TokenLabel::parse(FIRST_LABEL).ok();
-            commands.extend(label.map(|label| Command::AddToken {
-                by: None,
-                principal: principal(),
-                label,
-                hash: operator.token,
-                expires_ms: None,
+            commands.extend(label.map(|label| {
+                Command::AddToken(AddToken {
+                    by: None,
+                    principal: principal(),
+                    label,
+                    hash: operator.token,
+                    expires_ms: None,
+                })
             }));
-            commands.extend(verbs.map(|verbs| Command::GrantPermission {
-                by: None,
-                principal: principal(),
-                prefix: Prefix::default(),
-                verbs,
+            commands.extend(verbs.map(|verbs| {
+                Command::GrantPermission(GrantPermission {
+                    by: None,
+                    permission: Permission {
+                        principal: principal(),
+                        prefix: Prefix::default(),
+                        verbs,
+                    },
+                })
             }));
         }
         commands

@@ -26,8 +26,8 @@ pub(crate) enum WatchFilter {
 impl WatchFilter {
     fn matches(&self, event: &GrantEvent) -> bool {
         match self {
-            Self::Scope(scope) => *event.scope == *scope.as_str(),
-            Self::Prefix(prefix) => event.scope.starts_with(prefix.as_str()),
+            Self::Scope(scope) => event.scope == *scope,
+            Self::Prefix(prefix) => event.scope.as_str().starts_with(prefix.as_str()),
         }
     }
 }
@@ -104,7 +104,7 @@ impl Watches {
             .any(|event| {
                 event.kind == GrantEventKind::Revoked
                     && event.epoch == epoch
-                    && *event.scope == *scope.as_str()
+                    && event.scope == *scope
             })
     }
 
@@ -199,7 +199,7 @@ impl WatchReader {
 
 fn name_bytes(event: &GrantEvent) -> usize {
     let holder = event.who.as_ref().map(|(holder, _)| holder.as_str().len());
-    event.scope.len() + holder.unwrap_or_default()
+    event.scope.as_str().len() + holder.unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -213,7 +213,7 @@ pub(crate) mod tests {
             cursor: Cursor { index, offset },
             time_ms: 1,
             kind: GrantEventKind::Granted,
-            scope: scope.into(),
+            scope: Scope::parse(scope).unwrap(),
             epoch: Epoch::new(index).unwrap(),
             ended: None,
             request_id: None,

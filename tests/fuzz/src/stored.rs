@@ -1,8 +1,8 @@
 //! Inputs from files and from the log: keys, stored trust and commands.
 
 use epoch_core::{KeySet, RootKey, Trust};
-use epoch_machine::Format;
-use epoch_store::codec::{decode_batch, encode_batch};
+use epoch_machine::{Batch, Format};
+use epoch_store::readable;
 
 use crate::world::pin;
 
@@ -40,12 +40,12 @@ pub(crate) fn key_set(input: &[u8]) -> bool {
 
 /// A log entry.
 pub(crate) fn batch(input: &[u8]) -> bool {
-    let Ok(batch) = decode_batch(input) else {
+    let Ok(batch) = Batch::decode(input, readable()) else {
         return false;
     };
     // Nothing was dropped. Only the lengths are compared, because fields may be in any order.
-    let again = encode_batch(&batch, Format::FIRST);
+    let again = batch.encoded().encode(Format::FIRST);
     assert_eq!(again.len(), input.len());
-    assert!(decode_batch(&again).is_ok_and(|again| again == batch));
+    assert!(Batch::decode(&again, readable()).is_ok_and(|again| again == batch));
     true
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_machine::{Loader, StandingRow};
+use epoch_machine::{LoadError, Loader, Row, StateHeader};
 use epoch_store::RealFs;
 use epoch_store::snapshot::{self, Snapshots};
 use epoch_tests::cluster::Cluster;
@@ -39,33 +39,25 @@ fn plant_divergence(folder: &Path) -> Result<()> {
     let newest = Snapshots::open(Arc::clone(&fs), &path)?.newest();
     let newest = newest.context("it has no snapshot")?;
     let (state, meta) = snapshot::load(&RealFs, &newest)?;
-    let mut loader = Loader::new(state.head());
-    for row in state.session_rows() {
-        loader.session(row)?;
-    }
-    let mut planted = false;
-    for mut row in state.scope_rows() {
-        if row.scope.as_str().starts_with("keep/")
-            && !planted
-            && let StandingRow::Held(held) = &mut row.standing
-        {
-            held.offset ^= 0x10;
-            planted = true;
+    let mut rows = Vec::from_iter(state.stored_rows());
+    let is_kept = |row: &&mut Vec<u8>| row.windows(5).any(|bytes| bytes == b"keep/");
+    let row = rows.iter_mut().find(is_kept).context("no row to change")?;
+    *row.last_mut().context("an empty row")? ^= 0x10;
+    let load = |header: &[u8]| {
+        let mut loader = Loader::new(StateHeader::decode(header, state.format())?);
+        for row in &rows {
+            loader.add(Row::decode(row, state.format())?)?;
         }
-        loader.scope(row)?;
-    }
-    for row in state.spent_rows() {
-        loader.spent(row)?;
-    }
-    for row in state.wait_rows() {
-        loader.wait(row)?;
-    }
-    for row in state.record_rows() {
-        loader.record(row)?;
-    }
-    ensure!(planted, "no row to change");
+        loader.finish()
+    };
+    // The header ends with the state's hash.
+    let mut header = StateHeader::encode(&state);
+    let Err(LoadError::StateHash { found, .. }) = load(&header) else {
+        anyhow::bail!("the changed row has the same hash");
+    };
+    header.splice(header.len() - 16.., found.to_bytes());
     std::fs::remove_file(&newest.path)?;
-    snapshot::write(&fs, &path, &loader.finish()?, &meta, &mut || ())?;
+    snapshot::write(&fs, &path, &load(&header)?, &meta, &mut || ())?;
     std::fs::remove_dir_all(folder.join("checkpoint"))?;
     Ok(())
 }

@@ -17,8 +17,8 @@ fn session(index: u64) -> SessionId {
     }
 }
 
-fn grant(scope: &str, epoch: u64, request_id: u64) -> IssuedGrant {
-    IssuedGrant {
+fn grant(scope: &str, epoch: u64, request_id: u64) -> LoggedGrant {
+    LoggedGrant {
         scope: Scope::parse(scope).unwrap(),
         incarnation: Incarnation(Uuid::from_u128(1)),
         epoch: Epoch::new(epoch).unwrap(),

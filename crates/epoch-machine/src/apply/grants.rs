@@ -1,184 +1,213 @@
-//! What all ways to a grant, and from one, have in common.
+//! The steps that several commands share: making and ending grants, waits and sessions.
 
 use std::sync::Arc;
 
-use epoch_core::{Epoch, RequestId, Scope};
+use epoch_core::{Cursor, Epoch, Holder, Principal, RequestId, Scope, SessionId};
 
-use super::Applying;
-use crate::command::SessionKey;
-use crate::epoch_rule;
-use crate::event::{Event, GrantEventKind, WaitEnd};
-use crate::outcome::{Grant, Refusal};
-use crate::rows::{Held, Origin, Row, Spent, SpentUse, Standing};
-use crate::terms::{LockDelay, Terms};
-
-/// For whom a grant is made, and on what terms.
-pub(super) struct For {
-    pub(super) session: SessionKey,
-    /// `None` when the grant is transferred.
-    pub(super) request_id: Option<RequestId>,
-    pub(super) terms: Terms,
-    /// The grant it was before, when it is transferred.
-    pub(super) before: Option<(SessionKey, Epoch)>,
-}
+use crate::{
+    Applying, CommandError, CurrentGrant, GrantEvent, GrantEventKind, GrantOrigin, GrantTerms,
+    IssuedGrant, LockDelay, ScopeRow, ScopeStatus, SessionKey, SpentAs, StateEvent, WaitEnd,
+    WaitRow,
+};
 
 impl Applying<'_> {
-    /// The epoch after `last` in a scope. Every new epoch comes from here.
-    pub(super) fn next_epoch(&self, last: Option<Epoch>) -> Result<Epoch, Refusal> {
-        if self.wall_ms.is_none() {
-            return Err(Refusal::ClockUntrusted);
-        }
-        if self.is_poisoned {
-            return Err(Refusal::ClockPoisoned);
-        }
-        epoch_rule::next(last, self.state.now_ms).ok_or(Refusal::EpochExhausted)
-    }
-
-    /// As [`next_epoch`](Self::next_epoch), of the scope as it stands.
-    pub(super) fn next_epoch_of(&self, name: &str) -> Result<Epoch, Refusal> {
-        let last = self.state.rows.scopes().get(name).map(|row| row.epoch);
-        self.next_epoch(last)
-    }
-
-    /// Makes the next grant of a scope. Whoever had it must have been unbound before, and a place
-    /// in the queue removed.
-    pub(super) fn grant(
+    /// Grants a scope under its next epoch. `replaced` is the grant that ends by it: the session's
+    /// own for a reissue, another's for a transfer. Its request id must be spent already.
+    pub(crate) fn grant(
         &mut self,
-        name: &Arc<str>,
-        whom: For,
-        kind: GrantEventKind,
-        ended: Option<Epoch>,
-    ) -> Result<Grant, Refusal> {
-        let For {
-            session,
-            request_id,
+        scope: &Scope,
+        session: SessionKey,
+        request_id: Option<RequestId>,
+        terms: GrantTerms,
+        replaced: Option<(SessionKey, Epoch)>,
+    ) -> Result<IssuedGrant, CommandError> {
+        let epoch = self.next_epoch(self.state.last_epoch(scope))?;
+        let (plain, before) = (
+            &self.state.origin,
+            replaced.filter(|(from, _)| *from != session),
+        );
+        let origin = GrantOrigin {
+            leadership: plain.leadership,
             terms,
             before,
-        } = whom;
-        let last = self.state.rows.scopes().get(name).map(|row| row.epoch);
-        let epoch = self.next_epoch(last)?;
-        let origin = if before.is_none() && terms.are_default() {
-            Arc::clone(&self.state.origin)
-        } else {
-            Arc::new(Origin {
-                leadership: self.state.origin.leadership,
-                terms,
-                before,
-            })
         };
-        let held = Held {
+        let status = ScopeStatus::Held(CurrentGrant {
             session_index: session.index,
             session_offset: session.offset,
             request_id,
             index: self.index,
             offset: self.offset,
-            origin,
-        };
-        let scope = Scope::parse(name).map_err(|_never| Refusal::SessionExpired)?;
+            origin: match origin.is_plain() {
+                true => Arc::clone(plain),
+                false => Arc::new(origin),
+            },
+        });
+        let row = ScopeRow { epoch, status };
         let grant = self
             .state
-            .grant(scope, epoch, &held)
-            .ok_or(Refusal::SessionExpired)?;
-        self.state.bind(&held, name);
-        self.put_row(
-            name,
-            Row {
-                epoch,
-                standing: Standing::Held(held),
-            },
-        );
-        let who = Some((grant.holder.clone(), grant.session));
-        self.grant_event(kind, name, epoch, ended, request_id, who);
+            .grant_of(scope, &row)
+            .ok_or(CommandError::SessionExpired)?;
+        self.put_scope(scope, row);
+        let kind = before.map_or(GrantEventKind::Granted, |_| GrantEventKind::Transferred);
+        let event = GrantEvent {
+            ended: replaced.map(|(_, epoch)| epoch),
+            request_id,
+            who: Some((grant.holder.clone(), grant.session)),
+            from: before.map(|(from, _)| from),
+            ..self.grant_event(kind, scope, epoch)
+        };
+        self.events.push(StateEvent::Grant(event));
         Ok(grant)
     }
 
-    /// Takes the current grant of `session` in a scope from it: its request id is spent. The row
-    /// stays as it is, for the caller to change.
-    pub(super) fn end_grant(&mut self, name: &Arc<str>, session: SessionKey) {
-        if let Some(request_id) = self.state.unbind(session, name) {
-            self.spend(session, request_id, name, SpentUse::Grant);
+    /// Marks the request id of a scope's current grant as spent. The caller replaces the row.
+    pub(crate) fn spend_grant(&mut self, scope: &Scope) {
+        if let Some(held) = self.state.rows.scopes.get(scope).and_then(ScopeRow::held)
+            && let Some(request_id) = held.request_id
+        {
+            self.state
+                .spend(held.session(), request_id, scope.clone(), SpentAs::Grant);
         }
     }
 
-    /// Remembers what a request id was.
-    pub(super) fn spend(
+    /// Reports that a scope is free at `epoch`, and which grant ended by that, if any.
+    pub(crate) fn grant_ended(
         &mut self,
-        session: SessionKey,
-        request_id: RequestId,
-        name: &Arc<str>,
-        what: SpentUse,
+        kind: GrantEventKind,
+        scope: &Scope,
+        epoch: Epoch,
+        grant: Option<(Epoch, (Holder, SessionId))>,
     ) {
-        let spent = Spent {
-            scope: Arc::clone(name),
-            what,
-        };
-        self.state.rows.put_spent((session, request_id), spent);
-        self.state.forget_spent_id(session);
+        let mut event = self.grant_event(kind, scope, epoch);
+        (event.ended, event.who) = grant.unzip();
+        self.events.push(StateEvent::Grant(event));
     }
 
-    /// Gives a scope that nobody holds, at `epoch`, to the first who waits for it; frees it when
-    /// nobody does.
-    pub(super) fn hand_over(&mut self, name: Arc<str>, epoch: Epoch) {
-        while let Some((place, waiting)) = self.state.first_wait(&name) {
-            match self.next_epoch(Some(epoch)) {
-                Ok(_) => {}
-                // While no epoch is given the scope is kept for those who wait: whoever came once
-                // one is again would be before them.
-                Err(Refusal::ClockUntrusted | Refusal::ClockPoisoned) => {
-                    return self.begin_delay(&name, epoch, LockDelay::OF_CLOCKS);
-                }
-                // No epoch is left for anybody: their waits run out.
-                Err(_) => break,
-            }
-            self.put_row(&name, Row::free(epoch));
-            self.state.remove_wait(&place);
-            self.events.push(Event::WaitEnded {
-                scope: Arc::clone(&name),
-                session: waiting.session,
-                request_id: waiting.request_id,
-                end: WaitEnd::Granted,
-            });
-            let whom = For {
-                session: waiting.session,
-                request_id: Some(waiting.request_id),
-                terms: waiting.terms,
-                before: None,
-            };
-            // The session is there as long as it waits.
-            if self
-                .grant(&name, whom, GrantEventKind::Granted, None)
-                .is_ok()
-            {
-                return;
-            }
+    fn grant_event(&mut self, kind: GrantEventKind, scope: &Scope, epoch: Epoch) -> GrantEvent {
+        // No state is large enough for 2^32 events in one entry.
+        self.grant_events = self.grant_events.saturating_add(1);
+        let (index, offset) = (self.index, self.grant_events);
+        GrantEvent {
+            cursor: Cursor { index, offset },
+            time_ms: self.state.now_ms,
+            kind,
+            scope: scope.clone(),
+            epoch,
+            ended: None,
+            request_id: None,
+            who: None,
+            from: None,
         }
-        self.put_row(&name, Row::free(epoch));
     }
 
-    /// Keeps a scope that was lost by expiry from all.
-    pub(super) fn begin_delay(&mut self, name: &Arc<str>, epoch: Epoch, delay: LockDelay) {
-        self.put_row(
-            name,
-            Row {
-                epoch,
-                standing: Standing::Free(delay),
-            },
-        );
-        self.events.push(Event::DelayBegun {
-            scope: Arc::clone(name),
+    /// Frees a scope at `epoch`, and grants it to the first waiter if there is one.
+    pub(crate) fn hand_over(&mut self, scope: &Scope, epoch: Epoch) {
+        let first = self.state.queue(scope).next().map(|(_, wait)| wait.clone());
+        let next = first.map(|wait| self.next_epoch(Some(epoch)).map(|_| wait));
+        // While the clocks allow no grant, keep the scope for its waiters. Otherwise a newcomer
+        // would overtake them afterwards.
+        if let Some(Err(CommandError::ClockUntrusted | CommandError::ClockPoisoned)) = next {
+            return self.begin_delay(scope, epoch, LockDelay::OF_CLOCKS);
+        }
+        self.put_scope(scope, ScopeRow::free(epoch, LockDelay::default()));
+        // If the epochs are exhausted, the waits just time out.
+        if let Some(Ok(wait)) = next {
+            self.end_wait(wait.session, wait.request_id, WaitEnd::Granted);
+            // It cannot fail: there is a next epoch, and a waiting session is live.
+            drop(self.grant(scope, wait.session, Some(wait.request_id), wait.terms, None));
+        }
+    }
+
+    fn begin_delay(&mut self, scope: &Scope, epoch: Epoch, delay: LockDelay) {
+        self.put_scope(scope, ScopeRow::free(epoch, delay));
+        let scope = scope.clone();
+        self.events.push(StateEvent::DelayBegun {
+            scope,
             epoch,
             delay,
         });
     }
 
-    /// Puts a scope's row, or removes it where time alone keeps the next epoch above it.
-    fn put_row(&mut self, name: &Arc<str>, row: Row) {
-        let was_delayed = self.state.delayed.contains(name);
-        self.state.put_row(name, row);
-        if was_delayed && !self.state.delayed.contains(name) {
-            self.events.push(Event::DelayEnded {
-                scope: Arc::clone(name),
-            });
+    fn put_scope(&mut self, scope: &Scope, row: ScopeRow) {
+        let is_delayed = row.delay().is_some();
+        let old = self.state.put_scope(scope, row);
+        if old.is_some_and(|old| old.delay().is_some()) && !is_delayed {
+            let scope = scope.clone();
+            self.events.push(StateEvent::DelayEnded { scope });
         }
+    }
+
+    /// Takes a wait out of its queue. The request id of an expired or cancelled one is spent.
+    pub(crate) fn end_wait(
+        &mut self,
+        session: SessionKey,
+        request_id: RequestId,
+        end: WaitEnd,
+    ) -> Option<WaitRow> {
+        let (scope, wait) = self.state.remove_wait(session, request_id)?;
+        let mut spend = |how| self.state.spend(session, request_id, scope.clone(), how);
+        match end {
+            WaitEnd::Expired => spend(SpentAs::WaitExpired),
+            WaitEnd::Cancelled => spend(SpentAs::WaitCancelled),
+            WaitEnd::Granted | WaitEnd::SessionEnded => {}
+        }
+        self.events.push(StateEvent::WaitEnded {
+            scope,
+            session,
+            request_id,
+            end,
+        });
+        Some(wait)
+    }
+
+    /// Cancels the waits that permissions no longer allow: those of one principal, or of all.
+    pub(crate) fn end_forbidden_waits(&mut self, of: Option<&Principal>) {
+        let state = &*self.state;
+        if of.is_some_and(|principal| state.usage(principal).waits == 0) {
+            return;
+        }
+        let forbidden = state.rows.waits.iter().filter(|(key, wait)| {
+            (of.is_none() || state.principal_of(wait.session) == of)
+                && !state.session_may_acquire(wait.session, &key.scope)
+        });
+        for wait in Vec::from_iter(forbidden.map(|(_, wait)| wait.clone())) {
+            self.end_wait(wait.session, wait.request_id, WaitEnd::Cancelled);
+        }
+    }
+
+    /// Ends a session with all that it owns. Returns how many grants ended, if the session was live.
+    pub(crate) fn end_session(&mut self, session: SessionKey, expired: bool) -> Option<usize> {
+        let who = self.state.holder_of(session)?;
+        // Waits first, so that nothing is handed over to this session.
+        for request_id in Vec::from_iter(self.state.waits_of(session, None).map(|(id, _)| id)) {
+            self.end_wait(session, request_id, WaitEnd::SessionEnded);
+        }
+        let kind = match expired {
+            true => GrantEventKind::Expired,
+            false => GrantEventKind::Released,
+        };
+        let scopes = self.state.grants_of(session, None);
+        let grants = Vec::from_iter(scopes.filter_map(|scope| self.state.held(scope)));
+        let count = grants.len();
+        for IssuedGrant {
+            scope,
+            epoch,
+            terms,
+            ..
+        } in grants
+        {
+            self.grant_ended(kind, &scope, epoch, Some((epoch, who.clone())));
+            match expired && !terms.lock_delay.is_zero() {
+                true => self.begin_delay(&scope, epoch, terms.lock_delay),
+                false => self.hand_over(&scope, epoch),
+            }
+        }
+        for request_id in Vec::from_iter(self.state.spent_of(session)) {
+            self.state.rows.spent.remove(&(session, request_id));
+        }
+        self.state.rows.sessions.remove(&session);
+        self.events
+            .push(StateEvent::SessionEnded { session, expired });
+        Some(count)
     }
 }

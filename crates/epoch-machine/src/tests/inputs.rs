@@ -4,9 +4,8 @@ use epoch_core::Reason;
 
 use super::machine::{scope, verbs};
 use crate::{
-    AuditAction, AuditTarget, LABEL_BYTES_MAX, LabelError, PREFIX_BYTES_MAX, Prefix, PrefixError,
-    Refusal, SCOPES_MAX, Scopes, ScopesError, TARGET_BYTES_MAX, TokenLabel, VALUE_BYTES_MAX, Value,
-    Verb, Verbs, VerbsError,
+    AuditTarget, CommandError, LABEL_BYTES_MAX, LabelError, PREFIX_BYTES_MAX, Prefix, PrefixError,
+    SCOPES_MAX, Scopes, ScopesError, TARGET_BYTES_MAX, TokenLabel, Verb, Verbs, VerbsError,
 };
 
 #[test]
@@ -22,12 +21,6 @@ fn an_acquire_takes_1_to_64_distinct_scopes() {
     assert_eq!(Scopes::new(named(SCOPES_MAX)).unwrap().iter().len(), 64);
     let twice = vec![scope("b"), scope("a"), scope("b")];
     assert_eq!(Scopes::new(twice), Err(ScopesError::Twice("b".to_owned())));
-}
-
-#[test]
-fn a_value_has_at_most_4_kib() {
-    assert!(Value::new(&[0; VALUE_BYTES_MAX]).is_ok());
-    assert!(Value::new(&[0; VALUE_BYTES_MAX + 1]).is_err());
 }
 
 #[test]
@@ -65,30 +58,17 @@ fn prefixes_and_labels_are_checked() {
 fn a_long_audit_target_is_truncated() {
     let most = "t".repeat(TARGET_BYTES_MAX);
     assert_eq!(AuditTarget::cut(&most).as_str(), most);
-    assert_eq!(AuditTarget::new(&most), Ok(AuditTarget::cut(&most)));
     for long in [format!("{most}t"), "\u{e9}".repeat(TARGET_BYTES_MAX)] {
         let cut = AuditTarget::cut(&long);
         let kept = cut.as_str().strip_suffix('\u{2026}').unwrap();
         assert!(long.starts_with(kept) && kept.len() > TARGET_BYTES_MAX - 6);
-        assert_eq!(AuditTarget::new(cut.as_str()), Ok(cut.clone()));
-        assert!(AuditTarget::new(&long).is_err());
+        assert!(cut.as_str().len() <= TARGET_BYTES_MAX);
     }
-}
-
-#[test]
-fn audit_actions_round_trip_as_numbers() {
-    for (number, action) in (1..).zip(AuditAction::ALL) {
-        assert_eq!(action.number(), number);
-        assert_eq!(AuditAction::from_number(number), Some(action));
-    }
-    assert_eq!(AuditAction::from_number(0), None);
-    let beyond = u32::try_from(AuditAction::ALL.len()).unwrap() + 1;
-    assert_eq!(AuditAction::from_number(beyond), None);
 }
 
 #[test]
 fn a_denial_names_neither_scope_nor_holder() {
-    let refusal = Refusal::PermissionDenied;
+    let refusal = CommandError::PermissionDenied;
     assert_eq!(refusal.reason(), Reason::PermissionDenied);
     assert_eq!(refusal.epoch(), None);
     assert_eq!(

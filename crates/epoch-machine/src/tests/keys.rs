@@ -10,10 +10,12 @@ use epoch_core::{
 
 use super::machine::{TestMachine, WALL_MS};
 use super::{CheckResult, named};
+use crate::commands::{OfferKey, PutBundle, RetireKey, RotateKeys};
 use crate::{Command, Outcome, State};
 
 /// The number of the root key.
 pub(super) const ROOT: u8 = 200;
+pub(super) const DONE: Outcome = Outcome::Done { changed: true };
 pub(super) const NOW_S: u64 = WALL_MS / 1_000;
 pub(super) const LIFE_S: u64 = 30 * 86_400;
 pub(super) const AGE_S: u64 = 600;
@@ -125,7 +127,7 @@ pub(super) fn check_chain(state: &State) -> CheckResult {
 
 impl TestMachine {
     pub(super) fn put_bundle(&mut self, bundle: Arc<SignedBundle>) -> Outcome {
-        let outcome = self.one(Command::PutBundle { by: None, bundle });
+        let outcome = self.one(Command::PutBundle(PutBundle { by: None, bundle }));
         check_chain(&self.state).unwrap();
         outcome
     }
@@ -135,7 +137,7 @@ impl TestMachine {
         let keys = old_keys(&[(1, 1), (2, 2), (3, 3)]);
         let bundle = Bundle::new(terms(&self.state, 1, NOW_S), keys).unwrap();
         let bundle = signed(&bundle, &[ROOT]);
-        assert_eq!(self.put_bundle(Arc::clone(&bundle)), Outcome::BundlePut);
+        assert_eq!(self.put_bundle(Arc::clone(&bundle)), DONE);
         bundle
     }
 
@@ -169,15 +171,15 @@ impl TestMachine {
 
     pub(super) fn offer(&mut self, node: NodeId, number: u8, endorser: Option<u8>) -> Outcome {
         let offer = offer(&self.state, node, number, endorser);
-        self.one(Command::OfferKey(offer))
+        self.one(Command::OfferKey(OfferKey { offer }))
     }
 
     pub(super) fn rotate(&mut self, node: Option<NodeId>) -> Outcome {
-        self.one(Command::RotateKeys { by: None, node })
+        self.one(Command::RotateKeys(RotateKeys { by: None, node }))
     }
 
     pub(super) fn retire(&mut self, number: u8) -> Outcome {
         let kid = kid(number);
-        self.one(Command::RetireKey { by: None, kid })
+        self.one(Command::RetireKey(RetireKey { by: None, kid }))
     }
 }

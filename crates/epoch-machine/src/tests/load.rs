@@ -1,374 +1,363 @@
-use epoch_core::{Bundle, Holder, OpenId, RequestId};
+//! Stored rows make the state that was stored, or are refused.
+
+use epoch_core::{Holder, KeyId, OpenId};
 use uuid::Uuid;
 
-use super::consistent::consistent;
-use super::keys::{NOW_S, ROOT, kid, old_keys, signed, terms, verifying};
-use super::machine::{
-    LEADERSHIP, TestMachine, audit_record, epoch, permission, principal, scope, token,
+use super::golden::{
+    ROOT, bundle, empty_state, epoch, key, principal, request_id, scope, verifying,
 };
-use crate::admin::{AdminRow, Offer, Retired};
-use crate::command::{SessionKey, Ttl};
-use crate::limits::Limits;
-use crate::load::{Head, HeldRow, LoadError, Loader, ScopeRow, SessionRow};
-use crate::load::{SpentRow, StandingRow};
-use crate::rows::SpentUse;
-use crate::state::{
-    AUDIT_KEPT, BUNDLES_MAX, LIMITED_MAX, OFFERS_MAX, PERMISSIONS_MAX, PERMISSIONS_OF_ONE_MAX,
-    RETIRED_KEPT, SPENT_IDS_KEPT, State, TOKENS_MAX, TOKENS_OF_ONE_MAX,
+use crate::AnyRow::{self, *};
+use crate::{
+    AUDIT_KEPT, BUNDLES_MAX, LIMITED_MAX, NODES_KEPT, OFFERS_MAX, PERMISSIONS_MAX,
+    PERMISSIONS_OF_ONE_MAX, RETIRED_KEPT, SPENT_IDS_KEPT, TOKENS_MAX, TOKENS_OF_ONE_MAX,
 };
-use crate::terms::Terms;
+use crate::{
+    BundleRow, FormatRow, LoadError, Loader, LockDelay, NodeRow, OfferRow, Prefix, RotationRow,
+    Row, ScopeRow, ScopeStatus, State, StateHeader, TokenLabel, Verb, Verbs, proto, rows,
+};
 
-/// A state that went out and in as rows.
+/// The state, stored and loaded again.
 pub(super) fn reloaded(state: &State) -> Result<State, LoadError> {
-    let mut loader = Loader::new(state.head());
-    state
-        .session_rows()
-        .try_for_each(|row| loader.session(row))?;
-    state.scope_rows().try_for_each(|row| loader.scope(row))?;
-    state.spent_rows().try_for_each(|row| loader.spent(row))?;
-    state.wait_rows().try_for_each(|row| loader.wait(row))?;
-    state.record_rows().try_for_each(|row| loader.record(row))?;
-    state.admin_rows().try_for_each(|row| loader.admin(row))?;
+    let mut loader = Loader::new(StateHeader::decode(
+        &StateHeader::encode(state),
+        state.format(),
+    )?);
+    for row in state.stored_rows() {
+        loader.add(Row::decode(&row, state.format())?)?;
+    }
     loader.finish()
 }
 
-fn head() -> Head {
-    TestMachine::new().state.head()
-}
-
-fn session_row(index: u64, open_id: u128) -> SessionRow {
-    SessionRow {
-        key: SessionKey { index, offset: 0 },
-        open_id: OpenId(Uuid::from_u128(open_id)),
-        holder: Holder::parse("agent").unwrap(),
-        ttl: Ttl::from_ms(1_000).unwrap(),
-        stall_limit: None,
-        principal: None,
-        holder_key: None,
-        forgotten: 3,
-    }
-}
-
-fn scope_row(name: &str, session: u64, request_id: u64) -> ScopeRow {
-    ScopeRow {
-        scope: scope(name),
-        epoch: epoch(9),
-        standing: StandingRow::Held(HeldRow {
-            session: SessionKey {
-                index: session,
-                offset: 0,
-            },
-            request_id: RequestId::new(request_id).ok(),
-            leadership: LEADERSHIP,
-            index: 5,
-            offset: 1,
-            terms: Terms::default(),
-            before: None,
-        }),
-    }
-}
-
-fn loader() -> Loader {
-    let mut loader = Loader::new(head());
-    loader.session(session_row(1, 1)).unwrap();
-    loader
-}
-
-fn spend(loader: &mut Loader, session: u64, id: u64) -> Result<(), LoadError> {
-    let session = SessionKey {
-        index: session,
-        offset: 0,
+/// A kind's sample row, after `change` has run with `pattern` bound to it.
+macro_rules! sample {
+    ($kind:ident) => {
+        rows::$kind::tests::sample()
     };
-    loader.spent(SpentRow {
-        session,
-        request_id: RequestId::new(id).unwrap(),
-        scope: scope("s"),
-        what: SpentUse::Grant,
-    })
-}
-
-#[test]
-fn a_state_that_went_out_and_in_is_equal_and_consistent() {
-    let mut machine = TestMachine::new();
-    let (first, second) = (machine.open(1), machine.open(2));
-    for (id, session) in (1..200).zip([first, second].into_iter().cycle()) {
-        let grant = machine.acquire(&format!("{id}"), session, id);
-        if id % 3 == 0 {
-            machine.release(&format!("{id}"), grant.session, grant.epoch);
+    ($kind:ident, $pattern:pat => $change:expr) => {{
+        let mut row = sample!($kind);
+        if let $pattern = &mut row {
+            $change;
         }
-    }
-    machine.first_bundle();
-    machine.rotate(None);
-    machine.offer(1, 11, Some(1));
-    machine.renew(&[1, 2]);
-    machine.offer(2, 12, Some(2));
-    machine.retire(1);
-    let state = &machine.state;
-    let mut loaded = reloaded(state).unwrap();
-    assert_eq!(&loaded, state);
-    assert_eq!(loaded.hash(), state.hash());
-    assert!(loaded.take_changes().is_empty());
-    consistent(&loaded).unwrap();
+        row
+    }};
 }
 
-#[test]
-fn equality_is_of_what_later_entries_can_see() {
-    let mut machine = TestMachine::new();
-    machine.open(1);
-    let mut other = machine.state.clone();
-    other.origin = std::sync::Arc::new(crate::rows::Origin {
-        leadership: crate::Leadership { term: 99, node: 9 },
-        terms: Terms::default(),
-        before: None,
+/// Session 3/1 holds `reports/held` under request id 9 and has spent id 5. Session 4/0 waits for
+/// that scope under id 1.
+fn consistent_rows() -> Vec<AnyRow> {
+    let other = sample!(session, Session(at, row) => {
+        *at = key(4, 0);
+        row.open_id = OpenId(Uuid::from_u128(0x1102_0304_0506_0708_090a_0b0c_0d0e_0f10));
+        (row.holder, row.principal) = (Holder::parse("other").unwrap(), Some(principal("root")));
+        (row.stall_limit, row.holder_key, row.forgotten) = (None, None, 0);
     });
-    assert_eq!(other, machine.state);
-    let changes: [fn(&mut State); 4] = [
-        |state| state.now_ms += 1,
-        |state| state.group += 1,
-        |state| {
-            let only = state.rows.sessions().get_min().unwrap().0;
-            state.rows.remove_session(only);
-        },
-        |state| {
-            state.rows.put_admin(AdminRow::Rotation(1));
-        },
-    ];
-    for change in changes {
-        let mut changed = machine.state.clone();
-        change(&mut changed);
-        assert_ne!(changed, machine.state);
+    let free = Scope(
+        scope("reports/free"),
+        ScopeRow::free(epoch(2), LockDelay::default()),
+    );
+    vec![
+        sample!(session),
+        other,
+        sample!(scope),
+        free,
+        sample!(spent),
+        sample!(wait),
+        sample!(record),
+        sample!(permission),
+        sample!(token),
+        sample!(limits),
+        sample!(audit),
+        sample!(bundle),
+        sample!(offer),
+        sample!(rotation),
+        sample!(retired),
+        sample!(statement),
+    ]
+}
+
+/// Loads rows under a header that counts them, and has the hash of the empty state.
+fn load(rows: Vec<AnyRow>) -> Result<State, LoadError> {
+    let mut head: proto::SnapshotHead = crate::decode_whole(&StateHeader::encode(&empty_state()))?;
+    let count = |kind| rows.iter().filter(|row| row.key_bytes()[0] == kind).count() as u64;
+    [
+        head.sessions,
+        head.scopes,
+        head.spent,
+        head.waits,
+        head.records,
+        head.admin,
+    ] = [1, 2, 3, 4, 5, 6].map(count);
+    let header = prost::Message::encode_to_vec(&head);
+    let mut loader = Loader::new(StateHeader::decode(&header, crate::Format::FIRST)?);
+    for row in rows {
+        loader.add(Row::decode(&row.encode(), crate::Format::DRILL)?)?;
     }
+    loader.finish()
+}
+
+/// Why the consistent rows are refused once `added` join them.
+fn refusal(added: impl IntoIterator<Item = AnyRow>) -> String {
+    let mut rows = consistent_rows();
+    rows.extend(added);
+    rows.sort_by_key(AnyRow::key_bytes);
+    load(rows).unwrap_err().to_string()
+}
+
+/// The expected value is from a separate implementation of the hash.
+#[test]
+fn the_hash_of_a_fixed_state_never_changes_and_another_one_is_refused() {
+    let error = load(consistent_rows()).unwrap_err().to_string();
+    assert!(
+        error.starts_with("the state's hash is 9591d59878df58d328b5c757ee4d2252;"),
+        "{error}"
+    );
 }
 
 #[test]
-fn rows_that_do_not_fit_together_are_refused() {
-    assert!(matches!(
-        loader().session(session_row(1, 2)),
-        Err(LoadError::Duplicate(_))
-    ));
-    assert!(matches!(
-        loader().session(session_row(2, 1)),
-        Err(LoadError::Duplicate(_))
-    ));
-    assert!(matches!(
-        loader().scope(scope_row("a", 2, 5)),
-        Err(LoadError::NoSession(_))
-    ));
-    assert!(matches!(
-        spend(&mut loader(), 2, 5),
-        Err(LoadError::NoSession(_))
-    ));
-    assert!(matches!(
-        spend(&mut loader(), 1, 3),
-        Err(LoadError::Forgotten(_))
-    ));
-
-    let mut twice = loader();
-    spend(&mut twice, 1, 4).unwrap();
-    assert!(matches!(
-        spend(&mut twice, 1, 4),
-        Err(LoadError::Duplicate(_))
-    ));
-
-    let mut too_many = loader();
-    for id in 0..u64::from(SPENT_IDS_KEPT) {
-        spend(&mut too_many, 1, 10 + id).unwrap();
+fn rows_that_the_header_does_not_count_are_refused() {
+    for at in [2, 4, 5, 6, 7] {
+        let mut swapped = consistent_rows();
+        swapped.swap(at - 1, at);
+        assert!(matches!(load(swapped), Err(LoadError::Miscounted)), "{at}");
     }
-    assert_eq!(spend(&mut too_many, 1, 5_000), Err(LoadError::TooManySpent));
-
-    for second in [scope_row("a", 1, 6), scope_row("b", 1, 5)] {
-        let mut twice = loader();
-        twice.scope(scope_row("a", 1, 5)).unwrap();
-        twice.scope(second).unwrap();
-        assert!(matches!(twice.finish(), Err(LoadError::Duplicate(_))));
-    }
-    let mut spent_and_held = loader();
-    spent_and_held.scope(scope_row("a", 1, 5)).unwrap();
-    spend(&mut spent_and_held, 1, 5).unwrap();
+    let mut state = empty_state();
+    state.note_node(1, false);
+    let header = StateHeader::decode(&StateHeader::encode(&state), state.format()).unwrap();
     assert!(matches!(
-        spent_and_held.finish(),
-        Err(LoadError::Duplicate(_))
+        Loader::new(header).finish(),
+        Err(LoadError::Miscounted)
     ));
 }
 
-#[test]
-fn a_request_id_is_found_twice_however_many_scopes_lie_between() {
-    let mut loader = loader();
-    for id in 10..10_000 {
-        loader.scope(scope_row(&format!("{id:05}"), 1, id)).unwrap();
-    }
-    assert!(matches!(
-        spend(&mut loader, 1, 10),
-        Err(LoadError::Duplicate(_))
-    ));
-    loader.scope(scope_row("last", 1, 11)).unwrap();
-    assert!(matches!(loader.finish(), Err(LoadError::Duplicate(_))));
+fn held(name: &str, index: u64, offset: u32, id: u64) -> AnyRow {
+    sample!(scope, Scope(at, ScopeRow { status: ScopeStatus::Held(held), .. }) => {
+        (*at, held.request_id) = (scope(name), Some(request_id(id)));
+        (held.session_index, held.session_offset) = (index, offset);
+    })
 }
 
-fn bundle(sequence: u64, signers: &[u8]) -> AdminRow {
-    let terms = terms(&TestMachine::new().state, sequence, NOW_S);
-    let bundle = Bundle::new(terms, old_keys(&[(1, 1)])).unwrap();
-    AdminRow::Bundle(signed(&bundle, signers))
+fn spent(index: u64, offset: u32, id: u64) -> AnyRow {
+    sample!(spent, Spent(at, _) => *at = (key(index, offset), request_id(id)))
 }
 
-fn offer(node: u64, number: u8) -> AdminRow {
-    AdminRow::Offer(Offer {
+fn wait(name: &str, index: u64, offset: u32, id: u64) -> AnyRow {
+    sample!(wait, Wait(at, row) => {
+        (at.scope, at.index) = (scope(name), 40);
+        (row.session, row.request_id) = (key(index, offset), request_id(id));
+    })
+}
+
+fn permission(who: &str, prefix: &str, verb: Verb) -> AnyRow {
+    sample!(permission, Permission(_, row) => {
+        (row.principal, row.prefix) = (principal(who), Prefix::parse(prefix).unwrap());
+        row.verbs = Verbs::new([verb]).unwrap();
+    })
+}
+
+fn token(owner: &str, byte: u8, label: &str) -> AnyRow {
+    sample!(token, Token(_, row) => {
+        (row.hash.0[0], row.principal) = (byte, principal(owner));
+        row.label = TokenLabel::parse(label).unwrap();
+    })
+}
+
+fn offer(node: u64, number: u8, endorsed: bool) -> AnyRow {
+    let key = verifying(number);
+    Offer(
         node,
-        key: verifying(number),
-        endorsed: false,
-    })
+        OfferRow {
+            node,
+            key,
+            endorsed,
+        },
+    )
 }
 
-fn retired(number: u8) -> AdminRow {
-    AdminRow::Retired(Retired {
-        kid: kid(number),
-        time_ms: 1,
-    })
+fn bundle_row(sequence: u64, signer: u8) -> AnyRow {
+    Bundle(sequence, BundleRow(bundle(sequence, &[signer])))
 }
 
 #[test]
-fn rows_of_trust_that_do_not_fit_together_are_refused() {
-    let mut other = TestMachine::new().state;
-    other.incarnation = epoch_core::Incarnation(Uuid::from_u128(9));
-    let of_another_life = Bundle::new(terms(&other, 1, NOW_S), old_keys(&[(1, 1)])).unwrap();
-    let of_another_life = AdminRow::Bundle(signed(&of_another_life, &[ROOT]));
-    // What is endorsed is wanted no more.
-    let endorsed = AdminRow::Offer(Offer {
-        node: 1,
-        key: verifying(12),
-        endorsed: true,
-    });
-    let first = || bundle(1, &[ROOT]);
-    let wanted = AdminRow::Rotation;
-    let not_own = "a bundle of another cluster, incarnation or root";
-    let does_not_follow = "a bundle that does not follow the one before it";
-    for (what, rows) in [
-        ("a key wanted or offered without a bundle", vec![wanted(1)]),
-        (
-            "a key wanted or offered without a bundle",
-            vec![offer(1, 11)],
-        ),
-        (not_own, vec![of_another_life]),
-        ("a chain of bundles without root", vec![bundle(1, &[1])]),
-        (does_not_follow, vec![first(), bundle(3, &[1])]),
-        (does_not_follow, vec![first(), bundle(2, &[ROOT])]),
-        ("a key wanted of an unknown node", vec![first(), wanted(2)]),
-        (
-            "a key that nobody may offer",
-            vec![first(), endorsed, wanted(1)],
-        ),
-        ("a key that nobody may offer", vec![first(), offer(2, 1)]),
-        ("a key that nobody may offer", vec![first(), offer(0, 11)]),
-        (
-            "a key that nobody may offer",
-            vec![first(), offer(1 << 53, 11)],
-        ),
-        ("a key that nobody may offer", vec![first(), offer(2, ROOT)]),
-        (
-            "a key offered twice",
-            vec![first(), offer(2, 12), offer(3, 12)],
-        ),
-    ] {
-        assert_eq!(refused(rows), LoadError::Trust(what));
+fn a_key_or_request_id_that_is_there_twice_is_refused() {
+    let other_scope = || held("z", 3, 1, 20);
+    let mut cases = Vec::from_iter(consistent_rows().into_iter().map(|row| vec![row]));
+    cases.extend(
+        [
+            sample!(session, Session(at, _) => at.index = 5),
+            sample!(session, Session(_, row) => row.open_id = OpenId(Uuid::nil())),
+            held("reports/held", 3, 1, 20),
+            held("z", 3, 1, 9),
+            held("z", 3, 1, 5),
+            held("z", 4, 0, 1),
+            spent(3, 1, 9),
+            spent(4, 0, 1),
+            wait("reports/held", 4, 0, 2),
+            token("other", 9, "ci"),
+            token("agent", 1, "ci-1"),
+            offer(3, 11, false),
+        ]
+        .map(|row| vec![row]),
+    );
+    cases.extend([
+        vec![other_scope(), wait("z", 4, 0, 1)],
+        vec![other_scope(), wait("z", 3, 1, 5)],
+    ]);
+    // Further apart than the loader's runs.
+    cases.push(Vec::from_iter(
+        (10..4_900)
+            .chain([11])
+            .zip(0..)
+            .map(|(id, n)| held(&format!("{n:05}"), 3, 1, id)),
+    ));
+    for rows in cases {
+        let (last, error) = (rows.last().cloned(), refusal(rows));
+        assert!(error.contains("two rows for"), "{last:?}: {error}");
     }
 }
 
-fn refused(rows: Vec<AdminRow>) -> LoadError {
-    let mut loader = Loader::new(head());
-    let added = rows.into_iter().try_for_each(|row| loader.admin(row));
-    added.and_then(|()| loader.finish()).unwrap_err()
-}
-
 #[test]
-fn rare_rows_that_are_there_twice_or_say_nothing_are_refused() {
-    let token = |hash, label| AdminRow::Token(token("bot", hash, label));
-    for twice in [
-        vec![AdminRow::Rotation(1), AdminRow::Rotation(1)],
-        vec![bundle(1, &[ROOT]), bundle(1, &[1])],
-        vec![retired(1), retired(1)],
-        vec![offer(1, 11), offer(1, 12)],
-        vec![
-            permission("bot", "", "operate"),
-            permission("bot", "", "read"),
-        ],
-        vec![token(1, "ci"), token(1, "other")],
-        vec![token(1, "ci"), token(2, "ci")],
-    ] {
-        let error = refused(twice);
-        assert!(matches!(error, LoadError::Duplicate(_)), "{error}");
-    }
-    let limits = AdminRow::Limits {
-        principal: principal("bot"),
-        limits: Limits::default(),
-    };
-    assert_eq!(refused(vec![limits]), LoadError::NoLimits(principal("bot")));
-    let nobody = vec![
-        permission("bot", "a", "operate"),
-        permission("bot", "", "read"),
-    ];
-    assert_eq!(refused(nobody), LoadError::NoOperator);
-}
-
-#[test]
-fn more_rare_rows_than_are_kept_are_refused() {
-    let many = |count: usize, row: &dyn Fn(u64) -> AdminRow| {
-        let count = u64::try_from(count).unwrap();
-        (0..=count).map(row).collect::<Vec<_>>()
-    };
-    let owner = |number: u64| format!("p{number}");
-    let root = || permission("root", "", "operate");
-    for (what, rows) in [
-        ("permissions", {
-            let row = |number: u64| permission(&owner(number), "", "operate");
-            many(PERMISSIONS_MAX, &row)
-        }),
-        ("permissions of one principal", {
-            let row = |number: u64| permission("bot", &number.to_string(), "read");
-            let mut rows = many(PERMISSIONS_OF_ONE_MAX, &row);
-            rows.push(root());
-            rows
-        }),
-        ("tokens", {
-            let row = |number: u64| {
-                AdminRow::Token(token(&owner(number), u8::try_from(number).unwrap(), "ci"))
-            };
-            many(TOKENS_MAX, &row)
-        }),
-        ("tokens of one principal", {
-            let row = |number: u64| {
-                let byte = u8::try_from(number).unwrap();
-                AdminRow::Token(token("bot", byte, &owner(number)))
-            };
-            many(TOKENS_OF_ONE_MAX, &row)
-        }),
-        ("limits", {
-            let row = |number: u64| AdminRow::Limits {
-                principal: principal(&owner(number)),
-                limits: Limits {
-                    waits: Some(0),
-                    ..Limits::default()
+fn rows_that_contradict_each_other_are_refused() {
+    let no_time = sample!(wait, Wait(at, row) => (at.index, row.request_id, row.wait) = (40, request_id(2), crate::Wait::default()));
+    let taken = held("z", 4, 0, 2);
+    for (rows, expected) in [
+        (vec![held("z", 9, 0, 5)], "no session"),
+        (vec![spent(9, 0, 5)], "no session"),
+        (vec![wait("reports/held", 9, 0, 5)], "no session"),
+        (vec![spent(3, 1, 4)], "was forgotten"),
+        (vec![no_time], "lasts no time"),
+        (vec![wait("z", 4, 0, 2)], "free scope"),
+        (vec![wait("reports/free", 4, 0, 2)], "free scope"),
+        (vec![taken.clone(), wait("z", 4, 0, 3)], "that it holds"),
+        (vec![taken, wait("z", 3, 1, 10)], "may not acquire"),
+        (
+            vec![Limits(principal("p"), crate::Limits::default())],
+            "limit nothing",
+        ),
+        (vec![bundle_row(3, 1)], "not a chain"),
+        (vec![bundle_row(2, ROOT)], "not a chain"),
+        (vec![Rotation(3, RotationRow { node: 3 })], "unknown node"),
+        (vec![offer(2, 12, true)], "nobody may offer"),
+        (
+            vec![
+                offer(3, 12, false),
+                sample!(retired, Retired(_, row) => row.kid = verifying(12).id()),
+            ],
+            "nobody may offer",
+        ),
+        (vec![offer(3, 1, false)], "nobody may offer"),
+        (vec![offer(3, ROOT, false)], "nobody may offer"),
+        (vec![offer(0, 12, false)], "nobody may offer"),
+        (vec![offer(1 << 53, 12, false)], "nobody may offer"),
+        (
+            vec![Format(
+                (),
+                FormatRow {
+                    format: crate::Format::FIRST,
                 },
-            };
-            many(LIMITED_MAX, &row)
-        }),
-        ("audit records", {
-            let row = |number: u64| AdminRow::Audit(audit_record(number + 1));
-            many(usize::try_from(AUDIT_KEPT).unwrap(), &row)
-        }),
-        ("trust bundles", {
-            let signer = |number| if number == 0 { ROOT } else { 1 };
-            let row = |number: u64| bundle(number + 1, &[signer(number)]);
-            many(BUNDLES_MAX, &row)
-        }),
-        ("offered keys", {
-            let row = |number: u64| offer(number + 1, u8::try_from(20 + number).unwrap());
-            many(OFFERS_MAX, &row)
-        }),
-        ("retired keys", {
-            let row = |number: u64| retired(u8::try_from(number).unwrap());
-            many(RETIRED_KEPT, &row)
-        }),
+            )],
+            "first format",
+        ),
+        (
+            vec![Format(
+                (),
+                FormatRow {
+                    format: crate::Format::DRILL,
+                },
+            )],
+            "another format",
+        ),
     ] {
-        assert_eq!(refused(rows), LoadError::TooMany(what));
+        let error = refusal(rows);
+        assert!(error.contains(expected), "{expected}: {error}");
     }
+    for (row, expected) in [
+        (permission("root", "a", Verb::Operate), "nobody may operate"),
+        (bundle_row(1, 1), "not a chain"),
+        (sample!(offer), "nobody may offer"),
+        (sample!(rotation), "unknown node"),
+    ] {
+        let error = load(vec![row]).unwrap_err().to_string();
+        assert!(error.contains(expected), "{expected}: {error}");
+    }
+    let mut foreign = empty_state();
+    foreign.incarnation.0 = Uuid::nil();
+    foreign.add_bundle(&bundle(1, &[ROOT]));
+    assert!(
+        reloaded(&foreign)
+            .unwrap_err()
+            .to_string()
+            .contains("another cluster")
+    );
+}
+
+#[test]
+fn each_table_loads_up_to_its_bound_and_no_further() {
+    fn name(number: u64) -> String {
+        format!("p{number}")
+    }
+    type MakeRow = fn(u64, u8) -> AnyRow;
+    // How many fit beside the consistent rows, and the row of a number.
+    let cases: [(usize, MakeRow); 11] = [
+        (SPENT_IDS_KEPT as usize - 1, |n, _| spent(3, 1, n + 10)),
+        (PERMISSIONS_MAX - 1, |n, _| {
+            permission(&name(n), "", Verb::Read)
+        }),
+        (PERMISSIONS_OF_ONE_MAX, |n, _| {
+            permission("bot", &name(n), Verb::Read)
+        }),
+        (TOKENS_MAX - 1, |n, byte| token(&name(n), byte + 10, "ci")),
+        (TOKENS_OF_ONE_MAX, |n, byte| {
+            token("bot", byte + 10, &name(n))
+        }),
+        (
+            LIMITED_MAX - 1,
+            |n, _| sample!(limits, Limits(at, _) => *at = principal(&name(n))),
+        ),
+        (
+            usize::try_from(AUDIT_KEPT).unwrap() - 1,
+            |n, _| sample!(audit, Audit(_, row) => row.number = n + 8),
+        ),
+        (BUNDLES_MAX - 1, |n, _| bundle_row(n + 2, 1)),
+        (OFFERS_MAX - 1, |n, byte| offer(n + 3, byte + 20, false)),
+        (
+            RETIRED_KEPT - 1,
+            |_, byte| sample!(retired, Retired(_, row) => row.kid = KeyId::from_bytes([byte; 32])),
+        ),
+        (NODES_KEPT, |node, _| {
+            Node(
+                node,
+                NodeRow {
+                    node,
+                    removed: true,
+                },
+            )
+        }),
+    ];
+    for (room, row) in cases {
+        let rows = |count| (0..).take(count).map(|n: u64| row(n, n.to_le_bytes()[0]));
+        let (full, over) = (refusal(rows(room)), refusal(rows(room + 1)));
+        assert!(
+            full.contains("state's hash") && over.contains("too many"),
+            "{full}; {over}"
+        );
+    }
+}
+
+#[test]
+fn the_byte_order_of_keys_is_the_order_of_rows() {
+    let mut state = empty_state();
+    for (name, number) in [("a", 256), ("a", 1), ("a ", 2), ("a/b", 3), ("b", 4)] {
+        let Wait(mut at, mut row) = wait(name, number, 0, 1) else {
+            unreachable!()
+        };
+        (at.index, row.session.index) = (number, number);
+        state.rows.waits.put(at, row);
+        let Permission(_, row) = permission(name, &number.to_string(), Verb::Read) else {
+            unreachable!()
+        };
+        state.rows.permissions.put(row.key(), row);
+        state.note_node(number, true);
+    }
+    let keys = Vec::from_iter(state.rows.iter().map(|row| row.key_bytes()));
+    assert!(keys.len() == 15 && keys.is_sorted_by(|one, next| one < next));
 }

@@ -1,15 +1,14 @@
 //! A state machine that a test drives one log entry at a time, and builders for its inputs.
 
-use epoch_core::{
-    ClusterId, Epoch, Holder, Incarnation, OpenId, Principal, RequestId, Scope, SessionId,
-};
+use epoch_core::{ClusterId, Epoch, Holder, Incarnation, OpenId, RequestId, SessionId};
 use uuid::Uuid;
 
 use super::consistent::consistent;
+pub(super) use super::golden::{principal, scope};
+use crate::commands::{Acquire, Close, Open, Release};
 use crate::{
-    AdminRow, Applied, AuditAction, AuditRecord, AuditTarget, Batch, Command, Entry, Event, Grant,
-    Leadership, Outcome, Permission, Prefix, State, Terms, Token, TokenHash, TokenLabel, Ttl, Verb,
-    Verbs, Wait, apply,
+    Applied, Batch, Command, Entry, GrantTerms, IssuedGrant, Leadership, Outcome, State,
+    StateEvent, Ttl, Verb, Verbs, Wait, apply,
 };
 
 pub(super) const WALL_MS: u64 = 1_800_000_000_000;
@@ -19,48 +18,10 @@ pub(super) fn epoch(number: u64) -> Epoch {
     Epoch::new(number).unwrap()
 }
 
-pub(super) fn scope(name: &str) -> Scope {
-    Scope::parse(name).unwrap()
-}
-
-pub(super) fn principal(name: &str) -> Principal {
-    Principal::parse(name).unwrap()
-}
-
 /// Parses a list such as `acquire,read`.
 pub(super) fn verbs(names: &str) -> Verbs {
     let verbs = names.split(',').map(|name| Verb::parse(name).unwrap());
     Verbs::new(verbs).unwrap()
-}
-
-pub(super) fn permission(who: &str, prefix: &str, names: &str) -> AdminRow {
-    AdminRow::Permission(Permission {
-        principal: principal(who),
-        prefix: Prefix::parse(prefix).unwrap(),
-        verbs: verbs(names),
-    })
-}
-
-pub(super) fn token(owner: &str, byte: u8, label: &str) -> Token {
-    Token {
-        hash: TokenHash([byte; 32]),
-        principal: principal(owner),
-        label: TokenLabel::parse(label).unwrap(),
-        created_ms: WALL_MS,
-        expires_ms: None,
-    }
-}
-
-pub(super) fn audit_record(number: u64) -> AuditRecord {
-    AuditRecord {
-        number,
-        time_ms: WALL_MS,
-        index: 1,
-        principal: None,
-        action: AuditAction::Revoke,
-        target: AuditTarget::new("a").unwrap(),
-        refused: None,
-    }
 }
 
 pub(super) fn empty_state() -> State {
@@ -76,7 +37,7 @@ pub(super) struct TestMachine {
     /// Whether batches carry `wall_ms`.
     pub(super) knows_time: bool,
     /// The events of the last entry.
-    pub(super) events: Vec<Event>,
+    pub(super) events: Vec<StateEvent>,
     /// Whether to check the state after each entry, which is slow for large states.
     pub(super) checked: bool,
 }
@@ -119,14 +80,14 @@ impl TestMachine {
     }
 
     pub(super) fn open(&mut self, open_id: u128) -> SessionId {
-        let open = Command::Open {
+        let open = Command::Open(Open {
             open_id: OpenId(Uuid::from_u128(open_id)),
             holder: Holder::parse("agent").unwrap(),
             ttl: Ttl::from_ms(10_000).unwrap(),
             stall_limit: None,
             principal: None,
             holder_key: None,
-        };
+        });
         match self.one(open) {
             Outcome::Opened { session, .. } => session,
             other => panic!("{other:?}"),
@@ -134,17 +95,17 @@ impl TestMachine {
     }
 
     pub(super) fn try_acquire(&mut self, name: &str, session: SessionId, id: u64) -> Outcome {
-        self.one(Command::Acquire {
+        self.one(Command::Acquire(Acquire {
             scope: scope(name),
             session,
             request_id: RequestId::new(id).unwrap(),
-            terms: Terms::default(),
+            terms: GrantTerms::default(),
             wait: Wait::default(),
             reissue: false,
-        })
+        }))
     }
 
-    pub(super) fn acquire(&mut self, name: &str, session: SessionId, id: u64) -> Grant {
+    pub(super) fn acquire(&mut self, name: &str, session: SessionId, id: u64) -> IssuedGrant {
         match self.try_acquire(name, session, id) {
             Outcome::Granted { grant, .. } => grant,
             other => panic!("{other:?}"),
@@ -152,14 +113,14 @@ impl TestMachine {
     }
 
     pub(super) fn release(&mut self, name: &str, session: SessionId, epoch: Epoch) -> Outcome {
-        self.one(Command::Release {
+        self.one(Command::Release(Release {
             scope: scope(name),
             session,
             epoch,
-        })
+        }))
     }
 
     pub(super) fn close(&mut self, session: SessionId) -> Outcome {
-        self.one(Command::Close { session })
+        self.one(Command::Close(Close { session }))
     }
 }

@@ -4,7 +4,9 @@ mod bugs;
 
 use super::random::Workload;
 use super::run::RandomRun;
-use crate::{Applied, Batch, Command, Entry, Event, ForeignLeadership, Outcome, Refusal, State};
+use crate::{
+    Applied, Batch, Command, CommandError, Entry, ForeignLeadership, Outcome, State, StateEvent,
+};
 use crate::{GrantEventKind, WaitEnd, apply};
 
 /// One log entry in the hands of a bug, which calls [`Self::apply`] once.
@@ -14,7 +16,7 @@ struct Mutation<'a> {
     entry: Entry,
     batch: Batch,
     outcomes: Vec<Outcome>,
-    events: Vec<Event>,
+    events: Vec<StateEvent>,
     is_foreign: bool,
 }
 
@@ -146,62 +148,76 @@ fn assert_found_after_each_change(check: &str, forget: fn(&mut State, &State)) {
         },
         Outcome::DelayEnded { ended: true },
     ];
-    let of_operators: Matchers<Outcome> = matchers![
-        Outcome::PermissionGranted,
-        Outcome::PermissionRevoked { revoked: true },
-        Outcome::TokenAdded { new: true },
-        Outcome::TokenRemoved { removed: true },
-        Outcome::LimitsSet,
-        Outcome::BundlePut,
-        Outcome::KeyOffered,
-        Outcome::RotationWanted { .. },
-        Outcome::KeyRetired { retired: true },
-        Outcome::StatementPut,
-        // Its only change is the audit record.
-        Outcome::Refused(Refusal::FirstOperator),
+    let of_operators: Matchers<Command> = matchers![
+        Command::GrantPermission(_),
+        Command::RevokePermission(_),
+        Command::AddToken(_),
+        Command::RemoveToken(_),
+        Command::SetLimits(_),
+        Command::PutBundle(_),
+        Command::OfferKey(_),
+        Command::RotateKeys(_),
+        Command::RetireKey(_),
+        Command::PutStatement(_),
     ];
-    for (search, kinds) in [
-        ((Workload::CLIENTS, 1), of_clients),
-        ((Workload::OPERATORS, 1), of_operators),
-    ] {
-        for kind in kinds {
-            assert_found(search, &[check], |step| {
-                step.apply();
-                if step.outcomes.iter().any(kind) {
-                    forget(step.state, &step.before);
-                }
-            });
-        }
+    let plant = |workload, after: &dyn Fn(&Command, &Outcome) -> bool| {
+        assert_found((workload, 1), &[check], |step| {
+            step.apply();
+            let mut results = step.batch.commands.iter().zip(&step.outcomes);
+            if results.any(|(command, outcome)| after(command, outcome)) {
+                forget(step.state, &step.before);
+            }
+        });
+    };
+    for kind in of_clients {
+        plant(Workload::CLIENTS, &|_, outcome| kind(outcome));
     }
+    let changed = |outcome: &Outcome| {
+        matches!(
+            outcome,
+            Outcome::Done { changed: true } | Outcome::RotationWanted { .. }
+        )
+    };
+    for kind in of_operators {
+        plant(Workload::OPERATORS, &|command, outcome| {
+            kind(command) && changed(outcome)
+        });
+    }
+    // Its only change is the audit record.
+    plant(Workload::OPERATORS, &|_, outcome| {
+        *outcome == Outcome::Refused(CommandError::FirstOperator)
+    });
 }
 
 #[test]
 fn leaves_a_change_out_of_the_hash() {
     assert_found_after_each_change("hash", |state, before| {
-        state.rows.forget_hash_since(&before.rows);
+        let missed = state.rows.sum().wrapping_sub(before.rows.sum());
+        state.rows.scopes.sum = state.rows.scopes.sum.wrapping_sub(missed);
     });
 }
 
 #[test]
 fn leaves_a_change_out_of_the_checkpoint() {
     assert_found_after_each_change("changes", |state, before| {
-        state.rows.forget_changes_since(&before.rows);
+        state.rows.keep_changes_of(&before.rows);
     });
 }
 
 #[test]
 fn leaves_a_change_out_of_a_principals_usage() {
-    let kinds: Matchers<Event> = matchers![
-        Event::Grant(grant) if grant.kind == GrantEventKind::Granted,
-        Event::Grant(grant) if grant.kind == GrantEventKind::Transferred,
-        Event::WaitEnded { end: WaitEnd::Cancelled, .. },
-        Event::SessionEnded { .. },
+    let kinds: Matchers<StateEvent> = matchers![
+        StateEvent::Grant(grant) if grant.kind == GrantEventKind::Granted,
+        StateEvent::Grant(grant) if grant.kind == GrantEventKind::Transferred,
+        StateEvent::WaitEnded { end: WaitEnd::Cancelled, .. },
+        StateEvent::SessionEnded { .. },
     ];
     for kind in kinds {
         assert_found((Workload::PRINCIPALS, 1), &["state: usage"], |step| {
             step.apply();
             if step.events.iter().any(kind) {
-                step.state.rows.forget_usage_since(&step.before.rows);
+                step.state.rows.sessions.index.usage =
+                    step.before.rows.sessions.index.usage.clone();
             }
         });
     }
@@ -209,13 +225,13 @@ fn leaves_a_change_out_of_a_principals_usage() {
 
 #[test]
 fn drops_or_repeats_an_event() {
-    let kinds: Matchers<Event> = matchers![
-        Event::Grant(_),
-        Event::WaitBegun { .. },
-        Event::WaitEnded { .. },
-        Event::DelayBegun { .. },
-        Event::DelayEnded { .. },
-        Event::SessionEnded { .. },
+    let kinds: Matchers<StateEvent> = matchers![
+        StateEvent::Grant(_),
+        StateEvent::WaitBegun { .. },
+        StateEvent::WaitEnded { .. },
+        StateEvent::DelayBegun { .. },
+        StateEvent::DelayEnded { .. },
+        StateEvent::SessionEnded { .. },
     ];
     for (kind, copies) in kinds.iter().flat_map(|kind| [(kind, 0), (kind, 2)]) {
         // Without its event, a new wait looks like a retry that changed the state.

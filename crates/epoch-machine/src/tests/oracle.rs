@@ -8,7 +8,8 @@ mod trust;
 
 use super::keys::check_chain;
 use super::{CheckResult, named};
-use crate::{AdminRow, Applied, Batch, Command, Entry, Event, ForeignLeadership, Outcome, State};
+use crate::commands::PutBundle;
+use crate::{Applied, Batch, Command, Entry, ForeignLeadership, Outcome, State, StateEvent};
 use events::EventModel;
 use permissions::PermissionModel;
 use records::RecordModel;
@@ -25,7 +26,7 @@ pub(super) struct Transition<'a> {
     pub(super) entry: Entry,
     pub(super) batch: &'a Batch,
     pub(super) outcomes: &'a [Outcome],
-    pub(super) events: &'a [Event],
+    pub(super) events: &'a [StateEvent],
 }
 
 impl Transition<'_> {
@@ -62,7 +63,7 @@ impl Oracle {
         }
         named("events", self.events.follow(step))?;
         named("permissions", self.permissions.follow(step))?;
-        let newest = |state: &State| state.audit(None, 1).records.pop().map_or(0, |it| it.number);
+        let newest = |state: &State| state.audit(None, 1).items.pop().map_or(0, |it| it.number);
         let audited = step.batch.commands.iter().filter(|it| is_audited(it));
         let expected = newest(before) + u64::try_from(audited.count()).unwrap();
         ensure!(newest(after) == expected, "audit: expected {expected}");
@@ -86,28 +87,17 @@ fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResu
     };
     let (mut expected, mut actual) = (step.before.clone(), step.after.clone());
     apply(&mut expected, step.entry, &empty).unwrap();
-    if batch.commands.iter().any(is_audited) {
-        for state in [&mut expected, &mut actual] {
-            remove_admin_rows(state, |row| matches!(row, AdminRow::Audit(_)));
-        }
-    }
+    actual.rows.audit = expected.rows.audit.clone();
     ensure!(actual == expected, "{batch:?} changed the state");
     Ok(())
 }
 
-/// Removes the matching rows behind the state machine's back, and returns them.
-pub(super) fn remove_admin_rows(state: &mut State, which: fn(&AdminRow) -> bool) -> Vec<AdminRow> {
-    let rows: Vec<_> = state.admin_rows().filter(which).collect();
-    for row in &rows {
-        state.rows.remove_admin(&row.key());
-    }
-    rows
-}
-
 fn is_audited(command: &Command) -> bool {
     match command {
-        Command::PutBundle { bundle, .. } => bundle.names_signer(bundle.bundle().terms().root.id()),
-        Command::Revoke { .. } => true,
+        Command::PutBundle(PutBundle { bundle, .. }) => {
+            bundle.names_signer(bundle.bundle().terms().root.id())
+        }
+        Command::Revoke(_) => true,
         other => permissions::operator(other).is_some(),
     }
 }
@@ -129,10 +119,7 @@ fn is_no_op(outcome: &Outcome) -> bool {
             | Outcome::WaitEnded { ended: false }
             | Outcome::DelayEnded { ended: false }
             | Outcome::Released { released: false }
-            | Outcome::PermissionRevoked { revoked: false }
-            | Outcome::TokenAdded { new: false }
-            | Outcome::TokenRemoved { removed: false }
-            | Outcome::KeyRetired { retired: false }
+            | Outcome::Done { changed: false }
             | Outcome::Closed { closed: false, .. }
             | Outcome::Expired { expired: false, .. }
     )

@@ -7,9 +7,15 @@ use std::num::NonZeroU64;
 use epoch_core::{Epoch, Holder, IntentId, OpenId, Principal, RequestId, Scope, SessionId};
 use uuid::Uuid;
 
+use crate::commands::{
+    Acquire, AcquireMany, AddToken, CancelWait, Close, EndDelay, EndWait, Expire, GrantPermission,
+    Open, Release, RemoveToken, Revoke, RevokePermission, SetLimits, Transfer, TransferLeader,
+    WriteRecord,
+};
 use crate::{
-    Command, Event, GrantEvent, GrantEventKind, IntentDigest, Limits, LockDelay, Metadata, Outcome,
-    Prefix, Scopes, SessionKey, State, Terms, TokenHash, TokenLabel, Ttl, Value, Verbs, Wait,
+    Command, GrantEvent, GrantEventKind, GrantTerms, IntentDigest, Limits, LockDelay, Metadata,
+    Outcome, Permission, Prefix, Scopes, SessionKey, State, StateEvent, TokenHash, TokenLabel, Ttl,
+    Value, Verbs, Wait,
 };
 use trust::trust_command;
 
@@ -101,36 +107,36 @@ impl CommandSource {
         }
     }
 
-    pub(super) fn observe(&mut self, events: &[Event]) {
+    pub(super) fn observe(&mut self, events: &[StateEvent]) {
         for event in events {
             match event {
-                Event::Grant(GrantEvent {
+                StateEvent::Grant(GrantEvent {
                     kind: GrantEventKind::Granted | GrantEventKind::Transferred,
                     scope,
                     epoch,
                     who: Some((_, session)),
                     ..
                 }) => {
-                    let believed = (Scope::parse(scope).unwrap(), *session, *epoch);
+                    let believed = (scope.clone(), *session, *epoch);
                     push_bounded(&mut self.believed, believed, Self::KNOWN_MAX);
                 }
-                Event::WaitBegun {
+                StateEvent::WaitBegun {
                     scope,
                     session,
                     request_id,
                     ..
                 } => {
-                    let wait = (Scope::parse(scope).unwrap(), *session, *request_id);
+                    let wait = (scope.clone(), *session, *request_id);
                     push_bounded(&mut self.waits, wait, Self::KNOWN_MAX);
                 }
                 // One client in eight keeps using its ended session.
-                Event::SessionEnded { session, .. } if session.index % 8 > 0 => {
+                StateEvent::SessionEnded { session, .. } if session.index % 8 > 0 => {
                     let ended = |id: &SessionId| SessionKey::from(id) == *session;
                     self.sessions.retain(|id| !ended(id));
                     self.believed.retain(|believed| !ended(&believed.1));
                 }
-                Event::DelayBegun { scope, epoch, .. } => {
-                    let delay = (Scope::parse(scope).unwrap(), *epoch);
+                StateEvent::DelayBegun { scope, epoch, .. } => {
+                    let delay = (scope.clone(), *epoch);
                     push_bounded(&mut self.delays, delay, 3);
                 }
                 _ => {}
@@ -147,7 +153,7 @@ impl CommandSource {
             push_bounded(&mut self.unanswered, command, Self::UNANSWERED_MAX);
         } else if matches!(
             command,
-            Command::Acquire { .. } | Command::AcquireMany { .. } | Command::WriteRecord { .. }
+            Command::Acquire(_) | Command::AcquireMany(_) | Command::WriteRecord(_)
         ) {
             push_bounded(&mut self.answered, command, Self::KNOWN_MAX);
         }
@@ -162,12 +168,12 @@ impl CommandSource {
         }
         match random.below(200) {
             0..20 => self.open(random),
-            20..23 => Command::Close {
+            20..23 => Command::Close(Close {
                 session: self.session(random),
-            },
-            23..28 => Command::Expire {
+            }),
+            23..28 => Command::Expire(Expire {
                 session: SessionKey::from(&self.session(random)),
-            },
+            }),
             28..102 => self.acquire(random),
             102..106 => self.acquire_many(random),
             106..140 => self.release(random),
@@ -220,14 +226,14 @@ impl CommandSource {
 
     fn acquire(&mut self, random: &mut Random) -> Command {
         let request_id = self.request_id(random);
-        Command::Acquire {
+        Command::Acquire(Acquire {
             scope: scope(random),
             session: self.session(random),
             request_id,
             terms: terms(random),
             wait: wait(random),
             reissue: random.one_in(10),
-        }
+        })
     }
 
     fn acquire_many(&mut self, random: &mut Random) -> Command {
@@ -238,12 +244,12 @@ impl CommandSource {
         scopes.retain(|scope| *scope != first);
         scopes.dedup();
         scopes.push(first);
-        Command::AcquireMany {
+        Command::AcquireMany(AcquireMany {
             scopes: Scopes::new(scopes).unwrap(),
             session: self.session(random),
             request_id,
             terms: terms(random),
-        }
+        })
     }
 
     fn known_wait(&mut self, random: &mut Random) -> (Scope, SessionId, RequestId) {
@@ -262,26 +268,26 @@ impl CommandSource {
 
     fn cancel_wait(&mut self, random: &mut Random) -> Command {
         let (scope, session, request_id) = self.known_wait(random);
-        Command::CancelWait {
+        Command::CancelWait(CancelWait {
             scope,
             session,
             request_id,
-        }
+        })
     }
 
     fn end_wait(&mut self, random: &mut Random) -> Command {
         let (_, session, request_id) = self.known_wait(random);
-        Command::EndWait {
+        Command::EndWait(EndWait {
             session: SessionKey::from(&session),
             request_id,
-        }
+        })
     }
 
     fn end_delay(&mut self, random: &mut Random) -> Command {
         let known = random.of(&self.delays).cloned();
         let (scope, epoch) = known.unwrap_or_else(|| (scope(random), Epoch::new(1).unwrap()));
         let epoch = near(random, epoch);
-        Command::EndDelay { scope, epoch }
+        Command::EndDelay(EndDelay { scope, epoch })
     }
 
     /// Usually a recent grant, sometimes with the wrong session or epoch.
@@ -304,22 +310,22 @@ impl CommandSource {
 
     fn release(&mut self, random: &mut Random) -> Command {
         let (scope, session, epoch) = self.grant(random);
-        Command::Release {
+        Command::Release(Release {
             scope,
             session,
             epoch,
-        }
+        })
     }
 
     fn transfer(&mut self, random: &mut Random) -> Command {
         let (scope, session, epoch) = self.grant(random);
         let (_, waiting, _) = self.known_wait(random);
-        Command::Transfer {
+        Command::Transfer(Transfer {
             scope,
             session,
             epoch,
             to: waiting.hash(),
-        }
+        })
     }
 
     fn write(&mut self, random: &mut Random) -> Command {
@@ -328,23 +334,23 @@ impl CommandSource {
         let value = value.filter(|_| !random.one_in(4));
         let id = IntentId::parse(&format!("intent {}", random.below(12))).unwrap();
         let intent = IntentDigest::of(&id, value.as_ref());
-        Command::WriteRecord {
+        Command::WriteRecord(WriteRecord {
             scope,
             session,
             epoch,
             value,
             expected_revision: random.one_in(4).then_some(0),
             intent: random.one_in(2).then_some(intent),
-        }
+        })
     }
 
     fn revoke(&mut self, random: &mut Random) -> Command {
         let (named, (of, _, epoch)) = (!random.one_in(4), self.grant(random));
-        Command::Revoke {
+        Command::Revoke(Revoke {
             scope: if named { of } else { scope(random) },
             epoch: named.then_some(epoch),
             by: self.workload.access.and_then(|_| operator(random)),
-        }
+        })
     }
 
     /// Usually the holder is named after the principal, as it must be.
@@ -357,14 +363,14 @@ impl CommandSource {
         };
         let principal = principal.filter(|_| self.workload.access.is_some());
         let below = if random.one_in(20) { "/7" } else { "" };
-        Command::Open {
+        Command::Open(Open {
             open_id: open_id(random),
             holder: Holder::parse(&format!("{holder}{below}")).unwrap(),
             ttl: Ttl::from_ms(10_000 - random.below(20) / 19).unwrap(),
             stall_limit: random.one_in(30).then(|| Ttl::from_ms(60_000).unwrap()),
             principal: principal.map(|name| Principal::parse(name).unwrap()),
             holder_key: random.one_in(30).then_some([7; 32]),
-        }
+        })
     }
 }
 
@@ -396,10 +402,10 @@ fn open_id(random: &mut Random) -> OpenId {
     )))
 }
 
-fn terms(random: &mut Random) -> Terms {
+fn terms(random: &mut Random) -> GrantTerms {
     let delay = if random.one_in(6) { 5_000 } else { 0 };
     let metadata = if random.one_in(20) { "run 7" } else { "" };
-    Terms {
+    GrantTerms {
         lock_delay: LockDelay::from_ms(delay).unwrap(),
         metadata: Metadata::new(metadata).unwrap(),
     }
@@ -428,39 +434,41 @@ fn operator_command(random: &mut Random) -> Command {
     let prefix = Prefix::parse(one_of(random, &["", "", "a", "a/", "\u{e9}"])).unwrap();
     let label = TokenLabel::parse(one_of(random, &["ci", "laptop"])).unwrap();
     match random.below(16) {
-        0..8 => Command::GrantPermission {
+        0..8 => Command::GrantPermission(GrantPermission {
             by,
-            principal,
-            prefix,
-            verbs: match random.below(4) {
-                0 => Verbs::from_bits(u32::try_from(1 + random.below(15)).unwrap()).unwrap(),
-                _ => Verbs::ALL,
+            permission: Permission {
+                principal,
+                prefix,
+                verbs: match random.below(4) {
+                    0 => Verbs::from_bits(u32::try_from(1 + random.below(15)).unwrap()).unwrap(),
+                    _ => Verbs::ALL,
+                },
             },
-        },
-        8..11 => Command::RevokePermission {
+        }),
+        8..11 => Command::RevokePermission(RevokePermission {
             by,
             principal,
             prefix,
-        },
-        11..13 => Command::AddToken {
+        }),
+        11..13 => Command::AddToken(AddToken {
             by,
             principal,
             label,
             hash: TokenHash([u8::try_from(random.below(4)).unwrap(); 32]),
             expires_ms: NonZeroU64::new(random.below(2)),
-        },
-        13 => Command::RemoveToken {
+        }),
+        13 => Command::RemoveToken(RemoveToken {
             by,
             principal,
             label,
-        },
-        14 => Command::TransferLeader {
+        }),
+        14 => Command::TransferLeader(TransferLeader {
             by,
             node: 1 + random.below(5),
-        },
+        }),
         _ => {
             let mut limit = || (!random.one_in(3)).then(|| u32::try_from(random.below(6)).unwrap());
-            Command::SetLimits {
+            Command::SetLimits(SetLimits {
                 by,
                 principal,
                 limits: Limits {
@@ -470,7 +478,7 @@ fn operator_command(random: &mut Random) -> Command {
                     requests_per_second: limit(),
                     drill: None,
                 },
-            }
+            })
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Reads whose details a script does not show: pages, positions and permission checks.
 
-use epoch_core::{Position, SessionId};
+use epoch_core::{Position, Scope, SessionId};
 
 use super::consistent::consistent;
-use super::machine::{LEADERSHIP, TestMachine, epoch, permission, principal, scope};
+use super::machine::{LEADERSHIP, TestMachine, epoch, principal, scope};
 use super::scenarios::Scenario;
-use crate::{Command, Page, REMOVED_KEPT_MS, Record, SessionItem, State, Verb};
+use crate::commands::Revoke;
+use crate::{Command, Page, REMOVED_KEPT_MS, ScopeRecord, ScopeState, SessionItem, State, Verb};
 
 fn state_after(lines: &[&str]) -> State {
     Scenario::after(lines).machine.state
@@ -32,8 +33,8 @@ fn assert_pages<Cursor>(
     }
 }
 
-fn names(page: &Page) -> Vec<String> {
-    page.scopes.iter().map(|it| it.scope.to_string()).collect()
+fn names(page: &Page<ScopeState, Scope>) -> Vec<String> {
+    page.items.iter().map(|it| it.scope.to_string()).collect()
 }
 
 #[test]
@@ -82,10 +83,12 @@ fn held_scopes_are_paged_by_prefix_in_byte_order() {
 fn a_page_over_many_free_rows_ends_early_and_can_be_continued() {
     let mut machine = TestMachine::new();
     machine.checked = false;
-    let burn = |number| Command::Revoke {
-        scope: scope(&format!("{number:05}")),
-        epoch: None,
-        by: None,
+    let burn = |number| {
+        Command::Revoke(Revoke {
+            scope: scope(&format!("{number:05}")),
+            epoch: None,
+            by: None,
+        })
     };
     machine.apply((0..25_000).map(burn).collect());
     let session = machine.open(1);
@@ -141,16 +144,16 @@ fn permissions_are_paged_in_order_and_audit_records_newest_first() {
     assert_pages(&["a:", "a:1", "a:2", "a/b:", "b:x"], |after, limit| {
         let after: &Option<(_, _)> = &after;
         let page = state.permissions(after.as_ref().map(|(who, prefix)| (who, prefix)), limit);
-        let items = page.permissions.iter();
+        let items = page.items.iter();
         let items = items.map(|it| format!("{}:{}", it.principal, it.prefix.as_str()));
         (items.collect(), page.next)
     });
     assert_pages(&["6", "5", "4", "3", "2", "1"], |before, limit| {
         let page = state.audit(before, limit);
-        let items = page.records.iter().map(|it| it.number.to_string());
+        let items = page.items.iter().map(|it| it.number.to_string());
         (items.collect(), page.next)
     });
-    let count = |before| state.audit(Some(before), 9).records.len();
+    let count = |before| state.audit(Some(before), 9).items.len();
     assert_eq!([0, 1, u64::MAX].map(count), [0, 0, 6]);
 }
 
@@ -196,10 +199,13 @@ fn everyone_may_do_everything_until_the_first_permission() {
     assert!(state.allows_prefix(None, Verb::Revoke, ""));
     assert!(state.allows_somewhere(Some(&principal("anyone")), Verb::Acquire));
     // A planted bug: the first permission does not cancel the wait that it forbids.
-    state.add_admin(permission("root", "", "operate"));
+    let crate::AnyRow::Permission(key, root) = crate::rows::permission::tests::sample() else {
+        unreachable!()
+    };
+    state.rows.permissions.put(key, root);
     assert!(!state.is_open());
     let found = consistent(&state).unwrap_err();
-    assert!(found.contains("waits without permission"), "{found}");
+    assert!(found.contains("may not acquire"), "{found}");
 }
 
 /// So many removed records exceed the tests' byte limit, so no script can create them.
@@ -207,13 +213,17 @@ fn everyone_may_do_everything_until_the_first_permission() {
 fn many_removed_records_are_forgotten_over_several_batches() {
     let mut machine = TestMachine::new();
     for n in 0..1_500 {
-        let record = Record {
-            revision: (machine.wall_ms << 10) + n,
+        let record = ScopeRecord {
+            revision: epoch((machine.wall_ms << 10) + n),
             value: None,
             epoch: epoch(1),
             intents: [].into(),
         };
-        machine.state.put_record(n.to_string().into(), record);
+        machine
+            .state
+            .rows
+            .records
+            .put(scope(&n.to_string()), record);
     }
     machine.wall_ms += REMOVED_KEPT_MS + 1_000;
     for left in [1_500 - 1_024, 0] {

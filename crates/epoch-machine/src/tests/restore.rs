@@ -1,16 +1,15 @@
 //! Restoring a state as a new incarnation.
 
-use epoch_core::{Bundle, BundleTerms, Incarnation};
+use epoch_core::{Bundle, BundleTerms, Epoch, Incarnation, Scope};
 use uuid::Uuid;
 
 use super::consistent::consistent;
-use super::hash::hash_of_rows;
 use super::keys::{NOW_S, ROOT, old_keys, signed, terms};
 use super::load::reloaded;
 use super::machine::{TestMachine, empty_state, scope};
 use super::scenarios::Scenario;
 use super::{CheckResult, named};
-use crate::{AuditAction, NewLife, RestoreError, State};
+use crate::{AuditAction, NewIncarnation, RestoreError, State};
 
 /// Restores `state` as incarnation `number`, with new keys in a bundle that `signer` signs.
 fn restored(state: &State, number: u128, signer: u8, now_ms: u64) -> Result<State, RestoreError> {
@@ -19,11 +18,15 @@ fn restored(state: &State, number: u128, signer: u8, now_ms: u64) -> Result<Stat
         ..terms(state, 1, NOW_S)
     };
     let bundle = Bundle::new(terms, old_keys(&[(1, 250), (2, 251)])).unwrap();
-    state.restored(&NewLife {
+    state.restored(&NewIncarnation {
         bundle: signed(&bundle, &[signer]),
         now_ms,
         index: 1 << 40,
     })
+}
+
+fn next_epoch(state: &State, scope: &Scope) -> Option<Epoch> {
+    crate::epoch_rule::next(state.last_epoch(scope), state.now_ms)
 }
 
 /// Any state with a bundle can be restored, and no scope's epochs go back.
@@ -33,10 +36,9 @@ pub(super) fn check_restore(state: &State) -> CheckResult {
     }
     let new = named("refused", restored(state, 1 << 100, ROOT, 0))?;
     consistent(&new)?;
-    ensure!(new.hash() == hash_of_rows(&new), "the hash is wrong");
     ensure!(named("reload", reloaded(&new))? == new, "a reload differs");
-    for (name, row) in state.rows.scopes() {
-        let next = new.next_epoch(name);
+    for (name, row) in state.rows.scopes.iter() {
+        let next = next_epoch(&new, name);
         let rises = next.is_none_or(|next| next > row.epoch);
         ensure!(rises, "{name} goes from {row:?} back to {next:?}");
     }
@@ -66,12 +68,12 @@ fn sessions_end_and_epochs_records_and_delays_stay() {
     let record = new.record(&scope("plain")).unwrap();
     assert_eq!(record.value.as_ref().unwrap().as_bytes(), b"kept");
     assert_eq!(new.delays().count(), 1);
-    assert_eq!(new.audit(None, 1).records[0].action, AuditAction::Restore);
+    assert_eq!(new.audit(None, 1).items[0].action, AuditAction::Restore);
 
     // Once time has passed, only the delayed scope needs a row.
     let later = restored(old, 9, ROOT, 1_001).unwrap();
     assert_eq!((counts.rows, later.counts().rows), (2, 1));
-    assert!(later.next_epoch("plain") > old.held(&scope("plain")).map(|it| it.epoch));
+    assert!(next_epoch(&later, &scope("plain")) > old.held(&scope("plain")).map(|it| it.epoch));
 }
 
 #[test]

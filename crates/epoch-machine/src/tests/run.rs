@@ -5,7 +5,6 @@ mod history;
 use std::collections::BTreeMap;
 
 use super::consistent::consistent;
-use super::hash::hash_of_rows;
 use super::load::reloaded;
 use super::machine::{WALL_MS, empty_state};
 use super::oracle::{ApplyFn, Oracle, Transition};
@@ -185,11 +184,9 @@ impl<'a> RandomRun<'a> {
             events: &applied.events,
         };
         self.oracle.check(&step, self.apply)?;
-        // These checks are the slowest. Damage from an empty batch lasts until the next command.
+        // This check is the slowest. Damage from an empty batch lasts until the next command.
         if !batch.commands.is_empty() {
             consistent(&self.state)?;
-            let hashed = self.state.hash() == hash_of_rows(&self.state);
-            ensure!(hashed, "hash: it is not the hash of the rows");
         }
         self.history.applied(&step);
         self.source.observe(&applied.events);

@@ -8,7 +8,7 @@ mod trust;
 
 use std::collections::BTreeSet;
 
-use crate::{Outcome, Refusal};
+use crate::{CommandError, Outcome};
 pub(super) use script::Scenario;
 
 /// The scripts use at least this many kinds of command.
@@ -25,7 +25,7 @@ macro_rules! variant_names {
 }
 
 fn all_refusals() -> BTreeSet<String> {
-    variant_names! { Refusal:
+    variant_names! { CommandError:
         AlreadyHeld AlreadyWaiting BundleInvalid BundleLimit ClockPoisoned ClockUntrusted
         EpochExhausted EpochUnknown FirstOperator FormatNotNext GrantLimit IntentReused KeyLimit
         KeyUnknown LastKey LastOperator LimitsLimit LockDelayed NodeLimit NodeUnknown NotTheHolder

@@ -7,15 +7,15 @@ use epoch_core::{
 };
 use uuid::Uuid;
 
-use super::consistent::consistent;
 use super::keys::{
-    AGE_S, LIFE_S, NOW_S, ROOT, bundle_key, kid, offer, old_keys, signed, signing, statement,
+    AGE_S, DONE, LIFE_S, NOW_S, ROOT, bundle_key, kid, offer, old_keys, signed, signing, statement,
     terms, verifying,
 };
 use super::machine::TestMachine;
-use crate::{AdminRow, Command, Offer, Outcome, RETIRED_KEPT, Refusal, Retired};
+use crate::commands::{OfferKey, PutStatement};
+use crate::{Command, CommandError, Outcome, RETIRED_KEPT};
 
-const BUNDLE_INVALID: Outcome = Outcome::Refused(Refusal::BundleInvalid);
+const BUNDLE_INVALID: Outcome = Outcome::Refused(CommandError::BundleInvalid);
 const OTHER: Uuid = Uuid::from_u128(9);
 
 /// The keys of the first bundle, and more.
@@ -39,7 +39,7 @@ fn a_bundle_of_another_cluster_incarnation_or_root_is_refused() {
         put(99, |terms| terms.root = verifying(99)),
     ];
     assert_eq!(outcomes, [BUNDLE_INVALID; 3]);
-    assert_eq!(put(ROOT, |_| ()), Outcome::BundlePut);
+    assert_eq!(put(ROOT, |_| ()), DONE);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_due_bundle_with_swapped_signatures_is_refused() {
     };
     let swapped = SignedBundle::from_parts(due.to_json(), vec![(one, by_other), (other, by_one)]);
     assert_eq!(machine.put_bundle(swapped.unwrap().into()), BUNDLE_INVALID);
-    assert_eq!(machine.put_bundle(good), Outcome::BundlePut);
+    assert_eq!(machine.put_bundle(good), DONE);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_majority_cannot_change_an_offered_key_or_let_it_sign_early() {
         (1, 11, NOW_S, BUNDLE_INVALID),
         (2, 11, NOW_S + AGE_S, BUNDLE_INVALID),
         (1, 12, NOW_S + AGE_S, BUNDLE_INVALID),
-        (1, 11, NOW_S + AGE_S, Outcome::BundlePut),
+        (1, 11, NOW_S + AGE_S, DONE),
     ] {
         let next = machine.next(first_keys_and([bundle_key(node, number, since_s)]));
         assert_eq!(machine.put_bundle(signed(&next, &[1, 2, 3])), outcome);
@@ -108,7 +108,7 @@ fn an_offered_key_waits_for_room_in_a_full_bundle() {
     machine.retire(40);
     let due = machine.due().unwrap();
     assert!(due.find(kid(12)).is_some() && due.find(kid(40)).is_none());
-    assert_eq!(machine.renew(&[1, 2, 3]), Outcome::BundlePut);
+    assert_eq!(machine.renew(&[1, 2, 3]), DONE);
     assert_eq!(machine.due(), None);
 }
 
@@ -125,11 +125,16 @@ fn an_offer_for_another_cluster_or_incarnation_or_without_its_own_signature_is_r
         of(cluster, Incarnation(OTHER)).unwrap(),
         KeyOffer::parse(endorsement).unwrap(),
     ] {
-        let outcome = machine.one(Command::OfferKey(Arc::new(bad)));
-        assert_eq!(outcome, Outcome::Refused(Refusal::OfferInvalid));
+        let outcome = machine.one(Command::OfferKey(OfferKey {
+            offer: Arc::new(bad),
+        }));
+        assert_eq!(outcome, Outcome::Refused(CommandError::OfferInvalid));
     }
     assert_eq!(machine.state.offered(1), None);
-    assert_eq!(machine.one(Command::OfferKey(whole)), Outcome::KeyOffered);
+    assert_eq!(
+        machine.one(Command::OfferKey(OfferKey { offer: whole })),
+        DONE
+    );
     assert_eq!(machine.state.offered(1), Some(kid(11)));
 }
 
@@ -138,11 +143,14 @@ fn a_malformed_statement_is_refused() {
     let mut machine = TestMachine::with_bundle();
     let validity = (NOW_S, NOW_S + 60);
     let good = statement(&machine.state, StatementKind::Clock, validity, ROOT);
-    let mut put = |text| machine.one(Command::PutStatement { by: None, text });
+    let mut put = |text| machine.one(Command::PutStatement(PutStatement { by: None, text }));
     for bad in [format!("{good}x"), String::new()] {
-        assert_eq!(put(bad.into()), Outcome::Refused(Refusal::StatementInvalid));
+        assert_eq!(
+            put(bad.into()),
+            Outcome::Refused(CommandError::StatementInvalid)
+        );
     }
-    assert_eq!(put(good), Outcome::StatementPut);
+    assert_eq!(put(good), DONE);
 }
 
 #[test]
@@ -153,52 +161,12 @@ fn retired_keys_are_forgotten_oldest_first_but_never_those_of_the_bundle() {
     for number in 30..30 + many {
         machine.wall_ms += 1;
         machine.offer(9, number, None);
-        assert_eq!(
-            machine.retire(number),
-            Outcome::KeyRetired { retired: true }
-        );
+        assert_eq!(machine.retire(number), DONE);
     }
-    assert_eq!(machine.state.retired().count(), RETIRED_KEPT);
+    assert_eq!(machine.state.rows.retired.len(), RETIRED_KEPT);
     let kept = |number| machine.state.is_retired(kid(number));
     assert_eq!(
         [3, 30, 35, 36, 37].map(kept),
         [true, false, false, true, true]
     );
-}
-
-/// The loader uses the same check.
-#[test]
-fn impossible_trust_rows_are_found() {
-    let mut machine = TestMachine::with_bundle();
-    machine.rotate(None);
-    machine.offer(1, 11, Some(1));
-    machine.retire(3);
-    consistent(&machine.state).unwrap();
-    let offer = |node, number, endorsed| {
-        AdminRow::Offer(Offer {
-            node,
-            key: bundle_key(node, number, 0).key,
-            endorsed,
-        })
-    };
-    let retired = |number| {
-        AdminRow::Retired(Retired {
-            kid: kid(number),
-            time_ms: 0,
-        })
-    };
-    for (row, what) in [
-        (AdminRow::Rotation(4), "a key wanted of an unknown node"),
-        (AdminRow::Rotation(1), "a key that nobody may offer"),
-        (offer(2, 2, false), "a key that nobody may offer"),
-        (offer(4, 3, false), "a key that nobody may offer"),
-        (offer(4, ROOT, false), "a key that nobody may offer"),
-        (offer(4, 11, false), "a key offered twice"),
-        (retired(11), "a key that nobody may offer"),
-    ] {
-        let mut state = machine.state.clone();
-        state.rows.put_admin(row);
-        assert_eq!(state.untrue_of_trust(), Some(what));
-        assert!(consistent(&state).is_err());
-    }
 }

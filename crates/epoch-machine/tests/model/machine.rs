@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use epoch_core::{ClusterId, Holder, Incarnation, OpenId, RequestId, Scope, SessionId};
-use epoch_machine::{Batch, Command, Entry, Leadership, Outcome, State, Terms, Ttl, Wait, apply};
+use epoch_machine::commands::{Acquire, Close, Open};
+use epoch_machine::{
+    Batch, Command, Entry, GrantTerms, Leadership, Outcome, State, Ttl, Wait, apply,
+};
 use uuid::Uuid;
 
 /// A tick, in a story.
@@ -46,14 +49,14 @@ pub(crate) fn state() -> State {
 
 /// Opens a session under `open_id`.
 pub(crate) fn open(open_id: OpenId) -> Command {
-    Command::Open {
+    Command::Open(Open {
         open_id,
         holder: Holder::parse("agent").unwrap(),
         ttl: Ttl::from_ms(1_000).unwrap(),
         stall_limit: None,
         principal: None,
         holder_key: None,
-    }
+    })
 }
 
 fn last_epoch(walls: &[u64]) -> u64 {
@@ -66,18 +69,22 @@ fn last_epoch(walls: &[u64]) -> u64 {
             index,
             offset: 0,
         };
-        let acquire = Command::Acquire {
+        let acquire = Command::Acquire(Acquire {
             scope: Scope::parse("a").unwrap(),
             session,
             request_id: RequestId::new(1).unwrap(),
-            terms: Terms::default(),
+            terms: GrantTerms::default(),
             wait: Wait::default(),
             reissue: false,
-        };
+        });
         let batch = Batch {
             leadership,
             wall_ms: Some(*wall_ms),
-            commands: vec![open(session.open_id), acquire, Command::Close { session }],
+            commands: vec![
+                open(session.open_id),
+                acquire,
+                Command::Close(Close { session }),
+            ],
         };
         let applied = apply(&mut state, Entry { leadership, index }, &batch).unwrap();
         let [_, Outcome::Granted { grant, .. }, _] = &applied.outcomes[..] else {

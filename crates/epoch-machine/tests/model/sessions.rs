@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use epoch_core::OpenId;
+use epoch_machine::commands::Expire;
 use epoch_machine::{Batch, Command, Entry, Leadership, Outcome, SessionKey, apply};
 use stateright::{Model, Property};
 use uuid::Uuid;
@@ -93,7 +94,7 @@ fn takes_effect(made: Leadership, written: Leadership) -> bool {
         index: 1,
         offset: 0,
     };
-    let expired = applied(2, made, written, Command::Expire { session });
+    let expired = applied(2, made, written, Command::Expire(Expire { session }));
     expired.is_ok_and(|applied| {
         matches!(
             applied.outcomes[..],

@@ -1,5 +1,5 @@
-//! Keeps trouble inside sled from ending the process or stopping it: sled panics, and now and then
-//! waits for ever, when its files are damaged.
+//! Keeps sled from killing or blocking the process. With damaged files, sled panics and sometimes
+//! hangs.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,13 +18,12 @@ const SLED_THREAD_PREFIX: &str = "sled-io-";
 /// How often a waiting caller looks whether one of sled's threads has died.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// One of sled's threads has died, and with it what it was to write: whoever waits for that waits
-/// for ever. sled's threads serve all of its tables, so this holds for the whole process.
+/// One of sled's threads has died, so its pending write never finishes and its waiters hang.
+/// sled's threads serve all of its tables, so this holds for the whole process.
 static SLED_THREAD_DIED: AtomicBool = AtomicBool::new(false);
 
-/// For a panic hook that ends the process, to be called first, in the thread that panics: `true`
-/// when the panic is the checkpoint's, which goes on without its table. The process must then be
-/// left to live.
+/// A panic hook that ends the process must call this first. If it returns `true`, the panic is the
+/// checkpoint's, which continues without its table, and the process must live.
 #[must_use]
 pub fn contains_panic() -> bool {
     contains_panic_of(thread::current().name(), &SLED_THREAD_DIED)
@@ -41,16 +40,16 @@ fn contains_panic_of(thread: Option<&str>, sled_thread_died: &AtomicBool) -> boo
     }
 }
 
-/// How contained work ended when it did not end well.
+/// How contained work failed.
 #[derive(Debug)]
-pub(super) enum Trouble {
+pub(super) enum SledFailure {
     /// With an error.
     Failed(TableError),
     /// With a panic, or not at all. What it had open is left behind.
     Gone(OffReason),
 }
 
-/// By which contained work tells its caller that it gets on.
+/// Lets contained work report progress to its caller.
 #[derive(Debug)]
 pub(super) struct Steps {
     taken: SyncSender<()>,
@@ -74,7 +73,7 @@ pub(super) fn contained<T: Send + 'static>(
     step_time_max: Duration,
     pace: &mut dyn FnMut(),
     work: impl FnOnce(&Steps) -> Result<T, TableError> + Send + 'static,
-) -> Result<T, Trouble> {
+) -> Result<T, SledFailure> {
     watched(&SLED_THREAD_DIED, step_time_max, pace, work)
 }
 
@@ -83,7 +82,7 @@ fn watched<T: Send + 'static>(
     step_time_max: Duration,
     pace: &mut dyn FnMut(),
     work: impl FnOnce(&Steps) -> Result<T, TableError> + Send + 'static,
-) -> Result<T, Trouble> {
+) -> Result<T, SledFailure> {
     let (taken, steps) = sync_channel(1);
     let (go, go_on) = sync_channel(1);
     let (done, result) = sync_channel(1);
@@ -96,32 +95,32 @@ fn watched<T: Send + 'static>(
     thread::Builder::new()
         .name(THREAD_NAME.to_owned())
         .spawn(run)
-        .map_err(|source| Trouble::Failed(TableError::Thread(source)))?;
+        .map_err(|source| SledFailure::Failed(TableError::Thread(source)))?;
     let mut waited = Duration::ZERO;
     loop {
         match steps.recv_timeout(LOOK) {
             Ok(()) => {
                 pace();
                 waited = Duration::ZERO;
-                // Fails when the work has panicked meanwhile: then its end is the next to be seen.
+                // It fails if the work has panicked meanwhile, which the next round notices.
                 let _ended = go.send(());
             }
             // The steps end just before the result comes.
             Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => {
                 if sled_thread_died.load(Ordering::SeqCst) {
-                    return Err(Trouble::Gone(OffReason::ThreadDied));
+                    return Err(SledFailure::Gone(OffReason::ThreadDied));
                 }
                 waited += LOOK;
                 if waited > step_time_max {
-                    return Err(Trouble::Gone(OffReason::Stalled(step_time_max)));
+                    return Err(SledFailure::Gone(OffReason::Stalled(step_time_max)));
                 }
             }
         }
     }
-    let panicked = |message| Trouble::Gone(OffReason::Panicked(message));
+    let panicked = |message| SledFailure::Gone(OffReason::Panicked(message));
     match result.recv() {
-        Ok(Ok(result)) => result.map_err(Trouble::Failed),
+        Ok(Ok(result)) => result.map_err(SledFailure::Failed),
         Ok(Err(panic)) => Err(panicked(message(panic.as_ref()))),
         Err(_no_result) => Err(panicked(String::from("while ending"))),
     }
@@ -144,7 +143,7 @@ mod tests {
         died: &AtomicBool,
         step_time_max: Duration,
         work: impl FnOnce(&Steps) -> Result<T, TableError> + Send + 'static,
-    ) -> Result<T, Trouble> {
+    ) -> Result<T, SledFailure> {
         watched(died, step_time_max, &mut || (), work)
     }
 
@@ -164,19 +163,19 @@ mod tests {
     #[test]
     fn a_panic_is_named_and_goes_no_further() {
         let died = AtomicBool::new(false);
-        let trouble = run::<()>(&died, LONG, |_| panic!("broken")).unwrap_err();
+        let failure = run::<()>(&died, LONG, |_| panic!("broken")).unwrap_err();
         assert!(
-            matches!(&trouble, Trouble::Gone(OffReason::Panicked(why)) if why == "broken"),
-            "{trouble:?}"
+            matches!(&failure, SledFailure::Gone(OffReason::Panicked(why)) if why == "broken"),
+            "{failure:?}"
         );
-        let trouble = run::<()>(&died, LONG, |steps| {
+        let failure = run::<()>(&died, LONG, |steps| {
             steps.step()?;
             std::panic::panic_any(7)
         });
-        let trouble = trouble.unwrap_err();
+        let failure = failure.unwrap_err();
         assert!(
-            matches!(&trouble, Trouble::Gone(OffReason::Panicked(_))),
-            "{trouble:?}"
+            matches!(&failure, SledFailure::Gone(OffReason::Panicked(_))),
+            "{failure:?}"
         );
     }
 
@@ -185,18 +184,18 @@ mod tests {
         let died = AtomicBool::new(false);
         // Kept until the end, so that the work hangs until then.
         let (_never, wait) = sync_channel::<()>(1);
-        let trouble = run(&died, SHORT, move |_| Ok(wait.recv().is_ok())).unwrap_err();
+        let failure = run(&died, SHORT, move |_| Ok(wait.recv().is_ok())).unwrap_err();
         assert!(
-            matches!(trouble, Trouble::Gone(OffReason::Stalled(_))),
-            "{trouble:?}"
+            matches!(failure, SledFailure::Gone(OffReason::Stalled(_))),
+            "{failure:?}"
         );
 
         let (_never, wait) = sync_channel::<()>(1);
         assert!(contains_panic_of(Some("sled-io-3"), &died));
-        let trouble = run(&died, LONG, move |_| Ok(wait.recv().is_ok())).unwrap_err();
+        let failure = run(&died, LONG, move |_| Ok(wait.recv().is_ok())).unwrap_err();
         assert!(
-            matches!(trouble, Trouble::Gone(OffReason::ThreadDied)),
-            "{trouble:?}"
+            matches!(failure, SledFailure::Gone(OffReason::ThreadDied)),
+            "{failure:?}"
         );
     }
 

@@ -4,13 +4,12 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use epoch_machine::Unreadable;
+use epoch_machine::{DecodeError, LoadError, Unreadable};
 
 use super::{Base, CHUNK_BYTES_MAX, HEAD_BYTES_MAX};
-use crate::codec::{DecodeError, RowsError};
 use crate::snapshot::DamageKind;
 
-/// Why a checkpoint was not opened or saved. The state is elsewhere too: the node can go on.
+/// Why a checkpoint was not opened or saved. The state is also stored elsewhere, so the node can continue.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
     /// The folder cannot be emptied or made.
@@ -29,10 +28,10 @@ pub enum CheckpointError {
     /// It is of a format that cannot be read.
     #[error("the checkpoint is of another format")]
     Format(#[source] Unreadable),
-    /// What is not a row is too long.
+    /// The head is too long.
     #[error("the head of the checkpoint has more than {HEAD_BYTES_MAX} bytes; nothing was saved")]
     HeadTooLarge,
-    /// The table is of no use any more.
+    /// The table has become unusable.
     #[error("the checkpoint's table was given up; the next snapshot begins another one")]
     Table(#[from] TableError),
     /// The table's code panicked, or hung.
@@ -40,7 +39,7 @@ pub enum CheckpointError {
     Off(#[source] OffReason),
 }
 
-/// What the table did instead of answering.
+/// How sled failed without returning an error.
 #[derive(Debug, thiserror::Error)]
 pub enum OffReason {
     /// It panicked.
@@ -50,20 +49,20 @@ pub enum OffReason {
     #[error("the table took no step in {0:?}")]
     Stalled(Duration),
     /// One of its own threads panicked.
-    #[error("a thread of the table's panicked")]
+    #[error("one of sled's threads panicked")]
     ThreadDied,
     /// It did so earlier.
     #[error("the table's code failed earlier")]
     Earlier,
 }
 
-/// Why a checkpoint that was there is of no use. It is removed, and the node does without.
+/// Why an existing checkpoint is unusable. It is removed, and the node starts without it.
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
     /// The marker of the last process is there.
     #[error("the last process may have died of it: it is not read")]
     Marked,
-    /// It is damaged, foreign or unfinished, or what it goes on from is gone.
+    /// It is damaged, foreign or unfinished, or its base is missing.
     #[error("it does not make a state")]
     Table(#[source] TableError),
     /// The table's code panicked, or hung.
@@ -77,8 +76,8 @@ pub enum ChunkError {
     /// It ends within an item.
     #[error("it ends within an item")]
     CutOff,
-    /// An item that is neither a row nor the key of one.
-    #[error("it has an item that is neither a row nor the key of one")]
+    /// An item without bytes.
+    #[error("it has an empty item")]
     Key,
     /// A malformed row.
     #[error("it has a malformed row")]
@@ -113,9 +112,9 @@ pub enum TableError {
     #[error("its head is damaged")]
     Head(#[from] Box<DamageKind>),
     /// The head names chunks beyond all numbers.
-    #[error("its head names chunks that cannot be")]
+    #[error("its head names impossible chunk numbers")]
     ChunkNumbers,
-    /// The head's base is neither one nor none.
+    /// The head's base is malformed.
     #[error("its head names its snapshot in an unknown way")]
     MalformedBase,
     /// A chunk that the head names is not there.
@@ -129,15 +128,15 @@ pub enum TableError {
         /// What is wrong with it.
         source: ChunkError,
     },
-    /// The snapshot it goes on from is not among the whole ones.
-    #[error("the snapshot it goes on from ({0}) is not there, or damaged")]
+    /// Its base is not among the intact snapshots.
+    #[error("its base snapshot ({0}) is missing or damaged")]
     NoBase(Base),
     /// That snapshot cannot be read.
-    #[error("the snapshot it goes on from cannot be read")]
+    #[error("its base snapshot cannot be read")]
     DamagedBase(#[source] Box<DamageKind>),
     /// With its snapshot its rows are not the state that was saved.
     #[error("with its snapshot it is not the state that was saved")]
-    Rows(#[from] RowsError),
+    Rows(#[from] LoadError),
     /// sled has put values beside the table, where nothing syncs them.
     #[error("there are files in its folder 'blobs'")]
     Blobs,
@@ -147,10 +146,10 @@ pub enum TableError {
     /// A state of another cluster, incarnation or group.
     #[error("it is of another cluster, incarnation or group")]
     Foreign,
-    /// There is no thread to be had.
+    /// No thread can be started.
     #[error("no thread can be started for it")]
     Thread(#[source] io::Error),
-    /// Whoever waited for it has given up.
+    /// The caller has stopped waiting.
     #[error("nobody waits for it any more")]
     Abandoned,
 }

@@ -1,5 +1,5 @@
-//! The files of a sled folder, as far as they matter here. They are the operating system's: sled
-//! knows no other.
+//! The files of a sled folder, as far as they matter here. sled cannot use our file-system
+//! trait, so neither does this.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -12,8 +12,7 @@ const FOLDER_MODE: u32 = 0o700;
 const DB: &str = "db";
 const CONF: &str = "conf";
 const BLOBS: &str = "blobs";
-/// Ends the name of a file that sled had not finished. Finding one, it takes it for its newest
-/// and refuses to open.
+/// Marks a file that sled did not finish. sled would take it for its newest, and refuse to open.
 const UNFINISHED_SUFFIX: &str = ".generating";
 /// Ends the marker's name.
 const MARKER_SUFFIX: &str = ".opening";
@@ -48,8 +47,8 @@ pub(super) fn sync_names(folder: &Path) -> Result<(), TableError> {
     Ok(())
 }
 
-/// Makes the folder, durably, if there is none; tells whether there is anything in it. What has
-/// its name and is none is removed.
+/// Creates the folder durably, and returns whether it has any content. A file of that name is
+/// removed first.
 pub(super) fn create(folder: &Path) -> Result<bool, CheckpointError> {
     if folder.symlink_metadata().is_ok() && !folder.is_dir() {
         tracing::warn!(checkpoint = %folder.display(), "the checkpoint is no folder: it is removed");
@@ -97,8 +96,8 @@ pub(super) fn remove_unfinished(folder: &Path) -> Result<(), CheckpointError> {
     Ok(())
 }
 
-/// A file beside the folder, there while something is done with the folder that might end the
-/// process: whoever finds it at a start must not do the same again.
+/// A file beside the folder that exists during any step that might kill the process. A start that
+/// finds it must not repeat that step.
 #[derive(Debug)]
 pub(super) struct Marker(PathBuf);
 

@@ -1,32 +1,30 @@
-//! The checkpoint's head: which state its chunks make, of which snapshot.
+//! The checkpoint's head: its base, its chunks, and the state that they yield.
 
 use std::io::Read;
 use std::ops::Range;
 
-use epoch_machine::State;
-use prost::Message;
+use epoch_machine::{LoadError, State, StateHeader};
 
 use super::error::TableError;
 use super::{Base, HEAD_BYTES_MAX};
-use crate::codec::{RowsError, SnapshotHead, decode_head, head_message};
 use crate::snapshot::header::{begin, put_meta, read_array, read_begin, read_meta};
 use crate::snapshot::{DamageKind, SnapshotMeta};
 
 const MAGIC: [u8; 8] = *b"EPOCHCKP";
-/// The length of what stands last: the first chunk, and how many there are.
+/// The length of the last two fields: the first chunk, and how many there are.
 const CHUNKS_BYTES: usize = 16;
 
 /// What the head says.
 #[derive(Clone, Debug)]
-pub(super) struct Head {
+pub(super) struct CheckpointHead {
     pub(super) base: Option<Base>,
     pub(super) meta: SnapshotMeta,
-    pub(super) state: SnapshotHead,
+    pub(super) state: StateHeader,
     /// The numbers of the chunks.
     pub(super) chunks: Range<u64>,
 }
 
-/// A head as stored, but for the chunks: how many there are is known only once they are written.
+/// A stored head without its chunk numbers, which are known only once the chunks are written.
 #[derive(Clone, Debug)]
 pub(super) struct HeadBytes(Vec<u8>);
 
@@ -39,7 +37,7 @@ impl HeadBytes {
         bytes.extend_from_slice(&index.to_le_bytes());
         bytes.extend_from_slice(&term.to_le_bytes());
         put_meta(&mut bytes, meta)?;
-        bytes.extend(head_message(&state.into()).encode_to_vec());
+        bytes.extend(StateHeader::encode(state));
         (bytes.len() + CHUNKS_BYTES <= HEAD_BYTES_MAX).then_some(Self(bytes))
     }
 
@@ -51,7 +49,7 @@ impl HeadBytes {
     }
 }
 
-impl Head {
+impl CheckpointHead {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, TableError> {
         let damaged = |kind: DamageKind| TableError::Head(Box::new(kind));
         let chunks_at = bytes.len().saturating_sub(CHUNKS_BYTES);
@@ -72,8 +70,7 @@ impl Head {
             _ => return Err(TableError::MalformedBase),
         };
         let meta = read_meta(&mut bytes).map_err(damaged)?;
-        let state = decode_head(bytes, format);
-        let state = state.map_err(|source| RowsError::Row { row: 0, source })?;
+        let state = StateHeader::decode(bytes, format).map_err(LoadError::from)?;
         Ok(Self {
             base,
             meta,
@@ -107,10 +104,10 @@ mod tests {
     #[test]
     fn a_head_is_read_back() {
         for base in [None, Some(Base { index: 4, term: 1 })] {
-            let head = Head::decode(&stored(base)).unwrap();
+            let head = CheckpointHead::decode(&stored(base)).unwrap();
             assert_eq!((head.base, head.meta.index, head.meta.term), (base, 9, 2));
             assert_eq!(head.meta.opaque, Bytes::from_static(b"membership"));
-            assert_eq!(head.state, SnapshotHead::from(&random_state(1, 50)));
+            assert_eq!(head.state.empty.now_ms(), random_state(1, 50).now_ms());
             assert_eq!(head.chunks, 3..8);
         }
     }
@@ -119,20 +116,20 @@ mod tests {
     fn a_malformed_head_is_refused() {
         let good = stored(None);
         for end in 0..good.len() {
-            Head::decode(&good[..end]).unwrap_err();
+            CheckpointHead::decode(&good[..end]).unwrap_err();
         }
         for at in [0, 8, 12, 13, 21] {
             let mut changed = good.clone();
             changed[at] ^= 2;
-            Head::decode(&changed).unwrap_err();
+            CheckpointHead::decode(&changed).unwrap_err();
         }
         let mut beyond = good.clone();
         let len = beyond.len();
         beyond[len - 8..].fill(0xff);
-        let error = Head::decode(&beyond).unwrap_err();
+        let error = CheckpointHead::decode(&beyond).unwrap_err();
         assert!(matches!(error, TableError::ChunkNumbers), "{error:?}");
         let mut longer = good;
         longer.push(0);
-        Head::decode(&longer).unwrap_err();
+        CheckpointHead::decode(&longer).unwrap_err();
     }
 }

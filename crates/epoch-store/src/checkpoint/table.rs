@@ -10,23 +10,25 @@ use std::time::Duration;
 use epoch_machine::{Changes, Format, State};
 use sled::{Batch, IVec};
 
-use super::changed::Changed;
+use super::changed::ChangedRows;
 use super::chunk::Packer;
 use super::contained::Steps;
 use super::error::TableError;
-use super::head::{Head, HeadBytes};
-use super::{folder, key};
+use super::folder;
+use super::head::{CheckpointHead, HeadBytes};
 
+/// The key of the head. It sorts before those of the chunks.
+const HEAD_KEY: [u8; 1] = [0];
 /// What sled keeps in memory of the table, in bytes. Its default is 1 GiB.
 const CACHE_BYTES: u64 = 4 << 20;
-/// Chunks written or removed in one batch, which is there whole or not at all.
+/// Chunks written or removed in one batch, which is atomic.
 pub(super) const BATCH_CHUNKS: usize = 128;
 /// Chunks read between two steps.
 const READ_CHUNKS: usize = 128;
 
 /// Each round frees up to 512 values; a batch replaces some ten for each chunk.
 const GARBAGE_ROUNDS: usize = BATCH_CHUNKS / 16;
-/// How often to look whether a table was let go, and how many times: for five seconds.
+/// How often, and how many times, to retry a locked table: for five seconds.
 const LOCK_LOOK: Duration = Duration::from_millis(5);
 const LOCK_LOOKS: u32 = 1_000;
 /// How sled's message begins when a folder is open elsewhere.
@@ -34,14 +36,14 @@ const LOCK_MESSAGE: &str = "could not acquire lock";
 
 /// An open table. Clones are the same one.
 #[derive(Clone)]
-pub(super) struct Table {
+pub(super) struct SledTable {
     db: sled::Db,
     folder: PathBuf,
 }
 
-impl Table {
-    /// Opens the table in `folder`, or makes an empty one. Waits a while for one that was open in
-    /// this process before: sled's threads let go of it some time after it was dropped.
+impl SledTable {
+    /// Opens the table in `folder`, or makes an empty one. It waits for the lock, because sled's
+    /// threads release it some time after a table is dropped.
     pub(super) fn open(folder: &Path) -> Result<Self, TableError> {
         let mut looks = 0..LOCK_LOOKS;
         let db = loop {
@@ -73,12 +75,12 @@ impl Table {
         })
     }
 
-    pub(super) fn head(&self) -> Result<Head, TableError> {
-        let head = self.db.get(key::HEAD)?;
-        Head::decode(&head.ok_or(TableError::NoHead)?)
+    pub(super) fn head(&self) -> Result<CheckpointHead, TableError> {
+        let head = self.db.get(HEAD_KEY)?;
+        CheckpointHead::decode(&head.ok_or(TableError::NoHead)?)
     }
 
-    /// Whether there are chunks besides these: what a save left that was cut off.
+    /// Whether there are other chunks, left by an interrupted save.
     pub(super) fn has_others(&self, chunks: &Range<u64>) -> Result<bool, TableError> {
         Ok(self.others(chunks).next().transpose()?.is_some())
     }
@@ -89,15 +91,15 @@ impl Table {
         chunks: Range<u64>,
         format: Format,
         steps: &Steps,
-    ) -> Result<Changed, TableError> {
-        let mut changed = Changed::new(format);
-        let mut found = self.db.range(key::chunk(chunks.start)..);
+    ) -> Result<ChangedRows, TableError> {
+        let mut changed = ChangedRows::new(format);
+        let mut found = self.db.range(chunk_key(chunks.start)..);
         let mut read = 0;
-        // Damage could lead in circles, but not by numbers that rise one by one.
+        // Counting the chunks bounds the loop, even if damage makes sled iterate in a circle.
         for number in chunks {
             let missing = TableError::MissingChunk(number);
             let (key, chunk) = found.next().transpose()?.ok_or(missing)?;
-            if key::chunk_number(&key) != Some(number) {
+            if *key != chunk_key(number) {
                 return Err(TableError::MissingChunk(number));
             }
             let added = changed.add(&chunk);
@@ -110,8 +112,8 @@ impl Table {
         Ok(changed)
     }
 
-    /// Writes the rows of `changes` behind `chunks`, and in the last batch the head of all of
-    /// them. Durable when this returns; of several batches cut off, the head before still holds.
+    /// Writes the rows of `changes` after `chunks`, and the head in the last batch. Durable when
+    /// this returns. If it is interrupted, the previous head stays valid.
     pub(super) fn write(
         &self,
         state: &State,
@@ -119,13 +121,13 @@ impl Table {
         head: &HeadBytes,
         chunks: Range<u64>,
         steps: &Steps,
-    ) -> Result<Written, TableError> {
-        let mut writer = Writer {
+    ) -> Result<ChunksWritten, TableError> {
+        let mut writer = ChunkWriter {
             table: self,
             steps,
             batch: Batch::default(),
             batched: 0,
-            written: Written { chunks, bytes: 0 },
+            written: ChunksWritten { chunks, bytes: 0 },
         };
         let mut packer = Packer::default();
         for change in state.changed_rows(changes) {
@@ -164,12 +166,12 @@ impl Table {
     /// A chunk that no head counts.
     #[cfg(test)]
     pub(super) fn put_chunk(&self, number: u64, chunk: &[u8]) {
-        self.db.insert(key::chunk(number), chunk).unwrap();
+        self.db.insert(chunk_key(number), chunk).unwrap();
     }
 
     fn others(&self, chunks: &Range<u64>) -> impl Iterator<Item = sled::Result<(IVec, IVec)>> {
-        let before = self.db.range(key::chunk(0)..key::chunk(chunks.start));
-        let behind = self.db.range(key::chunk(chunks.end)..);
+        let before = self.db.range(chunk_key(0)..chunk_key(chunks.start));
+        let behind = self.db.range(chunk_key(chunks.end)..);
         before.chain(behind)
     }
 
@@ -188,6 +190,12 @@ impl Table {
     }
 }
 
+/// Big-endian, so that chunks are read in the order in which they were written.
+fn chunk_key(number: u64) -> [u8; 9] {
+    let [a, b, c, d, e, f, g, h] = number.to_be_bytes();
+    [1, a, b, c, d, e, f, g, h]
+}
+
 /// Frees what a batch has replaced in memory. sled does so a little with every operation, and
 /// counts a batch as one: without this, memory grows by gigabytes in a hundred saves.
 fn free_garbage() {
@@ -203,23 +211,23 @@ fn is_lock(error: &sled::Error) -> bool {
 
 /// What was written.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct ChunksWritten {
     /// The numbers of all chunks.
     pub(super) chunks: Range<u64>,
     /// Bytes of the new ones.
     pub(super) bytes: u64,
 }
 
-struct Writer<'a> {
-    table: &'a Table,
+struct ChunkWriter<'a> {
+    table: &'a SledTable,
     steps: &'a Steps,
     batch: Batch,
     batched: usize,
-    written: Written,
+    written: ChunksWritten,
 }
 
-impl Writer<'_> {
-    /// A batch that is full goes out when the next chunk comes: the last one waits for the head.
+impl ChunkWriter<'_> {
+    /// A full batch is applied only when the next chunk arrives, so that the head joins the last one.
     fn put(&mut self, chunk: Vec<u8>) -> Result<(), TableError> {
         if self.batched == BATCH_CHUNKS {
             self.apply()?;
@@ -229,7 +237,7 @@ impl Writer<'_> {
         self.written.bytes += chunk.len() as u64;
         let number = self.written.chunks.end;
         self.written.chunks.end = number.checked_add(1).ok_or(TableError::ChunkNumbers)?;
-        self.batch.insert(&key::chunk(number), chunk);
+        self.batch.insert(&chunk_key(number), chunk);
         Ok(())
     }
 
@@ -240,9 +248,9 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn finish(mut self, head: &HeadBytes) -> Result<Written, TableError> {
+    fn finish(mut self, head: &HeadBytes) -> Result<ChunksWritten, TableError> {
         let head = head.with_chunks(&self.written.chunks);
-        self.batch.insert(&key::HEAD, head);
+        self.batch.insert(&HEAD_KEY, head);
         self.apply()?;
         self.table.sync()?;
         Ok(self.written)

@@ -1,5 +1,14 @@
 //! Tests of the checkpoint. By subject: ordinary use here, and damage.
 
+macro_rules! assert_matches {
+    ($value:expr, $($pattern:tt)*) => {
+        match $value {
+            $($pattern)* => {}
+            other => panic!("{other:?}"),
+        }
+    };
+}
+
 mod damage;
 
 use std::fs;
@@ -11,7 +20,7 @@ use uuid::Uuid;
 use super::*;
 use crate::RealFs;
 use crate::snapshot::Snapshots;
-use crate::testing::{Workload, fresh_state};
+use crate::testing::{RandomBatches, fresh_state, memory_folder};
 
 fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta {
@@ -40,10 +49,10 @@ fn is_appended(saved: Saved) -> bool {
     matches!(saved, Saved::Appended { .. })
 }
 
-/// A state that goes on, with its changes, in folders of its own.
+/// An advancing state with its changes and folders.
 struct Running {
     state: State,
-    workload: Workload,
+    workload: RandomBatches,
     index: u64,
     /// Where the changes that are not saved begin.
     since: Option<u64>,
@@ -53,15 +62,12 @@ struct Running {
 
 impl Running {
     fn new(seed: u64, scopes: u64) -> Self {
-        Self::in_folder(seed, scopes, tempfile::tempdir().unwrap())
-    }
-
-    fn in_folder(seed: u64, scopes: u64, root: tempfile::TempDir) -> Self {
+        let root = memory_folder();
         let mut state = fresh_state();
         state.track_changes();
         Self {
             state,
-            workload: Workload::new(seed, scopes, 60),
+            workload: RandomBatches::new(seed, scopes, 60),
             index: 0,
             since: None,
             snapshots: Snapshots::open(RealFs::shared(), &root.path().join("snapshots")).unwrap(),
@@ -137,6 +143,12 @@ impl Running {
         checkpoint.load(&RealFs, base).unwrap()
     }
 
+    /// Closes the checkpoint, and checks that the next start loads the current state.
+    fn restart(&self, checkpoint: Checkpoint) -> Checkpoint {
+        drop(checkpoint);
+        self.assert_loads()
+    }
+
     fn assert_loads(&self) -> Checkpoint {
         self.assert_loads_from(&self.folder())
     }
@@ -191,12 +203,10 @@ fn a_chain_from_the_fresh_state_on_is_loaded_without_any_snapshot() {
         assert!(is_appended(running.save(&mut checkpoint, 3)));
     }
     assert_eq!(checkpoint.chain().unwrap().base, None);
-    drop(checkpoint);
-    let mut checkpoint = running.assert_loads();
+    let mut checkpoint = running.restart(checkpoint);
     // It goes on from what was loaded.
     assert!(is_appended(running.save(&mut checkpoint, 3)));
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -212,11 +222,9 @@ fn a_chain_from_a_snapshot_on_is_loaded_with_it_and_only_changes_are_written() {
         panic!("another chain was begun")
     };
     assert!(fewer * 5 < bytes, "{bytes}, {fewer}");
-    drop(checkpoint);
-    let mut checkpoint = running.assert_loads();
+    let mut checkpoint = running.restart(checkpoint);
     assert!(is_appended(running.save(&mut checkpoint, 3)));
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -238,8 +246,7 @@ fn the_next_snapshot_begins_another_chain_and_the_old_one_is_removed() {
         let table = checkpoint.table.clone().unwrap();
         assert!(!table.has_others(&held.chunks).unwrap());
     }
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -258,8 +265,7 @@ fn the_first_chain_of_a_process_gets_a_new_table() {
     assert!(is_begun(running.save(&mut checkpoint, 1)));
     assert!(folder::db_bytes(&running.folder()) < grown);
     assert_eq!(checkpoint.held.clone().unwrap().chunks.start, next);
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -273,8 +279,7 @@ fn a_chain_goes_on_while_its_snapshot_is_kept_when_a_newer_one_is_not_what_it_is
     written.unwrap();
     assert_eq!(running.base().unwrap().index, 1_000);
     assert!(is_appended(running.save(&mut checkpoint, 5)));
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -292,13 +297,11 @@ fn a_save_of_many_changes_is_loaded_too() {
     let chunks = usize::try_from(chunks.end - chunks.start).unwrap() - 1;
     assert!(chunks > 2 * table::BATCH_CHUNKS, "{chunks}");
     assert_eq!(steps, (chunks - 1) / table::BATCH_CHUNKS);
-    drop(checkpoint);
-    let mut checkpoint = running.assert_loads();
+    let mut checkpoint = running.restart(checkpoint);
     // They are as many to remove.
     running.snapshot();
     assert!(is_begun(running.save(&mut checkpoint, 1)));
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -317,8 +320,7 @@ fn changes_that_follow_on_nothing_end_the_chain_until_the_next_snapshot() {
     let mut checkpoint = open(&running.folder());
     running.snapshot();
     assert!(is_begun(running.save(&mut checkpoint, 5)));
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -335,7 +337,7 @@ fn a_save_that_was_cut_off_leaves_the_state_before_it() {
     table.put_chunk(held.chunks.end + 1, b"cut off");
     drop(table);
     let mut checkpoint = running.assert_loads();
-    assert!(checkpoint.trace);
+    assert!(checkpoint.has_leftovers);
     assert!(is_appended(running.save(&mut checkpoint, 1)));
     let held = checkpoint.held.clone().unwrap();
     let table = checkpoint.table.clone().unwrap();
@@ -345,31 +347,16 @@ fn a_save_that_was_cut_off_leaves_the_state_before_it() {
 }
 
 #[test]
-fn a_table_that_sled_takes_for_an_empty_one_is_removed() {
-    let running = Running::new(24, 500);
-    fs::create_dir_all(running.folder()).unwrap();
-    drop(Table::open(&running.folder()).unwrap());
-    let why = unusable(&running.folder());
-    assert!(
-        matches!(why, Unusable::Table(TableError::NoHead)),
-        "{why:?}"
-    );
-    assert_eq!(entries(&running.folder()), 0);
-}
-
-#[test]
-fn a_first_save_that_was_cut_off_is_removed() {
-    let running = Running::new(18, 500);
-    fs::create_dir_all(running.folder()).unwrap();
-    let table = Table::open(&running.folder()).unwrap();
-    table.put_chunk(0, b"cut off");
-    drop(table);
-    let why = unusable(&running.folder());
-    assert!(
-        matches!(why, Unusable::Table(TableError::NoHead)),
-        "{why:?}"
-    );
-    assert_eq!(entries(&running.folder()), 0);
+fn a_table_without_a_head_is_removed() {
+    // One that sled takes for empty, and one whose first save was cut off.
+    for chunks in 0..2 {
+        let folder = tempfile::tempdir().unwrap();
+        let table = SledTable::open(folder.path()).unwrap();
+        (0..chunks).for_each(|number| table.put_chunk(number, b"cut off"));
+        drop(table);
+        assert_matches!(unusable(folder.path()), Unusable::Table(TableError::NoHead));
+        assert_eq!(entries(folder.path()), 0);
+    }
 }
 
 #[test]
@@ -383,10 +370,7 @@ fn a_checkpoint_of_another_cluster_is_removed() {
     );
     let (_, found) = Checkpoint::open(&running.folder(), &other).unwrap();
     let why = found.unwrap_err();
-    assert!(
-        matches!(why, Unusable::Table(TableError::Foreign)),
-        "{why:?}"
-    );
+    assert_matches!(why, Unusable::Table(TableError::Foreign));
     assert_eq!(entries(&running.folder()), 0);
 }
 
@@ -397,10 +381,7 @@ fn a_chain_without_its_snapshot_is_removed() {
     let mut checkpoint = open(&running.folder());
     let named = checkpoint.chain().unwrap().base.unwrap();
     let why = checkpoint.load(&RealFs, None).unwrap().unwrap_err();
-    assert!(
-        matches!(&why, Unusable::Table(TableError::NoBase(base)) if *base == named),
-        "{why:?}"
-    );
+    assert_matches!(&why, Unusable::Table(TableError::NoBase(base)) if *base == named);
     assert_eq!((checkpoint.chain(), entries(&running.folder())), (None, 0));
 }
 
@@ -420,20 +401,14 @@ fn a_chain_with_a_damaged_or_another_snapshot_is_removed() {
     )
     .unwrap();
     let why = running.load_from(&mut open(&running.folder())).unwrap_err();
-    assert!(
-        matches!(&why, Unusable::Table(TableError::Rows(_))),
-        "{why:?}"
-    );
+    assert_matches!(&why, Unusable::Table(TableError::Rows(_)));
 
     let (running, checkpoint) = Running::begun(22);
     drop(checkpoint);
     let file = running.snapshots.newest().unwrap();
     fs::write(&file.path, "damaged").unwrap();
     let why = running.load_from(&mut open(&running.folder())).unwrap_err();
-    assert!(
-        matches!(&why, Unusable::Table(TableError::DamagedBase(_))),
-        "{why:?}"
-    );
+    assert_matches!(&why, Unusable::Table(TableError::DamagedBase(_)));
 }
 
 #[test]
@@ -442,14 +417,12 @@ fn a_marker_from_the_last_start_removes_the_checkpoint_unread() {
     drop(checkpoint);
     let marker = marker_file(&running.folder());
     fs::write(&marker, "").unwrap();
-    let why = unusable(&running.folder());
-    assert!(matches!(why, Unusable::Marked), "{why:?}");
+    assert_matches!(unusable(&running.folder()), Unusable::Marked);
     assert!(!marker.exists());
     let mut checkpoint = open(&running.folder());
     running.snapshot();
     assert!(is_begun(running.save(&mut checkpoint, 1)));
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
     assert!(!marker.exists());
 }
 
@@ -457,9 +430,8 @@ fn a_marker_from_the_last_start_removes_the_checkpoint_unread() {
 fn a_checkpoint_that_is_open_is_not_removed() {
     let (running, checkpoint) = Running::begun(9);
     let refused = Checkpoint::open(&running.folder(), &fresh_state()).unwrap_err();
-    assert!(matches!(refused, CheckpointError::InUse(_)), "{refused:?}");
-    drop(checkpoint);
-    running.assert_loads();
+    assert_matches!(refused, CheckpointError::InUse(_));
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -469,37 +441,28 @@ fn a_save_that_fails_ends_the_chain() {
     fs::write(running.folder().join("blobs/1"), "value").unwrap();
     running.advance(5);
     let failed = running.try_save(&mut checkpoint).unwrap_err();
-    assert!(
-        matches!(failed, CheckpointError::Table(TableError::Blobs)),
-        "{failed:?}"
-    );
+    assert_matches!(failed, CheckpointError::Table(TableError::Blobs));
     assert_eq!(checkpoint.chain(), None);
     assert_eq!(running.save(&mut checkpoint, 5), Saved::Nothing);
     running.snapshot();
     assert!(is_begun(running.save(&mut checkpoint, 5)));
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
 fn a_table_that_was_given_up_is_not_called_again_nor_opened_by_the_next_process() {
     let (mut running, mut checkpoint) = Running::begun(11);
-    let stopped = checkpoint.stop(Trouble::Gone(OffReason::ThreadDied));
-    assert!(matches!(stopped, CheckpointError::Off(_)), "{stopped:?}");
+    let stopped = checkpoint.stop(SledFailure::Gone(OffReason::ThreadDied));
+    assert_matches!(stopped, CheckpointError::Off(_));
     let refused = running.try_save(&mut checkpoint).unwrap_err();
-    assert!(
-        matches!(refused, CheckpointError::Off(OffReason::Earlier)),
-        "{refused:?}"
-    );
+    assert_matches!(refused, CheckpointError::Off(OffReason::Earlier));
     drop(checkpoint);
-    let why = unusable(&running.folder());
-    assert!(matches!(why, Unusable::Marked), "{why:?}");
+    assert_matches!(unusable(&running.folder()), Unusable::Marked);
     // That was told once: the next one is used again.
     let mut checkpoint = open(&running.folder());
     running.snapshot();
     running.save(&mut checkpoint, 1);
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -518,11 +481,9 @@ fn a_new_chain_gets_a_new_table_when_the_file_has_grown_far_beyond_what_is_in_it
     assert!(is_begun(running.save(&mut checkpoint, 1)));
     assert!(folder::db_bytes(&running.folder()) < grown);
     assert_eq!(checkpoint.held.clone().unwrap().chunks.start, next);
-    drop(checkpoint);
-    let mut checkpoint = running.assert_loads();
+    let mut checkpoint = running.restart(checkpoint);
     assert!(is_appended(running.save(&mut checkpoint, 1)));
-    drop(checkpoint);
-    running.assert_loads();
+    running.restart(checkpoint);
 }
 
 #[test]
@@ -539,9 +500,6 @@ fn a_head_beyond_the_bound_is_not_saved() {
         &mut || (),
     );
     let refused = refused.unwrap_err();
-    assert!(
-        matches!(refused, CheckpointError::HeadTooLarge),
-        "{refused:?}"
-    );
+    assert_matches!(refused, CheckpointError::HeadTooLarge);
     assert!(is_appended(running.save(&mut checkpoint, 1)));
 }

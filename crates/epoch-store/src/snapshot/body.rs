@@ -14,7 +14,7 @@ const HASH_BYTES: usize = 32;
 
 /// Reads chunks of any size, and hashes them. The length need not be known: the last bytes that have
 /// come are held back, since they may be the hash.
-pub(super) struct Body {
+pub(super) struct HashedReader {
     chunks: Box<dyn Iterator<Item = io::Result<Bytes>> + Send>,
     buffer: Vec<u8>,
     /// How much of the buffer was handed out.
@@ -23,7 +23,7 @@ pub(super) struct Body {
     hasher: Sha256,
 }
 
-impl Body {
+impl HashedReader {
     pub(super) fn new(chunks: impl Iterator<Item = io::Result<Bytes>> + Send + 'static) -> Self {
         Self {
             chunks: Box::new(chunks),
@@ -54,7 +54,7 @@ impl Body {
     }
 }
 
-impl BufRead for Body {
+impl BufRead for HashedReader {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.used == self.end() {
             self.hasher.update(self.buffer.drain(..self.used));
@@ -72,7 +72,7 @@ impl BufRead for Body {
     }
 }
 
-impl Read for Body {
+impl Read for HashedReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let count = self.fill_buf()?.read(out)?;
         self.consume(count);

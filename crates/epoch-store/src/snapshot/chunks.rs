@@ -11,7 +11,7 @@ use crate::fs::{File, FileSystem, read_exact_at};
 /// Bytes in each chunk but the last.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-/// The bytes of one snapshot, in order. Goes on to the end when the file is removed meanwhile.
+/// The bytes of one snapshot, in order. Reading continues even if the file is removed meanwhile.
 #[derive(Debug)]
 pub struct Chunks {
     file: Arc<dyn File>,

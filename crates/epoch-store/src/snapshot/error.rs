@@ -3,10 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use epoch_machine::Unreadable;
+use epoch_machine::{LoadError, Unreadable};
 
 use super::{FILE_BYTES_MAX, META_BYTES_MAX};
-use crate::codec::RowsError;
 
 /// Why a snapshot was not written or not received. Nothing is left of it.
 #[derive(Debug, thiserror::Error)]
@@ -23,10 +22,10 @@ pub enum WriteSnapshotError {
     /// What was received is not a whole snapshot.
     #[error("what was received is not a whole snapshot; have it sent again")]
     Received(#[source] DamageKind),
-    /// It is written, and the older ones could not be looked through.
+    /// It is written, but the older ones could not be cleaned up.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The disk.
+    /// The disk reported an error.
     #[error("cannot write a snapshot in {}; check space and permissions", .folder.display())]
     Io {
         /// The folder.
@@ -46,7 +45,7 @@ pub struct ReadSnapshotError {
     pub source: DamageKind,
 }
 
-/// Why the folder of snapshots is of no use now.
+/// Why the snapshot folder cannot be listed or cleaned up.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot tidy the snapshots in {}; check permissions and the disk", .folder.display())]
 pub struct FolderError {
@@ -59,10 +58,10 @@ pub struct FolderError {
 /// What is wrong with a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum DamageKind {
-    /// The disk did not give it, or it ends too early.
+    /// Reading failed, or the file ends too early.
     #[error("it cannot be read to its end")]
     Io(#[from] io::Error),
-    /// It begins as no snapshot does.
+    /// The magic is missing.
     #[error("it is not a snapshot")]
     Magic,
     /// It is whole, and of a format that cannot be read.
@@ -71,18 +70,18 @@ pub enum DamageKind {
     /// Its opaque part is too long.
     #[error("its opaque part has {0} bytes; at most {META_BYTES_MAX} are allowed")]
     MetaTooLarge(u64),
-    /// Its name says another place in the log than it does.
+    /// Its name and its header give different log positions.
     #[error("its name does not fit what is in it")]
     Name,
-    /// Something in it is not as it was written.
+    /// The checksum does not match.
     #[error("its SHA-256 does not fit")]
     Hash,
-    /// A row longer than any is.
+    /// A row is too long.
     #[error("it has a row of {0} bytes")]
     RowTooLarge(u32),
     /// Its rows are not a state.
     #[error(transparent)]
-    Rows(#[from] RowsError),
+    Rows(#[from] LoadError),
     /// Bytes after the last row.
     #[error("there are bytes after its last row")]
     Trailing,

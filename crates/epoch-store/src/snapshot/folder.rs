@@ -17,8 +17,8 @@ pub(super) fn temp_name(number: u32) -> String {
     format!("{TEMP_PREFIX}{number}{TEMP_SUFFIX}")
 }
 
-/// Everything that is named as a snapshot, well or not: a name that was changed by hand must not
-/// make a folder look empty.
+/// Every name with a snapshot's prefix, even a malformed one: a file renamed by hand must not make
+/// the folder look empty.
 pub(super) fn newest_first(fs: &dyn FileSystem, folder: &Path) -> io::Result<Vec<String>> {
     let mut names = names(fs, folder)?;
     names.retain(|name| name.starts_with(PREFIX) && !name.ends_with(TEMP_SUFFIX));

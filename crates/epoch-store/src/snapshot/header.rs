@@ -1,4 +1,4 @@
-//! What stands before the rows, here and in the checkpoint.
+//! The fields before the rows, in snapshots and in the checkpoint.
 
 use std::io::Read;
 
@@ -39,7 +39,7 @@ pub(super) fn read(reader: &mut impl Read) -> Result<(Format, SnapshotMeta), Dam
     Ok((format, read_meta(reader)?))
 }
 
-/// The format: one that can be read.
+/// Checks the magic, and returns the format if this process can read it.
 pub(crate) fn read_begin(magic: [u8; 8], reader: &mut impl Read) -> Result<Format, DamageKind> {
     if read_array(reader)? != magic {
         return Err(DamageKind::Magic);

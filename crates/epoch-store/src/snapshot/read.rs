@@ -1,21 +1,19 @@
-//! Reading a snapshot, each byte of it checked.
+//! Reading a snapshot, and checking every byte.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use epoch_machine::{Format, State};
+use epoch_machine::{Format, LoadError, Loader, Row, State, StateHeader};
 
-use super::body::Body;
+use super::body::HashedReader;
 use super::error::{DamageKind, ReadSnapshotError};
 use super::header::{self, read_array};
 use super::{SnapshotFile, SnapshotMeta, folder};
-use crate::codec::{RowsError, SnapshotHead, SnapshotRow, StateLoader, decode_head, decode_row};
 use crate::fs::{File, FileSystem};
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// Largest row in bytes; a record with the longest value and all intents is the largest there is,
-/// at about 5.5 KiB.
+/// Largest row that is read, in bytes. It is well above [`epoch_machine::ROW_BYTES_MAX`].
 const ROW_BYTES_MAX: u32 = 16 << 10;
 /// What the decompressor may keep, as a power of two in bytes. Level 1 uses 2^19.
 const ZSTD_WINDOW_LOG_MAX: u32 = 22;
@@ -29,13 +27,13 @@ pub fn load(
     file: &SnapshotFile,
 ) -> Result<(State, SnapshotMeta), ReadSnapshotError> {
     named(&file.path, || {
-        let loaded = load_body(Body::of_file(fs.open_to_read(&file.path)?)?)?;
+        let loaded = load_body(HashedReader::of_file(fs.open_to_read(&file.path)?)?)?;
         check_name(&file.path, &loaded.1)?;
         Ok(loaded)
     })
 }
 
-/// Reads the state of a backup: a snapshot's file under whatever name.
+/// Reads the state of a backup: a snapshot file under any name.
 ///
 /// # Errors
 /// As [`load`].
@@ -43,7 +41,9 @@ pub fn load_backup(
     fs: &dyn FileSystem,
     path: &Path,
 ) -> Result<(State, SnapshotMeta), ReadSnapshotError> {
-    named(path, || load_body(Body::of_file(fs.open_to_read(path)?)?))
+    named(path, || {
+        load_body(HashedReader::of_file(fs.open_to_read(path)?)?)
+    })
 }
 
 /// Reads the whole file once, for its hash, without a state.
@@ -52,7 +52,7 @@ pub fn load_backup(
 /// Any byte is not as it was written.
 pub fn verify(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotMeta, ReadSnapshotError> {
     named(path, || {
-        let (mut body, _, meta) = begin(Body::of_file(fs.open_to_read(path)?)?)?;
+        let (mut body, _, meta) = begin(HashedReader::of_file(fs.open_to_read(path)?)?)?;
         check_name(path, &meta)?;
         io::copy(&mut body, &mut io::sink())?;
         body.finish()?;
@@ -79,9 +79,9 @@ fn check_name(path: &Path, meta: &SnapshotMeta) -> Result<(), DamageKind> {
     }
 }
 
-pub(super) fn load_body(body: Body) -> Result<(State, SnapshotMeta), DamageKind> {
-    let mut rows = Rows::new(body)?;
-    let mut loader = StateLoader::new(&rows.head);
+pub(super) fn load_body(body: HashedReader) -> Result<(State, SnapshotMeta), DamageKind> {
+    let mut rows = RowReader::new(body)?;
+    let mut loader = Loader::new(rows.head.clone());
     while let Some(row) = rows.next()? {
         loader.add(row)?;
     }
@@ -91,7 +91,7 @@ pub(super) fn load_body(body: Body) -> Result<(State, SnapshotMeta), DamageKind>
 }
 
 /// Reads the header. An unknown format is reported only if the hash is right: otherwise it is damage.
-fn begin(mut body: Body) -> Result<(Body, Format, SnapshotMeta), DamageKind> {
+fn begin(mut body: HashedReader) -> Result<(HashedReader, Format, SnapshotMeta), DamageKind> {
     match header::read(&mut body) {
         Ok((format, meta)) => Ok((body, format, meta)),
         Err(unreadable @ DamageKind::Format(_)) => {
@@ -103,54 +103,47 @@ fn begin(mut body: Body) -> Result<(Body, Format, SnapshotMeta), DamageKind> {
     }
 }
 
-/// The rows of a snapshot file, in their order. That they are as they were written is known only
-/// after [`Rows::finish`].
-pub(crate) struct Rows {
+/// The rows of a snapshot file, in their order. They are verified only by
+/// [`RowReader::finish`].
+pub(crate) struct RowReader {
     meta: SnapshotMeta,
-    head: SnapshotHead,
+    head: StateHeader,
     left: u64,
-    number: u64,
     buffer: Vec<u8>,
-    reader: BufReader<zstd::Decoder<'static, Body>>,
+    reader: BufReader<zstd::Decoder<'static, HashedReader>>,
 }
 
-impl Rows {
+impl RowReader {
     pub(crate) fn open(file: Arc<dyn File>) -> Result<Self, DamageKind> {
-        Self::new(Body::of_file(file)?)
+        Self::new(HashedReader::of_file(file)?)
     }
 
-    fn new(body: Body) -> Result<Self, DamageKind> {
+    fn new(body: HashedReader) -> Result<Self, DamageKind> {
         let (body, format, meta) = begin(body)?;
         let mut reader = zstd::Decoder::with_buffer(body)?.single_frame();
         reader.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
         let mut buffer = Vec::new();
         read_row(&mut reader, &mut buffer)?;
-        let head = decode_head(&buffer, format);
-        let head = head.map_err(|source| RowsError::Row { row: 0, source })?;
+        let head = StateHeader::decode(&buffer, format).map_err(LoadError::from)?;
         Ok(Self {
             meta,
-            left: head.counts.total(),
+            left: head.rows(),
             head,
-            number: 0,
             buffer,
             reader,
         })
     }
 
     /// The row that comes next; `None` after the last one that the head counts.
-    pub(crate) fn next(&mut self) -> Result<Option<SnapshotRow>, DamageKind> {
+    pub(crate) fn next(&mut self) -> Result<Option<Row>, DamageKind> {
         let Some(left) = self.left.checked_sub(1) else {
             return Ok(None);
         };
         self.left = left;
-        self.number += 1;
         read_row(&mut self.reader, &mut self.buffer)?;
-        let row = decode_row(&self.buffer, self.head.format).map_err(|source| RowsError::Row {
-            row: self.number,
-            source,
-        })?;
-        Ok(Some(row))
+        let row = Row::decode(&self.buffer, self.head.format);
+        Ok(Some(row.map_err(LoadError::from)?))
     }
 
     /// Checks that nothing follows the last row, which must have been read, and the file's hash.

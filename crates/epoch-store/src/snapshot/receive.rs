@@ -10,7 +10,7 @@ use std::{io, panic};
 use bytes::Bytes;
 use epoch_machine::State;
 
-use super::body::Body;
+use super::body::HashedReader;
 use super::error::{DamageKind, WriteSnapshotError};
 use super::read::load_body;
 use super::temp_file::TempFile;
@@ -37,7 +37,7 @@ impl Incoming {
         let (chunks, queued) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
         let loading = thread::Builder::new()
             .name("snapshot-load".to_owned())
-            .spawn(|| load_body(Body::new(queued.into_iter().map(Ok))))
+            .spawn(|| load_body(HashedReader::new(queued.into_iter().map(Ok))))
             .map_err(in_folder(&snapshots))?;
         Ok(Self {
             temp,
@@ -51,7 +51,7 @@ impl Incoming {
     /// Blocks while the loading thread is behind.
     ///
     /// # Errors
-    /// More than [`FILE_BYTES_MAX`], or what the disk reports. It is of no use then.
+    /// More than [`FILE_BYTES_MAX`], or what the disk reports. The transfer has then failed.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), WriteSnapshotError> {
         let length = self.temp.length().checked_add(bytes.len() as u64);
         if length.is_none_or(|length| length > FILE_BYTES_MAX) {
@@ -65,9 +65,9 @@ impl Incoming {
             .map_err(in_folder(&self.snapshots))
     }
 
-    /// Checks all that came, asks whether it is what was announced, puts it on the disk under its
-    /// final name, and removes older snapshots. Nothing that a start would later stumble on gets
-    /// there: the rows are put together before, and their state is returned.
+    /// Checks all received bytes, asks whether it is the announced snapshot, stores it under its
+    /// final name, and removes older ones. The state is built first, so no file is kept that a start
+    /// could not load.
     ///
     /// # Errors
     /// It is not a whole snapshot or not `announced`, or what the disk reports while writing:

@@ -1,4 +1,4 @@
-//! The snapshots of one node: which are kept, which is the newest, and what the log may lose.
+//! The snapshots of one node: which are kept, which is the newest, and how far the log may be purged.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,34 +12,34 @@ use super::write::{Written, write};
 use super::{Incoming, SnapshotFile, SnapshotMeta, folder};
 use crate::fs::FileSystem;
 
-/// How many snapshots are kept, so that one that has gone bad costs nothing: the log is purged
-/// only below the older.
+/// How many snapshots are kept, so that damage to one loses nothing. The log is purged only
+/// below the older one.
 pub const KEPT: usize = 2;
 
 /// A node's folder of snapshots. Clones are the same one. Calls that write, receive or open block.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
-    shared: Arc<Shared>,
+    shared: Arc<SnapshotFolder>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SnapshotFolder {
     fs: Arc<dyn FileSystem>,
     folder: PathBuf,
     damaged: Vec<ReadSnapshotError>,
-    kept: Mutex<Kept>,
-    /// Held while the folder is looked through: a build and a peer's snapshot can end together.
+    kept: Mutex<IntactFiles>,
+    /// Held during a clean-up, since a local and a received snapshot can finish together.
     tidying: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct IntactFiles {
     /// Those that were whole when last read, newest first.
     whole: Vec<SnapshotFile>,
     purgeable: Option<u64>,
 }
 
-impl Kept {
+impl IntactFiles {
     fn update(&mut self, whole: Vec<SnapshotFile>) {
         if let Some(older) = whole.get(KEPT - 1) {
             self.purgeable = self.purgeable.max(Some(older.meta.index));
@@ -65,9 +65,9 @@ impl Snapshots {
             fs.sync_folder(folder).map_err(&in_folder)?;
         }
         let (whole, damaged) = read_all(fs.as_ref(), folder, &names, usize::MAX);
-        let mut kept = Kept::default();
+        let mut kept = IntactFiles::default();
         kept.update(whole);
-        let shared = Shared {
+        let shared = SnapshotFolder {
             fs,
             folder: folder.to_path_buf(),
             damaged,
@@ -100,14 +100,14 @@ impl Snapshots {
     }
 
     /// The index up to which the log may be purged: that of the second newest whole snapshot, so
-    /// that a newest one that goes bad can be done without. Never falls.
+    /// that damage to the newest loses nothing. It never decreases.
     #[must_use]
     pub fn purgeable(&self) -> Option<u64> {
         self.kept().purgeable
     }
 
-    /// Writes a snapshot as [`write()`] does, and removes older ones. When a newer one was received meanwhile, that one stays the newest, and
-    /// this one may be gone again.
+    /// Writes a snapshot as [`write()`] does, and removes older ones. If a newer one was received
+    /// meanwhile, that one stays the newest, and this one may be removed at once.
     ///
     /// # Errors
     /// As [`write()`]; or the older ones cannot be removed.
@@ -117,13 +117,13 @@ impl Snapshots {
         meta: &SnapshotMeta,
         pace: &mut dyn FnMut(),
     ) -> Result<Written, WriteSnapshotError> {
-        let Shared { fs, folder, .. } = self.shared.as_ref();
+        let SnapshotFolder { fs, folder, .. } = self.shared.as_ref();
         let written = write(fs, folder, state, meta, pace)?;
         self.tidy()?;
         Ok(written)
     }
 
-    /// Begins to take in a peer's snapshot.
+    /// Starts receiving a peer's snapshot.
     ///
     /// # Errors
     /// What the disk reports.
@@ -131,11 +131,11 @@ impl Snapshots {
         Incoming::begin(self.clone())
     }
 
-    /// Reads the newest again, from its file. One that has gone bad stays the newest until another
-    /// is written: who has been told of it must not be told of an older one.
+    /// Reads the newest again, from its file. A damaged one stays the newest until another is
+    /// written, because Raft must never see the newest snapshot go back.
     ///
     /// # Errors
-    /// It has gone bad.
+    /// It is damaged.
     pub fn verify_newest(&self) -> Result<(), ReadSnapshotError> {
         match self.newest() {
             Some(newest) => verify(self.shared.fs.as_ref(), &newest.path).map(drop),
@@ -145,9 +145,9 @@ impl Snapshots {
 
     /// Keeps the newest [`KEPT`] whole snapshots and removes all others. While there are not that
     /// many whole ones, nothing is removed: a damaged file must never push out a good one. Each
-    /// is read whole: what was written long ago may have gone bad since.
+    /// is read whole: what was written long ago may have been damaged since.
     pub(super) fn tidy(&self) -> Result<(), FolderError> {
-        let Shared { fs, folder, .. } = self.shared.as_ref();
+        let SnapshotFolder { fs, folder, .. } = self.shared.as_ref();
         let fs = fs.as_ref();
         let in_folder = in_folder(folder);
         let _one_at_a_time = self.shared.tidying.lock();
@@ -179,7 +179,7 @@ impl Snapshots {
         &self.shared.folder
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, IntactFiles> {
         self.shared
             .kept
             .lock()
@@ -203,7 +203,7 @@ fn read_all(
         match verify(fs, &path) {
             Ok(meta) => whole.push(SnapshotFile { path, meta }),
             Err(error) => {
-                // What another version has written is no damage.
+                // A file of another format is not damaged.
                 if Unreadable::behind(&error).is_none() {
                     tracing::error!(
                         snapshot = %error.path.display(),

@@ -24,7 +24,7 @@ pub(super) struct TempFile {
 }
 
 impl TempFile {
-    /// Takes a name that nobody has: a snapshot can be written while another is received.
+    /// Takes an unused name: a snapshot can be written while another is received.
     pub(super) fn create(fs: Arc<dyn FileSystem>, folder: &Path) -> io::Result<Self> {
         fs.create_folder(folder)?;
         for number in 0..TEMP_FILES_MAX {
@@ -51,7 +51,7 @@ impl TempFile {
         self.length
     }
 
-    /// Adds bytes at the end; tells whether the file was synced, as it is after each
+    /// Adds bytes at the end; returns whether the file was synced, which happens every
     /// [`SYNC_BYTES`].
     pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<bool> {
         self.file.write_at(bytes, self.length)?;

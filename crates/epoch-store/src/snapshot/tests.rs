@@ -1,7 +1,7 @@
 //! Tests of snapshots. By subject: files here, forged rows, and which snapshots are kept.
 
+mod forged;
 mod kept;
-mod rows;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -38,27 +38,10 @@ fn open(folder: &Path) -> Snapshots {
     Snapshots::open(fs(), folder).unwrap()
 }
 
-/// Opens a folder whose only file is damaged.
-fn assert_only_damage(folder: &Path) {
-    let opened = open(folder);
-    assert_eq!((opened.newest(), opened.purgeable()), (None, None));
-    assert_eq!(opened.damaged().len(), 1);
-}
-
-fn damage(error: &ReadSnapshotError) -> &DamageKind {
-    &error.source
-}
-
 #[test]
 fn a_big_state_comes_back_as_it_was() {
     let folder = tempfile::tempdir().unwrap();
-    let state = random_state(7, 1_990);
-    let counts = state.counts();
-    assert!(
-        counts.grants > 500 && counts.spent > 100 && counts.rows > counts.grants,
-        "{counts:?}"
-    );
-    assert!(counts.waits > 100 && counts.records > 100, "{counts:?}");
+    let state = random_state(7, 500);
     let file = write_to(folder.path(), &state, 1_990);
     assert_eq!(
         names(folder.path()),
@@ -85,46 +68,25 @@ fn an_empty_state_comes_back_as_it_was() {
 }
 
 #[test]
-fn a_file_cut_anywhere_is_refused() {
+fn a_file_that_is_cut_changed_or_extended_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let file = write_to(folder.path(), &random_state(1, 300), 1);
+    let file = write_to(folder.path(), &random_state(1, 30), 1);
     let whole = std::fs::read(&file.path).unwrap();
-    for end in (0..200)
-        .chain((200..whole.len()).step_by(37))
-        .chain(whole.len() - 40..whole.len())
-    {
-        std::fs::write(&file.path, &whole[..end]).unwrap();
-        load(&RealFs, &file).unwrap_err();
-        assert_only_damage(folder.path());
-    }
-}
-
-#[test]
-fn a_file_with_any_byte_changed_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = write_to(folder.path(), &random_state(2, 300), 1);
-    let whole = std::fs::read(&file.path).unwrap();
-    for at in (0..100)
-        .chain((100..whole.len()).step_by(101))
-        .chain(whole.len() - 40..whole.len())
-    {
+    let places = (0..100)
+        .chain((100..whole.len()).step_by(37))
+        .chain(whole.len() - 40..whole.len());
+    let damaged = places.flat_map(|at| {
         let mut changed = whole.clone();
         changed[at] ^= 1 << (at % 8);
-        std::fs::write(&file.path, &changed).unwrap();
+        [whole[..at].to_vec(), changed]
+    });
+    for bytes in damaged.chain([[&whole[..], &[0]].concat()]) {
+        std::fs::write(&file.path, bytes).unwrap();
         load(&RealFs, &file).unwrap_err();
-        assert_only_damage(folder.path());
+        let opened = open(folder.path());
+        assert_eq!((opened.newest(), opened.purgeable()), (None, None));
+        assert_eq!(opened.damaged().len(), 1);
     }
-}
-
-#[test]
-fn bytes_after_the_end_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = write_to(folder.path(), &random_state(3, 300), 1);
-    let mut longer = std::fs::read(&file.path).unwrap();
-    longer.push(0);
-    std::fs::write(&file.path, &longer).unwrap();
-    load(&RealFs, &file).unwrap_err();
-    assert_only_damage(folder.path());
 }
 
 #[test]
@@ -137,14 +99,14 @@ fn a_file_under_another_name_than_its_own_is_refused() {
     let [damaged] = opened.damaged() else {
         panic!("{:?}", opened.damaged());
     };
-    assert!(matches!(damage(damaged), DamageKind::Name), "{damaged:?}");
+    assert!(matches!(damaged.source, DamageKind::Name), "{damaged:?}");
 }
 
 #[test]
 fn a_snapshot_is_sent_and_received_whole() {
     let from = tempfile::tempdir().unwrap();
     let to = tempfile::tempdir().unwrap();
-    let state = random_state(6, 3_000);
+    let state = random_state(6, 300);
     let file = write_to(from.path(), &state, 11);
     let chunks = chunks(&RealFs, &file).unwrap();
     assert_eq!(

@@ -5,14 +5,12 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use epoch_machine::State;
-use prost::Message;
+use epoch_machine::{State, StateHeader};
 use sha2::{Digest, Sha256};
 
 use super::error::WriteSnapshotError;
 use super::temp_file::TempFile;
 use super::{SnapshotFile, SnapshotMeta, header};
-use crate::codec::{head_message, row_message, state_rows};
 use crate::fs::FileSystem;
 
 /// Fast, and 5 to 10 times smaller on rows; higher levels cost more time than the disk does.
@@ -27,8 +25,8 @@ const PACE_BYTES: u64 = 256 << 10;
 pub struct Written {
     /// Where it is, and of which state.
     pub file: SnapshotFile,
-    /// How long its rows are without compression, in bytes: the state's size, against which the
-    /// log's growth can be held to tell when the next one is due.
+    /// The uncompressed size of its rows, in bytes. Comparing the log's growth with it shows when the
+    /// next snapshot is due.
     pub plain_bytes: u64,
 }
 
@@ -60,22 +58,12 @@ pub fn write(
         };
         hashed.write_all(&header)?;
         let compressed = zstd::Encoder::new(hashed, ZSTD_LEVEL)?;
-        let mut rows = Rows {
-            out: BufWriter::with_capacity(BUFFER_BYTES, compressed),
-            buffer: Vec::new(),
-            bytes: 0,
-            unpaced: 0,
-            pace: &pace,
-        };
-        rows.write_state(state)?;
-        let plain_bytes = rows.bytes;
+        let mut out = BufWriter::with_capacity(BUFFER_BYTES, compressed);
+        let plain_bytes = write_rows(&mut out, state, &pace)?;
+        let compressed = out.into_inner().map_err(io::IntoInnerError::into_error)?;
         let Hashed {
             mut temp, hasher, ..
-        } = rows
-            .out
-            .into_inner()
-            .map_err(io::IntoInnerError::into_error)?
-            .finish()?;
+        } = compressed.finish()?;
         temp.append(&hasher.finalize())?;
         let file = temp.keep(folder, meta)?;
         Ok(Written { file, plain_bytes })
@@ -86,43 +74,19 @@ pub fn write(
     })
 }
 
-struct Rows<'a, W> {
-    out: W,
-    buffer: Vec<u8>,
-    bytes: u64,
-    unpaced: u64,
-    pace: &'a dyn Fn(),
-}
-
-impl<W: Write> Rows<'_, W> {
-    fn write_state(&mut self, state: &State) -> io::Result<()> {
-        self.write(&head_message(&state.into()))?;
-        state_rows(state).try_for_each(|row| self.write(&row_message(&row)))
-    }
-
-    fn write(&mut self, message: &impl Message) -> io::Result<()> {
-        write_row(&mut self.out, &mut self.buffer, message)?;
-        let bytes = self.buffer.len() as u64;
-        self.bytes += bytes;
-        self.unpaced += bytes;
-        if self.unpaced >= PACE_BYTES {
-            self.unpaced = 0;
-            (self.pace)();
+/// Writes the header and the rows, each after its length. Returns their bytes without the lengths.
+fn write_rows(out: &mut impl Write, state: &State, pace: &dyn Fn()) -> io::Result<u64> {
+    let mut bytes = 0;
+    for row in std::iter::once(StateHeader::encode(state)).chain(state.stored_rows()) {
+        let length = u32::try_from(row.len()).map_err(io::Error::other)?;
+        out.write_all(&length.to_le_bytes())?;
+        out.write_all(&row)?;
+        bytes += u64::from(length);
+        if bytes % PACE_BYTES < length.into() {
+            pace();
         }
-        Ok(())
     }
-}
-
-pub(super) fn write_row(
-    out: &mut impl Write,
-    buffer: &mut Vec<u8>,
-    message: &impl Message,
-) -> io::Result<()> {
-    buffer.clear();
-    message.encode(buffer).map_err(io::Error::other)?;
-    let length = u32::try_from(buffer.len()).map_err(io::Error::other)?;
-    out.write_all(&length.to_le_bytes())?;
-    out.write_all(buffer)
+    Ok(bytes)
 }
 
 /// Hashes what passes through on its way into the file.

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use epoch_core::{Holder, Principal, Reason, Scope, SessionId};
-use epoch_machine::{Refusal, State, Verb};
+use epoch_machine::{CommandError, State, Verb};
 
 use super::rpcs::Rpc;
 use super::{Api, ApiError, Credential, Result};
@@ -214,7 +214,7 @@ pub(super) fn check_session_owner(
 ) -> Result<()> {
     match state.session(session) {
         Some(session) if caller.is_some() && session.principal.as_ref() != caller => {
-            Err(Refusal::SessionExpired.into())
+            Err(CommandError::SessionExpired.into())
         }
         Some(_) | None => Ok(()),
     }

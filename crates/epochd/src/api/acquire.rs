@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use epoch_core::{RequestId, Scope, SessionId};
-use epoch_machine::{Command, Grant, Outcome, Refusal, Requested, SessionKey, Terms, Wait};
+use epoch_machine::commands::{Acquire, AcquireMany, CancelWait};
+use epoch_machine::{
+    CommandError, GrantTerms, IssuedGrant, Outcome, RequestStatus, SessionKey, Wait,
+};
 use epoch_proto::v1;
 
 use super::access::AccessTarget;
@@ -27,7 +30,7 @@ impl Api {
         if let Some(seen) = &request.seen {
             self.look_for_rollback(&scope, seen).await?;
         }
-        let acquire = Command::Acquire {
+        let acquire = Acquire {
             scope: scope.clone(),
             session,
             request_id,
@@ -59,9 +62,9 @@ impl Api {
         scope: &Scope,
         session: &SessionId,
         request_id: RequestId,
-        terms: &Terms,
+        terms: &GrantTerms,
         wait: Wait,
-    ) -> Result<Grant> {
+    ) -> Result<IssuedGrant> {
         let leadership = self.node.serving();
         let id = (SessionKey::from(session), request_id);
         let attached = Attached::new(&self.node, id, wait);
@@ -77,13 +80,13 @@ impl Api {
                 .read()
                 .request(scope, session, request_id, terms);
             let ended = match requested {
-                Ok(Requested::Waiting) => {
+                Ok(RequestStatus::Waiting) => {
                     woken.await;
                     continue;
                 }
-                Ok(Requested::Granted(grant)) => Ok(*grant),
+                Ok(RequestStatus::Granted(grant)) => Ok(*grant),
                 // A wait that has ended leaves its request id spent.
-                Ok(Requested::New) => Err(Refusal::WaitExpired),
+                Ok(RequestStatus::New) => Err(CommandError::WaitExpired),
                 Err(refusal) => Err(refusal),
             };
             attached.answered();
@@ -93,7 +96,7 @@ impl Api {
 
     /// Records that the session knows of this grant, so that it is not released as unclaimed.
     /// Returns false if that release has already begun.
-    pub(super) fn claim(&self, grant: &Grant) -> bool {
+    pub(super) fn claim(&self, grant: &IssuedGrant) -> bool {
         grant.request_id.is_none_or(|request_id| {
             let id = (SessionKey::from(&grant.session), request_id);
             self.node.queues().claimed(&id)
@@ -102,7 +105,7 @@ impl Api {
 
     async fn grant_reply(
         &self,
-        grant: &Grant,
+        grant: &IssuedGrant,
         audience: &[String],
         signatures: usize,
     ) -> Result<v1::Grant> {
@@ -131,7 +134,7 @@ impl Api {
         let all: Vec<_> = scopes.iter().collect();
         self.admit_in(&session, rpcs::ACQUIRE_MANY, AccessTarget::Scopes(&all))?;
         self.node.check_signer_reachable()?;
-        let acquire = Command::AcquireMany {
+        let acquire = AcquireMany {
             scopes,
             session,
             request_id,
@@ -170,7 +173,7 @@ impl Api {
         let request_id = parse::request_id(request.request_id)?;
         forward_unless_leader!(self, request);
         self.admit_in(&session, rpcs::CANCEL_WAIT, AccessTarget::Nothing)?;
-        let cancel = Command::CancelWait {
+        let cancel = CancelWait {
             scope,
             session,
             request_id,

@@ -7,7 +7,7 @@ use epoch_core::{
     Claims, Fence, GrantHash, KeyId, NodeId, Position, Reason, Scope, Signature, TextKind,
     Thumbprint, Validity, compose,
 };
-use epoch_machine::{CERTIFICATE_LIFE_S, Grant};
+use epoch_machine::{CERTIFICATE_LIFE_S, IssuedGrant};
 use epoch_proto::raft::CertifyByPeerRequest;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -37,7 +37,7 @@ impl Api {
 /// The certificate of a current grant, signed by `signatures` nodes.
 pub(super) async fn grant(
     node: &Node,
-    grant: &Grant,
+    grant: &IssuedGrant,
     audience: &[String],
     signatures: usize,
 ) -> Result<String> {

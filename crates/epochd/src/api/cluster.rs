@@ -4,7 +4,8 @@ use std::io;
 
 use bytes::Bytes;
 use epoch_core::Reason;
-use epoch_machine::{Command, Format, Outcome};
+use epoch_machine::Format;
+use epoch_machine::commands::{RaiseFormat, TransferLeader};
 use epoch_proto::v1;
 use futures::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -12,7 +13,7 @@ use tonic::Status;
 
 use super::access::AccessTarget;
 use super::members::role;
-use super::{Api, ApiError, ReplyStream, Result, page, parse, rpcs, unexpected};
+use super::{Api, ApiError, ReplyStream, Result, page, parse, rpcs};
 
 /// Chunks of a backup, 256 KiB each, that are read ahead of the connection.
 const BACKUP_READ_AHEAD: usize = 4;
@@ -70,10 +71,8 @@ impl Api {
             });
         }
         // Write the audit record first: after the transfer this node cannot write.
-        match self.propose(Command::TransferLeader { by, node }).await? {
-            Outcome::LeaderTransferNoted => {}
-            other => return Err(unexpected(&other)),
-        }
+        self.operate(TransferLeader { by, node }).await?;
+
         Ok(v1::TransferLeaderResponse {
             leader: self.node.consensus.hand_over(node).await?,
             transferred: true,
@@ -90,10 +89,8 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::RAISE_FORMAT, AccessTarget::Nothing)?;
         self.check_readable_by_all(to)?;
-        match self.propose(Command::RaiseFormat { by, to }).await? {
-            Outcome::FormatRaised { raised } => Ok(v1::RaiseFormatResponse { raised }),
-            other => Err(unexpected(&other)),
-        }
+        let raised = self.operate(RaiseFormat { by, to }).await?;
+        Ok(v1::RaiseFormatResponse { raised })
     }
 
     /// Checks that every member has recently reported that it can read `format`. A node that cannot
@@ -139,7 +136,7 @@ impl Api {
             let state = self.node.state.read();
             let page = state.audit(before, limit);
             let more = page.next.is_some();
-            let records = page.records.into_iter().map(|record| v1::AuditRecord {
+            let records = page.items.into_iter().map(|record| v1::AuditRecord {
                 number: record.number,
                 time_ms: record.time_ms,
                 principal: record.principal.as_ref().map(ToString::to_string),

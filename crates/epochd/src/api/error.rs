@@ -5,7 +5,7 @@ use std::fmt::Display;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use epoch_core::Reason;
-use epoch_machine::Refusal;
+use epoch_machine::CommandError;
 use epoch_proto::{http_status, reason_of, refusal};
 use serde_json::json;
 use tonic::Status;
@@ -122,8 +122,8 @@ fn truncated(message: impl Display) -> String {
     message
 }
 
-impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> Self {
+impl From<CommandError> for ApiError {
+    fn from(refusal: CommandError) -> Self {
         let error = Self::new(refusal.reason(), refusal);
         match refusal.epoch() {
             Some(epoch) => error.with_detail("epoch", epoch),

@@ -1,7 +1,8 @@
 //! Existing grants: releasing, transferring, revoking, certifying and reading them.
 
 use epoch_core::Reason;
-use epoch_machine::{Command, Outcome, ScopeState};
+use epoch_machine::commands::{Release, Revoke, Transfer};
+use epoch_machine::{Outcome, ScopeState};
 use epoch_proto::v1;
 
 use super::access::AccessTarget;
@@ -16,7 +17,7 @@ impl Api {
         let epoch = parse::epoch(request.epoch)?;
         forward_unless_leader!(self, request);
         self.admit_in(&session, rpcs::RELEASE, AccessTarget::Nothing)?;
-        let release = Command::Release {
+        let release = Release {
             scope,
             session,
             epoch,
@@ -37,7 +38,7 @@ impl Api {
         let to = request.to.parse().in_field("to")?;
         forward_unless_leader!(self, request);
         self.admit_in(&session, rpcs::TRANSFER, AccessTarget::Nothing)?;
-        let transfer = Command::Transfer {
+        let transfer = Transfer {
             scope,
             session,
             epoch,
@@ -58,7 +59,7 @@ impl Api {
         let signatures = self.signer_count(request.signatures)?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::REVOKE, AccessTarget::Scope(&scope))?;
-        let mut revoked = self.propose(Command::Revoke { by, scope, epoch }).await;
+        let mut revoked = self.propose(Revoke { by, scope, epoch }).await;
         // The usual message advises a worker, and would not help an operator.
         if let Err(error) = &mut revoked
             && error.reason == Reason::EpochSuperseded
@@ -133,7 +134,7 @@ impl Api {
         let state = self.node.state.read();
         let found = state.list(prefix, holder.as_ref(), after.as_ref(), limit);
         Ok(v1::ListResponse {
-            scopes: found.scopes.into_iter().map(scope_state).collect(),
+            scopes: found.items.into_iter().map(scope_state).collect(),
             next_page: found.next.as_ref().map(page::encode),
             cursor: watch::end_of(index).to_string(),
         })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{GrantsDigest, Reason, SessionId};
-use epoch_machine::{Leadership, Refusal, SessionKey, State};
+use epoch_machine::{CommandError, Leadership, SessionKey, State};
 use epoch_proto::{duration, v1};
 use futures::stream::{self, StreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
@@ -146,10 +146,12 @@ impl Api {
             .map(|(keepalive, result)| {
                 let id = keepalive.session;
                 check_session_owner(&state, principal.as_ref(), &id)?;
-                let session = state.session(&id).ok_or(Refusal::SessionExpired)?;
+                let session = state.session(&id).ok_or(CommandError::SessionExpired)?;
                 // `None`: the session was unknown here until the leadership was confirmed.
                 result.ok_or_else(ApiError::not_leader)??;
-                let grants_differ = keepalive.grants.map(|grants| grants != session.digest());
+                let grants_differ = keepalive
+                    .grants
+                    .map(|grants| grants != session.owned.digest);
                 if grants_differ == Some(false) {
                     queues.all_claimed(SessionKey::from(&id));
                 }
@@ -181,7 +183,7 @@ fn refusal_reply(session: Option<SessionId>, error: ApiError) -> v1::KeepAliveRe
 /// An unsolicited reply that reports a loss.
 fn notice_reply(notice: Notice) -> v1::KeepAliveResponse {
     match notice {
-        Notice::Session(id) => refusal_reply(Some(id), Refusal::SessionExpired.into()),
+        Notice::Session(id) => refusal_reply(Some(id), CommandError::SessionExpired.into()),
         Notice::Grant(id, scope, epoch, kind) => v1::KeepAliveResponse {
             session_id: id.to_string(),
             lost: vec![v1::LostGrant {

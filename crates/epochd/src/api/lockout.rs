@@ -26,7 +26,7 @@ impl Api {
             Credential::Uri(_) => self.principal(&state),
             _ => None,
         };
-        let permissions = state.permissions(None, usize::MAX).permissions;
+        let permissions = state.permissions(None, usize::MAX).items;
         let operates =
             |verbs: Verbs, prefix: &Prefix| verbs.has(Verb::Operate) && prefix.is_everything();
         let before: Vec<&Principal> = permissions

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use epoch_core::{NodeId, Principal, Reason};
-use epoch_machine::{Command, NodeChange, NodeNeeded, Outcome, State};
+use epoch_machine::commands::ChangeNode;
+use epoch_machine::{NodeChange, NodeNeeded, Outcome, State};
 use epoch_proto::v1;
 
 use super::access::AccessTarget;
@@ -230,7 +231,7 @@ impl Api {
     }
 
     async fn change_node(&self, by: Option<Principal>, change: NodeChange) -> Result<NodeId> {
-        match self.propose(Command::ChangeNode { by, change }).await? {
+        match self.propose(ChangeNode { by, change }).await? {
             Outcome::NodeChanged { node } => Ok(node),
             other => Err(unexpected(&other)),
         }

@@ -109,10 +109,18 @@ impl Api {
     }
 
     /// Replicates and applies a command. A refusal by the state machine becomes the error.
-    async fn propose(&self, command: Command) -> Result<Outcome> {
-        match self.node.proposer.propose(command).await? {
+    async fn propose(&self, command: impl Into<Command>) -> Result<Outcome> {
+        match self.node.proposer.propose(command.into()).await? {
             Outcome::Refused(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),
+        }
+    }
+
+    /// Proposes an operator's command, and returns whether it changed anything.
+    async fn operate(&self, command: impl Into<Command>) -> Result<bool> {
+        match self.propose(command).await? {
+            Outcome::Done { changed } => Ok(changed),
+            other => Err(unexpected(&other)),
         }
     }
 

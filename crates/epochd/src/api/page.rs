@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_core::{Principal, RequestId, Scope};
-use epoch_machine::{SessionKey, SessionPlace};
+use epoch_machine::{SessionCursor, SessionKey};
 
 use super::{ApiError, Result};
 
@@ -53,7 +53,7 @@ impl PageKey for SessionKey {
     }
 }
 
-impl PageKey for SessionPlace {
+impl PageKey for SessionCursor {
     fn to_text(&self) -> String {
         match self {
             Self::Grant(id, scope) => format!("g{}.{scope}", id.map_or(0, RequestId::get)),
@@ -87,12 +87,12 @@ mod tests {
     #[test]
     fn page_tokens_round_trip_and_other_text_is_refused() {
         for text in ["g0.a.b", "g7.a.b", "w7"] {
-            round_trip::<SessionPlace>(text);
+            round_trip::<SessionCursor>(text);
         }
         round_trip::<SessionKey>("9.3");
         round_trip::<Scope>("a.b");
         for bad in ["", "!", "Zw", "dzA"].map(Some) {
-            assert!(decode::<SessionPlace>(bad).is_err(), "{bad:?}");
+            assert!(decode::<SessionCursor>(bad).is_err(), "{bad:?}");
             assert!(decode::<SessionKey>(bad).is_err(), "{bad:?}");
         }
     }

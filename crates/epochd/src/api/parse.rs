@@ -7,7 +7,7 @@ use epoch_core::{
     SessionId, is_placeholder,
 };
 use epoch_machine::{
-    LockDelay, Metadata, Prefix, SCOPES_MAX, Scopes, ScopesError, Terms, Ttl, Verb, Verbs,
+    GrantTerms, LockDelay, Metadata, Prefix, SCOPES_MAX, Scopes, ScopesError, Ttl, Verb, Verbs,
     VerbsError, Wait,
 };
 use epoch_proto::duration;
@@ -141,9 +141,9 @@ pub(super) fn wait(wait: Option<&Duration>) -> Result<Wait> {
     Wait::from_ms(ms_or_zero("wait", wait)?).in_field("wait")
 }
 
-pub(super) fn terms(lock_delay: Option<&Duration>, metadata: &str) -> Result<Terms> {
+pub(super) fn terms(lock_delay: Option<&Duration>, metadata: &str) -> Result<GrantTerms> {
     let lock_delay_ms = ms_or_zero("lock_delay", lock_delay)?;
-    Ok(Terms {
+    Ok(GrantTerms {
         lock_delay: LockDelay::from_ms(lock_delay_ms).in_field("lock_delay")?,
         metadata: Metadata::new(metadata).in_field("metadata")?,
     })

@@ -3,13 +3,16 @@
 use std::num::NonZeroU64;
 
 use epoch_core::Principal;
-use epoch_machine::{Command, Format, Limits, Outcome, State, TokenLabel};
+use epoch_machine::commands::{
+    AddToken, GrantPermission, RemoveToken, RevokePermission, SetLimits,
+};
+use epoch_machine::{Format, Limits, Permission, State, TokenLabel};
 use epoch_proto::v1;
 
 use super::access::AccessTarget;
 use super::lockout::AccessChange;
 use super::parse::InField as _;
-use super::{Api, Result, page, parse, rpcs, unexpected};
+use super::{Api, Result, page, parse, rpcs};
 use crate::{drills, token};
 
 impl Api {
@@ -23,16 +26,16 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::GRANT_PERMISSION, AccessTarget::Nothing)?;
         self.prevent_lockout(AccessChange::Permission(&principal, &prefix, Some(verbs)))?;
-        let command = Command::GrantPermission {
+        let command = GrantPermission {
             by,
-            principal,
-            prefix,
-            verbs,
+            permission: Permission {
+                principal,
+                prefix,
+                verbs,
+            },
         };
-        match self.propose(command).await? {
-            Outcome::PermissionGranted => Ok(v1::GrantPermissionResponse {}),
-            other => Err(unexpected(&other)),
-        }
+        self.operate(command).await?;
+        Ok(v1::GrantPermissionResponse {})
     }
 
     pub(super) async fn revoke_permission(
@@ -44,17 +47,13 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::REVOKE_PERMISSION, AccessTarget::Nothing)?;
         self.prevent_lockout(AccessChange::Permission(&principal, &prefix, None))?;
-        let command = Command::RevokePermission {
+        let command = RevokePermission {
             by,
             principal,
             prefix,
         };
-        match self.propose(command).await? {
-            Outcome::PermissionRevoked { revoked, .. } => {
-                Ok(v1::RevokePermissionResponse { revoked })
-            }
-            other => Err(unexpected(&other)),
-        }
+        let revoked = self.operate(command).await?;
+        Ok(v1::RevokePermissionResponse { revoked })
     }
 
     pub(super) async fn add_token(
@@ -73,17 +72,15 @@ impl Api {
         let by = self.admit(rpcs::ADD_TOKEN, AccessTarget::Nothing)?;
         let expires_ms = ttl_ms.map(|ms| self.node.now_ms().saturating_add(ms));
         let expires_ms = expires_ms.and_then(NonZeroU64::new);
-        let command = Command::AddToken {
+        let command = AddToken {
             by,
             principal,
             label,
             hash,
             expires_ms,
         };
-        match self.propose(command).await? {
-            Outcome::TokenAdded { .. } => Ok(v1::AddTokenResponse {}),
-            other => Err(unexpected(&other)),
-        }
+        self.operate(command).await?;
+        Ok(v1::AddTokenResponse {})
     }
 
     pub(super) async fn remove_token(
@@ -95,15 +92,13 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::REMOVE_TOKEN, AccessTarget::Nothing)?;
         self.prevent_lockout(AccessChange::Token(&principal, &label))?;
-        let command = Command::RemoveToken {
+        let command = RemoveToken {
             by,
             principal,
             label,
         };
-        match self.propose(command).await? {
-            Outcome::TokenRemoved { removed } => Ok(v1::RemoveTokenResponse { removed }),
-            other => Err(unexpected(&other)),
-        }
+        let removed = self.operate(command).await?;
+        Ok(v1::RemoveTokenResponse { removed })
     }
 
     pub(super) async fn set_limits(
@@ -114,15 +109,13 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::SET_LIMITS, AccessTarget::Nothing)?;
         let limits = limits_of(request.limits.as_ref(), self.node.state.read().format());
-        let command = Command::SetLimits {
+        let command = SetLimits {
             by,
             principal,
             limits,
         };
-        match self.propose(command).await? {
-            Outcome::LimitsSet => Ok(v1::SetLimitsResponse {}),
-            other => Err(unexpected(&other)),
-        }
+        self.operate(command).await?;
+        Ok(v1::SetLimitsResponse {})
     }
 
     pub(super) async fn list_permissions(

@@ -1,7 +1,8 @@
 //! Records: one small value for each scope, which only the scope's current grant may write.
 
 use epoch_core::{Epoch, Scope, SessionId};
-use epoch_machine::{Command, IntentDigest, Outcome, Value};
+use epoch_machine::commands::WriteRecord;
+use epoch_machine::{IntentDigest, Outcome, Value};
 use epoch_proto::v1;
 
 use super::access::AccessTarget;
@@ -81,7 +82,7 @@ impl Api {
         if let Ok(grant) = current {
             self.claim(&grant);
         }
-        let command = Command::WriteRecord {
+        let command = WriteRecord {
             scope,
             session,
             epoch,
@@ -103,7 +104,7 @@ impl Api {
         Ok(v1::Record {
             scope: request.scope,
             value: found.map(|(_, value)| value.as_bytes().to_vec()),
-            revision: found.map_or(0, |(record, _)| record.revision),
+            revision: found.map_or(0, |(record, _)| record.revision.get()),
             epoch: found.map(|(record, _)| record.epoch.get()),
         })
     }

@@ -1,7 +1,8 @@
 //! Sessions: opening, closing and reading them.
 
 use epoch_core::{Holder, OpenId, Thumbprint};
-use epoch_machine::{Command, Outcome, Refusal, SessionItem, SessionKey, SessionState, Ttl};
+use epoch_machine::commands::{Close, Open};
+use epoch_machine::{CommandError, Outcome, Page, SessionItem, SessionKey, SessionState, Ttl};
 use epoch_proto::{duration, v1};
 use uuid::Uuid;
 
@@ -31,7 +32,7 @@ impl Api {
                 let principal = self.principal(&self.node.state.read());
                 principal.filter(|principal| principal.owns(&holder))
             });
-        let open = Command::Open {
+        let open = Open {
             open_id,
             principal,
             holder,
@@ -59,7 +60,7 @@ impl Api {
             leases.opened(SessionKey::from(&session), arrived);
             renew(&state, &mut leases, leadership, &session, None, arrived)
         };
-        renewed.ok_or(Refusal::SessionExpired)??;
+        renewed.ok_or(CommandError::SessionExpired)??;
         if !new {
             let renewed = vec![(SessionKey::from(&session), arrived)];
             self.node.keepalives.confirm(renewed).await?;
@@ -81,7 +82,7 @@ impl Api {
         if check_session_owner(&self.node.state.read(), principal.as_ref(), &session).is_err() {
             return Ok(v1::CloseResponse { closed: false });
         }
-        match self.propose(Command::Close { session }).await? {
+        match self.propose(Close { session }).await? {
             Outcome::Closed { closed, .. } => Ok(v1::CloseResponse { closed }),
             other => Err(unexpected(&other)),
         }
@@ -100,10 +101,10 @@ impl Api {
         self.node.reads.confirm().await?;
         let _turn = self.node.scans.acquire().await;
         let state = self.node.state.read();
-        let session = state.session(&id).ok_or(Refusal::SessionExpired)?;
+        let session = state.session(&id).ok_or(CommandError::SessionExpired)?;
         let items = state
             .session_page(&id, after.as_ref(), limit)
-            .ok_or(Refusal::SessionExpired)?;
+            .ok_or(CommandError::SessionExpired)?;
         let mut reply = v1::SessionState {
             session: id.hash().to_string(),
             holder: session.holder.to_string(),
@@ -161,8 +162,8 @@ impl Api {
                 .is_none_or(|holder| *holder == session.holder)
                 && (owner.is_none() || session.principal == owner)
         };
-        let (sessions, next) = state.list_sessions(wanted, after, limit);
-        let sessions = sessions
+        let Page { items, next } = state.list_sessions(wanted, after, limit);
+        let sessions = items
             .into_iter()
             .map(|(key, session)| self.summary(key, session));
         Ok(v1::ListSessionsResponse {
@@ -178,8 +179,8 @@ impl Api {
             ttl: Some(duration_of(session.ttl)),
             left: self.ttl_left(key),
             stall_limit: session.stall_limit.map(duration_of),
-            grants: session.grants(),
-            waits: session.waits(),
+            grants: session.owned.grants,
+            waits: session.owned.waits,
         }
     }
 

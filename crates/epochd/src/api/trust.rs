@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use epoch_core::{KeySet, Pin, Reason, SignedBundle, Statement, error_chain};
-use epoch_machine::{Command, KeyStanding, Outcome, State};
+use epoch_machine::commands::{PutBundle, PutStatement, RetireKey, RotateKeys};
+use epoch_machine::{KeyStatus, Outcome, State};
 use epoch_proto::{duration, v1};
 
 use super::access::AccessTarget;
@@ -45,7 +46,7 @@ impl Api {
                 node: key.node,
                 kid: key.key.id().to_string(),
                 x: key.key.to_base64url(),
-                state: key_state(key.standing).to_owned(),
+                state: key_state(key.status).to_owned(),
                 since_s: key.since_s,
             });
         let terms = current.bundle().terms();
@@ -61,7 +62,7 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::ROTATE, AccessTarget::Nothing)?;
         let node = (request.node != 0).then_some(request.node);
-        match self.propose(Command::RotateKeys { by, node }).await? {
+        match self.propose(RotateKeys { by, node }).await? {
             Outcome::RotationWanted { nodes } => Ok(v1::RotateResponse { nodes }),
             other => Err(unexpected(&other)),
         }
@@ -71,10 +72,8 @@ impl Api {
         let kid = request.kid.parse().in_field("kid")?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::RETIRE, AccessTarget::Nothing)?;
-        match self.propose(Command::RetireKey { by, kid }).await? {
-            Outcome::KeyRetired { retired } => Ok(v1::RetireResponse { retired }),
-            other => Err(unexpected(&other)),
-        }
+        let retired = self.operate(RetireKey { by, kid }).await?;
+        Ok(v1::RetireResponse { retired })
     }
 
     pub(super) async fn put_bundle(
@@ -94,10 +93,8 @@ impl Api {
         check_root_bundle(&self.node.state.read(), &bundle, now_s).in_field("bundle")?;
         let sequence = bundle.bundle().terms().sequence;
         let bundle = Arc::new(bundle);
-        match self.propose(Command::PutBundle { by, bundle }).await? {
-            Outcome::BundlePut => Ok(v1::PutBundleResponse { sequence }),
-            other => Err(unexpected(&other)),
-        }
+        self.operate(PutBundle { by, bundle }).await?;
+        Ok(v1::PutBundleResponse { sequence })
     }
 
     pub(super) async fn put_statement(
@@ -118,10 +115,8 @@ impl Api {
         Statement::verify(&request.statement, &pin, self.node.now_ms())
             .map_err(|error| ApiError::field("statement", error_chain(&error)))?;
         let text = request.statement.into();
-        match self.propose(Command::PutStatement { by, text }).await? {
-            Outcome::StatementPut => Ok(v1::PutStatementResponse {}),
-            other => Err(unexpected(&other)),
-        }
+        self.operate(PutStatement { by, text }).await?;
+        Ok(v1::PutStatementResponse {})
     }
 
     /// The public keys of the newest bundle.
@@ -198,13 +193,13 @@ fn no_bundle() -> ApiError {
     ApiError::new(Reason::NoLeader, "this node has no trust bundle yet")
 }
 
-fn key_state(standing: KeyStanding) -> &'static str {
-    match standing {
-        KeyStanding::Offered => "offered",
-        KeyStanding::Unendorsed => "unendorsed",
-        KeyStanding::Aging => "aging",
-        KeyStanding::Signing => "signing",
-        KeyStanding::Verifying => "verifying",
-        KeyStanding::Retiring => "retiring",
+fn key_state(status: KeyStatus) -> &'static str {
+    match status {
+        KeyStatus::Offered => "offered",
+        KeyStatus::Unendorsed => "unendorsed",
+        KeyStatus::Aging => "aging",
+        KeyStatus::Signing => "signing",
+        KeyStatus::Verifying => "verifying",
+        KeyStatus::Retiring => "retiring",
     }
 }

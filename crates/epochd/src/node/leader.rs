@@ -105,11 +105,7 @@ async fn start_serving(node: Arc<Node>, leadership: Leadership) {
         let leases = sessions().map(|(key, session)| (key, session.ttl, known.get(&key).copied()));
         node.leases().begin(leadership, now, leases);
         node.queues().begin(state.index(), now, state.waits());
-        let delays = state.delays().filter_map(|(name, delay)| {
-            let (_, epoch) = state.delay(&name)?;
-            Some((name, epoch, delay))
-        });
-        node.delays().begin(now, delays);
+        node.delays().begin(now, state.delays());
     }
     node.serving.send_replace(Some(leadership));
     // If the leadership ended just now, `run` has already given up, before it was marked as

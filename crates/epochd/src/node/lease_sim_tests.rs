@@ -27,8 +27,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use faults::{RunFaults, Scenario};
-use history::RunHistory;
+use faults::{FaultPlan, RunFaults};
+use history::LeaseHistory;
 use service::{SimService, address};
 use world::{LeaseWorld, SimHandle};
 
@@ -61,18 +61,18 @@ enum PlantedLeaseBug {
 
 /// What the runs have exercised, to prove that they test something.
 #[derive(Debug, Default)]
-struct RunCoverage {
+struct FaultCoverage {
     sessions: u32,
     elections: u32,
     regranted: u32,
     /// Scopes regranted while the client was paused. Asked, it would have reported the loss.
     while_paused: u32,
     /// For each scenario: the runs, and those with a loss.
-    runs: BTreeMap<Scenario, (u32, u32)>,
+    runs: BTreeMap<FaultPlan, (u32, u32)>,
 }
 
 /// One run, fully determined by its seed.
-fn run_history(seed: u64, plant: PlantedLeaseBug) -> (Scenario, RunHistory) {
+fn run_history(seed: u64, plant: PlantedLeaseBug) -> (FaultPlan, LeaseHistory) {
     // The client's retry jitter comes from this generator.
     fastrand::seed(seed);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -86,7 +86,7 @@ fn run_history(seed: u64, plant: PlantedLeaseBug) -> (Scenario, RunHistory) {
     (kind, runtime.block_on(simulate(random, faults, plant)))
 }
 
-fn run(seed: u64, plant: PlantedLeaseBug, coverage: &mut RunCoverage) -> Result<(), String> {
+fn run(seed: u64, plant: PlantedLeaseBug, coverage: &mut FaultCoverage) -> Result<(), String> {
     let (kind, history) = run_history(seed, plant);
     let losses = history.check(kind)?;
     coverage.sessions += history.held();
@@ -99,7 +99,7 @@ fn run(seed: u64, plant: PlantedLeaseBug, coverage: &mut RunCoverage) -> Result<
     Ok(())
 }
 
-async fn simulate(mut random: StdRng, faults: RunFaults, plant: PlantedLeaseBug) -> RunHistory {
+async fn simulate(mut random: StdRng, faults: RunFaults, plant: PlantedLeaseBug) -> LeaseHistory {
     let nodes = faults.nodes;
     let sessions: Vec<_> = (0..faults.sessions(&mut random))
         .map(|number| {
@@ -187,8 +187,8 @@ async fn hold(client: Client, shared: Arc<SimHandle>, options: OpenOptions, work
     shared.with(|world| world.history.lost(session.id(), now_ms, loss));
 }
 
-fn check_promises(seeds: impl Iterator<Item = u64>) -> RunCoverage {
-    let mut coverage = RunCoverage::default();
+fn check_promises(seeds: impl Iterator<Item = u64>) -> FaultCoverage {
+    let mut coverage = FaultCoverage::default();
     for seed in seeds {
         if let Err(why) = run(seed, PlantedLeaseBug::None, &mut coverage) {
             panic!("EPOCH_SEED={seed} EPOCH_RUNS=1: {why}");
@@ -227,7 +227,7 @@ fn planted_bugs_are_found() {
         (PlantedLeaseBug::SlowClock, regranted),
         (PlantedLeaseBug::SlowClock, "not lost by"),
     ] {
-        let mut coverage = RunCoverage::default();
+        let mut coverage = FaultCoverage::default();
         let found = (0..1_000).find(|seed| {
             let ended = run(*seed, plant, &mut coverage);
             ended.is_err_and(|why| why.contains(broken))

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use epoch_machine::{Event, Leadership, SessionKey, Ttl};
+use epoch_machine::{Leadership, SessionKey, StateEvent, Ttl};
 
 use super::deadlines::Deadlines;
 
@@ -82,19 +82,19 @@ impl Leases {
         Some(deadline.saturating_sub(now))
     }
 
-    pub(crate) fn on_event(&mut self, event: &Event, now: Duration) {
+    pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
         if self.leadership.is_none() {
             return;
         }
         match event {
             // The session may predate this leadership, or be renewed already. A repeated Open is
             // renewed by its caller, like a keepalive.
-            Event::SessionOpened { session, ttl, new }
+            StateEvent::SessionOpened { session, ttl, new }
                 if *new && self.deadlines.get(session).is_none() =>
             {
                 self.deadlines.set(*session, now + ttl_of(*ttl));
             }
-            Event::SessionEnded { session, .. } => {
+            StateEvent::SessionEnded { session, .. } => {
                 self.deadlines.remove(session);
                 self.progress.remove(session);
             }
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn an_applied_open_begins_a_lease_but_never_renews_one() {
-        let opened = |new| Event::SessionOpened {
+        let opened = |new| StateEvent::SessionOpened {
             session: SESSION,
             ttl: ttl(1_000),
             new,

@@ -2,11 +2,10 @@
 //! continues its predecessor's delays. Only the leader ends them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_core::Epoch;
-use epoch_machine::{Event, LockDelay};
+use epoch_core::{Epoch, Scope};
+use epoch_machine::{LockDelay, StateEvent};
 
 use super::deadlines::Deadlines;
 
@@ -14,9 +13,9 @@ use super::deadlines::Deadlines;
 pub(crate) struct LockDelays {
     /// The lost epoch and the end of each delay whose start this process knows. The end is never
     /// earlier than the true one.
-    until: BTreeMap<Arc<str>, (Epoch, Duration)>,
+    until: BTreeMap<Scope, (Epoch, Duration)>,
     /// `Some` while this node leads.
-    led: Option<Deadlines<Arc<str>>>,
+    led: Option<Deadlines<Scope>>,
 }
 
 impl LockDelays {
@@ -25,7 +24,7 @@ impl LockDelays {
     pub(crate) fn begin(
         &mut self,
         now: Duration,
-        delays: impl Iterator<Item = (Arc<str>, Epoch, LockDelay)>,
+        delays: impl Iterator<Item = (Scope, Epoch, LockDelay)>,
     ) {
         let known = std::mem::take(&mut self.until);
         let mut deadlines = Deadlines::default();
@@ -33,7 +32,7 @@ impl LockDelays {
         for (scope, epoch, delay) in delays {
             let known = known.get(&scope).filter(|(lost, _)| *lost == epoch);
             let until = known.map_or(now + time_of(delay), |(_, until)| *until);
-            self.until.insert(Arc::clone(&scope), (epoch, until));
+            self.until.insert(scope.clone(), (epoch, until));
             deadlines.set(scope, until);
         }
         self.led = Some(deadlines);
@@ -43,20 +42,20 @@ impl LockDelays {
         self.led = None;
     }
 
-    pub(crate) fn on_event(&mut self, event: &Event, now: Duration) {
+    pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
         match event {
-            Event::DelayBegun {
+            StateEvent::DelayBegun {
                 scope,
                 epoch,
                 delay,
             } => {
                 let until = now + time_of(*delay);
-                self.until.insert(Arc::clone(scope), (*epoch, until));
+                self.until.insert(scope.clone(), (*epoch, until));
                 if let Some(led) = &mut self.led {
-                    led.set(Arc::clone(scope), until);
+                    led.set(scope.clone(), until);
                 }
             }
-            Event::DelayEnded { scope } => {
+            StateEvent::DelayEnded { scope } => {
                 self.until.remove(scope);
                 if let Some(led) = &mut self.led {
                     led.remove(scope);
@@ -67,13 +66,13 @@ impl LockDelays {
     }
 
     /// Each delay's scope, lost epoch and end.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (&Arc<str>, Epoch, Duration)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&Scope, Epoch, Duration)> {
         let until = self.until.iter();
         until.map(|(scope, (epoch, until))| (scope, *epoch, *until))
     }
 
     /// Records the end of a delay as the leader reports it. The delay may predate this process.
-    pub(crate) fn record_end(&mut self, scope: Arc<str>, epoch: Epoch, until: Duration) {
+    pub(crate) fn record_end(&mut self, scope: Scope, epoch: Epoch, until: Duration) {
         let known = self.until.entry(scope).or_insert((epoch, until));
         // If the epochs differ, it is another delay, which the log will bring.
         if known.0 == epoch {
@@ -82,13 +81,13 @@ impl LockDelays {
     }
 
     /// The scopes whose delay is over.
-    pub(crate) fn tick(&mut self, now: Duration, gap_max: Duration) -> Vec<Arc<str>> {
+    pub(crate) fn tick(&mut self, now: Duration, gap_max: Duration) -> Vec<Scope> {
         let led = self.led.as_mut();
         led.map_or_else(Vec::new, |led| led.tick(now, gap_max).0)
     }
 
     /// See [`Deadlines::settle`].
-    pub(crate) fn settle(&mut self, scopes: &[Arc<str>], took_effect: bool) {
+    pub(crate) fn settle(&mut self, scopes: &[Scope], took_effect: bool) {
         if let Some(led) = &mut self.led {
             led.settle(scopes, took_effect);
         }
@@ -106,20 +105,19 @@ mod tests {
 
     const GAP_MAX: Duration = Duration::from_secs(3_600);
 
-    fn state() -> impl Iterator<Item = (Arc<str>, Epoch, LockDelay)> {
-        [(
-            "a".into(),
-            Epoch::FIRST,
-            LockDelay::from_ms(10_000).unwrap(),
-        )]
-        .into_iter()
+    fn name() -> Scope {
+        Scope::parse("a").unwrap()
+    }
+
+    fn state() -> impl Iterator<Item = (Scope, Epoch, LockDelay)> {
+        [(name(), Epoch::FIRST, LockDelay::from_ms(10_000).unwrap())].into_iter()
     }
 
     #[test]
     fn a_new_leader_continues_an_earlier_delay() {
         let mut delays = LockDelays::default();
         let (scope, epoch, delay) = state().next().unwrap();
-        let begun = Event::DelayBegun {
+        let begun = StateEvent::DelayBegun {
             scope,
             epoch,
             delay,
@@ -128,8 +126,8 @@ mod tests {
         delays.begin(s(106), state());
         delays.end();
         delays.begin(s(109), state());
-        assert_eq!(delays.tick(s(109), GAP_MAX), [""; 0].map(Arc::from));
-        assert_eq!(delays.tick(s(110), GAP_MAX), ["a".into()]);
+        assert_eq!(delays.tick(s(109), GAP_MAX), []);
+        assert_eq!(delays.tick(s(110), GAP_MAX), [name()]);
     }
 
     #[test]
@@ -137,12 +135,12 @@ mod tests {
         for reported in [false, true] {
             let mut delays = LockDelays::default();
             if reported {
-                delays.record_end("a".into(), Epoch::FIRST, s(110));
+                delays.record_end(name(), Epoch::FIRST, s(110));
             }
             delays.begin(s(107), state());
             let until = if reported { 110 } else { 117 };
-            assert_eq!(delays.tick(s(until - 1), GAP_MAX), [""; 0].map(Arc::from));
-            assert_eq!(delays.tick(s(until), GAP_MAX), ["a".into()]);
+            assert_eq!(delays.tick(s(until - 1), GAP_MAX), []);
+            assert_eq!(delays.tick(s(until), GAP_MAX), [name()]);
         }
     }
 }

@@ -198,7 +198,7 @@ impl Node {
             wall_ms,
             commands,
         };
-        self.consensus.write(&batch).await
+        self.consensus.write(&batch.encoded()).await
     }
 
     /// A client for a peer's cosigning service.

@@ -1,17 +1,17 @@
-//! Batching at propose: commands that arrive while one batch is under way become the next one.
+//! Batching at propose: commands that arrive while one batch is being committed form the next one.
 //!
-//! The consensus library appends one entry at a time and waits for its flush; throughput comes
-//! from many commands in one entry.
+//! openraft appends one entry at a time and waits for its flush, so throughput comes from putting
+//! many commands into one entry.
 
-use epoch_machine::{Batch, Command, Leadership, Outcome};
-use epoch_store::codec::{BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, command_bytes};
+use epoch_machine::{
+    BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, Batch, Command, EncodedCommand, Leadership, Outcome,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::metrics::Metrics;
 use crate::raft::{CommitError, Consensus};
 
-/// Commands that wait at most; more are refused at once rather than after their callers have
-/// given up.
+/// Most queued commands. More are refused at once, rather than after their callers have given up.
 const QUEUE_MAX: usize = 16_384;
 /// Commands in one batch at most: offsets stay small, and applying one batch stays short.
 const BATCH_COMMANDS_MAX: usize = 4_096;
@@ -30,35 +30,25 @@ pub(crate) enum ProposeError {
     Unknown,
 }
 
-type Answer = Result<Outcome, ProposeError>;
+type ProposeResult = Result<Outcome, ProposeError>;
 
-/// One command on its way.
-#[derive(Debug)]
-pub(crate) struct Waiting {
-    command: Command,
-    bytes: usize,
-    answer: oneshot::Sender<Answer>,
-}
+/// A command, and the channel to its caller. The caller may be gone; the command still counts.
+pub(crate) type QueuedCommand = (EncodedCommand, oneshot::Sender<ProposeResult>);
 
-/// The way in.
+/// The sending end of the proposer's queue.
 #[derive(Debug, Clone)]
-pub(crate) struct Proposer(mpsc::Sender<Waiting>);
+pub(crate) struct Proposer(mpsc::Sender<QueuedCommand>);
 
 impl Proposer {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Waiting>) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<QueuedCommand>) {
         let (sender, receiver) = mpsc::channel(QUEUE_MAX);
         (Self(sender), receiver)
     }
 
-    /// Has a command committed and applied.
-    pub(crate) async fn propose(&self, command: Command) -> Answer {
-        let (answer, outcome) = oneshot::channel();
-        let bytes = command_bytes(&command);
-        match self.0.try_send(Waiting {
-            command,
-            bytes,
-            answer,
-        }) {
+    /// Encodes a command, and waits until it is committed and applied.
+    pub(crate) async fn propose(&self, command: Command) -> ProposeResult {
+        let (caller, outcome) = oneshot::channel();
+        match self.0.try_send(((&command).into(), caller)) {
             Ok(()) => outcome.await.unwrap_or(Err(ProposeError::Unknown)),
             Err(mpsc::error::TrySendError::Full(_)) => Err(ProposeError::Overloaded),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(ProposeError::NotLeader),
@@ -66,15 +56,15 @@ impl Proposer {
     }
 }
 
-/// Never ends.
+/// Commits one batch after another, forever.
 pub(super) async fn run(
     consensus: Consensus,
     serving: watch::Receiver<Option<Leadership>>,
-    mut queue: mpsc::Receiver<Waiting>,
+    mut queue: mpsc::Receiver<QueuedCommand>,
     metrics: Metrics,
 ) {
-    // What did not fit into the batch before, or was voided with it.
-    let mut left: Vec<Waiting> = Vec::new();
+    // Commands that did not fit into the previous batch, or were voided with it.
+    let mut left = Vec::new();
     loop {
         if left.is_empty() {
             match queue.recv().await {
@@ -82,56 +72,53 @@ pub(super) async fn run(
                 None => return std::future::pending().await,
             }
         }
-        // Meanwhile they gather, and are told afterwards to ask who leads then.
+        // During a leader transfer commands queue up. Afterwards their callers learn the new leader.
         consensus.leadership_settled().await;
         let batch = gather(&mut left, &mut queue);
-        let leadership = *serving.borrow();
-        let Some(leadership) = leadership else {
-            for waiting in batch {
-                answer(waiting, Err(ProposeError::NotLeader));
+        let Some(leadership) = *serving.borrow() else {
+            for (_, caller) in batch {
+                drop(caller.send(Err(ProposeError::NotLeader)));
             }
             continue;
         };
         metrics.batch_commands.record(batch.len() as f64);
-        let voided = propose(&consensus, serving.clone(), leadership, batch).await;
+        let voided = commit(&consensus, serving.clone(), leadership, batch).await;
         left.splice(0..0, voided);
     }
 }
 
-/// Takes from `left`, then from `queue`, what fits into one batch; the rest stays in `left`.
-fn gather(left: &mut Vec<Waiting>, queue: &mut mpsc::Receiver<Waiting>) -> Vec<Waiting> {
+/// Takes what fits into one batch from `left`, then from `queue`. The rest stays in `left`.
+fn gather(
+    left: &mut Vec<QueuedCommand>,
+    queue: &mut mpsc::Receiver<QueuedCommand>,
+) -> Vec<QueuedCommand> {
     let mut room = BATCH_BYTES_MAX - BATCH_HEAD_BYTES_MAX;
     let mut batch = Vec::new();
-    let earlier = std::mem::take(left);
-    let mut source = earlier.into_iter();
+    let mut earlier = std::mem::take(left).into_iter();
     while batch.len() < BATCH_COMMANDS_MAX {
-        let Some(waiting) = source.next().or_else(|| queue.try_recv().ok()) else {
+        let Some(next) = earlier.next().or_else(|| queue.try_recv().ok()) else {
             break;
         };
-        // One command alone is always far below the bound.
-        if waiting.bytes > room && !batch.is_empty() {
-            left.push(waiting);
+        // A single command is always far below the bound.
+        if next.0.size() > room && !batch.is_empty() {
+            left.push(next);
             break;
         }
-        room = room.saturating_sub(waiting.bytes);
-        batch.push(waiting);
+        room = room.saturating_sub(next.0.size());
+        batch.push(next);
     }
-    left.extend(source);
+    left.extend(earlier);
     batch
 }
 
-/// Proposes one batch and answers its callers; returns those whose commands were voided with the
-/// batch and are to be proposed again.
-async fn propose(
+/// Commits one batch and answers its callers. If the batch was void, returns it for another try.
+async fn commit(
     consensus: &Consensus,
     mut serving: watch::Receiver<Option<Leadership>>,
     leadership: Leadership,
-    waiting: Vec<Waiting>,
-) -> Vec<Waiting> {
-    let (commands, answers): (Vec<_>, Vec<_>) = waiting
-        .into_iter()
-        .map(|one| (one.command, (one.bytes, one.answer)))
-        .unzip();
+    queued: Vec<QueuedCommand>,
+) -> Vec<QueuedCommand> {
+    let (commands, callers): (Vec<_>, Vec<_>) = queued.into_iter().unzip();
     let batch = Batch {
         leadership,
         wall_ms: consensus.liveness().known_ms(),
@@ -139,112 +126,43 @@ async fn propose(
     };
     let written = tokio::select! {
         written = consensus.write(&batch) => written,
-        // On a deposed leader a proposal can hang: it may still be committed by the next one.
+        // On a deposed leader a proposal can hang. The next leader may still commit it.
         _ = serving.wait_for(|serving| *serving != Some(leadership)) => Err(CommitError::Unknown),
     };
-    let fail = |error: ProposeError| {
-        move |(_, sender): (usize, oneshot::Sender<Answer>)| {
-            drop(sender.send(Err(error)));
-        }
+    let (outcomes, error) = match written {
+        Ok(Ok(outcomes)) => (outcomes, ProposeError::Unknown),
+        Ok(Err(_foreign)) => return batch.commands.into_iter().zip(callers).collect(),
+        Err(CommitError::NotLeader) => (Vec::new(), ProposeError::NotLeader),
+        Err(CommitError::Unknown) => (Vec::new(), ProposeError::Unknown),
     };
-    match written {
-        Ok(Ok(outcomes)) => {
-            let mut outcomes = outcomes.into_iter();
-            for (_, sender) in answers {
-                drop(sender.send(outcomes.next().ok_or(ProposeError::Unknown)));
-            }
-        }
-        Ok(Err(_foreign)) => {
-            let again = batch.commands.into_iter().zip(answers);
-            return again
-                .map(|(command, (bytes, answer))| Waiting {
-                    command,
-                    bytes,
-                    answer,
-                })
-                .collect();
-        }
-        Err(CommitError::NotLeader) => answers.into_iter().for_each(fail(ProposeError::NotLeader)),
-        Err(CommitError::Unknown) => answers.into_iter().for_each(fail(ProposeError::Unknown)),
+    let mut outcomes = outcomes.into_iter();
+    for caller in callers {
+        drop(caller.send(outcomes.next().ok_or(error)));
     }
     Vec::new()
 }
 
-/// The caller may have gone away; its command has taken effect or not all the same.
-fn answer(waiting: Waiting, answer: Answer) {
-    drop(waiting.answer.send(answer));
-}
-
 #[cfg(test)]
 mod tests {
-    use epoch_core::RequestId;
-    use epoch_core::{Holder, OpenId, Scope, SessionId};
-    use uuid::Uuid;
+    use epoch_core::Scope;
+    use epoch_machine::commands::Revoke;
 
     use super::*;
-
-    fn waiting(scope_bytes: usize) -> Waiting {
-        let command = Command::Acquire {
-            scope: Scope::parse(&"s".repeat(scope_bytes)).unwrap(),
-            session: SessionId {
-                open_id: OpenId(Uuid::nil()),
-                index: 1,
-                offset: 0,
-            },
-            request_id: RequestId::new(1).unwrap(),
-            terms: epoch_machine::Terms::default(),
-            wait: epoch_machine::Wait::default(),
-            reissue: false,
-        };
-        Waiting {
-            bytes: command_bytes(&command),
-            command,
-            answer: oneshot::channel().0,
-        }
-    }
 
     #[test]
     fn a_batch_stays_within_its_bytes_and_nothing_is_left_out() {
         let (proposer, mut queue) = Proposer::new();
+        let (scope, epoch, by) = (Scope::parse(&"s".repeat(512)).unwrap(), None, None);
+        let command = EncodedCommand::from(&Revoke { scope, epoch, by }.into());
         for _ in 0..2_000 {
-            proposer.0.try_send(waiting(512)).unwrap();
+            proposer
+                .0
+                .try_send((command.clone(), oneshot::channel().0))
+                .unwrap();
         }
-        let (mut left, mut sizes, mut total) = (Vec::new(), Vec::new(), 0);
-        while total < 2_000 {
-            let commands: Vec<_> = gather(&mut left, &mut queue)
-                .into_iter()
-                .map(|one| one.command)
-                .collect();
-            total += commands.len();
-            let leadership = Leadership {
-                term: u64::MAX,
-                node: u64::MAX,
-            };
-            let batch = Batch {
-                leadership,
-                wall_ms: Some(u64::MAX),
-                commands,
-            };
-            sizes
-                .push(epoch_store::codec::encode_batch(&batch, epoch_machine::Format::FIRST).len());
-        }
-        assert_eq!(total, 2_000);
-        assert!(
-            sizes.len() > 1 && sizes.iter().all(|size| *size <= BATCH_BYTES_MAX),
-            "{sizes:?}"
-        );
-    }
-
-    #[test]
-    fn holder_and_scope_of_the_largest_size_fit_one_batch() {
-        let open = Command::Open {
-            open_id: OpenId(Uuid::nil()),
-            holder: Holder::parse(&"h".repeat(256)).unwrap(),
-            ttl: epoch_machine::Ttl::from_ms(1_000).unwrap(),
-            stall_limit: None,
-            principal: None,
-            holder_key: None,
-        };
-        assert!(command_bytes(&open) < BATCH_BYTES_MAX / 100);
+        let mut left = Vec::new();
+        let counts = [(); 6].map(|()| gather(&mut left, &mut queue).len());
+        let full = (BATCH_BYTES_MAX - BATCH_HEAD_BYTES_MAX) / command.size();
+        assert_eq!(counts, [full, full, full, full, 2_000 - 4 * full, 0]);
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::RequestId;
-use epoch_machine::{Event, SessionKey, Wait, WaitEnd};
+use epoch_machine::{SessionKey, StateEvent, Wait, WaitEnd};
 use tokio::sync::Notify;
 
 use super::Node;
@@ -74,12 +74,12 @@ impl Queues {
         }
     }
 
-    pub(crate) fn on_event(&mut self, index: u64, event: &Event, now: Duration) {
+    pub(crate) fn on_event(&mut self, index: u64, event: &StateEvent, now: Duration) {
         if !self.leads || index <= self.begun_at {
             return;
         }
         match event {
-            Event::WaitBegun {
+            StateEvent::WaitBegun {
                 session,
                 request_id,
                 wait,
@@ -91,7 +91,7 @@ impl Queues {
                     self.begun(id, *wait, now);
                 }
             }
-            Event::WaitEnded {
+            StateEvent::WaitEnded {
                 session,
                 request_id,
                 end,
@@ -217,18 +217,18 @@ mod tests {
         Wait::from_ms(60_000).unwrap()
     }
 
-    fn begun() -> Event {
-        Event::WaitBegun {
-            scope: "a".into(),
+    fn begun() -> StateEvent {
+        StateEvent::WaitBegun {
+            scope: "a".parse().unwrap(),
             session: ID.0,
             request_id: ID.1,
             wait: minute(),
         }
     }
 
-    fn ended(end: WaitEnd) -> Event {
-        Event::WaitEnded {
-            scope: "a".into(),
+    fn ended(end: WaitEnd) -> StateEvent {
+        StateEvent::WaitEnded {
+            scope: "a".parse().unwrap(),
             session: ID.0,
             request_id: ID.1,
             end,

@@ -73,9 +73,9 @@ impl LeaseService for RenewalServer {
         drop(renewals);
         let mut delays = self.0.delays();
         for delay in request.delays {
-            if let Ok(epoch) = Epoch::new(delay.epoch) {
+            if let (Ok(scope), Ok(epoch)) = (delay.scope.parse(), Epoch::new(delay.epoch)) {
                 let until = now + Duration::from_millis(delay.left_ms);
-                delays.record_end(delay.scope.into(), epoch, until);
+                delays.record_end(scope, epoch, until);
             }
         }
         Ok(Response::new(NoteResponse { wants_whole }))

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use epoch_core::NodeId;
-use epoch_machine::{Event, Leadership, SessionKey};
+use epoch_machine::{Leadership, SessionKey, StateEvent};
 
 use super::note_sequence::{CompleteSpan, NoteSequence, ReceivedNotes};
 
@@ -175,12 +175,12 @@ impl RenewalTable {
         }
     }
 
-    pub(crate) fn on_event(&mut self, event: &Event, now: Duration) {
+    pub(crate) fn on_event(&mut self, event: &StateEvent, now: Duration) {
         match event {
-            Event::SessionOpened { session, .. } => {
+            StateEvent::SessionOpened { session, .. } => {
                 self.renewed.entry(*session).or_insert(now);
             }
-            Event::SessionEnded { session, .. } => {
+            StateEvent::SessionEnded { session, .. } => {
                 self.renewed.remove(session);
             }
             _ => {}

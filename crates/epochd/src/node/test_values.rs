@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use epoch_core::OpenId;
+use epoch_machine::commands::Open;
 use epoch_machine::{Command, SessionKey, Ttl};
 use uuid::Uuid;
 
@@ -25,14 +26,14 @@ pub(crate) fn ttl(ms: u64) -> Ttl {
 
 /// The command that opens a session.
 pub(crate) fn open(open_id: u128, ttl_ms: u64, stall_limit: Option<Ttl>) -> Command {
-    Command::Open {
+    Command::Open(Open {
         open_id: OpenId(Uuid::from_u128(open_id)),
         holder: "agent".parse().unwrap(),
         ttl: ttl(ttl_ms),
         stall_limit,
         principal: None,
         holder_key: None,
-    }
+    })
 }
 
 /// The seeds of a randomized test, and their number. They begin at `EPOCH_SEED` or at random, and

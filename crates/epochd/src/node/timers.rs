@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_machine::{Command, Event, Leadership, SessionKey};
+use epoch_machine::commands::{EndDelay, EndWait, Expire, Release};
+use epoch_machine::{Command, Leadership, SessionKey, StateEvent};
 use tokio::sync::mpsc;
 
 use super::Node;
@@ -18,7 +19,7 @@ const TICK: Duration = Duration::from_millis(50);
 const GAP_MAX: Duration = Duration::from_millis(250);
 
 /// Never returns.
-pub(super) async fn run(node: Arc<Node>, mut events: mpsc::UnboundedReceiver<(u64, Event)>) {
+pub(super) async fn run(node: Arc<Node>, mut events: mpsc::UnboundedReceiver<(u64, StateEvent)>) {
     let mut tick = ticks(TICK);
     loop {
         tokio::select! {
@@ -29,7 +30,7 @@ pub(super) async fn run(node: Arc<Node>, mut events: mpsc::UnboundedReceiver<(u6
     }
 }
 
-fn on_event(node: &Node, index: u64, event: &Event) {
+fn on_event(node: &Node, index: u64, event: &StateEvent) {
     let now = clock::boot();
     node.leases().on_event(event, now);
     node.renewals().on_event(event, now);
@@ -65,7 +66,7 @@ enum DueTimers {
     /// Waits that their callers abandoned, granted or not.
     Abandoned(Vec<WaitId>),
     /// Lock delays that are over.
-    LockDelays(Vec<Arc<str>>),
+    LockDelays(Vec<epoch_core::Scope>),
 }
 
 impl DueTimers {
@@ -78,34 +79,36 @@ impl DueTimers {
     }
 
     fn commands(&self, node: &Node) -> Vec<Command> {
-        let end_wait = |(session, request_id): &WaitId| Command::EndWait {
-            session: *session,
-            request_id: *request_id,
+        let end_wait = |(session, request_id): &WaitId| {
+            Command::EndWait(EndWait {
+                session: *session,
+                request_id: *request_id,
+            })
         };
         let state = node.state.read();
         match self {
             Self::Sessions(sessions) => sessions
                 .iter()
-                .map(|session| Command::Expire { session: *session })
+                .map(|session| Command::Expire(Expire { session: *session }))
                 .collect(),
             Self::Waits(waits) => waits.iter().map(end_wait).collect(),
             // An unclaimed grant is released.
             Self::Abandoned(waits) => waits
                 .iter()
                 .map(|wait| match state.granted(wait.0, wait.1) {
-                    Some(grant) => Command::Release {
+                    Some(grant) => Command::Release(Release {
                         scope: grant.scope,
                         session: grant.session,
                         epoch: grant.epoch,
-                    },
+                    }),
                     None => end_wait(wait),
                 })
                 .collect(),
             Self::LockDelays(scopes) => scopes
                 .iter()
-                .filter_map(|name| {
-                    let (scope, epoch) = state.delay(name)?;
-                    Some(Command::EndDelay { scope, epoch })
+                .filter_map(|scope| {
+                    let (scope, epoch) = (scope.clone(), state.delay(scope)?);
+                    Some(Command::EndDelay(EndDelay { scope, epoch }))
                 })
                 .collect(),
         }

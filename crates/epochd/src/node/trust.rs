@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use epoch_core::{Bundle, KeyId, KeyOffer, NodeId, Signature, SignedBundle, TextKind};
+use epoch_machine::commands::{OfferKey, PutBundle};
 use epoch_machine::{BUNDLES_MAX, Command, Leadership, Outcome};
 use epoch_proto::raft::{OfferKeyRequest, SignBundleRequest};
 use futures::StreamExt as _;
@@ -142,9 +143,11 @@ async fn offer_key(node: &Node, offer: KeyOffer) -> Result<()> {
 
 /// Proposes an offer, on the leader.
 pub(super) async fn propose_offer(node: &Node, offer: KeyOffer) -> Result<()> {
-    let command = Command::OfferKey(Arc::new(offer));
+    let command = Command::OfferKey(OfferKey {
+        offer: Arc::new(offer),
+    });
     match node.proposer.propose(command).await? {
-        Outcome::KeyOffered => Ok(()),
+        Outcome::Done { .. } => Ok(()),
         other => bail!("the key offer had the outcome {other:?}"),
     }
 }
@@ -185,12 +188,12 @@ async fn renew_bundle(node: &Arc<Node>, leadership: Leadership) -> Result<()> {
         return Ok(());
     }
     let bundle = SignedBundle::from_parts(next.to_json(), signatures)?;
-    let put = Command::PutBundle {
+    let put = Command::PutBundle(PutBundle {
         by: None,
         bundle: Arc::new(bundle),
-    };
+    });
     match node.proposer.propose(put).await? {
-        Outcome::BundlePut => tracing::info!(node = node.id, sequence, "trust bundle renewed"),
+        Outcome::Done { .. } => tracing::info!(node = node.id, sequence, "trust bundle renewed"),
         other => bail!("bundle {sequence} had the outcome {other:?}"),
     }
     Ok(())

@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use epoch_core::{Epoch, FirstTerms, Incarnation, NodeId, ROOT_KEY_BYTES_MAX, RootKey};
-use epoch_machine::{AHEAD_MS_MAX, NewLife, State};
+use epoch_machine::{AHEAD_MS_MAX, NewIncarnation, State};
 use epoch_store::{RealFs, read_bounded, snapshot};
 
 use super::CreatedFolders;
@@ -99,7 +99,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
     };
     let trust = first_trust(&root, terms, &folders.paths)?;
     let begun_ms = incarnation_ms(incarnation);
-    let start = NewLife {
+    let start = NewIncarnation {
         bundle: Arc::new(trust.bundle.clone()),
         // Also later than every earlier incarnation that is known here.
         now_ms: now_ms.max(begun_ms),

@@ -1,7 +1,6 @@
 //! The one function that applies a log entry, in the running node and in an offline replay.
 
-use epoch_machine::{ForeignLeadership, Leadership, State};
-use epoch_store::codec;
+use epoch_machine::{Batch, DecodeError, ForeignLeadership, Leadership, State};
 use openraft::EntryPayload;
 
 use super::types::{AppliedMeta, LogEntry, StoredMembership, leadership};
@@ -9,6 +8,8 @@ use super::types::{AppliedMeta, LogEntry, StoredMembership, leadership};
 /// How many leaderships are remembered. After more contested elections in a row, sessions get a
 /// full TTL.
 const LED_MAX: usize = 8;
+
+const _: () = assert!(epoch_machine::BATCH_DECODED_BYTES_MAX == epoch_store::ENTRY_BYTES_MAX);
 
 /// The state, and the log position that it reflects.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ impl Replicated {
     pub(super) fn apply(
         &mut self,
         entry: &LogEntry,
-    ) -> Result<Option<Result<epoch_machine::Applied, ForeignLeadership>>, codec::DecodeError> {
+    ) -> Result<Option<Result<epoch_machine::Applied, ForeignLeadership>>, DecodeError> {
         let result = match &entry.payload {
             EntryPayload::Blank => None,
             EntryPayload::Membership(membership) => {
@@ -49,7 +50,7 @@ impl Replicated {
                 None
             }
             EntryPayload::Normal(proposal) => {
-                let batch = codec::decode_batch(&proposal.0)?;
+                let batch = Batch::decode(&proposal.0, epoch_store::readable())?;
                 let (leadership, index) = (leadership(&entry.log_id.leader_id), entry.log_id.index);
                 let at = epoch_machine::Entry { leadership, index };
                 let result = epoch_machine::apply(&mut self.state, at, &batch);

@@ -116,7 +116,7 @@ impl BackgroundWriter {
         let base = snapshots.base();
         match checkpoint.save(&frozen.state, &meta, frozen.since, changes, base, pace) {
             Ok(saved) => {
-                let (index, rows) = (applied.index(), changes.len());
+                let (index, rows) = (applied.index(), changes.count());
                 tracing::debug!(index, rows, ?saved, "checkpoint saved");
                 Some(saved)
             }

@@ -1,7 +1,7 @@
 //! Passes the events of applied entries to the leader's timers, the watches and the keepalive
 //! streams.
 
-use epoch_machine::Event;
+use epoch_machine::StateEvent;
 use tokio::sync::mpsc;
 
 use crate::notices::Notices;
@@ -12,7 +12,7 @@ use crate::watch::Watches;
 pub(crate) struct EventSink {
     /// Events with their log index. Unbounded, because the timer task always drains it, also on a
     /// follower.
-    timers: mpsc::UnboundedSender<(u64, Event)>,
+    timers: mpsc::UnboundedSender<(u64, StateEvent)>,
     watches: Watches,
     notices: Notices,
 }
@@ -21,7 +21,7 @@ impl EventSink {
     pub(crate) fn new(
         watches: Watches,
         notices: Notices,
-    ) -> (Self, mpsc::UnboundedReceiver<(u64, Event)>) {
+    ) -> (Self, mpsc::UnboundedReceiver<(u64, StateEvent)>) {
         let (timers, events) = mpsc::unbounded_channel();
         let event_sink = Self {
             timers,
@@ -32,12 +32,12 @@ impl EventSink {
     }
 
     /// Publishes the events of the entry at `index`, in order.
-    pub(super) fn publish(&self, index: u64, events: Vec<Event>) {
+    pub(super) fn publish(&self, index: u64, events: Vec<StateEvent>) {
         self.notices.publish(&events);
         let mut grants = Vec::new();
         for event in events {
             match event {
-                Event::Grant(grant) => grants.push(grant),
+                StateEvent::Grant(grant) => grants.push(grant),
                 other => {
                     // The timer task is gone only when the node stops.
                     drop(self.timers.send((index, other)));

@@ -55,9 +55,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use epoch_core::NodeId;
-use epoch_machine::{Batch, ForeignLeadership, Format, Leadership, Outcome, Readable};
+use epoch_machine::{
+    Batch, EncodedCommand, ForeignLeadership, Format, Leadership, Outcome, Readable,
+};
 use epoch_proto::raft::Envelope;
-use epoch_store::codec;
 use tokio::sync::RwLock;
 use tokio::time::{Interval, MissedTickBehavior};
 use tonic::transport::Channel;
@@ -170,14 +171,14 @@ impl Consensus {
     /// Runs to completion even if the returned future is dropped.
     pub(crate) async fn write(
         &self,
-        batch: &Batch,
+        batch: &Batch<EncodedCommand>,
     ) -> Result<Result<Vec<Outcome>, ForeignLeadership>, CommitError> {
         let _running = self.writes.read().await;
         if self.leading() != Some(batch.leadership) || !self.liveness.may_lead(batch.leadership) {
             return Err(CommitError::NotLeader);
         }
         let format = self.state.read().format();
-        let proposal = Proposal(codec::encode_batch(batch, format));
+        let proposal = Proposal(batch.encode(format).into());
         let raft = self.raft.clone();
         let writing = tokio::spawn(async move { raft.client_write(proposal).await });
         let Ok(Ok(Ok(response))) = tokio::time::timeout(ANSWER_TIMEOUT, writing).await else {

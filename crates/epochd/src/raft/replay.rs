@@ -3,8 +3,8 @@
 
 use anyhow::Context as _;
 use epoch_machine::{State, Unreadable};
+use epoch_store::LogReader;
 use epoch_store::snapshot::SnapshotMeta;
-use epoch_store::{LogReader, codec};
 use openraft::EntryPayload;
 use serde::de::DeserializeOwned;
 
@@ -71,7 +71,8 @@ pub(crate) fn check_formats(reader: &LogReader, index: Option<u64>) -> Result<()
         for (_, bytes) in &entries {
             if let Ok(entry) = postcard::from_bytes::<LogEntry>(bytes)
                 && let EntryPayload::Normal(proposal) = &entry.payload
-                && let Err(error) = codec::check_batch_format(&proposal.0)
+                && let Err(error) =
+                    epoch_machine::Batch::check_format(&proposal.0, epoch_store::readable())
                 && let Some(unreadable) = Unreadable::behind(&error)
             {
                 return Err(unreadable.into());

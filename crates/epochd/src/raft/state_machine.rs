@@ -1,6 +1,6 @@
 //! openraft's state machine, on top of `epoch_machine`: the apply loop, and snapshots of it.
 
-use epoch_machine::{Event, GrantEvent, GrantEventKind, Unreadable};
+use epoch_machine::{GrantEvent, GrantEventKind, StateEvent, Unreadable};
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{
     AnyError, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError,
@@ -63,13 +63,13 @@ impl StateMachine {
         Ok(ApplyResult { outcomes })
     }
 
-    fn count(&self, events: &[Event]) {
+    fn count(&self, events: &[StateEvent]) {
         for event in events {
             match event {
-                Event::SessionEnded { expired: true, .. } => {
+                StateEvent::SessionEnded { expired: true, .. } => {
                     self.metrics.sessions_expired.increment(1);
                 }
-                Event::Grant(GrantEvent {
+                StateEvent::Grant(GrantEvent {
                     kind: GrantEventKind::Granted | GrantEventKind::Transferred,
                     ..
                 }) => self.metrics.grants.increment(1),

@@ -12,11 +12,14 @@ use epoch_fuzz::world::{
     self, HOLDER, METHOD, NOW_S, ROOT, URL, cluster, forged, holder, incarnation, key, key_set,
     pin, signed_by, trust,
 };
-use epoch_machine::{
-    Batch, Command, IntentDigest, Leadership, LockDelay, Metadata, Prefix, Scopes, Terms,
-    TokenHash, TokenLabel, Ttl, Value, Verbs, Wait,
+use epoch_machine::commands::{
+    Acquire, AcquireMany, AddToken, Close, GrantPermission, Open, PutBundle, Release, RetireKey,
+    RotateKeys, Transfer, TransferLeader, WriteRecord,
 };
-use epoch_store::codec::encode_batch;
+use epoch_machine::{
+    Batch, Command, GrantTerms, IntentDigest, Leadership, LockDelay, Metadata, Permission, Prefix,
+    Scopes, TokenHash, TokenLabel, Ttl, Value, Verbs, Wait,
+};
 use serde_json::json;
 use uuid::Uuid;
 
@@ -207,7 +210,7 @@ fn batches() -> Vec<Seed> {
             wall_ms: Some(NOW_S * 1_000),
             commands,
         };
-        encode_batch(&batch, epoch_machine::Format::FIRST)
+        batch.encoded().encode(epoch_machine::Format::FIRST)
     };
     let calls = encoded(commands_of_sessions());
     vec![
@@ -227,55 +230,55 @@ fn commands_of_sessions() -> Vec<Command> {
     let scope = || Scope::parse("reports/research-note").unwrap();
     let request_id = RequestId::new(9).unwrap();
     let epoch = epoch_core::Epoch::new(1 << 50).unwrap();
-    let terms = || Terms {
+    let terms = || GrantTerms {
         lock_delay: LockDelay::from_ms(1_000).unwrap(),
         metadata: Metadata::new("run 7").unwrap(),
     };
     let value = Value::new(b"draft").unwrap();
     let intent = epoch_core::IntentId::parse("intent").unwrap();
     vec![
-        Command::Open {
+        Command::Open(Open {
             open_id: OpenId(Uuid::from_u128(7)),
             holder: epoch_core::Holder::parse("agent-a").unwrap(),
             ttl: Ttl::from_ms(10_000).unwrap(),
             stall_limit: Some(Ttl::from_ms(60_000).unwrap()),
             principal: Some(Principal::parse("agent-a").unwrap()),
             holder_key: Some([7; 32]),
-        },
-        Command::Acquire {
+        }),
+        Command::Acquire(Acquire {
             scope: scope(),
             session: session(),
             request_id,
             terms: terms(),
             wait: Wait::from_ms(30_000).unwrap(),
             reissue: true,
-        },
-        Command::AcquireMany {
+        }),
+        Command::AcquireMany(AcquireMany {
             scopes: Scopes::new(vec![scope(), Scope::parse("a").unwrap()]).unwrap(),
             session: session(),
             request_id,
             terms: terms(),
-        },
-        Command::WriteRecord {
+        }),
+        Command::WriteRecord(WriteRecord {
             scope: scope(),
             session: session(),
             epoch,
             expected_revision: Some(0),
             intent: Some(IntentDigest::of(&intent, Some(&value))),
             value: Some(value),
-        },
-        Command::Transfer {
+        }),
+        Command::Transfer(Transfer {
             scope: scope(),
             session: session(),
             epoch,
             to: session().hash(),
-        },
-        Command::Release {
+        }),
+        Command::Release(Release {
             scope: scope(),
             session: session(),
             epoch,
-        },
-        Command::Close { session: session() },
+        }),
+        Command::Close(Close { session: session() }),
     ]
 }
 
@@ -285,34 +288,36 @@ fn commands_of_operators() -> Vec<Command> {
     let text = signed_by(TextKind::Bundle, &[ROOT], &world::bundle().to_json()).unwrap();
     let bundle = SignedBundle::parse(&text).unwrap();
     vec![
-        Command::GrantPermission {
+        Command::GrantPermission(GrantPermission {
             by: root(),
-            principal: agent(),
-            prefix: Prefix::parse("reports/").unwrap(),
-            verbs: Verbs::ALL,
-        },
-        Command::AddToken {
+            permission: Permission {
+                principal: agent(),
+                prefix: Prefix::parse("reports/").unwrap(),
+                verbs: Verbs::ALL,
+            },
+        }),
+        Command::AddToken(AddToken {
             by: root(),
             principal: agent(),
             label: TokenLabel::parse("ci-1").unwrap(),
             hash: TokenHash([8; 32]),
             expires_ms: NonZeroU64::new(1_900_000_000_000),
-        },
-        Command::PutBundle {
+        }),
+        Command::PutBundle(PutBundle {
             by: root(),
             bundle: bundle.into(),
-        },
-        Command::RotateKeys {
+        }),
+        Command::RotateKeys(RotateKeys {
             by: None,
             node: Some(2),
-        },
-        Command::RetireKey {
+        }),
+        Command::RetireKey(RetireKey {
             by: root(),
             kid: key(4).id(),
-        },
-        Command::TransferLeader {
+        }),
+        Command::TransferLeader(TransferLeader {
             by: root(),
             node: 2,
-        },
+        }),
     ]
 }

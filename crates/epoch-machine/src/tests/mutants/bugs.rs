@@ -5,25 +5,25 @@ use std::sync::Arc;
 use epoch_core::{Epoch, RequestId};
 
 use super::Mutation;
-use crate::rows::Row;
-use crate::tests::oracle::remove_admin_rows;
+use crate::commands::{Acquire, Open, PutBundle, RetireKey, WriteRecord};
 use crate::{
-    AdminKey, AdminRow, Command, Event, GrantEventKind, Offer, Outcome, Record, Refusal, Retired,
-    Verb, WaitEnd,
+    Command, CommandError, GrantEventKind, LockDelay, Outcome, RowKind, ScopeRecord, ScopeRow,
+    StateEvent, Table, Tables, Verb, WaitEnd,
 };
 
 pub(super) fn grants_the_last_epoch_again(step: &mut Mutation<'_>) {
     step.apply();
-    for (epoch, name) in step.state.free.clone() {
+    for (epoch, name) in step.state.rows.scopes.index.free.clone() {
         let lower = Epoch::new(epoch.get() - 1).unwrap();
-        step.state.put_row(&name, Row::free(lower));
+        step.state
+            .put_scope(&name, ScopeRow::free(lower, LockDelay::default()));
     }
 }
 
 pub(super) fn drops_free_rows_too_early(step: &mut Mutation<'_>) {
     step.apply();
-    for (_, name) in std::mem::take(&mut step.state.free) {
-        step.state.rows.remove_scope(&name);
+    for (_, name) in step.state.rows.scopes.index.free.clone() {
+        step.state.rows.scopes.remove(&name);
     }
 }
 
@@ -48,9 +48,11 @@ pub(super) fn answers_with_a_grant_that_is_not_in_the_log(step: &mut Mutation<'_
 
 pub(super) fn forgets_spent_request_ids(step: &mut Mutation<'_>) {
     step.apply();
-    for id in step.state.rows.spent().clone().keys() {
-        step.state.rows.remove_spent(*id);
+    for (session, _) in step.state.rows.spent.clone().keys() {
+        step.state
+            .count_in_session(*session, |owned| owned.spent = 0);
     }
+    clear(&mut step.state.rows.spent);
 }
 
 pub(super) fn reports_the_previous_log_index(step: &mut Mutation<'_>) {
@@ -79,27 +81,27 @@ pub(super) fn changes_the_state_on_a_refusal(step: &mut Mutation<'_>) {
 
 pub(super) fn leaves_an_ended_grant_in_the_index(step: &mut Mutation<'_>) {
     step.apply();
-    step.state.bound.extend(step.before.bound.clone());
+    let ended = step.before.rows.scopes.index.grants.clone();
+    step.state.rows.scopes.index.grants.extend(ended);
 }
 
 pub(super) fn keeps_the_old_digest_after_a_transfer(step: &mut Mutation<'_>) {
     step.apply();
     for event in &step.events {
-        if let Event::Grant(grant) = event
+        if let StateEvent::Grant(grant) = event
             && grant.kind == GrantEventKind::Transferred
             && let Some((_, session)) = &grant.who
-            && let Some(mut row) = step.state.session(session).cloned()
             && let Some(old) = step.before.session(session)
         {
-            row.digest = old.digest;
-            step.state.rows.put_session(session.into(), row);
+            step.state
+                .count_in_session(session.into(), |owned| owned.digest = old.owned.digest);
         }
     }
 }
 
 /// Swaps the first and last waiter of each queue while the entry is applied.
 pub(super) fn serves_the_last_waiter_first(step: &mut Mutation<'_>) {
-    let ends = step.before.queue_lengths.keys().filter_map(|name| {
+    let ends = step.before.rows.scopes.keys().filter_map(|name| {
         let mut queue = step.before.queue(name).map(|(place, _)| place.clone());
         Some([queue.next()?, queue.last()?])
     });
@@ -107,9 +109,9 @@ pub(super) fn serves_the_last_waiter_first(step: &mut Mutation<'_>) {
     let swap = |step: &mut Mutation<'_>| {
         for [first, last] in &ends {
             let moves = [(first, last), (last, first)].map(|(from, to)| {
-                let wait = step.state.rows.waits().get(from).cloned();
-                step.state.remove_wait(from);
-                Some((to.clone(), wait?))
+                let wait = step.state.rows.waits.get(from)?.clone();
+                step.state.remove_wait(wait.session, wait.request_id);
+                Some((to.clone(), wait))
             });
             for (to, wait) in moves.into_iter().flatten() {
                 step.state.add_wait(to, wait);
@@ -124,7 +126,7 @@ pub(super) fn serves_the_last_waiter_first(step: &mut Mutation<'_>) {
 pub(super) fn reports_a_granted_wait_as_cancelled(step: &mut Mutation<'_>) {
     step.apply();
     for event in &mut step.events {
-        if let Event::WaitEnded { end, .. } = event
+        if let StateEvent::WaitEnded { end, .. } = event
             && *end == WaitEnd::Granted
         {
             *end = WaitEnd::Cancelled;
@@ -134,7 +136,7 @@ pub(super) fn reports_a_granted_wait_as_cancelled(step: &mut Mutation<'_>) {
 
 pub(super) fn keeps_the_waits_of_ended_sessions(step: &mut Mutation<'_>) {
     step.apply();
-    for (place, wait) in step.before.rows.waits() {
+    for (place, wait) in step.before.rows.waits.iter() {
         if !step.state.has(wait.session) {
             step.state.add_wait(place.clone(), wait.clone());
         }
@@ -142,16 +144,19 @@ pub(super) fn keeps_the_waits_of_ended_sessions(step: &mut Mutation<'_>) {
 }
 
 pub(super) fn queues_a_retry_again(step: &mut Mutation<'_>) {
-    let (waiting, index) = (step.state.waiting.clone(), step.entry.index);
+    let (waiting, index) = (
+        step.state.rows.waits.index.by_request.clone(),
+        step.entry.index,
+    );
     step.apply_and_edit(|state, command, outcome| {
-        if let Command::Acquire {
+        if let Command::Acquire(Acquire {
             session,
             request_id,
             ..
-        } = command
+        }) = command
             && *outcome == Outcome::Waiting
             && let Some(mut place) = waiting.get(&(session.into(), *request_id)).cloned()
-            && let Some(wait) = state.rows.waits().get(&place).cloned()
+            && let Some(wait) = state.rows.waits.get(&place).cloned()
         {
             place.index = index;
             state.add_wait(place, wait);
@@ -161,12 +166,13 @@ pub(super) fn queues_a_retry_again(step: &mut Mutation<'_>) {
 
 pub(super) fn ignores_lock_delays(step: &mut Mutation<'_>) {
     step.apply();
-    for name in step.state.delayed.clone() {
+    for name in step.state.rows.scopes.index.delayed.clone() {
         if step.state.queue_length(&name) == 0 {
-            let epoch = step.state.rows.scopes()[&name].epoch;
-            step.state.put_row(&name, Row::free(epoch));
+            let epoch = step.state.rows.scopes[&name].epoch;
+            step.state
+                .put_scope(&name, ScopeRow::free(epoch, LockDelay::default()));
             step.events.retain(
-                |event| !matches!(event, Event::DelayBegun { scope, .. } if *scope == name),
+                |event| !matches!(event, StateEvent::DelayBegun { scope, .. } if *scope == name),
             );
         }
     }
@@ -174,25 +180,28 @@ pub(super) fn ignores_lock_delays(step: &mut Mutation<'_>) {
 
 pub(super) fn lets_an_old_holder_write(step: &mut Mutation<'_>) {
     step.apply_and_edit(|state, command, outcome| {
-        if let Command::WriteRecord {
+        if let Command::WriteRecord(WriteRecord {
             scope,
             epoch,
             value: value @ Some(_),
             intent: None,
             expected_revision: None,
             ..
-        } = command
-            && matches!(outcome, Outcome::Refused(Refusal::Superseded { .. }))
+        }) = command
+            && matches!(outcome, Outcome::Refused(CommandError::Superseded { .. }))
         {
             let old = state.record(scope).cloned();
-            let revision = old.as_ref().map_or(state.now_ms << 10, |old| old.revision) + 1;
-            let record = Record {
-                revision,
+            let revision = old
+                .as_ref()
+                .map_or(state.now_ms << 10, |old| old.revision.get())
+                + 1;
+            let record = ScopeRecord {
+                revision: Epoch::new(revision).unwrap(),
                 value: value.clone(),
                 epoch: *epoch,
                 intents: old.map_or_else(Arc::default, |old| old.intents),
             };
-            state.put_record(scope.shared(), record);
+            state.rows.records.put(scope.clone(), record);
             *outcome = Outcome::RecordWritten {
                 revision,
                 had_effect: true,
@@ -204,34 +213,34 @@ pub(super) fn lets_an_old_holder_write(step: &mut Mutation<'_>) {
 
 pub(super) fn executes_an_intent_again(step: &mut Mutation<'_>) {
     step.apply_and_edit(|state, command, outcome| {
-        if let Command::WriteRecord { scope, value, .. } = command
+        if let Command::WriteRecord(WriteRecord { scope, value, .. }) = command
             && let Outcome::RecordWritten {
                 revision, replayed, ..
             } = outcome
             && *replayed
             && let Some(mut record) = state.record(scope).cloned()
         {
-            record.revision += 1;
+            record.revision = Epoch::new(record.revision.get() + 1).unwrap();
             record.value.clone_from(value);
-            (*revision, *replayed) = (record.revision, false);
-            state.put_record(scope.shared(), record);
+            (*revision, *replayed) = (record.revision.get(), false);
+            state.rows.records.put(scope.clone(), record);
         }
     });
 }
 
 pub(super) fn forgets_an_intent(step: &mut Mutation<'_>) {
     step.apply();
-    for (name, mut record) in step.state.rows.records().clone() {
+    for (name, mut record) in (*step.state.rows.records).clone() {
         record.intents = record.intents.iter().skip(1).copied().collect();
-        step.state.put_record(name, record);
+        step.state.rows.records.put(name, record);
     }
 }
 
 pub(super) fn opens_sessions_for_another_principal(step: &mut Mutation<'_>) {
-    let mut permissions = step.state.permissions(None, 100).permissions.into_iter();
+    let mut permissions = step.state.permissions(None, 100).items.into_iter();
     let other = permissions.find(|permission| permission.verbs.has(Verb::Acquire));
     for command in &mut step.batch.commands {
-        if let Command::Open { principal, .. } = command
+        if let Command::Open(Open { principal, .. }) = command
             && principal.is_some()
         {
             *principal = other.as_ref().map(|other| other.principal.clone());
@@ -240,37 +249,40 @@ pub(super) fn opens_sessions_for_another_principal(step: &mut Mutation<'_>) {
     step.apply();
 }
 
-/// Hides the matching rows from the entry, unless one of its commands `edits` them.
-fn apply_without(
+/// Hides a table from the entry, unless one of its commands `edits` it.
+fn apply_without<R: RowKind>(
     step: &mut Mutation<'_>,
-    rows: fn(&AdminRow) -> bool,
+    table: fn(&mut Tables) -> &mut Table<R>,
     edits: fn(&Command) -> bool,
 ) {
     if step.batch.commands.iter().any(edits) {
         return step.apply();
     }
-    let hidden = remove_admin_rows(step.state, rows);
+    let empty = Table::new(step.state.cluster_id);
+    let hidden = std::mem::replace(table(&mut step.state.rows), empty);
     step.apply();
-    for row in hidden {
-        step.state.rows.put_admin(row);
+    *table(&mut step.state.rows) = hidden;
+}
+
+fn clear<R: RowKind>(table: &mut Table<R>) {
+    for key in table.clone().keys() {
+        table.remove(key);
     }
 }
 
 pub(super) fn ignores_permissions(step: &mut Mutation<'_>) {
-    use Command::{GrantPermission, RevokePermission};
-    apply_without(
-        step,
-        |row| matches!(row, AdminRow::Permission(_)),
-        |command| matches!(command, GrantPermission { .. } | RevokePermission { .. }),
-    );
+    let edits = |it: &Command| {
+        matches!(
+            it,
+            Command::GrantPermission(_) | Command::RevokePermission(_)
+        )
+    };
+    apply_without(step, |rows| &mut rows.permissions, edits);
 }
 
 pub(super) fn ignores_limits(step: &mut Mutation<'_>) {
-    apply_without(
-        step,
-        |row| matches!(row, AdminRow::Limits { .. }),
-        |command| matches!(command, Command::SetLimits { .. }),
-    );
+    let edits = |it: &Command| matches!(it, Command::SetLimits(_));
+    apply_without(step, |rows| &mut rows.limits, edits);
 }
 
 pub(super) fn drops_an_audit_record(step: &mut Mutation<'_>) {
@@ -279,19 +291,19 @@ pub(super) fn drops_an_audit_record(step: &mut Mutation<'_>) {
         && let Some((_, newest)) = step.state.audit_numbers()
         && newest > before
     {
-        step.state.rows.remove_admin(&AdminKey::Audit(newest));
+        step.state.rows.audit.remove(&newest);
     }
 }
 
 pub(super) fn accepts_a_bundle_with_too_few_signatures(step: &mut Mutation<'_>) {
     step.apply_and_edit(|state, command, outcome| {
-        if let Command::PutBundle { bundle, .. } = command
-            && *outcome == Outcome::Refused(Refusal::BundleInvalid)
+        if let Command::PutBundle(PutBundle { bundle, .. }) = command
+            && *outcome == Outcome::Refused(CommandError::BundleInvalid)
             && let Some(due) = state.due_bundle(bundle.bundle().terms().issued_at_s)
             && due == *bundle.bundle()
         {
-            state.add_admin(AdminRow::Bundle(Arc::clone(bundle)));
-            *outcome = Outcome::BundlePut;
+            state.add_bundle(bundle);
+            *outcome = Outcome::Done { changed: true };
         }
     });
 }
@@ -299,42 +311,39 @@ pub(super) fn accepts_a_bundle_with_too_few_signatures(step: &mut Mutation<'_>) 
 pub(super) fn accepts_keys_that_were_not_requested(step: &mut Mutation<'_>) {
     step.apply();
     let state = step.state.clone();
-    for offer in state.offers().cloned() {
-        let nodes = state.bundle().unwrap().bundle().nodes();
-        if nodes.contains(&offer.node) && !state.is_rotation_wanted(offer.node) {
-            let endorsed = true;
-            let row = AdminRow::Offer(Offer { endorsed, ..offer });
-            step.state.add_admin(row);
+    for mut offer in state.rows.offers.values().cloned() {
+        if state.bundle_nodes().contains(&offer.node) && !state.is_rotation_wanted(offer.node) {
+            offer.endorsed = true;
+            step.state.rows.offers.put(offer.node, offer);
         }
     }
 }
 
 pub(super) fn forgets_requested_rotations(step: &mut Mutation<'_>) {
     step.apply();
-    remove_admin_rows(step.state, |row| matches!(row, AdminRow::Rotation(_)));
+    clear(&mut step.state.rows.rotations);
 }
 
 pub(super) fn retires_a_key_that_is_needed(step: &mut Mutation<'_>) {
     step.apply_and_edit(|state, command, outcome| {
-        if let Command::RetireKey { kid, .. } = command
-            && *outcome == Outcome::Refused(Refusal::LastKey)
+        if let Command::RetireKey(RetireKey { kid, .. }) = command
+            && *outcome == Outcome::Refused(CommandError::LastKey)
         {
-            let (kid, time_ms) = (*kid, state.now_ms());
-            state.add_admin(AdminRow::Retired(Retired { kid, time_ms }));
-            *outcome = Outcome::KeyRetired { retired: true };
+            state.retire(*kid, state.now_ms());
+            *outcome = Outcome::Done { changed: true };
         }
     });
 }
 
 pub(super) fn forgets_retired_keys(step: &mut Mutation<'_>) {
     step.apply();
-    remove_admin_rows(step.state, |row| matches!(row, AdminRow::Retired(_)));
+    clear(&mut step.state.rows.retired);
 }
 
 pub(super) fn loses_the_start_of_the_chain(step: &mut Mutation<'_>) {
     step.apply();
-    let chain: Vec<_> = step.state.bundle_keys().collect();
+    let chain: Vec<_> = step.state.rows.bundles.keys().copied().collect();
     if chain.len() > 2 {
-        step.state.rows.remove_admin(&chain[0]);
+        step.state.rows.bundles.remove(&chain[0]);
     }
 }

@@ -1,22 +1,19 @@
 //! Sessions, grants, queues and lock delays, rebuilt from events alone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use epoch_core::{Cursor, Epoch, RequestId, Scope};
 
 use super::{CheckResult, Transition, named};
-use crate::{
-    Event, GrantEvent, GrantEventKind, LockDelay, SessionKey, StandingRow, State, WaitEnd,
-};
+use crate::{GrantEvent, GrantEventKind, LockDelay, SessionKey, State, StateEvent, WaitEnd};
 
 /// If this differs from the state, an event was missing, wrong or repeated.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct EventModel {
     sessions: BTreeSet<SessionKey>,
-    grants: BTreeMap<Arc<str>, (Epoch, SessionKey, Option<RequestId>)>,
-    queues: BTreeMap<Arc<str>, Vec<(SessionKey, RequestId)>>,
-    delays: BTreeMap<Arc<str>, Epoch>,
+    grants: BTreeMap<Scope, (Epoch, SessionKey, Option<RequestId>)>,
+    queues: BTreeMap<Scope, Vec<(SessionKey, RequestId)>>,
+    delays: BTreeMap<Scope, Epoch>,
 }
 
 impl EventModel {
@@ -25,22 +22,18 @@ impl EventModel {
             sessions: state.sessions().map(|(key, _)| key).collect(),
             ..Self::default()
         };
-        for row in state.scope_rows() {
-            let name = row.scope.shared();
-            match row.standing {
-                StandingRow::Held(held) => {
-                    let grant = (row.epoch, held.session, held.request_id);
-                    model.grants.insert(name, grant);
-                }
-                StandingRow::Free(delay) if !delay.is_zero() => {
-                    model.delays.insert(name, row.epoch);
-                }
-                StandingRow::Free(_) => {}
+        for (scope, row) in state.rows.scopes.iter() {
+            if let Some(held) = row.held() {
+                model
+                    .grants
+                    .insert(scope.clone(), (row.epoch, held.session(), held.request_id));
+            } else if row.delay().is_some() {
+                model.delays.insert(scope.clone(), row.epoch);
             }
         }
-        for row in state.wait_rows() {
-            let queue = model.queues.entry(row.scope.shared()).or_default();
-            queue.push((row.session, row.request_id));
+        for (key, wait) in state.rows.waits.iter() {
+            let queue = model.queues.entry(key.scope.clone()).or_default();
+            queue.push((wait.session, wait.request_id));
         }
         model
     }
@@ -50,12 +43,12 @@ impl EventModel {
         for (at, event) in step.events.iter().enumerate() {
             let previous = step.events[..at].last();
             let next = step.events.get(at + 1);
-            if let Event::Grant(grant) = event {
+            if let StateEvent::Grant(grant) = event {
                 offset += 1;
                 let expected = (Cursor { index, offset }, step.after.now_ms());
                 let stamp = (grant.cursor, grant.time_ms);
                 ensure!(stamp == expected, "{grant:?} is not at {expected:?}");
-                let delayed = matches!(next, Some(Event::DelayBegun { .. }));
+                let delayed = matches!(next, Some(StateEvent::DelayBegun { .. }));
                 let needed = needs_delay(step.before, grant);
                 ensure!(delayed || !needed, "no lock delay after {grant:?}");
             }
@@ -69,22 +62,22 @@ impl EventModel {
 
     fn event(
         &mut self,
-        previous: Option<&Event>,
-        event: &Event,
-        next: Option<&Event>,
+        previous: Option<&StateEvent>,
+        event: &StateEvent,
+        next: Option<&StateEvent>,
     ) -> CheckResult {
         match event {
-            Event::SessionOpened { session, new, .. } => {
+            StateEvent::SessionOpened { session, new, .. } => {
                 ensure!(self.sessions.insert(*session) == *new, "wrong `new`");
             }
-            Event::SessionEnded { session, .. } => {
+            StateEvent::SessionEnded { session, .. } => {
                 ensure!(self.sessions.remove(session), "no such session");
                 let holds = self.grants.values().any(|grant| grant.1 == *session);
                 let waits = self.queues.values().flatten().any(|id| id.0 == *session);
                 ensure!(!holds && !waits, "it still holds or waits");
             }
-            Event::Grant(grant) => named("grant", self.grant(grant))?,
-            Event::WaitBegun {
+            StateEvent::Grant(grant) => named("grant", self.grant(grant))?,
+            StateEvent::WaitBegun {
                 scope,
                 session,
                 request_id,
@@ -92,17 +85,17 @@ impl EventModel {
             } => {
                 let taken = self.grants.contains_key(scope) || self.delays.contains_key(scope);
                 ensure!(taken, "the scope is free");
-                let queue = self.queues.entry(Arc::clone(scope)).or_default();
+                let queue = self.queues.entry(scope.clone()).or_default();
                 ensure!(queue.iter().all(|id| id.0 != *session), "it waits twice");
                 queue.push((*session, *request_id));
             }
-            Event::WaitEnded {
+            StateEvent::WaitEnded {
                 scope,
                 session,
                 request_id,
                 end,
             } => {
-                let queue = self.queues.entry(Arc::clone(scope)).or_default();
+                let queue = self.queues.entry(scope.clone()).or_default();
                 let ahead = queue.iter().position(|id| *id == (*session, *request_id));
                 let ahead = ahead.ok_or("no such wait")?;
                 queue.remove(ahead);
@@ -116,20 +109,20 @@ impl EventModel {
                 let from_queue = grant.is_some_and(|grant| grant.kind == GrantEventKind::Granted);
                 ensure!(!from_queue || ahead == 0, "granted out of turn");
             }
-            Event::DelayBegun {
+            StateEvent::DelayBegun {
                 scope,
                 epoch,
                 delay,
             } => {
                 let expired = grant_event(previous, scope)
                     .is_some_and(|it| (it.kind, it.epoch) == (GrantEventKind::Expired, *epoch));
-                let is_first = self.delays.insert(Arc::clone(scope), *epoch).is_none();
+                let is_first = self.delays.insert(scope.clone(), *epoch).is_none();
                 // While the leader cannot grant, short delays reserve the scope for its queue.
                 let has_queue = self.queues.get(scope).is_some_and(|all| !all.is_empty());
                 let reserved = *delay == LockDelay::OF_CLOCKS && has_queue;
                 ensure!((expired && is_first) || reserved, "nothing expired");
             }
-            Event::DelayEnded { scope } => {
+            StateEvent::DelayEnded { scope } => {
                 ensure!(self.delays.remove(scope).is_some(), "no such delay");
             }
         }
@@ -156,15 +149,15 @@ impl EventModel {
             ensure!(!self.delays.contains_key(&grant.scope), "it is delayed");
             let session = holder(grant).filter(|session| self.sessions.contains(session));
             let new = (grant.epoch, session.ok_or("no session")?, grant.request_id);
-            self.grants.insert(Arc::clone(&grant.scope), new);
+            self.grants.insert(grant.scope.clone(), new);
         }
         Ok(())
     }
 }
 
-fn grant_event<'a>(event: Option<&'a Event>, scope: &str) -> Option<&'a GrantEvent> {
+fn grant_event<'a>(event: Option<&'a StateEvent>, scope: &Scope) -> Option<&'a GrantEvent> {
     match event {
-        Some(Event::Grant(grant)) if *grant.scope == *scope => Some(grant),
+        Some(StateEvent::Grant(grant)) if grant.scope == *scope => Some(grant),
         _ => None,
     }
 }
@@ -181,6 +174,6 @@ fn is_new_grant(grant: &GrantEvent) -> bool {
 fn needs_delay(before: &State, event: &GrantEvent) -> bool {
     event.kind == GrantEventKind::Expired
         && before
-            .held(&Scope::parse(&event.scope).unwrap())
+            .held(&event.scope)
             .is_some_and(|grant| grant.epoch == event.epoch && !grant.terms.lock_delay.is_zero())
 }

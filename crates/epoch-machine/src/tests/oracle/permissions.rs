@@ -5,7 +5,14 @@ use std::collections::BTreeMap;
 use epoch_core::{Principal, Scope, SessionHash, SessionId};
 
 use super::{CheckResult, Transition};
-use crate::{Command, Outcome, Prefix, Refusal, SessionKey, State, Usage, Verb, Verbs};
+use crate::commands::{
+    Acquire, AcquireMany, AddToken, ChangeNode, Close, Expire, GrantPermission, Open, PutStatement,
+    RaiseFormat, RemoveToken, RetireKey, Revoke, RevokePermission, RotateKeys, SetLimits, Transfer,
+    TransferLeader, WriteRecord,
+};
+use crate::{
+    Command, CommandError, Outcome, Permission, Prefix, SessionKey, State, Usage, Verb, Verbs,
+};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PermissionModel {
@@ -15,7 +22,7 @@ pub(super) struct PermissionModel {
 
 impl PermissionModel {
     pub(super) fn of(state: &State) -> Self {
-        let permissions = state.permissions(None, usize::MAX - 1).permissions;
+        let permissions = state.permissions(None, usize::MAX - 1).items;
         let sessions = state.sessions().map(|(key, session)| {
             let id = key.with(session.open_id);
             (key, (id, session.principal.clone()))
@@ -32,15 +39,15 @@ impl PermissionModel {
     pub(super) fn follow(&mut self, step: &Transition<'_>) -> CheckResult {
         let mut limits_changed = false;
         for (command, outcome) in step.results() {
-            let denied = *outcome == Outcome::Refused(Refusal::PermissionDenied);
+            let denied = *outcome == Outcome::Refused(CommandError::PermissionDenied);
             let as_predicted = denied != self.allows(command);
             ensure!(as_predicted, "{command:?} got {outcome:?} with {self:?}");
-            if let Command::Transfer { scope, to, .. } = command
+            if let Command::Transfer(Transfer { scope, to, .. }) = command
                 && let Outcome::Transferred { new: true, .. } = outcome
             {
                 ensure!(self.may_take_over(to, scope), "{command:?} was allowed");
             }
-            limits_changed |= matches!(command, Command::SetLimits { .. });
+            limits_changed |= matches!(command, Command::SetLimits(_));
             self.learn(command, outcome);
         }
         ensure!(*self == Self::of(step.after), "expected {self:?}");
@@ -53,34 +60,37 @@ impl PermissionModel {
     fn learn(&mut self, command: &Command, outcome: &Outcome) {
         match (command, outcome) {
             (
-                Command::GrantPermission {
-                    principal,
-                    prefix,
-                    verbs,
+                Command::GrantPermission(GrantPermission {
+                    permission:
+                        Permission {
+                            principal,
+                            prefix,
+                            verbs,
+                        },
                     ..
-                },
-                Outcome::PermissionGranted,
+                }),
+                Outcome::Done { .. },
             ) => {
                 let key = (principal.clone(), prefix.clone());
                 self.permissions.insert(key, *verbs);
             }
             (
-                Command::RevokePermission {
+                Command::RevokePermission(RevokePermission {
                     principal, prefix, ..
-                },
-                Outcome::PermissionRevoked { .. },
+                }),
+                Outcome::Done { .. },
             ) => {
                 self.permissions
                     .remove(&(principal.clone(), prefix.clone()));
             }
-            (Command::Open { principal, .. }, Outcome::Opened { session, .. }) => {
+            (Command::Open(Open { principal, .. }), Outcome::Opened { session, .. }) => {
                 let opened = (*session, principal.clone());
                 self.sessions.insert(session.into(), opened);
             }
-            (Command::Close { session }, Outcome::Closed { closed: true, .. }) => {
+            (Command::Close(Close { session }), Outcome::Closed { closed: true, .. }) => {
                 self.sessions.remove(&session.into());
             }
-            (Command::Expire { session }, Outcome::Expired { .. }) => {
+            (Command::Expire(Expire { session }), Outcome::Expired { .. }) => {
                 self.sessions.remove(session);
             }
             _ => {}
@@ -115,9 +125,9 @@ impl PermissionModel {
 
     fn allows(&self, command: &Command) -> bool {
         match command {
-            Command::Open {
+            Command::Open(Open {
                 holder, principal, ..
-            } => {
+            }) => {
                 let acquires = |who: &Principal| {
                     let mut its = self.permissions.iter();
                     its.any(|((other, _), verbs)| other == who && verbs.has(Verb::Acquire))
@@ -129,12 +139,14 @@ impl PermissionModel {
                 let may = |who: &Principal| named_so(who) && acquires(who);
                 self.permissions.is_empty() || principal.as_ref().is_some_and(may)
             }
-            Command::Acquire { scope, session, .. }
-            | Command::WriteRecord { scope, session, .. } => self.may_acquire(session, scope),
-            Command::AcquireMany {
+            Command::Acquire(Acquire { scope, session, .. })
+            | Command::WriteRecord(WriteRecord { scope, session, .. }) => {
+                self.may_acquire(session, scope)
+            }
+            Command::AcquireMany(AcquireMany {
                 scopes, session, ..
-            } => scopes.iter().all(|scope| self.may_acquire(session, scope)),
-            Command::Revoke { scope, by, .. } => {
+            }) => scopes.iter().all(|scope| self.may_acquire(session, scope)),
+            Command::Revoke(Revoke { scope, by, .. }) => {
                 self.may(by.as_ref(), Verb::Revoke, scope.as_str())
             }
             // Operating needs a permission on the empty prefix, the only one that matches "".
@@ -164,17 +176,17 @@ impl PermissionModel {
 /// The caller, if the command needs the permission to operate.
 pub(super) fn operator(command: &Command) -> Option<&Option<Principal>> {
     match command {
-        Command::GrantPermission { by, .. }
-        | Command::RevokePermission { by, .. }
-        | Command::AddToken { by, .. }
-        | Command::RemoveToken { by, .. }
-        | Command::SetLimits { by, .. }
-        | Command::RotateKeys { by, .. }
-        | Command::RetireKey { by, .. }
-        | Command::PutStatement { by, .. }
-        | Command::ChangeNode { by, .. }
-        | Command::TransferLeader { by, .. }
-        | Command::RaiseFormat { by, .. } => Some(by),
+        Command::GrantPermission(GrantPermission { by, .. })
+        | Command::RevokePermission(RevokePermission { by, .. })
+        | Command::AddToken(AddToken { by, .. })
+        | Command::RemoveToken(RemoveToken { by, .. })
+        | Command::SetLimits(SetLimits { by, .. })
+        | Command::RotateKeys(RotateKeys { by, .. })
+        | Command::RetireKey(RetireKey { by, .. })
+        | Command::PutStatement(PutStatement { by, .. })
+        | Command::ChangeNode(ChangeNode { by, .. })
+        | Command::TransferLeader(TransferLeader { by, .. })
+        | Command::RaiseFormat(RaiseFormat { by, .. }) => Some(by),
         _ => None,
     }
 }

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use epoch_core::{Bundle, BundleKey, KeyId, KeyOffer, NodeId, SignedBundle, TextKind};
 
 use super::{CheckResult, Transition};
-use crate::{Command, NodeChange, OFFERS_MAX, Outcome, Refusal, State};
+use crate::commands::{ChangeNode, OfferKey, PutBundle, RetireKey};
+use crate::{Command, CommandError, NodeChange, OFFERS_MAX, Outcome, State};
 
 #[derive(Debug, Clone)]
 pub(super) struct TrustModel {
@@ -30,7 +31,9 @@ impl TrustModel {
     pub(super) fn of(state: &State) -> Self {
         let keys = |endorsed| {
             let offers = state
-                .offers()
+                .rows
+                .offers
+                .values()
                 .filter(move |offer| offer.endorsed == endorsed);
             offers.map(|offer| (offer.node, offer.key.id())).collect()
         };
@@ -39,12 +42,12 @@ impl TrustModel {
             chain: chain.map(|signed| signed.bundle().clone()).collect(),
             bundle: state.bundle().map(|newest| newest.bundle().clone()),
             gone: {
-                let retired = state.retired();
+                let retired = state.rows.retired.values();
                 let retired = retired.filter(|retired| retired.time_ms <= state.now_ms());
                 retired.map(|retired| retired.kid).collect()
             },
             leaving: BTreeMap::new(),
-            requested: state.rotations().collect(),
+            requested: state.rows.rotations.keys().copied().collect(),
             endorsed: keys(true),
             unendorsed: keys(false),
         }
@@ -70,13 +73,15 @@ impl TrustModel {
     fn learn(&mut self, command: &Command, outcome: &Outcome, now_ms: u64) -> CheckResult {
         let now_s = now_ms / 1_000;
         match (command, outcome) {
-            (Command::PutBundle { bundle, .. }, Outcome::BundlePut) => self.put(bundle)?,
-            (Command::OfferKey(offer), Outcome::KeyOffered) => self.offered(offer),
-            (Command::RotateKeys { .. }, Outcome::RotationWanted { nodes }) => {
+            (Command::PutBundle(PutBundle { bundle, .. }), Outcome::Done { .. }) => {
+                self.put(bundle)?
+            }
+            (Command::OfferKey(OfferKey { offer }), Outcome::Done { .. }) => self.offered(offer),
+            (Command::RotateKeys(_), Outcome::RotationWanted { nodes }) => {
                 let without = |node: &&NodeId| !self.endorsed.contains_key(node);
                 self.requested.extend(nodes.iter().filter(without));
             }
-            (Command::RetireKey { kid, .. }, Outcome::KeyRetired { retired }) => {
+            (Command::RetireKey(RetireKey { kid, .. }), Outcome::Done { changed: retired }) => {
                 ensure!(self.gone.insert(*kid) == *retired, "wrong `retired`");
                 self.leaving.remove(kid);
                 self.endorsed.retain(|_, offered| offered != kid);
@@ -87,12 +92,15 @@ impl TrustModel {
                     self.can_sign(now_s)?;
                 }
             }
-            (Command::RetireKey { kid, .. }, Outcome::Refused(Refusal::LastKey)) => {
+            (
+                Command::RetireKey(RetireKey { kid, .. }),
+                Outcome::Refused(CommandError::LastKey),
+            ) => {
                 let mut without = self.clone();
                 without.gone.insert(*kid);
                 ensure!(without.can_sign(now_s).is_err(), "the key was not needed");
             }
-            (Command::ChangeNode { change, .. }, outcome) => {
+            (Command::ChangeNode(ChangeNode { change, .. }), outcome) => {
                 self.changed(*change, outcome, now_ms);
             }
             _ => {}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use epoch_core::{Bundle, BundleKey, BundleTerms, NodeId, SignedBundle, StatementKind};
 
 use super::{Random, operator};
+use crate::commands::{ChangeNode, OfferKey, PutBundle, PutStatement, RetireKey, RotateKeys};
 use crate::tests::keys::{ROOT, bundle_key, kid, number_of, offer, signed, statement, terms};
 use crate::{Command, NodeChange, State};
 
@@ -13,35 +14,35 @@ pub(super) fn trust_command(random: &mut Random, state: &State, wall_ms: u64) ->
     let by = operator(random);
     let Some(newest) = state.bundle() else {
         let bundle = first(random, state, now_s);
-        return Command::PutBundle { by: None, bundle };
+        return Command::PutBundle(PutBundle { by: None, bundle });
     };
     let newest = newest.bundle();
     match random.below(20) {
-        0..6 => Command::PutBundle {
+        0..6 => Command::PutBundle(PutBundle {
             by: None,
             bundle: next(random, state, newest, now_s),
-        },
-        6 => Command::PutBundle {
+        }),
+        6 => Command::PutBundle(PutBundle {
             by,
             bundle: by_root(random, newest, now_s),
-        },
+        }),
         7..13 => offered(random, state, newest),
-        13..16 => Command::RotateKeys {
+        13..16 => Command::RotateKeys(RotateKeys {
             by,
             node: (!random.one_in(3)).then(|| 1 + random.below(5)),
-        },
-        16 => Command::RetireKey {
+        }),
+        16 => Command::RetireKey(RetireKey {
             by,
             kid: kid(known(random, newest)),
-        },
-        17 => Command::ChangeNode {
+        }),
+        17 => Command::ChangeNode(ChangeNode {
             by,
             change: match random.below(8) {
                 0 => NodeChange::Add,
                 1..6 => NodeChange::Admit(1 + random.below(5)),
                 _ => NodeChange::Remove(1 + random.below(5)),
             },
-        },
+        }),
         _ => {
             let kind = match random.below(2) {
                 0 => StatementKind::Clock,
@@ -51,7 +52,7 @@ pub(super) fn trust_command(random: &mut Random, state: &State, wall_ms: u64) ->
             let signer = if random.one_in(5) { 1 } else { ROOT };
             let validity = (issued_at_s, issued_at_s + 1 + random.below(3_600));
             let text = statement(state, kind, validity, signer);
-            Command::PutStatement { by, text }
+            Command::PutStatement(PutStatement { by, text })
         }
     }
 }
@@ -138,5 +139,7 @@ fn offered(random: &mut Random, state: &State, newest: &Bundle) -> Command {
         _ => random.of(&own).map(|key| number_of(key.key.id())),
     };
     let endorser = endorser.filter(|endorser| *endorser != number);
-    Command::OfferKey(offer(state, node, number, endorser))
+    Command::OfferKey(OfferKey {
+        offer: offer(state, node, number, endorser),
+    })
 }

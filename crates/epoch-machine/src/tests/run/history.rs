@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use epoch_core::{OpenId, RequestId, Scope, SessionId};
 use epoch_lab::{
-    AnsweredGrant, AppliedEntry, CommittedGrant, IssuedGrant, Violation, committed_before_seen,
+    AnsweredGrant, AppliedEntry, CommittedGrant, LoggedGrant, Violation, committed_before_seen,
     exactly_one, provenance, unique_and_rising,
 };
 use uuid::Uuid;
 
+use crate::commands::{Acquire, AcquireMany};
 use crate::tests::oracle::Transition;
-use crate::{Command, Event, Grant, GrantEvent, GrantEventKind, State};
+use crate::{Command, GrantEvent, GrantEventKind, IssuedGrant, State, StateEvent};
 
 #[derive(Debug, Default)]
 pub(super) struct RunHistory {
@@ -44,18 +45,18 @@ impl RunHistory {
     pub(super) fn sent(&mut self, command: &Command) -> u64 {
         let now = self.now();
         let (scopes, session, first_id) = match command {
-            Command::Acquire {
+            Command::Acquire(Acquire {
                 scope,
                 session,
                 request_id,
                 ..
-            } => (vec![scope], session, request_id),
-            Command::AcquireMany {
+            }) => (vec![scope], session, request_id),
+            Command::AcquireMany(AcquireMany {
                 scopes,
                 session,
                 request_id,
                 ..
-            } => (scopes.iter().collect(), session, request_id),
+            }) => (scopes.iter().collect(), session, request_id),
             _ => return now,
         };
         for (id, scope) in (first_id.get()..).zip(scopes) {
@@ -74,7 +75,7 @@ impl RunHistory {
             commands: u32::try_from(step.outcomes.len()).unwrap(),
         });
         for event in step.events {
-            if let Event::Grant(event) = event {
+            if let StateEvent::Grant(event) = event {
                 self.epoch_applied(step.after, event);
             }
         }
@@ -91,8 +92,8 @@ impl RunHistory {
             },
             _ => return,
         };
-        let grant = IssuedGrant {
-            scope: Scope::parse(&event.scope).unwrap(),
+        let grant = LoggedGrant {
+            scope: event.scope.clone(),
             incarnation: state.incarnation(),
             epoch: event.epoch,
             session,
@@ -100,7 +101,7 @@ impl RunHistory {
         };
         // The position of a grant that ended in the same entry is no longer known.
         let current = state.held(&grant.scope);
-        if let Some(Grant { position, .. }) = current.filter(|it| it.epoch == grant.epoch) {
+        if let Some(IssuedGrant { position, .. }) = current.filter(|it| it.epoch == grant.epoch) {
             let (committed, grant) = (&mut self.surviving.committed, grant.clone());
             committed.push(CommittedGrant { grant, position });
         }
@@ -113,8 +114,8 @@ impl RunHistory {
     }
 
     /// Records a grant in an outcome. If the answer is lost, only its position is checked.
-    pub(super) fn answered(&mut self, state: &State, grant: &Grant, sent: u64, lost: bool) {
-        let issued = IssuedGrant {
+    pub(super) fn answered(&mut self, state: &State, grant: &IssuedGrant, sent: u64, lost: bool) {
+        let issued = LoggedGrant {
             scope: grant.scope.clone(),
             incarnation: state.incarnation(),
             epoch: grant.epoch,

@@ -7,10 +7,15 @@ use epoch_core::{Epoch, Holder, IntentId, OpenId, Principal, RequestId, Scope, S
 use uuid::Uuid;
 
 use super::trust;
+use crate::commands::{
+    Acquire, AcquireMany, AddToken, CancelWait, Close, EndDelay, EndWait, Expire, GrantPermission,
+    Open, RaiseFormat, Release, RemoveToken, Revoke, RevokePermission, SetLimits, Transfer,
+    TransferLeader, WriteRecord,
+};
 use crate::tests::CheckResult;
 use crate::{
-    Command, Format, IntentDigest, Limits, LockDelay, Metadata, Prefix, Scopes, SessionKey, State,
-    Terms, TokenHash, TokenLabel, Ttl, Value, Verb, Verbs, Wait,
+    Command, Format, GrantTerms, IntentDigest, Limits, LockDelay, Metadata, Permission, Prefix,
+    Scopes, SessionKey, State, TokenHash, TokenLabel, Ttl, Value, Verb, Verbs, Wait,
 };
 
 /// A verb, positional words, and `name=value` arguments.
@@ -92,10 +97,10 @@ impl<'a> ScriptLine<'a> {
         limit.map(u32::try_from).transpose().map_err(text)
     }
 
-    fn terms(&mut self) -> CheckResult<Terms> {
+    fn terms(&mut self) -> CheckResult<GrantTerms> {
         let delay = self.optional("delay").map_or(Ok(0), milliseconds)?;
         let metadata = self.optional("metadata").unwrap_or("");
-        Ok(Terms {
+        Ok(GrantTerms {
             lock_delay: LockDelay::from_ms(delay).map_err(text)?,
             metadata: Metadata::new(metadata).map_err(text)?,
         })
@@ -145,20 +150,20 @@ impl SessionNames {
     ) -> CheckResult<Command> {
         let command = match line.verb {
             "open" => self.open(&mut line)?,
-            "close" => Command::Close {
+            "close" => Command::Close(Close {
                 session: self.of(&mut line)?,
-            },
-            "expire" => Command::Expire {
+            }),
+            "expire" => Command::Expire(Expire {
                 session: SessionKey::from(&self.of(&mut line)?),
-            },
-            "acquire" => Command::Acquire {
+            }),
+            "acquire" => Command::Acquire(Acquire {
                 session: self.of(&mut line)?,
                 scope: line.scope()?,
                 request_id: line.request_id()?,
                 terms: line.terms()?,
                 wait: wait(&mut line)?,
                 reissue: line.flag("reissue"),
-            },
+            }),
             "acquire-many" => {
                 let session = self.of(&mut line)?;
                 let scopes = line
@@ -166,53 +171,53 @@ impl SessionNames {
                     .drain(..)
                     .map(scope)
                     .collect::<CheckResult<_>>()?;
-                Command::AcquireMany {
+                Command::AcquireMany(AcquireMany {
                     scopes: Scopes::new(scopes).map_err(text)?,
                     session,
                     request_id: line.request_id()?,
                     terms: line.terms()?,
-                }
+                })
             }
-            "cancel-wait" => Command::CancelWait {
+            "cancel-wait" => Command::CancelWait(CancelWait {
                 session: self.of(&mut line)?,
                 scope: line.scope()?,
                 request_id: line.request_id()?,
-            },
-            "end-wait" => Command::EndWait {
+            }),
+            "end-wait" => Command::EndWait(EndWait {
                 session: SessionKey::from(&self.of(&mut line)?),
                 request_id: line.request_id()?,
-            },
-            "end-delay" => Command::EndDelay {
+            }),
+            "end-delay" => Command::EndDelay(EndDelay {
                 scope: line.scope()?,
                 epoch: line.epoch()?,
-            },
-            "transfer" => Command::Transfer {
+            }),
+            "transfer" => Command::Transfer(Transfer {
                 session: self.of(&mut line)?,
                 scope: line.scope()?,
                 epoch: line.epoch()?,
                 to: self.session(line.required("to")?)?.hash(),
-            },
-            "release" => Command::Release {
+            }),
+            "release" => Command::Release(Release {
                 session: self.of(&mut line)?,
                 scope: line.scope()?,
                 epoch: line.epoch()?,
-            },
-            "revoke" => Command::Revoke {
+            }),
+            "revoke" => Command::Revoke(Revoke {
                 scope: line.scope()?,
                 epoch: line.words.pop_front().map(epoch).transpose()?,
                 by: line.by()?,
-            },
-            "transfer-leader" => Command::TransferLeader {
+            }),
+            "transfer-leader" => Command::TransferLeader(TransferLeader {
                 node: number(line.word("a node")?)?,
                 by: line.by()?,
-            },
+            }),
             "permit" | "forbid" | "add-token" | "remove-token" | "set-limits" => {
                 operator_command(&mut line)?
             }
-            "raise-format" => Command::RaiseFormat {
+            "raise-format" => Command::RaiseFormat(RaiseFormat {
                 to: Format(byte(line.word("a format")?)?),
                 by: line.by()?,
-            },
+            }),
             "put" | "delete" => self.write(&mut line)?,
             verb => match trust::command(&mut line, state, wall_ms)? {
                 Some(command) => command,
@@ -227,7 +232,7 @@ impl SessionNames {
         let name = line.word("a name")?;
         let stall = line.optional("stall").map(milliseconds).transpose()?;
         let holder_key = line.optional("key").map(byte).transpose()?;
-        Ok(Command::Open {
+        Ok(Command::Open(Open {
             open_id: self.open_id(line.optional("open-id").unwrap_or(name)),
             holder: Holder::parse(line.optional("holder").unwrap_or(name)).map_err(text)?,
             ttl: Ttl::from_ms(milliseconds(line.optional("ttl").unwrap_or("10s"))?)
@@ -235,7 +240,7 @@ impl SessionNames {
             stall_limit: stall.map(Ttl::from_ms).transpose().map_err(text)?,
             principal: line.optional("principal").map(principal).transpose()?,
             holder_key: holder_key.map(|byte| [byte; 32]),
-        })
+        }))
     }
 
     fn write(&mut self, line: &mut ScriptLine<'_>) -> CheckResult<Command> {
@@ -246,14 +251,14 @@ impl SessionNames {
         let intent = line.optional("intent").map(IntentId::parse);
         let intent = intent.transpose().map_err(text)?;
         let expected = line.optional("expect").map(stamp);
-        Ok(Command::WriteRecord {
+        Ok(Command::WriteRecord(WriteRecord {
             session: self.of(line)?,
             scope: line.scope()?,
             epoch: line.epoch()?,
             intent: intent.map(|id| IntentDigest::of(&id, value.as_ref())),
             value,
             expected_revision: expected.transpose()?,
-        })
+        }))
     }
 }
 
@@ -261,18 +266,20 @@ fn operator_command(line: &mut ScriptLine<'_>) -> CheckResult<Command> {
     let by = line.by()?;
     let principal = line.principal()?;
     Ok(match line.verb {
-        "permit" => Command::GrantPermission {
+        "permit" => Command::GrantPermission(GrantPermission {
+            by,
+            permission: Permission {
+                principal,
+                verbs: verbs(line.word("verbs")?)?,
+                prefix: line.prefix()?,
+            },
+        }),
+        "forbid" => Command::RevokePermission(RevokePermission {
             by,
             principal,
-            verbs: verbs(line.word("verbs")?)?,
             prefix: line.prefix()?,
-        },
-        "forbid" => Command::RevokePermission {
-            by,
-            principal,
-            prefix: line.prefix()?,
-        },
-        "add-token" => Command::AddToken {
+        }),
+        "add-token" => Command::AddToken(AddToken {
             by,
             principal,
             label: label(line.word("a label")?)?,
@@ -281,13 +288,13 @@ fn operator_command(line: &mut ScriptLine<'_>) -> CheckResult<Command> {
                 Some(ms) => NonZeroU64::new(number(ms)?),
                 None => None,
             },
-        },
-        "remove-token" => Command::RemoveToken {
+        }),
+        "remove-token" => Command::RemoveToken(RemoveToken {
             by,
             principal,
             label: label(line.word("a label")?)?,
-        },
-        _ => Command::SetLimits {
+        }),
+        _ => Command::SetLimits(SetLimits {
             by,
             principal,
             limits: Limits {
@@ -297,7 +304,7 @@ fn operator_command(line: &mut ScriptLine<'_>) -> CheckResult<Command> {
                 requests_per_second: line.limit("rate")?,
                 drill: line.limit("drill")?,
             },
-        },
+        }),
     })
 }
 

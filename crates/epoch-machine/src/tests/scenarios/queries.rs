@@ -26,7 +26,7 @@ impl Scenario {
                 let holder = named("holder", holder)?;
                 let prefix = line.optional("prefix").unwrap_or("");
                 let page = state.list(prefix, holder.as_ref(), None, 100);
-                page.scopes.iter().map(|scope| self.scope(scope)).collect()
+                page.items.iter().map(|scope| self.scope(scope)).collect()
             }
             "scope" => vec![self.scope(&state.scope(&line.scope()?, 100))],
             "session" => self.session(self.names.session(line.word("a session")?)?),
@@ -44,7 +44,7 @@ impl Scenario {
                     Some(short) => format!("{:?}", String::from_utf8_lossy(short)),
                     None => "removed".to_owned(),
                 };
-                let (revision, epoch) = (stamp(record.revision), stamp(record.epoch.get()));
+                let (revision, epoch) = (stamp(record.revision.get()), stamp(record.epoch.get()));
                 let intents = record.intents.len();
                 format!("{value} revision {revision} by {epoch}, intents {intents}")
             })),
@@ -110,8 +110,8 @@ impl Scenario {
             let (name, scope) = (self.names.name(session), state.wait(session, id).unwrap());
             format!("wait: {scope} {name} id={id} for {}", seconds(wait.ms()))
         });
-        let delays = state.delays().map(|(scope, delay)| {
-            let epoch = stamp(state.delay(&scope).unwrap().1.get());
+        let delays = state.delays().map(|(scope, epoch, delay)| {
+            let epoch = stamp(epoch.get());
             format!("delay: {scope} {epoch} for {}", seconds(delay.ms()))
         });
         waits.chain(delays).collect()
@@ -123,7 +123,7 @@ impl Scenario {
         let mut lines = Vec::new();
         match line.verb {
             "permissions" => {
-                for it in state.permissions(None, 1_000).permissions {
+                for it in state.permissions(None, 1_000).items {
                     lines.push(format!("{}: {} on {:?}", it.principal, it.verbs, it.prefix));
                 }
             }
@@ -142,7 +142,7 @@ impl Scenario {
                 lines.push(format!("{:?}", state.limits(&principal)));
                 lines.push(format!("{:?}", state.usage(&principal)));
             }
-            "audit" => lines.extend(state.audit(None, 1_000).records.iter().rev().map(|it| {
+            "audit" => lines.extend(state.audit(None, 1_000).items.iter().rev().map(|it| {
                 let by = it.principal.as_ref().map_or("nobody", |by| by.as_str());
                 let refused = it.refused.map_or(String::new(), |why| format!(": {why}"));
                 let (action, target) = (it.action.as_str(), it.target.as_str());

@@ -3,10 +3,10 @@
 use epoch_core::{Epoch, Position, RequestId};
 
 use super::language::SessionNames;
-use crate::{Event, Grant, GrantEvent, Outcome, Refusal, Terms, Ttl, WaitEnd};
+use crate::{CommandError, GrantEvent, GrantTerms, IssuedGrant, Outcome, StateEvent, Ttl, WaitEnd};
 
 impl SessionNames {
-    pub(super) fn grant(&self, grant: &Grant) -> String {
+    pub(super) fn grant(&self, grant: &IssuedGrant) -> String {
         let (scope, session) = (&grant.scope, self.name((&grant.session).into()));
         let (epoch, id) = (shown(grant.epoch), id(grant.request_id));
         let (position, terms) = (at(&grant.position), with(&grant.terms));
@@ -91,26 +91,21 @@ impl SessionNames {
                 at(position),
                 if *ended { ", ended a grant" } else { "" }
             ),
-            Outcome::PermissionGranted => "permitted".to_owned(),
-            Outcome::PermissionRevoked { revoked } => done("forbidden", *revoked),
-            Outcome::TokenAdded { new } => once("added", *new),
-            Outcome::TokenRemoved { removed } => done("removed", *removed),
-            Outcome::LimitsSet => "limited".to_owned(),
-            Outcome::BundlePut => "bundle taken in".to_owned(),
-            Outcome::KeyOffered => "offered".to_owned(),
+            Outcome::Done { changed } => once("done", *changed),
             Outcome::RotationWanted { nodes } => format!("keys wanted: of nodes {nodes:?}"),
-            Outcome::KeyRetired { retired } => done("retired", *retired),
-            Outcome::StatementPut => "statement kept".to_owned(),
             Outcome::NodeChanged { node } => format!("done: node {node}"),
-            Outcome::FormatRaised { raised } => done("raised", *raised),
             Outcome::Refused(refusal) => self::refusal(refusal),
+            #[allow(
+                unreachable_patterns,
+                reason = "a new outcome needs no text of its own"
+            )]
             other => format!("{other:?}"),
         }
     }
 
-    pub(super) fn event(&self, event: &Event) -> String {
+    pub(super) fn event(&self, event: &StateEvent) -> String {
         match event {
-            Event::SessionOpened { session, ttl, new } => {
+            StateEvent::SessionOpened { session, ttl, new } => {
                 let opened = if *new { "opened" } else { "opened again" };
                 format!(
                     "{} {opened}, ttl {}",
@@ -118,12 +113,12 @@ impl SessionNames {
                     seconds(ttl.ms())
                 )
             }
-            Event::SessionEnded { session, expired } => {
+            StateEvent::SessionEnded { session, expired } => {
                 let how = if *expired { "expired" } else { "closed" };
                 format!("{} {how}", self.name(*session))
             }
-            Event::Grant(event) => self.grant_event(event),
-            Event::WaitBegun {
+            StateEvent::Grant(event) => self.grant_event(event),
+            StateEvent::WaitBegun {
                 scope,
                 session,
                 request_id,
@@ -133,7 +128,7 @@ impl SessionNames {
                 self.name(*session),
                 seconds(wait.ms())
             ),
-            Event::WaitEnded {
+            StateEvent::WaitEnded {
                 scope,
                 session,
                 request_id,
@@ -150,7 +145,7 @@ impl SessionNames {
                     self.name(*session)
                 )
             }
-            Event::DelayBegun {
+            StateEvent::DelayBegun {
                 scope,
                 epoch,
                 delay,
@@ -158,7 +153,7 @@ impl SessionNames {
                 let epoch = shown(*epoch);
                 format!("delay begun: {scope} {epoch} for {}", seconds(delay.ms()))
             }
-            Event::DelayEnded { scope } => format!("delay ended: {scope}"),
+            StateEvent::DelayEnded { scope } => format!("delay ended: {scope}"),
         }
     }
 }
@@ -171,7 +166,7 @@ fn at(position: &Position) -> String {
     format!("{}.{}", position.index, position.offset)
 }
 
-fn with(terms: &Terms) -> String {
+fn with(terms: &GrantTerms) -> String {
     let mut text = String::new();
     if !terms.lock_delay.is_zero() {
         text += &format!(", delay {}", seconds(terms.lock_delay.ms()));
@@ -202,40 +197,42 @@ pub(super) fn seconds(ms: u64) -> String {
     }
 }
 
-pub(super) fn refusal(refusal: &Refusal) -> String {
+pub(super) fn refusal(refusal: &CommandError) -> String {
     let detail: &str = match refusal {
-        Refusal::ScopeHeld { epoch }
-        | Refusal::AlreadyHeld { epoch }
-        | Refusal::LockDelayed { epoch } => &format!("at {}", shown(*epoch)),
-        Refusal::Superseded { epoch: Some(epoch) } => &format!("by {}", shown(*epoch)),
-        Refusal::NotTheHolder { epoch } => &format!("{} is another session's grant", shown(*epoch)),
-        Refusal::EpochUnknown { epoch } => &format!("{} was never granted", shown(*epoch)),
-        Refusal::RevisionMismatch { revision } => &format!("it is {}", stamp(*revision)),
-        Refusal::RequestIdTooOld { forgotten } => &format!("up to {forgotten} are forgotten"),
-        Refusal::TargetIsSelf => "to the session itself",
-        Refusal::RequestIdsOver => "ids end at 2^53",
-        Refusal::OpenIdReused => "an open id",
-        Refusal::KeyLimit => "too many keys of the node",
-        Refusal::BundleInvalid => "the bundle",
-        Refusal::BundleLimit => "too many bundles",
-        Refusal::OfferInvalid => "the offer",
-        Refusal::OfferLimit => "too many offers",
-        Refusal::NodeUnknown => "no such node",
-        Refusal::NodeLimit => "too many nodes",
-        Refusal::KeyUnknown => "no such key",
-        Refusal::LastKey => "too few nodes could sign",
-        Refusal::StatementInvalid => "the statement",
-        Refusal::StatementOlder => "a newer statement is kept",
-        Refusal::FormatNotNext { format } => &format!("it is at format {format}"),
-        Refusal::FirstOperator => "the first must be to operate",
-        Refusal::LastOperator => "it is the last to operate",
-        Refusal::PermissionLimit => "too many permissions",
-        Refusal::TokenLimit => "too many tokens",
-        Refusal::LimitsLimit => "too many limits",
-        Refusal::TokenReused => "a token",
-        Refusal::PrincipalSessionLimit
-        | Refusal::PrincipalGrantLimit
-        | Refusal::PrincipalWaitLimit => "of the principal",
+        CommandError::ScopeHeld { epoch }
+        | CommandError::AlreadyHeld { epoch }
+        | CommandError::LockDelayed { epoch } => &format!("at {}", shown(*epoch)),
+        CommandError::Superseded { epoch: Some(epoch) } => &format!("by {}", shown(*epoch)),
+        CommandError::NotTheHolder { epoch } => {
+            &format!("{} is another session's grant", shown(*epoch))
+        }
+        CommandError::EpochUnknown { epoch } => &format!("{} was never granted", shown(*epoch)),
+        CommandError::RevisionMismatch { revision } => &format!("it is {}", stamp(*revision)),
+        CommandError::RequestIdTooOld { forgotten } => &format!("up to {forgotten} are forgotten"),
+        CommandError::TargetIsSelf => "to the session itself",
+        CommandError::RequestIdsOver => "ids end at 2^53",
+        CommandError::OpenIdReused => "an open id",
+        CommandError::KeyLimit => "too many keys of the node",
+        CommandError::BundleInvalid => "the bundle",
+        CommandError::BundleLimit => "too many bundles",
+        CommandError::OfferInvalid => "the offer",
+        CommandError::OfferLimit => "too many offers",
+        CommandError::NodeUnknown => "no such node",
+        CommandError::NodeLimit => "too many nodes",
+        CommandError::KeyUnknown => "no such key",
+        CommandError::LastKey => "too few nodes could sign",
+        CommandError::StatementInvalid => "the statement",
+        CommandError::StatementOlder => "a newer statement is kept",
+        CommandError::FormatNotNext { format } => &format!("it is at format {format}"),
+        CommandError::FirstOperator => "the first must be to operate",
+        CommandError::LastOperator => "it is the last to operate",
+        CommandError::PermissionLimit => "too many permissions",
+        CommandError::TokenLimit => "too many tokens",
+        CommandError::LimitsLimit => "too many limits",
+        CommandError::TokenReused => "a token",
+        CommandError::PrincipalSessionLimit
+        | CommandError::PrincipalGrantLimit
+        | CommandError::PrincipalWaitLimit => "of the principal",
         _ => "",
     };
     let colon = if detail.is_empty() { "" } else { ": " };

@@ -3,11 +3,12 @@
 use epoch_core::{Bundle, BundleKey, BundleTerms, NodeId, Statement, StatementKind};
 
 use super::language::{ScriptLine, byte, number, text};
+use crate::commands::{ChangeNode, OfferKey, PutBundle, PutStatement, RetireKey, RotateKeys};
 use crate::tests::CheckResult;
 use crate::tests::keys::{
     AGE_S, ROOT, bundle_key, kid, number_of, offer, signed, statement, terms,
 };
-use crate::{Command, NodeChange, NodeNeeded, State, StatementTopic};
+use crate::{Command, NodeChange, NodeNeeded, State};
 
 /// `None` if the line is not one of these commands.
 pub(super) fn command(
@@ -17,28 +18,30 @@ pub(super) fn command(
 ) -> CheckResult<Option<Command>> {
     let now_s = wall_ms / 1_000;
     Ok(Some(match line.verb {
-        "put-bundle" => Command::PutBundle {
+        "put-bundle" => Command::PutBundle(PutBundle {
             by: line.by()?,
             bundle: {
                 let bundle = bundle(line, state, now_s)?;
                 signed(&bundle, &numbers(line.required("signed")?)?)
             },
-        },
+        }),
         "offer-key" => {
             let node = number(line.word("a node")?)?;
             let key = byte(line.word("a key")?)?;
             let endorser = line.optional("endorsed").map(byte).transpose()?;
-            Command::OfferKey(offer(state, node, key, endorser))
+            Command::OfferKey(OfferKey {
+                offer: offer(state, node, key, endorser),
+            })
         }
-        "rotate" => Command::RotateKeys {
+        "rotate" => Command::RotateKeys(RotateKeys {
             by: line.by()?,
             node: line.optional("node").map(number).transpose()?,
-        },
-        "retire" => Command::RetireKey {
+        }),
+        "retire" => Command::RetireKey(RetireKey {
             by: line.by()?,
             kid: kid(byte(line.word("a key")?)?),
-        },
-        "node" => Command::ChangeNode {
+        }),
+        "node" => Command::ChangeNode(ChangeNode {
             by: line.by()?,
             change: match line.word("a change")? {
                 "add" => NodeChange::Add,
@@ -46,8 +49,8 @@ pub(super) fn command(
                 "remove" => NodeChange::Remove(number(line.word("a node")?)?),
                 other => return Err(format!("{other} is not add, admit or remove")),
             },
-        },
-        "put-statement" => Command::PutStatement {
+        }),
+        "put-statement" => Command::PutStatement(PutStatement {
             by: line.by()?,
             text: {
                 let kind = match line.optional("max-future").map(number).transpose()? {
@@ -59,7 +62,7 @@ pub(super) fn command(
                 let signer = number_or_root(line.optional("signed").unwrap_or("root"))?;
                 statement(state, kind, (issued, expires), signer)
             },
-        },
+        }),
         _ => return Ok(None),
     }))
 }
@@ -73,11 +76,11 @@ pub(super) fn query(
     match line.verb {
         "keys" => {
             for key in state.signing_keys() {
-                let stage = format!("{:?}", key.standing).to_lowercase();
+                let stage = format!("{:?}", key.status).to_lowercase();
                 lines.push(format!("{}:{} {stage}", key.node, number_of(key.key.id())));
             }
             let wanted = |node| format!("of node {node} one is wanted");
-            lines.extend(state.rotations().map(wanted));
+            lines.extend(state.rows.rotations.keys().map(wanted));
         }
         "bundles" => lines.extend(state.bundles_after(0).map(|bundle| {
             let signers = bundle.signatures().iter();
@@ -100,8 +103,7 @@ pub(super) fn query(
             }));
         }
         _ => {
-            let topics = [StatementTopic::Clock, StatementTopic::MaxFuture];
-            for kept in topics.into_iter().filter_map(|it| state.kept_statement(it)) {
+            for kept in state.rows.statements.values() {
                 let (pin, then_ms) = (state.pin().unwrap(), kept.issued_at_s * 1_000);
                 let statement = Statement::verify(&kept.text, &pin, then_ms).map_err(text)?;
                 let (kind, validity) = (statement.kind(), statement.validity());

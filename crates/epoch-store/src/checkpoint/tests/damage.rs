@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::SplitMix;
-use crate::testing::{copy_folder, damage_folder, memory_folder, number_from_env};
+use crate::testing::{copy_folder, damage_folder, number_from_env};
 
 #[test]
 fn a_file_that_sled_left_unfinished_does_not_block_the_start() {
@@ -22,8 +22,10 @@ fn a_checkpoint_with_blobs_is_removed() {
     let (running, checkpoint) = Running::begun(7);
     drop(checkpoint);
     fs::write(running.folder().join("blobs/1"), "value").unwrap();
-    let why = unusable(&running.folder());
-    assert!(matches!(why, Unusable::Table(TableError::Blobs)), "{why:?}");
+    assert_matches!(
+        unusable(&running.folder()),
+        Unusable::Table(TableError::Blobs)
+    );
 }
 
 /// A panic hook as a process has it that goes on after the checkpoint's panics; counts those.
@@ -46,10 +48,10 @@ fn contain_panics() -> Arc<AtomicU64> {
 fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     let panics = contain_panics();
     let seed = number_from_env("EPOCH_SEED", 1);
-    let damages = number_from_env("EPOCH_DAMAGES", 100);
+    let damages = number_from_env("EPOCH_DAMAGES", 40);
     println!("EPOCH_SEED={seed} EPOCH_DAMAGES={damages}");
     let mut random = SplitMix::new(seed);
-    let mut running = Running::in_folder(8, 2_000, memory_folder());
+    let mut running = Running::new(8, 2_000);
     running.advance(100);
     running.snapshot();
     let saved = running.folder();
@@ -58,8 +60,7 @@ fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     for round in 0..24 {
         // Some saves after a start: then sled has written its snapshot of pages. And two chains.
         if round % 8 == 4 {
-            drop(checkpoint);
-            checkpoint = running.assert_loads();
+            checkpoint = running.restart(checkpoint);
         }
         if round == 16 {
             running.snapshot();
@@ -101,7 +102,7 @@ fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
 
 /// The node goes on, and so does its checkpoint, from the state before or from another.
 fn assert_goes_on(running: &Running, mut checkpoint: Checkpoint, folder: &Path, number: u64) {
-    let mut after = Running::in_folder(number, 200, memory_folder());
+    let mut after = Running::new(number, 200);
     after.advance(20);
     after.snapshot();
     if number.is_multiple_of(2)

@@ -7,13 +7,12 @@ use bytes::Bytes;
 use epoch_machine::{Batch, Changes, Format, State, StateHash};
 
 use crate::SimFs;
-use crate::codec::encode_batch;
 use crate::snapshot::{self, SnapshotMeta};
-use crate::testing::{Workload, apply_batch, fresh_state};
+use crate::testing::{RandomBatches, apply_batch, fresh_state};
 
 /// The committed entries, and the state after each. The entry at an index never changes.
 pub(super) struct CommittedLog {
-    workload: Workload,
+    workload: RandomBatches,
     steps: Vec<(Batch, State)>,
 }
 
@@ -27,7 +26,7 @@ pub(super) fn meta(index: u64) -> SnapshotMeta {
 
 impl CommittedLog {
     pub(super) fn new(seed: u64) -> Self {
-        let (workload, steps) = (Workload::new(seed, 300, 12), Vec::new());
+        let (workload, steps) = (RandomBatches::new(seed, 300, 12), Vec::new());
         Self { workload, steps }
     }
 
@@ -45,7 +44,12 @@ impl CommittedLog {
     }
 
     pub(super) fn entries(&self, range: RangeInclusive<u64>) -> Vec<(u64, Bytes)> {
-        let entry = |index| (index, encode_batch(&self.step(index).0, Format::FIRST));
+        let entry = |index| {
+            (
+                index,
+                self.step(index).0.encoded().encode(Format::FIRST).into(),
+            )
+        };
         range.map(entry).collect()
     }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::SimFs;
-use crate::testing::Workload;
+use crate::testing::RandomBatches;
 
 fn indexes(snapshots: &Snapshots) -> Vec<u64> {
     let whole = snapshots.whole();
@@ -15,7 +15,7 @@ fn keep(snapshots: &Snapshots, state: &State, index: u64) {
 
 /// Of more than one portion of rows.
 fn big_state() -> State {
-    let mut workload = Workload::new(6, 100_000, 200);
+    let mut workload = RandomBatches::new(6, 100_000, 200);
     let mut state = fresh_state();
     for index in 1..=200 {
         workload.advance(&mut state, index);

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use epoch_core::{OpenId, Reason, SessionId};
 use epoch_machine::{
-    Applied, Batch, Command, Entry, Event, GrantEventKind, Leadership, SessionKey, Ttl, apply,
+    Applied, Batch, Command, Entry, GrantEventKind, Leadership, SessionKey, StateEvent, Ttl, apply,
 };
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use uuid::Uuid;
 
 use super::PlantedLeaseBug;
-use super::faults::Scenario;
+use super::faults::FaultPlan;
 use super::history::DRIFT_PPM_MAX;
 use super::world::{LeaseWorld, SimAnswer, SimCall, SimRequest, SimResponse};
 use crate::node::leases::Leases;
@@ -94,7 +94,7 @@ pub(super) enum NodeAction {
     Pause,
     Restart,
     Tick,
-    Note(Vec<Event>),
+    Note(Vec<StateEvent>),
     ExpirySettled(Leadership, Vec<SessionKey>, bool),
     Serve(SimCall),
     Acknowledge(SimCall, Leadership, RenewAttempt),
@@ -117,7 +117,7 @@ impl LeaseWorld {
                 self.schedule(in_ms, SimStep::At(node, NodeAction::Pause));
             }
         }
-        if self.faults.kind == Scenario::Churn {
+        if self.faults.kind == FaultPlan::Churn {
             self.schedule(RESTART_MS, SimStep::At(0, NodeAction::Restart));
         }
         if let Some(close_ms) = self.faults.close_ms {
@@ -261,11 +261,11 @@ impl LeaseWorld {
             self.led = [Some(leadership), self.led[0]];
         }
         for event in &applied.events {
-            if let Event::Grant(grant) = event
+            if let StateEvent::Grant(grant) = event
                 && grant.kind == GrantEventKind::Granted
                 && let Some((_, id)) = &grant.who
             {
-                self.history.granted(&grant.scope, *id, self.now_ms);
+                self.history.granted(grant.scope.as_str(), *id, self.now_ms);
             }
         }
         for node in 0..self.nodes.len() {

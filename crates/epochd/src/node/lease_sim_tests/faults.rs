@@ -11,7 +11,7 @@ use super::cluster::CHECK_MS;
 
 /// The kind of trouble in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Scenario {
+pub(super) enum FaultPlan {
     /// A little of everything, briefly, and two partitions at most: no session may be lost. After
     /// three unanswered attempts in a row, a client has no time for a fourth.
     Calm,
@@ -38,7 +38,7 @@ pub(super) enum Scenario {
     Storm,
 }
 
-impl Scenario {
+impl FaultPlan {
     /// Whether no session may be lost in it.
     pub(super) fn keeps_all(self) -> bool {
         matches!(self, Self::Calm | Self::Far | Self::Handovers)
@@ -84,7 +84,7 @@ pub(super) struct ClientPause {
 
 #[derive(Debug, Clone)]
 pub(super) struct RunFaults {
-    pub(super) kind: Scenario,
+    pub(super) kind: FaultPlan,
     pub(super) nodes: usize,
     /// Whether followers forward keepalives or refuse them.
     pub(super) forwards: bool,
@@ -110,7 +110,7 @@ pub(super) struct RunFaults {
 
 impl RunFaults {
     pub(super) fn draw(random: &mut StdRng) -> Self {
-        use Scenario::{
+        use FaultPlan::{
             Calm, Churn, Elections, Far, Handovers, Late, Partitions, Pauses, Refusals, Storm,
         };
         let kinds = [
@@ -199,13 +199,17 @@ impl RunFaults {
 
     /// The client's earliest start. With distant nodes it waits until there is a leader.
     pub(super) fn begin_ms(&self) -> u64 {
-        if self.kind == Scenario::Far { 1_000 } else { 0 }
+        if self.kind == FaultPlan::Far {
+            1_000
+        } else {
+            0
+        }
     }
 
     /// How many sessions the client has.
     pub(super) fn sessions(&self, random: &mut StdRng) -> u64 {
         match self.kind {
-            Scenario::Late => random.random_range(4..=6),
+            FaultPlan::Late => random.random_range(4..=6),
             _ => random.random_range(1..=3),
         }
     }
@@ -213,17 +217,17 @@ impl RunFaults {
     /// A session's options, and until when its work makes progress.
     pub(super) fn session(&self, random: &mut StdRng) -> (OpenOptions, u64) {
         let ttl_ms = match self.kind {
-            Scenario::Calm | Scenario::Late => random.random_range(4_000..8_000),
-            Scenario::Handovers => random.random_range(5_000..8_000),
+            FaultPlan::Calm | FaultPlan::Late => random.random_range(4_000..8_000),
+            FaultPlan::Handovers => random.random_range(5_000..8_000),
             // Without forwarding, an Open takes one more round trip.
-            Scenario::Far if self.forwards => (3 * self.round_trip_ms_max()).max(1_000),
-            Scenario::Far => (4 * self.round_trip_ms_max()).max(1_000),
+            FaultPlan::Far if self.forwards => (3 * self.round_trip_ms_max()).max(1_000),
+            FaultPlan::Far => (4 * self.round_trip_ms_max()).max(1_000),
             _ => random.random_range(1_000..8_000),
         };
         let options = OpenOptions::new(Duration::from_millis(ttl_ms));
         let until_ms = random.random_range(0..RUN_MS);
         match self.kind {
-            Scenario::Refusals | Scenario::Storm if random.random_range(0..3) == 0 => {
+            FaultPlan::Refusals | FaultPlan::Storm if random.random_range(0..3) == 0 => {
                 let limit = Duration::from_millis(random.random_range(1_000..4_000));
                 (options.with_stall_limit(limit), until_ms)
             }

@@ -7,7 +7,7 @@ use epoch_client::{Loss, Session};
 use epoch_core::SessionId;
 
 use super::RUN_MS;
-use super::faults::{ClientPause, Scenario};
+use super::faults::{ClientPause, FaultPlan};
 
 /// A node's clock may be fast by this many parts in a million.
 pub(super) const DRIFT_PPM_MAX: u64 = 500;
@@ -44,7 +44,7 @@ struct ClientHold {
 
 /// All that happened in a run.
 #[derive(Debug, Default)]
-pub(super) struct RunHistory {
+pub(super) struct LeaseHistory {
     records: BTreeMap<SessionId, SessionTrace>,
     /// The client's handles of those it holds.
     sessions: BTreeMap<SessionId, Session>,
@@ -59,7 +59,7 @@ pub(super) struct RunHistory {
     broken: Vec<String>,
 }
 
-impl RunHistory {
+impl LeaseHistory {
     /// The cluster has opened a session, which holds a scope.
     pub(super) fn holds(&mut self, id: SessionId, scope: &str, ttl_ms: u64, now_ms: u64) {
         let record = SessionTrace {
@@ -194,13 +194,13 @@ impl RunHistory {
     }
 
     /// Checks the promises at the end of a run, and returns how many sessions were lost.
-    pub(super) fn check(&self, kind: Scenario) -> Result<usize, String> {
+    pub(super) fn check(&self, kind: FaultPlan) -> Result<usize, String> {
         if let Some(broken) = self.broken.first() {
             return Err(broken.clone());
         }
         let mut losses = 0;
         for record in self.records.values() {
-            if kind == Scenario::Churn {
+            if kind == FaultPlan::Churn {
                 self.freed_in_time(record)?;
             }
             let Some(held) = &record.held else {

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use epoch_core::{Reason, RequestId, Scope, SessionId};
-use epoch_machine::{Command, Leadership, Outcome, SessionKey, Terms, Ttl, Wait};
+use epoch_machine::commands::{Acquire, Close, Expire};
+use epoch_machine::{Command, GrantTerms, Leadership, Outcome, SessionKey, Ttl, Wait};
 
 use super::PlantedLeaseBug;
 use super::cluster::{CHECK_MS, DAY_MS, NodeAction, RIVAL, SimStep, index};
@@ -112,7 +113,7 @@ impl LeaseWorld {
     /// Proposes expiries, under the leadership whose leases ran out.
     pub(super) fn expire(&mut self, leadership: Leadership, sessions: Vec<SessionKey>) {
         let (fails, is_known) = (self.rarely(), !self.rarely());
-        let expire = |session: &SessionKey| Command::Expire { session: *session };
+        let expire = |session: &SessionKey| Command::Expire(Expire { session: *session });
         let commands = sessions.iter().map(expire).collect();
         let done = !fails && self.commit(leadership, commands).is_some();
         let in_ms = self.draw(20);
@@ -126,17 +127,17 @@ impl LeaseWorld {
             return;
         };
         self.history.closed(id);
-        self.commit(leadership, vec![Command::Close { session: id }]);
+        self.commit(leadership, vec![Command::Close(Close { session: id })]);
     }
 }
 
 fn acquire(scope: &str, session: SessionId, request_id: u64, wait_ms: u64) -> Command {
-    Command::Acquire {
+    Command::Acquire(Acquire {
         scope: scope.parse::<Scope>().unwrap(),
         session,
         request_id: RequestId::new(request_id).unwrap(),
-        terms: Terms::default(),
+        terms: GrantTerms::default(),
         wait: Wait::from_ms(wait_ms).unwrap(),
         reissue: false,
-    }
+    })
 }

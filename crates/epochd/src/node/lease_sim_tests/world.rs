@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::cluster::{SimNode, SimStep, index};
 use super::faults::{ClientPause, Direction, PartitionKind, RunFaults};
-use super::history::RunHistory;
+use super::history::LeaseHistory;
 use super::{PlantedLeaseBug, RUN_MS};
 
 /// True time: the runtime's clock, which is the client's `Instant`, plus the client's suspensions.
@@ -112,7 +112,7 @@ pub(super) struct LeaseWorld {
     /// The leaderships of the last batches, the latest first.
     pub(super) led: [Option<Leadership>; 2],
     pub(super) open_ids: BTreeMap<String, u128>,
-    pub(super) history: RunHistory,
+    pub(super) history: LeaseHistory,
 }
 
 impl LeaseWorld {
@@ -133,7 +133,7 @@ impl LeaseWorld {
             log_index: 0,
             led: [None; 2],
             open_ids: BTreeMap::new(),
-            history: RunHistory::default(),
+            history: LeaseHistory::default(),
         };
         world.begin();
         world

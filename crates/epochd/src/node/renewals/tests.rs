@@ -218,10 +218,10 @@ fn sessions_come_and_go_with_the_log() {
     let mut renewals = noted_at(20);
     for session in [SESSION, OTHER] {
         let (ttl, new) = (ttl(1_000), true);
-        renewals.on_event(&Event::SessionOpened { session, ttl, new }, ms(50));
+        renewals.on_event(&StateEvent::SessionOpened { session, ttl, new }, ms(50));
     }
     assert_eq!(renewals.whole(), [(SESSION, ms(20)), (OTHER, ms(50))]);
     let (session, expired) = (SESSION, true);
-    renewals.on_event(&Event::SessionEnded { session, expired }, ms(60));
+    renewals.on_event(&StateEvent::SessionEnded { session, expired }, ms(60));
     assert_eq!(renewals.whole(), [(OTHER, ms(50))]);
 }

@@ -1,0 +1,132 @@
+//! Applying a batch: the only way in which a running node's state changes.
+
+mod checks;
+mod grants;
+
+pub use self::checks::RequestStatus;
+use epoch_core::{Epoch, Principal, Scope};
+
+use crate::{
+    Applied, AuditAction, Batch, CommandError, CommandResult, Entry, ForeignLeadership,
+    GrantOrigin, Outcome, REMOVED_KEPT_MS, State, StateEvent, epoch_rule,
+};
+
+/// Most rows of each kind that one batch forgets, so that no batch takes long.
+const FORGOTTEN_PER_BATCH_MAX: usize = 1_024;
+
+/// Applies the batch of a log entry.
+///
+/// # Errors
+/// Another leadership made the batch than the one that wrote the entry. Nothing has changed.
+pub fn apply(state: &mut State, entry: Entry, batch: &Batch) -> Result<Applied, ForeignLeadership> {
+    if batch.leadership != entry.leadership {
+        return Err(ForeignLeadership);
+    }
+    state.now_ms = state.now_ms.max(batch.wall_ms.unwrap_or(0));
+    if state.origin.leadership != entry.leadership {
+        state.origin = GrantOrigin::plain(entry.leadership);
+    }
+    forget_old_rows(state);
+
+    let mut cx = Applying {
+        state,
+        wall_ms: batch.wall_ms,
+        is_poisoned: false,
+        index: entry.index,
+        offset: 0,
+        grant_events: 0,
+        events: Vec::with_capacity(batch.commands.len()),
+    };
+    cx.check_clock();
+    let mut outcomes = Vec::with_capacity(batch.commands.len());
+    for (offset, command) in (0..).zip(&batch.commands) {
+        cx.offset = offset;
+        outcomes.push(command.apply(&mut cx).unwrap_or_else(Outcome::Refused));
+    }
+    let events = cx.events;
+    Ok(Applied { outcomes, events })
+}
+
+/// Removes the rows of free scopes and deleted records that replicated time has made needless.
+fn forget_old_rows(state: &mut State) {
+    let passed = |oldest: Option<&(Epoch, Scope)>, time_ms| {
+        let (epoch, scope) = oldest?;
+        epoch_rule::forgettable(*epoch, time_ms).then(|| scope.clone())
+    };
+    let (rows, deleted_before_ms) = (
+        &mut state.rows,
+        state.now_ms.saturating_sub(REMOVED_KEPT_MS),
+    );
+    for _ in 0..FORGOTTEN_PER_BATCH_MAX {
+        let free = passed(rows.scopes.index.free.get_min(), state.now_ms);
+        let deleted = passed(rows.records.index.deleted.get_min(), deleted_before_ms);
+        let free = free.and_then(|scope| rows.scopes.remove(&scope));
+        let deleted = deleted.and_then(|scope| rows.records.remove(&scope));
+        if free.is_none() && deleted.is_none() {
+            return;
+        }
+    }
+}
+
+/// What a command works with: the state, its own log position, and the entry's events.
+pub(crate) struct Applying<'a> {
+    pub(crate) state: &'a mut State,
+    /// The batch's time.
+    pub(crate) wall_ms: Option<u64>,
+    /// Caches [`State::is_poisoned`], which may verify a signature: too slow for each epoch.
+    is_poisoned: bool,
+    pub(crate) index: u64,
+    pub(crate) offset: u32,
+    /// How many of the events so far are about grants.
+    grant_events: u32,
+    pub(crate) events: Vec<StateEvent>,
+}
+
+impl Applying<'_> {
+    /// Call it after a change of the root key or of a statement.
+    pub(crate) fn check_clock(&mut self) {
+        self.is_poisoned = self
+            .wall_ms
+            .is_some_and(|wall_ms| self.state.is_poisoned(wall_ms));
+    }
+
+    /// The epoch after `last` in a scope. Every new epoch comes from here.
+    pub(crate) fn next_epoch(&self, last: Option<Epoch>) -> Result<Epoch, CommandError> {
+        if self.wall_ms.is_none() {
+            return Err(CommandError::ClockUntrusted);
+        }
+        if self.is_poisoned {
+            return Err(CommandError::ClockPoisoned);
+        }
+        epoch_rule::next(last, self.state.now_ms).ok_or(CommandError::EpochExhausted)
+    }
+
+    /// Runs an operator's command if `by` may operate, and audits it either way.
+    pub(crate) fn operate(
+        &mut self,
+        by: &Option<Principal>,
+        action: AuditAction,
+        target: &str,
+        command: impl FnOnce(&mut Self) -> CommandResult,
+    ) -> CommandResult {
+        let result = match self.state.may_operate(by.as_ref()) {
+            true => command(self),
+            false => Err(CommandError::PermissionDenied),
+        };
+        self.audit(by, action, target, result)
+    }
+
+    /// Writes an audit record of `result`, and passes it on.
+    pub(crate) fn audit(
+        &mut self,
+        by: &Option<Principal>,
+        action: AuditAction,
+        target: &str,
+        result: CommandResult,
+    ) -> CommandResult {
+        let refused = result.as_ref().err().map(CommandError::reason);
+        self.state
+            .add_audit(self.index, by.as_ref(), action, target, refused);
+        result
+    }
+}

@@ -1,0 +1,202 @@
+//! The checks that several commands share: ownership, request ids, permissions and quotas. They
+//! change nothing, so the API can also run them on a read.
+
+use epoch_core::{Epoch, Principal, RequestId, Scope, SessionId};
+
+use crate::{
+    CommandError, GRANTS_MAX, GrantTerms, IssuedGrant, Limits, QUEUE_MAX, SESSIONS_MAX, ScopeRow,
+    SessionKey, SpentAs, State, Usage, Verb, WAITS_MAX, epoch_rule,
+};
+
+type Checked = Result<(), CommandError>;
+
+/// What a request id is bound to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RequestStatus {
+    /// Nothing yet.
+    New,
+    /// A current grant.
+    Granted(Box<IssuedGrant>),
+    /// A wait.
+    Waiting,
+}
+
+impl State {
+    /// What the request id of an acquire is already bound to.
+    ///
+    /// # Errors
+    /// The session is gone; or the id was used for another request, is too old, or is spent.
+    pub fn request(
+        &self,
+        scope: &Scope,
+        session: &SessionId,
+        request_id: RequestId,
+        terms: &GrantTerms,
+    ) -> Result<RequestStatus, CommandError> {
+        let (key, reused) = (SessionKey::from(session), CommandError::RequestIdReused);
+        let forgotten = self
+            .session(session)
+            .ok_or(CommandError::SessionExpired)?
+            .forgotten;
+        if let Some(grant) = self.granted(key, request_id) {
+            let same = grant.scope == *scope && grant.terms == *terms;
+            return same
+                .then(|| RequestStatus::Granted(Box::new(grant)))
+                .ok_or(reused);
+        }
+        if let Some(wait) = self.rows.waits.index.by_request.get(&(key, request_id)) {
+            let same = wait.scope == *scope
+                && self
+                    .rows
+                    .waits
+                    .get(wait)
+                    .is_some_and(|row| row.terms == *terms);
+            return same.then_some(RequestStatus::Waiting).ok_or(reused);
+        }
+        match self.rows.spent.get(&(key, request_id)) {
+            Some(spent) if spent.scope != *scope => Err(reused),
+            Some(spent) => Err(match spent.spent_as {
+                SpentAs::Grant => CommandError::Superseded {
+                    epoch: self.last_epoch(scope),
+                },
+                SpentAs::WaitExpired => CommandError::WaitExpired,
+                SpentAs::WaitCancelled => CommandError::WaitCancelled,
+            }),
+            None if request_id.get() <= forgotten => {
+                Err(CommandError::RequestIdTooOld { forgotten })
+            }
+            None => Ok(RequestStatus::New),
+        }
+    }
+
+    /// The grant that `session` holds in `scope` at `epoch`. A scope that it neither holds nor may
+    /// acquire is treated as never granted, so that the error reveals nothing.
+    ///
+    /// # Errors
+    /// The session is gone; or the grant has ended, is another session's, or was never made.
+    pub fn current_grant(
+        &self,
+        scope: &Scope,
+        session: &SessionId,
+        epoch: Epoch,
+    ) -> Result<IssuedGrant, CommandError> {
+        self.session(session).ok_or(CommandError::SessionExpired)?;
+        let (key, row) = (SessionKey::from(session), self.rows.scopes.get(scope));
+        let row =
+            row.filter(|row| row.holder() == Some(key) || self.session_may_acquire(key, scope));
+        match row
+            .filter(|row| row.epoch == epoch)
+            .and_then(|row| self.grant_of(scope, row))
+        {
+            Some(grant) if grant.session == *session => Ok(grant),
+            Some(_) => Err(CommandError::NotTheHolder { epoch }),
+            None => Err(self.why_not_current(row, epoch)),
+        }
+    }
+
+    /// The error for an epoch that is not a current grant of the scope with this row.
+    pub(crate) fn why_not_current(&self, row: Option<&ScopeRow>, epoch: Epoch) -> CommandError {
+        match row.map(|row| row.epoch) {
+            last if self.is_above(last, epoch) => CommandError::EpochUnknown { epoch },
+            last => CommandError::Superseded {
+                epoch: last.filter(|last| *last > epoch),
+            },
+        }
+    }
+
+    /// Whether an epoch is above all that this state can have issued in a scope.
+    #[must_use]
+    pub fn is_unknown(&self, scope: &Scope, epoch: Epoch) -> bool {
+        self.is_above(self.last_epoch(scope), epoch)
+    }
+
+    /// Without a last epoch, any epoch that time has passed may have been issued and forgotten.
+    fn is_above(&self, last: Option<Epoch>, epoch: Epoch) -> bool {
+        last.map_or(!epoch_rule::forgettable(epoch, self.now_ms), |last| {
+            epoch > last
+        })
+    }
+
+    /// Run it before looking at the scope, so that no other error reveals anything about it.
+    pub(crate) fn check_may_acquire(&self, session: &SessionId, scope: &Scope) -> Checked {
+        let session = self.session(session).ok_or(CommandError::SessionExpired)?;
+        let allowed = self.allows(session.principal.as_ref(), Verb::Acquire, scope);
+        ensure(allowed, CommandError::PermissionDenied)
+    }
+
+    /// Whether a session can have a scope without waiting.
+    pub(crate) fn check_available(&self, scope: &Scope, session: SessionKey) -> Checked {
+        let Some(row @ &ScopeRow { epoch, .. }) = self.rows.scopes.get(scope) else {
+            return Ok(());
+        };
+        ensure(
+            row.holder() != Some(session),
+            CommandError::AlreadyHeld { epoch },
+        )?;
+        ensure(
+            self.wait_for(scope, session).is_none(),
+            CommandError::AlreadyWaiting,
+        )?;
+        ensure(row.held().is_none(), CommandError::ScopeHeld { epoch })?;
+        ensure(row.is_available(), CommandError::LockDelayed { epoch })
+    }
+
+    pub(crate) fn check_session_quota(&self, principal: Option<&Principal>) -> Checked {
+        let (usage, limits) = self.quota(principal);
+        ensure(
+            fits(usage.sessions, 1, limits.sessions),
+            CommandError::PrincipalSessionLimit,
+        )?;
+        ensure(
+            self.rows.sessions.len() < SESSIONS_MAX,
+            CommandError::SessionLimit,
+        )
+    }
+
+    /// Waits count as grants here, so that a handover never takes a principal over its limit.
+    pub(crate) fn check_grant_quota(&self, session: SessionKey, more: usize) -> Checked {
+        let (usage, limits) = self.quota(self.principal_of(session));
+        ensure(
+            fits(usage.grants + usage.waits, more, limits.grants),
+            CommandError::PrincipalGrantLimit,
+        )
+    }
+
+    pub(crate) fn check_room_for_grants(&self, session: SessionKey, more: usize) -> Checked {
+        self.check_grant_quota(session, more)?;
+        ensure(
+            self.grants_and_delays() + more <= GRANTS_MAX,
+            CommandError::GrantLimit,
+        )
+    }
+
+    pub(crate) fn check_room_for_wait(&self, session: SessionKey, scope: &Scope) -> Checked {
+        self.check_grant_quota(session, 1)?;
+        let (usage, limits) = self.quota(self.principal_of(session));
+        ensure(
+            fits(usage.waits, 1, limits.waits),
+            CommandError::PrincipalWaitLimit,
+        )?;
+        ensure(
+            self.queue_length(scope) < QUEUE_MAX,
+            CommandError::QueueFull,
+        )?;
+        ensure(self.rows.waits.len() < WAITS_MAX, CommandError::WaitLimit)
+    }
+
+    /// An anonymous session has no limits.
+    fn quota(&self, principal: Option<&Principal>) -> (Usage, Limits) {
+        principal
+            .map(|who| (self.usage(who), self.limits(who)))
+            .unwrap_or_default()
+    }
+}
+
+fn ensure(holds: bool, error: CommandError) -> Checked {
+    holds.then_some(()).ok_or(error)
+}
+
+fn fits(used: u32, more: usize, limit: Option<u32>) -> bool {
+    let more = u32::try_from(more).unwrap_or(u32::MAX);
+    limit.is_none_or(|limit| used.saturating_add(more) <= limit)
+}

@@ -1,0 +1,42 @@
+//! Closing a session.
+
+use epoch_core::SessionId;
+
+use crate::{Applying, CommandKind, CommandResult, Outcome, stored_struct};
+
+/// Closes a session, and ends its grants and waits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Close {
+    /// The caller's session.
+    pub session: SessionId,
+}
+
+stored_struct!(Close as Close { session });
+
+impl CommandKind for Close {
+    fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
+        let is_live = cx.state.session(&self.session).is_some();
+        let ended = is_live
+            .then(|| cx.end_session((&self.session).into(), false))
+            .flatten();
+        Ok(Outcome::Closed {
+            closed: ended.is_some(),
+            ended: ended.unwrap_or(0),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::golden::{assert_command, session};
+
+    #[test]
+    fn the_stored_form_never_changes() {
+        let command = Close { session: session() };
+        assert_command(
+            command,
+            "221d121b0a190a1000000000000000000000000000000007120508ac021002",
+        );
+    }
+}

@@ -1,0 +1,126 @@
+//! Adding a trust bundle.
+
+use std::sync::Arc;
+
+use epoch_core::{Bundle, Principal, SignedBundle};
+
+use crate::{
+    Applying, AuditAction, BUNDLES_MAX, CommandError, CommandKind, CommandResult, KEYS_OF_NODE_MAX,
+    OfferRow, Outcome, RotationRow, State, stored_struct,
+};
+
+/// Adds the first trust bundle, or the successor of the newest. Its signatures authorise it, so no
+/// permission is needed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PutBundle {
+    /// The operator, if known.
+    pub by: Option<Principal>,
+    /// The bundle.
+    pub bundle: Arc<SignedBundle>,
+}
+
+stored_struct!(PutBundle as PutBundle { by, bundle });
+
+impl CommandKind for PutBundle {
+    fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
+        let terms = self.bundle.bundle().terms();
+        let by_root = self.bundle.names_signer(terms.root.id());
+        let result = self.put(cx.state, by_root);
+        cx.check_clock();
+        if !by_root {
+            return result;
+        }
+        let target = format!("bundle {}, signed by the root key", terms.sequence);
+        cx.audit(&self.by, AuditAction::BundlePut, &target, result)
+    }
+}
+
+impl PutBundle {
+    fn put(&self, state: &mut State, by_root: bool) -> CommandResult {
+        let (signed, new) = (&self.bundle, self.bundle.bundle());
+        let terms = new.terms();
+        if (terms.cluster, terms.incarnation) != (state.cluster_id, state.incarnation) {
+            return Err(CommandError::BundleInvalid);
+        }
+        // A retry may arrive after later bundles.
+        if state
+            .rows
+            .bundles
+            .get(&terms.sequence)
+            .is_some_and(|row| row.0 == *signed)
+        {
+            return Ok(Outcome::Done { changed: false });
+        }
+        // Nodes can sign only the bundle that is due, so even a majority of stolen keys adds no key.
+        if !by_root && state.due_bundle(terms.issued_at_s).as_ref() != Some(new) {
+            return Err(CommandError::BundleInvalid);
+        }
+        if !by_root && state.rows.bundles.len() >= BUNDLES_MAX {
+            return Err(CommandError::BundleLimit);
+        }
+        let old = state.bundle().map(|current| current.bundle().clone());
+        let follows = old
+            .as_ref()
+            .is_none_or(|old| signed.check_successor(old, &old.terms().root).is_ok());
+        // A new verifier starts at a root-signed bundle, knowing only the root key.
+        if !follows || (by_root && signed.check_first(&terms.root).is_err()) {
+            return Err(CommandError::BundleInvalid);
+        }
+        while let Some(&(sequence, _)) = state.rows.bundles.get_min().filter(|_| by_root) {
+            state.rows.bundles.remove(&sequence);
+        }
+        state.add_bundle(signed);
+        settle_offers(state, old.as_ref(), new, by_root);
+        let old_keys = old.iter().flat_map(Bundle::keys).map(|key| key.key.id());
+        for kid in old_keys.filter(|kid| new.find(*kid).is_none()) {
+            state.retire(kid, state.now_ms);
+        }
+        Ok(Outcome::Done { changed: true })
+    }
+}
+
+/// Drops the offers and rotations that a new bundle has fulfilled or voided. A root-signed bundle may
+/// have dropped the key that endorsed an offer, so that node is asked again.
+fn settle_offers(state: &mut State, old: Option<&Bundle>, new: &Bundle, by_root: bool) {
+    let rows = &mut state.rows;
+    for OfferRow {
+        node,
+        key,
+        endorsed,
+    } in Vec::from_iter(rows.offers.values().cloned())
+    {
+        let taken = new.find(key.id()).is_some();
+        if taken || (by_root && endorsed) {
+            rows.offers.remove(&node);
+            if !taken && new.nodes().contains(&node) {
+                rows.rotations.put(node, RotationRow { node });
+            }
+        }
+    }
+    for node in Vec::from_iter(rows.rotations.keys().copied()) {
+        let done = new
+            .keys_of(node)
+            .any(|key| old.is_none_or(|old| old.find(key.key.id()).is_none()));
+        if done || !(1..KEYS_OF_NODE_MAX).contains(&new.keys_of(node).count()) {
+            rows.rotations.remove(&node);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::golden::{ROOT, assert_command, bundle, principal};
+
+    #[test]
+    fn the_stored_form_never_changes() {
+        let command = PutBundle {
+            by: Some(principal("root")),
+            bundle: bundle(1, &[ROOT]),
+        };
+        assert_command(
+            command,
+            "sha256:665fa9cdbe16e66573c1a7f5875ff2a81656796dc4733b665c86ae145eca27d2",
+        );
+    }
+}

@@ -1,0 +1,115 @@
+//! Writing a scope's record.
+
+use epoch_core::{Epoch, Scope, SessionId};
+
+use crate::{
+    Applying, CommandError, CommandKind, CommandResult, DoneIntent, INTENTS_KEPT, IntentDigest,
+    Outcome, RECORD_BYTES_MAX, ScopeRecord, Value, epoch_rule, stored_struct,
+};
+
+/// Writes or deletes a scope's record. The checks of grant, intent and revision and the write are one
+/// step, so the old holder's write is refused from the very entry that hands the scope over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WriteRecord {
+    /// The scope.
+    pub scope: Scope,
+    /// The caller's session.
+    pub session: SessionId,
+    /// The epoch of the grant.
+    pub epoch: Epoch,
+    /// The new value. `None` deletes it.
+    pub value: Option<Value>,
+    /// The revision that must be current; 0 for no value.
+    pub expected_revision: Option<u64>,
+    /// The caller's action, by which a retry is recognised.
+    pub intent: Option<IntentDigest>,
+}
+
+stored_struct!(WriteRecord as WriteRecord { scope, session, epoch, value, expected_revision, intent });
+
+impl CommandKind for WriteRecord {
+    fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
+        let (state, scope) = (&mut *cx.state, &self.scope);
+        state.check_may_acquire(&self.session, scope)?;
+        state.current_grant(scope, &self.session, self.epoch)?;
+        let written = |revision, had_effect, replayed| {
+            Ok(Outcome::RecordWritten {
+                revision,
+                had_effect,
+                replayed,
+            })
+        };
+        let old = state.record(scope);
+        let intents = old.map_or(&[][..], |old| &old.intents);
+        if let Some(intent) = self.intent
+            && let Some(done) = intents.iter().find(|done| done.intent.id == intent.id)
+        {
+            return match done.intent == intent {
+                true => written(done.revision.get(), done.had_effect, true),
+                false => Err(CommandError::IntentReused),
+            };
+        }
+        let current = old.map_or(0, ScopeRecord::expected);
+        if self
+            .expected_revision
+            .is_some_and(|expected| expected != current)
+        {
+            return Err(CommandError::RevisionMismatch { revision: current });
+        }
+        let had_effect = self.value.is_some() || current != 0;
+        if !had_effect && self.intent.is_none() {
+            return written(current, had_effect, false);
+        }
+        let revision = epoch_rule::next(old.map(|old| old.revision), state.now_ms);
+        let revision = revision.ok_or(CommandError::EpochExhausted)?;
+        let done = self.intent.map(|intent| DoneIntent {
+            intent,
+            revision,
+            had_effect,
+        });
+        let dropped = (intents.len() + usize::from(done.is_some())).saturating_sub(INTENTS_KEPT);
+        let record = ScopeRecord {
+            revision,
+            value: self.value.clone(),
+            epoch: self.epoch,
+            intents: intents.iter().copied().skip(dropped).chain(done).collect(),
+        };
+        // A write that does not grow the record is never refused.
+        let growth = record
+            .bytes(scope)
+            .saturating_sub(old.map_or(0, |old| old.bytes(scope)));
+        if growth > 0 && state.rows.records.index.bytes + growth > RECORD_BYTES_MAX {
+            return Err(CommandError::RecordLimit);
+        }
+        let scope = state.interned(scope);
+        state.rows.records.put(scope, record);
+        written(revision.get(), had_effect, false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::golden::{assert_command, epoch, scope, session};
+
+    #[test]
+    fn the_stored_form_never_changes() {
+        let command = WriteRecord {
+            scope: scope("a"),
+            session: session(),
+            epoch: epoch(1),
+            value: Value::new(b"").ok(),
+            expected_revision: Some(0),
+            intent: Some(IntentDigest::of(
+                &epoch_core::IntentId::parse("i").unwrap(),
+                None,
+            )),
+        };
+        assert_command(
+            command,
+            "225362510a016112190a1000000000000000000000000000000007120508ac021002188180808a97\
+             8ca3032200280032240a10de7d1b721a1e0632b7cf04edf5032c8e12106e340b9cffb37a989ca544\
+             e6bb780a2c",
+        );
+    }
+}

@@ -1,0 +1,294 @@
+//! Reads that the API serves: scopes, sessions and paged lists. A page size of 0 counts as 1, since an
+//! empty page would have no position to continue from.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use epoch_core::{Epoch, Holder, Position, Principal, RequestId, Scope, SessionHash, SessionId};
+
+use crate::{
+    AuditRecord, IssuedGrant, Leadership, Metadata, Permission, Prefix, ScopeRow, SessionKey,
+    SessionState, State,
+};
+
+/// Most rows that one page looks at, so that a filter that rarely matches stays quick.
+const SCANNED_MAX: usize = 10_000;
+
+/// One page of a list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page<T, C> {
+    /// In the list's order.
+    pub items: Vec<T>,
+    /// Where to continue; `None` at the end.
+    pub next: Option<C>,
+}
+
+impl<T, C> Page<T, C> {
+    /// Takes rows as a cursor and, unless a filter drops the row, an item.
+    fn of(rows: impl Iterator<Item = (C, Option<T>)>, limit: usize) -> Self {
+        let (mut items, mut next) = (Vec::new(), None);
+        for (scanned, (cursor, item)) in rows.enumerate() {
+            if items.len() == limit.max(1) || (scanned >= SCANNED_MAX && items.len() < scanned) {
+                return Self { items, next };
+            }
+            next = Some(cursor);
+            items.extend(item);
+        }
+        Self { items, next: None }
+    }
+}
+
+/// The public view of a scope.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScopeState {
+    /// Its name.
+    pub scope: Scope,
+    /// Its current grant.
+    pub held: Option<GrantSummary>,
+    /// Whether it is in its lock delay.
+    pub delayed: bool,
+    /// The length of its queue.
+    pub waiting: usize,
+    /// The front of the queue.
+    pub queue: Vec<QueuedWait>,
+}
+
+/// The public view of a current grant. It hides the session id, which is a secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GrantSummary {
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// Its holder.
+    pub holder: Holder,
+    /// The hash of its session's id.
+    pub session: SessionHash,
+    /// Its log position.
+    pub position: Position,
+    /// The holder's metadata.
+    pub metadata: Metadata,
+}
+
+/// The public view of a wait.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueuedWait {
+    /// Who waits.
+    pub holder: Holder,
+    /// The hash of its session's id.
+    pub session: SessionHash,
+}
+
+/// A grant or a wait of a session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SessionItem {
+    /// A current grant.
+    Grant(IssuedGrant),
+    /// A wait.
+    Wait {
+        /// The scope.
+        scope: Scope,
+        /// The id of the acquire.
+        request_id: RequestId,
+        /// How many waits are ahead of it.
+        ahead: usize,
+    },
+}
+
+/// A position among a session's items. Grants come first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SessionCursor {
+    /// A grant, by its request id (none for a transferred one) and its scope.
+    Grant(Option<RequestId>, Scope),
+    /// A wait, by its request id.
+    Wait(RequestId),
+}
+
+fn after<K>(key: Option<K>) -> (Bound<K>, Bound<K>) {
+    (
+        key.map_or(Bound::Unbounded, Bound::Excluded),
+        Bound::Unbounded,
+    )
+}
+
+impl State {
+    /// One scope, with the first `queue_limit` waits of its queue.
+    #[must_use]
+    pub fn scope(&self, scope: &Scope, queue_limit: usize) -> ScopeState {
+        let queue = self.queue(scope).take(queue_limit).filter_map(|(_, wait)| {
+            let (holder, id) = self.holder_of(wait.session)?;
+            let session = id.hash();
+            Some(QueuedWait { holder, session })
+        });
+        ScopeState {
+            queue: queue.collect(),
+            ..self.scope_state(scope, self.rows.scopes.get(scope))
+        }
+    }
+
+    fn scope_state(&self, scope: &Scope, row: Option<&ScopeRow>) -> ScopeState {
+        ScopeState {
+            scope: scope.clone(),
+            held: row
+                .and_then(|row| self.grant_of(scope, row))
+                .map(|grant| GrantSummary {
+                    epoch: grant.epoch,
+                    holder: grant.holder,
+                    session: grant.session.hash(),
+                    position: grant.position,
+                    metadata: grant.terms.metadata,
+                }),
+            delayed: row.is_some_and(|row| row.delay().is_some()),
+            waiting: self.queue_length(scope),
+            queue: Vec::new(),
+        }
+    }
+
+    /// The current grant of a scope.
+    #[must_use]
+    pub fn held(&self, scope: &Scope) -> Option<IssuedGrant> {
+        self.grant_of(scope, self.rows.scopes.get(scope)?)
+    }
+
+    /// The current grant under a session's request id.
+    #[must_use]
+    pub fn granted(&self, session: SessionKey, request_id: RequestId) -> Option<IssuedGrant> {
+        self.held(self.scope_held_by(session, request_id)?)
+    }
+
+    pub(crate) fn grant_of(&self, scope: &Scope, row: &ScopeRow) -> Option<IssuedGrant> {
+        let held = row.held()?;
+        let (holder, session) = self.holder_of(held.session())?;
+        Some(IssuedGrant {
+            scope: scope.clone(),
+            epoch: row.epoch,
+            holder,
+            session,
+            request_id: held.request_id,
+            position: self.position(held.origin.leadership, held.index, held.offset),
+            terms: held.origin.terms.clone(),
+        })
+    }
+
+    pub(crate) fn position(&self, leadership: Leadership, index: u64, offset: u32) -> Position {
+        Position {
+            group: self.group,
+            term: leadership.term,
+            leader: leadership.node,
+            index,
+            offset,
+        }
+    }
+
+    /// The held scopes that begin with `prefix`, in byte order and without their queues. With
+    /// `holder`, only those that it holds.
+    #[must_use]
+    pub fn list(
+        &self,
+        prefix: &str,
+        holder: Option<&Holder>,
+        after: Option<&Scope>,
+        limit: usize,
+    ) -> Page<ScopeState, Scope> {
+        let after = after.map(Scope::as_str).filter(|after| *after >= prefix);
+        let start = after.map_or(Bound::Included(prefix), Bound::Excluded);
+        let rows = self.rows.scopes.range::<_, str>((start, Bound::Unbounded));
+        let rows = rows.take_while(|(scope, _)| scope.as_str().starts_with(prefix));
+        let rows = rows.map(|(scope, row)| {
+            let session = row.holder().and_then(|key| self.rows.sessions.get(&key));
+            let wanted =
+                session.filter(|session| holder.is_none_or(|only| *only == session.holder));
+            (
+                scope.clone(),
+                wanted.map(|_| self.scope_state(scope, Some(row))),
+            )
+        });
+        Page::of(rows, limit)
+    }
+
+    /// The live sessions that are `wanted`.
+    #[must_use]
+    pub fn list_sessions(
+        &self,
+        wanted: impl Fn(&SessionState) -> bool,
+        last: Option<SessionKey>,
+        limit: usize,
+    ) -> Page<(SessionKey, &SessionState), SessionKey> {
+        let rows = self.rows.sessions.range(after(last));
+        Page::of(
+            rows.map(|(key, row)| (*key, wanted(row).then_some((*key, row)))),
+            limit,
+        )
+    }
+
+    /// A session's grants and waits; `None` if the session is gone.
+    #[must_use]
+    pub fn session_page(
+        &self,
+        id: &SessionId,
+        last: Option<&SessionCursor>,
+        limit: usize,
+    ) -> Option<Page<SessionItem, SessionCursor>> {
+        self.session(id)?;
+        let (last_grant, last_wait) = match last.cloned() {
+            Some(SessionCursor::Grant(request_id, scope)) => (Some((request_id, scope)), None),
+            Some(SessionCursor::Wait(request_id)) => (None, Some(request_id)),
+            None => (None, None),
+        };
+        let scopes = self
+            .grants_of(id.into(), last_grant)
+            .take_while(|_| last_wait.is_none());
+        let grants = scopes.filter_map(|scope| self.held(scope)).map(|grant| {
+            let cursor = SessionCursor::Grant(grant.request_id, grant.scope.clone());
+            (cursor, Some(SessionItem::Grant(grant)))
+        });
+        let waits = self
+            .waits_of(id.into(), last_wait)
+            .map(|(request_id, key)| {
+                let ahead = self
+                    .queue(&key.scope)
+                    .take_while(|(other, _)| *other < key)
+                    .count();
+                let item = SessionItem::Wait {
+                    scope: key.scope.clone(),
+                    request_id,
+                    ahead,
+                };
+                (SessionCursor::Wait(request_id), Some(item))
+            });
+        Some(Page::of(grants.chain(waits), limit))
+    }
+
+    /// The permissions, by principal and prefix.
+    #[must_use]
+    pub fn permissions(
+        &self,
+        last: Option<(&Principal, &Prefix)>,
+        limit: usize,
+    ) -> Page<Permission, (Principal, Prefix)> {
+        let last = last.map(|(principal, prefix)| (principal.clone(), prefix.clone()));
+        let rows = self.rows.permissions.range(after(last));
+        Page::of(
+            rows.map(|(key, row)| (key.clone(), Some(row.clone()))),
+            limit,
+        )
+    }
+
+    /// Up to `limit` principals that have permissions, tokens or limits, in byte order.
+    #[must_use]
+    pub fn principals(&self, last: Option<&Principal>, limit: usize) -> Vec<Principal> {
+        let permitted = self.rows.permissions.values().map(|row| &row.principal);
+        let owners = self.rows.tokens.values().map(|row| &row.principal);
+        let all = BTreeSet::from_iter(permitted.chain(owners).chain(self.rows.limits.keys()));
+        let later = all.into_iter().filter(|principal| Some(*principal) > last);
+        later.take(limit).cloned().collect()
+    }
+
+    /// The audit records with a number below `before`, newest first.
+    #[must_use]
+    pub fn audit(&self, before: Option<u64>, limit: usize) -> Page<AuditRecord, u64> {
+        let rows = self.rows.audit.range(..before.unwrap_or(u64::MAX)).rev();
+        Page::of(
+            rows.map(|(number, row)| (*number, Some(row.clone()))),
+            limit,
+        )
+    }
+}

@@ -1,0 +1,421 @@
+//! Scopes: the last epoch of each, and its current grant. A free scope keeps its row only until
+//! replicated time has passed its epoch.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use epoch_core::{Epoch, RequestId, Scope};
+use imbl::OrdSet;
+
+use crate::{
+    DecodeError, GrantTerms, Leadership, LoadError, Loader, LockDelay, RowHasher, RowKind,
+    SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
+};
+
+/// Most current grants, at about 400 bytes each. Scopes in their lock delay count too, because each
+/// keeps a place for its next holder.
+pub const GRANTS_MAX: usize = if cfg!(test) { TEST_BOUND } else { 4_000_000 };
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ScopeRow {
+    /// The last epoch issued.
+    pub(crate) epoch: Epoch,
+    pub(crate) status: ScopeStatus,
+}
+
+// Memory for each held scope is a stated bound, which a larger row would break.
+const _: () = assert!(size_of::<ScopeRow>() == 48);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ScopeStatus {
+    /// Nobody holds it. Unless the delay is 0, nobody can acquire it either.
+    Free(LockDelay),
+    Held(CurrentGrant),
+}
+
+/// The session key is flattened, to fit the row into 48 bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CurrentGrant {
+    pub(crate) session_index: u64,
+    pub(crate) session_offset: u32,
+    /// `None` if it was transferred to a session that did not ask for it.
+    pub(crate) request_id: Option<RequestId>,
+    /// The log position of the grant.
+    pub(crate) index: u64,
+    pub(crate) offset: u32,
+    pub(crate) origin: Arc<GrantOrigin>,
+}
+
+/// The part of a grant that many have in common. All plain grants of a leadership share one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct GrantOrigin {
+    pub(crate) leadership: Leadership,
+    pub(crate) terms: GrantTerms,
+    /// The grant that was transferred to make this one.
+    pub(crate) before: Option<(SessionKey, Epoch)>,
+}
+
+impl GrantOrigin {
+    pub(crate) fn plain(leadership: Leadership) -> Arc<Self> {
+        let (terms, before) = (GrantTerms::default(), None);
+        Arc::new(Self {
+            leadership,
+            terms,
+            before,
+        })
+    }
+
+    pub(crate) fn is_plain(&self) -> bool {
+        self.before.is_none() && self.terms == GrantTerms::default()
+    }
+}
+
+impl CurrentGrant {
+    pub(crate) fn session(&self) -> SessionKey {
+        let (index, offset) = (self.session_index, self.session_offset);
+        SessionKey { index, offset }
+    }
+}
+
+impl ScopeRow {
+    pub(crate) fn free(epoch: Epoch, delay: LockDelay) -> Self {
+        let status = ScopeStatus::Free(delay);
+        Self { epoch, status }
+    }
+
+    pub(crate) fn held(&self) -> Option<&CurrentGrant> {
+        match &self.status {
+            ScopeStatus::Held(held) => Some(held),
+            ScopeStatus::Free(_) => None,
+        }
+    }
+
+    pub(crate) fn holder(&self) -> Option<SessionKey> {
+        self.held().map(CurrentGrant::session)
+    }
+
+    /// The lock delay, while it lasts.
+    pub(crate) fn delay(&self) -> Option<LockDelay> {
+        match self.status {
+            ScopeStatus::Free(delay) => Some(delay).filter(|delay| !delay.is_zero()),
+            ScopeStatus::Held(_) => None,
+        }
+    }
+
+    /// Whether it is neither held nor in its lock delay.
+    pub(crate) fn is_available(&self) -> bool {
+        self.status == ScopeStatus::Free(LockDelay::default())
+    }
+}
+
+impl Stored<proto::HeldRow> for CurrentGrant {
+    fn store(&self) -> proto::HeldRow {
+        let origin = &self.origin;
+        proto::HeldRow {
+            session: self.session().store(),
+            request_id: self.request_id.store(),
+            index: self.index,
+            offset: self.offset,
+            term: origin.leadership.term,
+            node: origin.leadership.node,
+            terms: origin.terms.store(),
+            before_session: origin.before.map(|(key, _)| key.store()),
+            before_epoch: origin.before.map_or(0, |(_, epoch)| epoch.get()),
+        }
+    }
+
+    fn parse_stored(held: proto::HeldRow) -> Result<Self, DecodeError> {
+        let (session, term, node): (SessionKey, _, _) =
+            (field!(held.session), held.term, held.node);
+        let origin = GrantOrigin {
+            leadership: Leadership { term, node },
+            terms: field!(held.terms),
+            before: match (held.before_session, held.before_epoch) {
+                (None, 0) => None,
+                _ => Some((field!(held.before_session), field!(held.before_epoch))),
+            },
+        };
+        Ok(Self {
+            session_index: session.index,
+            session_offset: session.offset,
+            request_id: field!(held.request_id),
+            index: held.index,
+            offset: held.offset,
+            origin: Arc::new(origin),
+        })
+    }
+}
+
+impl RowKind for ScopeRow {
+    type Key = Scope;
+    type Message = proto::ScopeRow;
+    type Index = ScopeIndex;
+    // `State::restored` keeps the epochs and ends the grants.
+    const SURVIVES_RESTORE: bool = false;
+
+    fn to_message(&self, scope: &Scope) -> proto::ScopeRow {
+        proto::ScopeRow {
+            scope: scope.store(),
+            epoch: self.epoch.get(),
+            held: self.held().map(Stored::store),
+            lock_delay_ms: self.delay().map_or(0, LockDelay::ms),
+        }
+    }
+
+    fn from_message(row: proto::ScopeRow) -> Result<(Scope, Self), DecodeError> {
+        let status = match field!(row.held) {
+            None => ScopeStatus::Free(field!(row.lock_delay_ms)),
+            Some(held) if row.lock_delay_ms == 0 => ScopeStatus::Held(held),
+            Some(_) => return Err(invalid("a held scope has a lock delay")),
+        };
+        let epoch = field!(row.epoch);
+        Ok((field!(row.scope), Self { epoch, status }))
+    }
+
+    fn key_bytes(scope: &Scope) -> Vec<u8> {
+        [&[2], scope.as_str().as_bytes()].concat()
+    }
+
+    fn hash(&self, scope: &Scope, hasher: &mut RowHasher) {
+        hasher.bytes(&[2]).text(scope.as_str());
+        hasher.u64(self.epoch.get()).flag(self.held().is_some());
+        let Some(held) = self.held() else {
+            hasher.u64(self.delay().map_or(0, LockDelay::ms));
+            return;
+        };
+        let GrantOrigin {
+            leadership,
+            terms,
+            before,
+        } = &*held.origin;
+        hasher.session(held.session());
+        hasher.u64(held.request_id.map_or(0, RequestId::get));
+        hasher.u64(held.index).u32(held.offset);
+        terms.hash(hasher.u64(leadership.term).u64(leadership.node));
+        hasher.flag(before.is_some());
+        if let Some((session, epoch)) = before {
+            hasher.session(*session).u64(epoch.get());
+        }
+    }
+
+    fn load(mut self, scope: Scope, loader: &mut Loader) -> Result<(), LoadError> {
+        if let ScopeStatus::Held(held) = &mut self.status {
+            loader.state.check_unused(held.session(), held.request_id)?;
+            if held.origin.is_plain() {
+                let shared = loader.origins.entry(held.origin.leadership);
+                held.origin = Arc::clone(shared.or_insert_with(|| Arc::clone(&held.origin)));
+            }
+        }
+        let old = loader.state.replace_scope(&scope, Some(self));
+        old.map_or(Ok(()), |_| Err(LoadError::duplicate(&scope)))
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ScopeIndex {
+    /// Current grants by session and request id. The scope is `None` only in a range's bound.
+    pub(crate) grants: OrdSet<(SessionKey, Option<RequestId>, Option<Scope>)>,
+    /// Available scopes by last epoch, so those that can be forgotten come first.
+    pub(crate) free: OrdSet<(Epoch, Scope)>,
+    /// Scopes in their lock delay.
+    pub(crate) delayed: OrdSet<Scope>,
+}
+
+impl TableIndex<ScopeRow> for ScopeIndex {
+    fn add(&mut self, scope: &Scope, row: &ScopeRow) {
+        match row.held() {
+            Some(held) => drop(self.grants.insert((
+                held.session(),
+                held.request_id,
+                Some(scope.clone()),
+            ))),
+            None if row.is_available() => drop(self.free.insert((row.epoch, scope.clone()))),
+            None => drop(self.delayed.insert(scope.clone())),
+        }
+    }
+
+    fn remove(&mut self, scope: &Scope, row: &ScopeRow) {
+        match row.held() {
+            Some(held) => drop(self.grants.remove(&(
+                held.session(),
+                held.request_id,
+                Some(scope.clone()),
+            ))),
+            None if row.is_available() => drop(self.free.remove(&(row.epoch, scope.clone()))),
+            None => drop(self.delayed.remove(scope)),
+        }
+    }
+}
+
+impl State {
+    /// Puts a scope's row, or removes it if time alone keeps the next epoch above it.
+    pub(crate) fn put_scope(&mut self, scope: &Scope, row: ScopeRow) -> Option<ScopeRow> {
+        let needless = row.is_available() && epoch_rule::forgettable(row.epoch, self.now_ms);
+        self.replace_scope(scope, (!needless).then_some(row))
+    }
+
+    /// Puts or removes a scope's row, and keeps its holders' totals in step.
+    pub(crate) fn replace_scope(
+        &mut self,
+        scope: &Scope,
+        row: Option<ScopeRow>,
+    ) -> Option<ScopeRow> {
+        let grant_of = |row: &ScopeRow| Some((row.holder()?, row.epoch));
+        if let Some((session, epoch)) = row.as_ref().and_then(grant_of) {
+            self.count_in_session(session, |owned| {
+                owned.grants += 1;
+                owned.digest = owned.digest.with(scope.as_str(), epoch);
+            });
+        }
+        let old = match row {
+            Some(row) => self.rows.scopes.put(scope.clone(), row),
+            None => self.rows.scopes.remove(scope),
+        };
+        if let Some((session, epoch)) = old.as_ref().and_then(grant_of) {
+            self.count_in_session(session, |owned| {
+                owned.grants = owned.grants.saturating_sub(1);
+                owned.digest = owned.digest.without(scope.as_str(), epoch);
+            });
+        }
+        old
+    }
+
+    /// The table's own copy of a name, so that all rows of a scope share one allocation.
+    pub(crate) fn interned(&self, scope: &Scope) -> Scope {
+        self.rows
+            .scopes
+            .get_key_value(scope)
+            .map_or(scope, |(name, _)| name)
+            .clone()
+    }
+
+    pub(crate) fn last_epoch(&self, scope: &Scope) -> Option<Epoch> {
+        self.rows.scopes.get(scope).map(|row| row.epoch)
+    }
+
+    /// What [`GRANTS_MAX`] counts.
+    pub(crate) fn grants_and_delays(&self) -> usize {
+        let index = &self.rows.scopes.index;
+        index.grants.len() + index.delayed.len()
+    }
+
+    /// The scope that a request id holds.
+    pub(crate) fn scope_held_by(
+        &self,
+        session: SessionKey,
+        request_id: RequestId,
+    ) -> Option<&Scope> {
+        let mut from = self
+            .rows
+            .scopes
+            .index
+            .grants
+            .range((session, Some(request_id), None)..);
+        let (key, id, scope) = from.next()?;
+        scope
+            .as_ref()
+            .filter(|_| (*key, *id) == (session, Some(request_id)))
+    }
+
+    /// The scopes that a session holds, by request id, after `after`.
+    pub(crate) fn grants_of(
+        &self,
+        session: SessionKey,
+        after: Option<(Option<RequestId>, Scope)>,
+    ) -> impl Iterator<Item = &Scope> {
+        let (id, scope) = after.unzip();
+        let start = Bound::Excluded((session, id.flatten(), scope));
+        let from = self
+            .rows
+            .scopes
+            .index
+            .grants
+            .range((start, Bound::Unbounded));
+        from.take_while(move |(key, ..)| *key == session)
+            .filter_map(|(.., scope)| scope.as_ref())
+    }
+
+    /// Every scope in its lock delay, with the epoch that expired.
+    pub fn delays(&self) -> impl Iterator<Item = (Scope, Epoch, LockDelay)> {
+        self.rows.scopes.index.delayed.iter().filter_map(|scope| {
+            let row = self.rows.scopes.get(scope)?;
+            Some((scope.clone(), row.epoch, row.delay()?))
+        })
+    }
+
+    /// The epoch that expired, if the scope is in its lock delay.
+    #[must_use]
+    pub fn delay(&self, scope: &Scope) -> Option<Epoch> {
+        let row = self.rows.scopes.get(scope)?;
+        row.delay().map(|_| row.epoch)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::AnyRow;
+    use crate::tests::golden::{assert_row, epoch, grant_terms, key, request_id, scope};
+
+    pub(crate) fn sample() -> AnyRow {
+        let origin = GrantOrigin {
+            leadership: Leadership { term: 6, node: 2 },
+            terms: grant_terms(),
+            before: Some((key(2, 0), epoch(0))),
+        };
+        let status = ScopeStatus::Held(CurrentGrant {
+            session_index: 3,
+            session_offset: 1,
+            request_id: Some(request_id(9)),
+            index: 12,
+            offset: 5,
+            origin: Arc::new(origin),
+        });
+        AnyRow::Scope(
+            scope("reports/held"),
+            ScopeRow {
+                epoch: epoch(1),
+                status,
+            },
+        )
+    }
+
+    #[test]
+    fn the_stored_form_never_changes() {
+        assert_row(
+            &sample(),
+            "12420a0c7265706f7274732f68656c64108180808a978ca3031a290a04080310011009180c200528\
+             0630023a0a088827120572756e203742020802488080808a978ca303",
+            "027265706f7274732f68656c64",
+            "e3667035683b76a2c84d0df1db01f807",
+        );
+    }
+
+    #[test]
+    fn the_stored_form_of_a_delayed_scope_never_changes() {
+        let row = ScopeRow::free(epoch(2), LockDelay::from_ms(9_000).unwrap());
+        assert_row(
+            &AnyRow::Scope(scope("a"), row),
+            "120f0a0161108280808a978ca30320a846",
+            "0261",
+            "ee0e01804090897880a62dc493380338",
+        );
+    }
+
+    #[test]
+    fn parts_that_contradict_each_other_are_refused() {
+        let AnyRow::Scope(scope, row) = sample() else {
+            unreachable!()
+        };
+        let changes: [fn(&mut proto::ScopeRow); 3] = [
+            |row| row.lock_delay_ms = 1,
+            |row| row.held.as_mut().unwrap().before_epoch = 0,
+            |row| row.held.as_mut().unwrap().before_session = None,
+        ];
+        for change in changes {
+            let mut message = row.to_message(&scope);
+            change(&mut message);
+            ScopeRow::from_message(message).unwrap_err();
+        }
+    }
+}

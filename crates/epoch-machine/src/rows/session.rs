@@ -1,0 +1,313 @@
+//! Live sessions, keyed by the log position of their open.
+
+use epoch_core::{GrantsDigest, Holder, OpenId, Principal, RequestId, SessionHash, SessionId};
+use imbl::{OrdMap, OrdSet};
+
+use crate::{
+    DecodeError, LoadError, Loader, RowHasher, RowKind, State, Stored, TEST_BOUND, TableIndex, Ttl,
+    Usage, field, proto, required, stored_struct,
+};
+
+/// Most live sessions. It bounds memory.
+pub const SESSIONS_MAX: usize = if cfg!(test) { TEST_BOUND } else { 1_000_000 };
+
+/// A session inside the machine: the log position of its open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct SessionKey {
+    /// The log index.
+    pub index: u64,
+    /// The offset in the batch.
+    pub offset: u32,
+}
+
+impl SessionKey {
+    /// The session's full id.
+    #[must_use]
+    pub fn with(self, open_id: OpenId) -> SessionId {
+        let Self { index, offset } = self;
+        SessionId {
+            open_id,
+            index,
+            offset,
+        }
+    }
+
+    pub(crate) fn to_be_bytes(self) -> Vec<u8> {
+        [&self.index.to_be_bytes()[..], &self.offset.to_be_bytes()].concat()
+    }
+}
+
+impl From<&SessionId> for SessionKey {
+    fn from(&SessionId { index, offset, .. }: &SessionId) -> Self {
+        Self { index, offset }
+    }
+}
+
+stored_struct!(SessionKey as SessionKey { index, offset });
+
+impl Stored<Option<proto::SessionRef>> for SessionId {
+    fn store(&self) -> Option<proto::SessionRef> {
+        let (open_id, key) = (self.open_id.store(), SessionKey::from(self).store());
+        Some(proto::SessionRef { open_id, key })
+    }
+
+    fn parse_stored(stored: Option<proto::SessionRef>) -> Result<Self, DecodeError> {
+        let session = required(stored)?;
+        Ok(SessionKey::with(
+            field!(session.key),
+            field!(session.open_id),
+        ))
+    }
+}
+
+/// A live session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SessionState {
+    /// Chosen by the client.
+    pub open_id: OpenId,
+    /// Whom it acts for.
+    pub holder: Holder,
+    /// Its time to live.
+    pub ttl: Ttl,
+    /// How long keepalives renew it without progress.
+    pub stall_limit: Option<Ttl>,
+    /// Who opened it, if that is known.
+    pub principal: Option<Principal>,
+    /// The SHA-256 thumbprint (RFC 7638) of the holder's key.
+    pub holder_key: Option<[u8; 32]>,
+    /// The highest forgotten request id, or 0.
+    pub forgotten: u64,
+    /// Derived from other tables; neither stored nor hashed.
+    pub owned: SessionTotals,
+}
+
+/// What a session owns in other tables.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SessionTotals {
+    /// Current grants.
+    pub grants: u32,
+    /// The digest of the current grants.
+    pub digest: GrantsDigest,
+    /// Queued acquires.
+    pub waits: u32,
+    pub(crate) spent: u32,
+}
+
+impl RowKind for SessionState {
+    type Key = SessionKey;
+    type Message = proto::SessionRow;
+    type Index = SessionIndex;
+    const SURVIVES_RESTORE: bool = false;
+
+    fn to_message(&self, key: &SessionKey) -> proto::SessionRow {
+        proto::SessionRow {
+            key: key.store(),
+            open_id: self.open_id.store(),
+            holder: self.holder.store(),
+            ttl_ms: self.ttl.store(),
+            forgotten: self.forgotten,
+            stall_limit_ms: self.stall_limit.store(),
+            principal: self.principal.store(),
+            holder_key: self.holder_key.store(),
+        }
+    }
+
+    fn from_message(row: proto::SessionRow) -> Result<(SessionKey, Self), DecodeError> {
+        let forgotten: Option<RequestId> = field!(row.forgotten);
+        let session = Self {
+            open_id: field!(row.open_id),
+            holder: field!(row.holder),
+            ttl: field!(row.ttl_ms),
+            stall_limit: field!(row.stall_limit_ms),
+            principal: field!(row.principal),
+            holder_key: field!(row.holder_key),
+            forgotten: forgotten.map_or(0, RequestId::get),
+            owned: SessionTotals::default(),
+        };
+        Ok((field!(row.key), session))
+    }
+
+    fn key_bytes(key: &SessionKey) -> Vec<u8> {
+        [vec![1], key.to_be_bytes()].concat()
+    }
+
+    fn hash(&self, key: &SessionKey, hasher: &mut RowHasher) {
+        hasher.bytes(&[1]).session(*key);
+        hasher.bytes(self.open_id.0.as_bytes());
+        hasher.text(self.holder.as_str()).u64(self.ttl.ms());
+        hasher.u64(self.stall_limit.map_or(0, Ttl::ms));
+        hasher
+            .u64(self.forgotten)
+            .principal(self.principal.as_ref());
+        hasher.flag(self.holder_key.is_some());
+        hasher.bytes(self.holder_key.as_ref().map_or(&[], |key| key));
+    }
+
+    fn load(self, key: SessionKey, loader: &mut Loader) -> Result<(), LoadError> {
+        let sessions = &mut loader.state.rows.sessions;
+        let opened = (self.principal.clone(), self.open_id);
+        if sessions.index.open_ids.contains_key(&opened) {
+            return Err(LoadError::duplicate(&opened));
+        }
+        sessions.put_new(key, self)
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct SessionIndex {
+    /// Each principal has its own open ids, so none can find another's session.
+    pub(crate) open_ids: OrdMap<(Option<Principal>, OpenId), SessionKey>,
+    /// By the first bytes of the session's public hash.
+    hashes: OrdSet<(u64, SessionKey)>,
+    /// No entry for a principal without sessions.
+    pub(crate) usage: OrdMap<Principal, Usage>,
+}
+
+impl SessionIndex {
+    /// Adds a session to its principal's usage, or subtracts it. No count comes near 2^32.
+    fn count(&mut self, session: &SessionState, operation: fn(u32, u32) -> u32) {
+        let Some(principal) = &session.principal else {
+            return;
+        };
+        let usage = self.usage.entry(principal.clone()).or_default();
+        usage.sessions = operation(usage.sessions, 1);
+        usage.grants = operation(usage.grants, session.owned.grants);
+        usage.waits = operation(usage.waits, session.owned.waits);
+        if usage.sessions == 0 {
+            self.usage.remove(principal);
+        }
+    }
+}
+
+impl TableIndex<SessionState> for SessionIndex {
+    fn add(&mut self, key: &SessionKey, row: &SessionState) {
+        self.open_ids
+            .insert((row.principal.clone(), row.open_id), *key);
+        self.hashes
+            .insert((hash_start(&key.with(row.open_id).hash()), *key));
+        self.count(row, u32::saturating_add);
+    }
+
+    fn remove(&mut self, key: &SessionKey, row: &SessionState) {
+        self.open_ids.remove(&(row.principal.clone(), row.open_id));
+        self.hashes
+            .remove(&(hash_start(&key.with(row.open_id).hash()), *key));
+        self.count(row, u32::saturating_sub);
+    }
+}
+
+fn hash_start(hash: &SessionHash) -> u64 {
+    hash.0.first_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
+impl State {
+    /// Every live session.
+    pub fn sessions(&self) -> impl Iterator<Item = (SessionKey, &SessionState)> {
+        self.rows
+            .sessions
+            .iter()
+            .map(|(key, session)| (*key, session))
+    }
+
+    /// Whether the session is live.
+    #[must_use]
+    pub fn has(&self, session: SessionKey) -> bool {
+        self.rows.sessions.contains_key(&session)
+    }
+
+    /// A live session. The open id must match too: after a disk rollback, another session can have
+    /// the same log position.
+    #[must_use]
+    pub fn session(&self, id: &SessionId) -> Option<&SessionState> {
+        let session = self.rows.sessions.get(&SessionKey::from(id));
+        session.filter(|session| session.open_id == id.open_id)
+    }
+
+    /// The holder and the full id of a live session.
+    pub(crate) fn holder_of(&self, key: SessionKey) -> Option<(Holder, SessionId)> {
+        let session = self.rows.sessions.get(&key)?;
+        Some((session.holder.clone(), key.with(session.open_id)))
+    }
+
+    pub(crate) fn principal_of(&self, key: SessionKey) -> Option<&Principal> {
+        self.rows.sessions.get(&key)?.principal.as_ref()
+    }
+
+    /// The live session with this public hash.
+    pub(crate) fn session_by_hash(&self, hash: &SessionHash) -> Option<SessionKey> {
+        let start = hash_start(hash);
+        let from = self
+            .rows
+            .sessions
+            .index
+            .hashes
+            .range((start, SessionKey::default())..);
+        let keys = from.take_while(|(other, _)| *other == start);
+        let matches = |key: &SessionKey| {
+            self.holder_of(*key)
+                .is_some_and(|(_, id)| id.hash() == *hash)
+        };
+        keys.map(|(_, key)| *key).find(matches)
+    }
+
+    /// Updates a session's totals, and its principal's usage, after a change in another table.
+    pub(crate) fn count_in_session(
+        &mut self,
+        key: SessionKey,
+        change: impl FnOnce(&mut SessionTotals),
+    ) {
+        if let Some((session, index)) = self.rows.sessions.derived_mut(&key) {
+            let before = session.owned;
+            change(&mut session.owned);
+            let principal = session.principal.as_ref();
+            if let Some(usage) = principal.and_then(|principal| index.usage.get_mut(principal)) {
+                usage.grants = (usage.grants + session.owned.grants).saturating_sub(before.grants);
+                usage.waits = (usage.waits + session.owned.waits).saturating_sub(before.waits);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::AnyRow;
+    use crate::tests::golden::{assert_invalid, assert_row, key, principal};
+    use uuid::Uuid;
+
+    pub(crate) fn sample() -> AnyRow {
+        let session = SessionState {
+            open_id: OpenId(Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10)),
+            holder: Holder::parse("agent/\u{e9}").unwrap(),
+            ttl: Ttl::from_ms(10_000).unwrap(),
+            stall_limit: Ttl::from_ms(60_000).ok(),
+            principal: Some(principal("agent")),
+            holder_key: Some([0x33; 32]),
+            forgotten: 4,
+            owned: SessionTotals::default(),
+        };
+        AnyRow::Session(key(3, 1), session)
+    }
+
+    #[test]
+    fn the_stored_form_never_changes() {
+        assert_row(
+            &sample(),
+            "0a540a040803100112100102030405060708090a0b0c0d0e0f101a086167656e742fc3a920904e28\
+             0430e0d4033a056167656e7442203333333333333333333333333333333333333333333333333333\
+             333333333333",
+            "01000000000000000300000001",
+            "e35b70bca9ad35e005c65cf79addb539",
+        );
+    }
+
+    #[test]
+    fn a_session_id_needs_all_its_parts() {
+        let id = |open_id, key| Some(proto::SessionRef { open_id, key });
+        assert_invalid::<SessionId, _>([
+            None,
+            id(vec![7; 16], None),
+            id(vec![], key(1, 0).store()),
+        ]);
+    }
+}

@@ -1,0 +1,253 @@
+//! What follows from bundles, offers and retired keys together: which keys sign now, and what the
+//! next bundle holds.
+
+use std::collections::BTreeMap;
+
+use epoch_core::{
+    BUNDLE_KEYS_MAX, BUNDLE_NODES_MAX, Bundle, BundleKey, KeyId, NodeId, SignedBundle, VerifyingKey,
+};
+
+use crate::State;
+
+/// A certificate's lifetime, in seconds. It is hygiene, not the fence: the holder can renew it.
+pub const CERTIFICATE_LIFE_S: u64 = 12 * 3_600;
+/// How long a key stays in the bundle after it stopped signing, in seconds. By then its last
+/// certificate has expired, even with clock skew.
+pub(crate) const VERIFIES_S: u64 = CERTIFICATE_LIFE_S + 600;
+/// Most keys of one node in a bundle, so that those of all nodes fit.
+pub const KEYS_OF_NODE_MAX: usize = 3;
+const _: () = assert!(KEYS_OF_NODE_MAX * BUNDLE_NODES_MAX <= BUNDLE_KEYS_MAX);
+
+/// The stage of a signing key's life.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyStatus {
+    /// It will be in the next bundle.
+    Offered,
+    /// Offered by a node that has lost its keys, or was not asked: only the root key can put it in
+    /// a bundle.
+    Unendorsed,
+    /// It is in the bundle, but verifiers may not know it yet.
+    Aging,
+    /// The node signs with it.
+    Signing,
+    /// It no longer signs, but its certificates may still be valid.
+    Verifying,
+    /// It will not be in the next bundle.
+    Retiring,
+}
+
+/// A signing key and its status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SigningKeyInfo {
+    /// Its node.
+    pub node: NodeId,
+    /// The key.
+    pub key: VerifyingKey,
+    /// When it starts signing, in seconds since 1970; 0 for one that always did, or is in no bundle.
+    pub since_s: u64,
+    /// Its status.
+    pub status: KeyStatus,
+}
+
+/// Why a node that signs cannot be removed yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NodeNeeded {
+    /// No other node signs certificates now.
+    ToSign {
+        /// When another node's key starts signing, in seconds since 1970, if there is one.
+        until_s: Option<u64>,
+    },
+    /// The other nodes are too few to sign the next bundle, because removed nodes still count.
+    ToRenew {
+        /// The removed nodes' keys. Retiring them lowers the majority.
+        retire: Vec<KeyId>,
+    },
+}
+
+/// What the nodes can sign.
+#[derive(Debug, Default)]
+struct CanSign {
+    certificates: bool,
+    next_bundle: bool,
+}
+
+impl State {
+    /// All signing keys, by node: those of the newest bundle, then those that are offered.
+    #[must_use]
+    pub fn signing_keys(&self) -> Vec<SigningKeyInfo> {
+        let Some(current) = self.bundle() else {
+            return Vec::new();
+        };
+        let now_s = self.now_ms / 1_000;
+        let signing = self.signing(current.bundle(), now_s);
+        let in_bundle = current.bundle().keys().iter().map(|key| {
+            let kid = key.key.id();
+            let status = match signing.get(&key.node) {
+                _ if self.is_retired(kid) => KeyStatus::Retiring,
+                _ if self.signs_no_more(kid) => KeyStatus::Verifying,
+                _ if key.since_s > now_s => KeyStatus::Aging,
+                Some(newest) if newest.key.id() == kid => KeyStatus::Signing,
+                Some(_) | None => KeyStatus::Verifying,
+            };
+            SigningKeyInfo {
+                node: key.node,
+                key: key.key.clone(),
+                since_s: key.since_s,
+                status,
+            }
+        });
+        let offered = self.rows.offers.values().map(|offer| SigningKeyInfo {
+            node: offer.node,
+            key: offer.key.clone(),
+            since_s: 0,
+            status: match offer.endorsed {
+                true => KeyStatus::Offered,
+                false => KeyStatus::Unendorsed,
+            },
+        });
+        in_bundle.chain(offered).collect()
+    }
+
+    /// The next bundle, if it is due at a time, in seconds since 1970: because its keys would
+    /// differ, or because a third of the newest one's life is over. The same on every node.
+    #[must_use]
+    pub fn due_bundle(&self, now_s: u64) -> Option<Bundle> {
+        let current = self.bundle()?.bundle();
+        let keys = self.next_keys(current, now_s);
+        let terms = current.terms();
+        let same = keys.iter().eq(current.keys());
+        // A root-signed bundle may have a shorter lifetime than its successors.
+        let life_s = terms.expires_at_s.saturating_sub(terms.issued_at_s);
+        let old = now_s >= terms.issued_at_s.saturating_add(life_s / 3);
+        if same && !old {
+            return None;
+        }
+        // It fails for a time before the current bundle's, and without any key.
+        current.next(now_s, keys).ok()
+    }
+
+    /// When the next key becomes old enough to sign, or has to leave since its node was removed, in
+    /// milliseconds since 1970.
+    #[must_use]
+    pub fn next_key_ms(&self) -> Option<u64> {
+        let keys = self.bundle()?.bundle().keys().iter();
+        let from = keys.map(|key| key.since_s.saturating_mul(1_000));
+        let until = self.rows.retired.values().map(|retired| retired.time_ms);
+        from.chain(until).filter(|at_ms| *at_ms > self.now_ms).min()
+    }
+
+    fn next_keys(&self, current: &Bundle, now_s: u64) -> Vec<BundleKey> {
+        // The key bytes break ties, as in the bundle's own order.
+        let order = |key: &BundleKey| (key.since_s, *key.key.as_bytes());
+        let newer = |key: &BundleKey| {
+            let later = current
+                .keys_of(key.node)
+                .filter(|other| order(other) > order(key) && !self.is_retired(other.key.id()));
+            later.map(|other| other.since_s).min()
+        };
+        let verifies = |key: &&BundleKey| {
+            newer(key).is_none_or(|since_s| now_s < since_s.saturating_add(VERIFIES_S))
+        };
+        let kept = current.keys().iter().filter(verifies);
+        let kept = kept.filter(|key| !self.is_retired(key.key.id())).cloned();
+        let new = self.rows.offers.values().filter(|offer| offer.endorsed);
+        let new = new.map(|offer| BundleKey {
+            node: offer.node,
+            key: offer.key.clone(),
+            since_s: now_s.saturating_add(current.terms().max_age_s),
+        });
+        // Offers beyond the bound wait. Having no valid next bundle would keep retired keys in use.
+        let mut keys: Vec<_> = kept.chain(new).take(BUNDLE_KEYS_MAX).collect();
+        keys.sort_by(|a, b| {
+            let order = |key: &BundleKey| (key.node, key.since_s, *key.key.as_bytes());
+            order(a).cmp(&order(b))
+        });
+        keys
+    }
+
+    /// Each node's signing key. Once a key has started signing, the node erases its older ones, so
+    /// they cannot take over if it is retired.
+    fn signing<'b>(&self, bundle: &'b Bundle, now_s: u64) -> BTreeMap<NodeId, &'b BundleKey> {
+        let newest = self.newest_begun(now_s);
+        let keys = bundle.keys().iter();
+        let sign = keys.filter(|key| {
+            newest.get(&key.node) == Some(&(key.since_s, *key.key.as_bytes()))
+                && !self.signs_no_more(key.key.id())
+                && !self.has_lost_keys(key.node)
+        });
+        sign.map(|key| (key.node, key)).collect()
+    }
+
+    /// The newest key of each node that has begun to sign while it was in a bundle of the chain.
+    fn newest_begun(&self, now_s: u64) -> BTreeMap<NodeId, (u64, [u8; 32])> {
+        let mut newest = BTreeMap::new();
+        let mut chain = self.bundles_after(0).map(SignedBundle::bundle).peekable();
+        while let Some(bundle) = chain.next() {
+            let until_s = chain.peek().map_or(now_s, |next| next.terms().issued_at_s);
+            for key in bundle.keys().iter().filter(|key| key.since_s <= until_s) {
+                let begun = (key.since_s, *key.key.as_bytes());
+                let known = newest.entry(key.node).or_insert(begun);
+                *known = begun.max(*known);
+            }
+        }
+        newest
+    }
+
+    /// Whether, without this key, some node could still sign certificates now, and a majority the
+    /// next bundle.
+    pub(crate) fn is_dispensable(&self, kid: KeyId) -> bool {
+        let without = self.signing_without(|key| key.key.id() == kid);
+        without.certificates && without.next_bundle
+    }
+
+    /// Whether a majority of the newest bundle's nodes can still sign the next one. If too many
+    /// were removed in a short time, only the root key can.
+    #[must_use]
+    pub fn can_renew_bundle(&self) -> bool {
+        self.signing_without(|_key| false).next_bundle
+    }
+
+    /// Why removing this node now would stop signing, if waiting or retiring old keys would avoid it.
+    #[must_use]
+    pub fn needed_of(&self, node: NodeId) -> Option<NodeNeeded> {
+        let with = self.signing_without(|_key| false);
+        let without = self.signing_without(|key| key.node == node);
+        let keys = self.bundle()?.bundle().keys().iter();
+        if with.certificates && !without.certificates {
+            let now_s = self.now_ms / 1_000;
+            let young = keys.filter(|key| key.node != node && key.since_s > now_s);
+            let young = young.filter(|key| !self.signs_no_more(key.key.id()));
+            let until_s = young.map(|key| key.since_s).min();
+            return Some(NodeNeeded::ToSign { until_s });
+        }
+        if with.next_bundle && !without.next_bundle {
+            let of_removed = keys.filter(|key| self.is_removed(key.node));
+            let in_use = of_removed
+                .map(|key| key.key.id())
+                .filter(|kid| !self.is_retired(*kid));
+            let retire: Vec<_> = in_use.collect();
+            return (!retire.is_empty()).then_some(NodeNeeded::ToRenew { retire });
+        }
+        None
+    }
+
+    /// What the nodes can sign now without some keys.
+    fn signing_without(&self, left_out: impl Fn(&BundleKey) -> bool) -> CanSign {
+        let Some(current) = self.bundle().map(SignedBundle::bundle) else {
+            return CanSign::default();
+        };
+        let now_s = self.now_ms / 1_000;
+        let mut signing = self.signing(current, now_s);
+        signing.retain(|_, key| !left_out(key));
+        let young = current.keys().iter();
+        let young = young.filter(|key| key.since_s > now_s && !self.has_lost_keys(key.node));
+        let young = young.filter(|young| !left_out(young));
+        let young = young.map(|key| key.key.id());
+        let young = young.filter(|young| !self.signs_no_more(*young));
+        let vote = signing.values().map(|key| key.key.id()).chain(young);
+        CanSign {
+            certificates: !signing.is_empty(),
+            next_bundle: current.nodes_among(vote) >= current.majority(),
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! A table holds the rows of one kind. Rows change only through it, so the state hash, the indexes
+//! and the record of changes always follow.
+
+use std::fmt::Debug;
+use std::ops::Deref;
+
+use epoch_core::ClusterId;
+use imbl::{OrdMap, OrdSet};
+
+use crate::{DecodeError, Format, LoadError, Loader, RowHasher, State};
+
+/// Largest stored row, in bytes. The tests of the large kinds (record, bundle, statement) check it.
+pub const ROW_BYTES_MAX: usize = (6 << 10) - 3;
+
+/// One kind of row.
+pub(crate) trait RowKind: Clone + Debug + Eq {
+    type Key: Clone + Debug + Ord;
+    /// The stored form, key included.
+    type Message;
+    /// Lookups that follow from the rows. They are neither stored nor hashed.
+    type Index: TableIndex<Self>;
+    /// Whether a restore copies these rows into the new incarnation.
+    const SURVIVES_RESTORE: bool;
+
+    fn to_message(&self, key: &Self::Key) -> Self::Message;
+    fn from_message(message: Self::Message) -> Result<(Self::Key, Self), DecodeError>;
+
+    /// The key as a checkpoint stores it, after a tag for the kind. Byte order must be the order of
+    /// the rows in a snapshot, so numbers are big-endian. The first byte is never 0.
+    fn key_bytes(key: &Self::Key) -> Vec<u8>;
+
+    /// Feeds a tag for the kind, the key and every stored field to the state hash.
+    fn hash(&self, key: &Self::Key, hasher: &mut RowHasher);
+
+    /// Checks a row from a snapshot against the earlier tables, and adds it.
+    fn load(self, key: Self::Key, loader: &mut Loader) -> Result<(), LoadError>;
+
+    /// Checks the table's bounds and relations, once all rows are loaded.
+    fn check(_state: &State) -> Result<(), LoadError> {
+        Ok(())
+    }
+
+    /// The lowest format that can hold this row.
+    fn format(&self) -> Format {
+        Format::FIRST
+    }
+}
+
+/// The part of a [`RowKind`] for a row that contains its key and is stored field by field.
+macro_rules! keyed_row {
+    ($message:ident, |$row:ident| -> $key:ty { $find:expr }) => {
+        type Key = $key;
+        type Message = $crate::proto::$message;
+
+        fn to_message(&self, _key: &$key) -> Self::Message {
+            $crate::Stored::store(self)
+        }
+
+        fn from_message(message: Self::Message) -> Result<($key, Self), $crate::DecodeError> {
+            let $row: Self = $crate::Stored::parse_stored(message)?;
+            Ok(($find, $row))
+        }
+    };
+}
+
+/// Secondary indexes and counters of a table. A replaced row is removed before the new one is added.
+pub(crate) trait TableIndex<R: RowKind>: Clone + Debug + Default + Eq {
+    fn add(&mut self, key: &R::Key, row: &R);
+    fn remove(&mut self, key: &R::Key, row: &R);
+}
+
+impl<R: RowKind> TableIndex<R> for () {
+    fn add(&mut self, _key: &R::Key, _row: &R) {}
+    fn remove(&mut self, _key: &R::Key, _row: &R) {}
+}
+
+/// The rows of one kind. It dereferences to their map, for reading.
+#[derive(Debug, Clone)]
+pub(crate) struct Table<R: RowKind> {
+    rows: OrdMap<R::Key, R>,
+    pub(crate) index: R::Index,
+    /// The key of the rows' hashes.
+    cluster_id: ClusterId,
+    /// The sum of the rows' hashes, modulo 2^128.
+    pub(crate) sum: u128,
+    /// The keys of the rows that changed; `None` while changes are not tracked.
+    pub(crate) changed: Option<OrdSet<R::Key>>,
+}
+
+impl<R: RowKind> Deref for Table<R> {
+    type Target = OrdMap<R::Key, R>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.rows
+    }
+}
+
+/// The hash follows from the rows, and the record of changes is not part of the state.
+impl<R: RowKind> PartialEq for Table<R> {
+    fn eq(&self, other: &Self) -> bool {
+        self.rows == other.rows && self.index == other.index
+    }
+}
+
+impl<R: RowKind> Table<R> {
+    pub(crate) fn new(cluster_id: ClusterId) -> Self {
+        Self {
+            rows: OrdMap::new(),
+            index: R::Index::default(),
+            cluster_id,
+            sum: 0,
+            changed: None,
+        }
+    }
+
+    /// Inserts or replaces a row, and returns the old one.
+    pub(crate) fn put(&mut self, key: R::Key, row: R) -> Option<R> {
+        let old = self.rows.insert(key.clone(), row.clone());
+        if let Some(old) = &old {
+            self.index.remove(&key, old);
+        }
+        self.index.add(&key, &row);
+        self.account(&key, old.as_ref(), Some(&row));
+        old
+    }
+
+    pub(crate) fn remove(&mut self, key: &R::Key) -> Option<R> {
+        let old = self.rows.remove(key)?;
+        self.index.remove(key, &old);
+        self.account(key, Some(&old), None);
+        Some(old)
+    }
+
+    /// Changes fields of a row that no index reads, which saves rebuilding its index entries.
+    pub(crate) fn update(&mut self, key: &R::Key, change: impl FnOnce(&mut R)) {
+        if let Some(row) = self.rows.get_mut(key) {
+            let old = row.clone();
+            change(row);
+            let new = row.clone();
+            self.account(key, Some(&old), Some(&new));
+        }
+    }
+
+    /// A row, for changing only fields that are neither stored nor hashed.
+    pub(crate) fn derived_mut(&mut self, key: &R::Key) -> Option<(&mut R, &mut R::Index)> {
+        Some((self.rows.get_mut(key)?, &mut self.index))
+    }
+
+    /// Adds a row from a snapshot.
+    pub(crate) fn put_new(&mut self, key: R::Key, row: R) -> Result<(), LoadError> {
+        match self.put(key.clone(), row) {
+            None => Ok(()),
+            Some(_) => Err(LoadError::duplicate(&key)),
+        }
+    }
+
+    /// Brings the hash and the record of changes up to date.
+    fn account(&mut self, key: &R::Key, old: Option<&R>, new: Option<&R>) {
+        let hash = |row: &R| RowHasher::digest(self.cluster_id, |hasher| row.hash(key, hasher));
+        let (old, new) = (old.map_or(0, hash), new.map_or(0, hash));
+        self.sum = self.sum.wrapping_sub(old).wrapping_add(new);
+        if let Some(changed) = &mut self.changed {
+            changed.insert(key.clone());
+        }
+    }
+}
+
+/// One changed row, as a checkpoint stores it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RowChange {
+    /// The stored row.
+    Put(Vec<u8>),
+    /// The key of a row that was removed. Its first byte is never 0.
+    Removed(Vec<u8>),
+}
+
+/// Takes `table: NameInProto(file::Type)` for each kind of row, and generates all that spans kinds.
+macro_rules! tables {
+    ($($table:ident: $kind:ident($file:ident::$row:ident),)*) => {
+        $(#[allow(unused_imports, unreachable_pub, reason = "some kinds have no public items")]
+        pub use self::rows::$file::*;)*
+
+        /// All rows of the state.
+        #[derive(Debug, Clone, PartialEq)]
+        pub(crate) struct Tables { $(pub(crate) $table: Table<$row>,)* }
+
+        /// A decoded row of any kind, with its key.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub(crate) enum AnyRow { $($kind(<$row as RowKind>::Key, $row),)* }
+
+        /// The keys of the rows that have changed. See [`State::track_changes`].
+        #[derive(Debug, Clone, Default)]
+        pub struct Changes { $($table: imbl::OrdSet<<$row as RowKind>::Key>,)* }
+
+        impl Changes {
+            /// How many rows have changed.
+            #[must_use]
+            pub fn count(&self) -> usize {
+                0 $(+ self.$table.len())*
+            }
+
+            /// Adds the changes of another period, such as those of a checkpoint that failed.
+            pub fn merge(&mut self, other: Self) {
+                $(self.$table.extend(other.$table);)*
+            }
+        }
+
+        impl Tables {
+            pub(crate) fn new(cluster_id: epoch_core::ClusterId) -> Self {
+                Self { $($table: Table::new(cluster_id),)* }
+            }
+
+            pub(crate) fn count(&self) -> usize {
+                0 $(+ self.$table.len())*
+            }
+
+            pub(crate) fn sum(&self) -> u128 {
+                0_u128 $(.wrapping_add(self.$table.sum))*
+            }
+
+            pub(crate) fn track_changes(&mut self) {
+                $(self.$table.changed = Some(imbl::OrdSet::new());)*
+            }
+
+            pub(crate) fn take_changes(&mut self) -> Changes {
+                Changes { $($table: self.$table.changed.as_mut().map(std::mem::take).unwrap_or_default(),)* }
+            }
+
+            /// All rows, in the order of a snapshot.
+            pub(crate) fn iter(&self) -> impl Iterator<Item = AnyRow> {
+                std::iter::empty()
+                $(.chain(self.$table.iter().map(|(key, row)| AnyRow::$kind(key.clone(), row.clone()))))*
+            }
+
+            pub(crate) fn changed(&self, changes: &Changes) -> impl Iterator<Item = RowChange> {
+                std::iter::empty()
+                $(.chain(changes.$table.iter().map(|key| match self.$table.get(key) {
+                    Some(row) => RowChange::Put(AnyRow::$kind(key.clone(), row.clone()).encode()),
+                    None => RowChange::Removed($row::key_bytes(key)),
+                })))*
+            }
+
+            #[cfg(test)]
+            pub(crate) fn keep_changes_of(&mut self, earlier: &Self) {
+                $(self.$table.changed.clone_from(&earlier.$table.changed);)*
+            }
+
+            /// Copies the tables that survive a restore.
+            pub(crate) fn restore_from(&mut self, backup: &Self) {
+                $(if $row::SURVIVES_RESTORE {
+                    self.$table = backup.$table.clone();
+                    self.$table.changed = None;
+                })*
+            }
+
+            pub(crate) fn check(state: &State) -> Result<(), LoadError> {
+                $($row::check(state)?;)*
+                Ok(())
+            }
+        }
+
+        impl AnyRow {
+            pub(crate) fn encode(&self) -> Vec<u8> {
+                let row = match self {
+                    $(Self::$kind(key, row) => proto::snapshot_row::Row::$kind(row.to_message(key)),)*
+                };
+                prost::Message::encode_to_vec(&proto::SnapshotRow { row: Some(row) })
+            }
+
+            pub(crate) fn decode(bytes: &[u8], format: Format) -> Result<Self, DecodeError> {
+                match required(decode_whole::<proto::SnapshotRow>(bytes)?.row)? {
+                    $(proto::snapshot_row::Row::$kind(message) => match $row::from_message(message)? {
+                        (_, row) if row.format() > format => Err(DecodeError::LaterFormat(format)),
+                        (key, row) => Ok(Self::$kind(key, row)),
+                    },)*
+                }
+            }
+
+            pub(crate) fn key_bytes(&self) -> Vec<u8> {
+                match self { $(Self::$kind(key, _) => $row::key_bytes(key),)* }
+            }
+
+            pub(crate) fn load(self, loader: &mut Loader) -> Result<(), LoadError> {
+                match self { $(Self::$kind(key, row) => row.load(key, loader),)* }
+            }
+
+            #[cfg(test)]
+            pub(crate) fn hash(&self, hasher: &mut RowHasher) {
+                match self { $(Self::$kind(key, row) => row.hash(key, hasher),)* }
+            }
+        }
+    };
+}
+pub(crate) use {keyed_row, tables};

@@ -1,0 +1,194 @@
+//! Fixed values, and the checks that every kind of row and command runs on its stored form.
+//!
+//! The expected bytes and hashes are those of format 1. If such a test fails, the change breaks
+//! stored data and mixed clusters: undo it, do not update the test.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use epoch_core::{
+    Bundle, BundleKey, BundleTerms, ClusterId, Epoch, Incarnation, KeyOffer, OpenId, Principal,
+    RequestId, Scope, SessionId, SignedBundle, SigningKey, TextKind, VerifyingKey,
+};
+use uuid::Uuid;
+
+use crate::{AnyRow, Batch, Command, Format, GrantTerms, Leadership, LockDelay, Metadata};
+use crate::{ROW_BYTES_MAX, Readable, RowHasher, SessionKey, State, Stored};
+
+const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff));
+const INCARNATION: Incarnation =
+    Incarnation(Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_0001));
+pub(crate) const NOW_MS: u64 = 1_800_000_000_000;
+/// The number of the root key.
+pub(crate) const ROOT: u8 = 200;
+pub(crate) const READABLE: Readable = Readable {
+    lowest: Format::FIRST,
+    highest: Format::DRILL,
+};
+
+pub(crate) fn empty_state() -> State {
+    let mut state = State::new(CLUSTER, INCARNATION, 7);
+    state.now_ms = NOW_MS;
+    state
+}
+
+pub(crate) fn key(index: u64, offset: u32) -> SessionKey {
+    SessionKey { index, offset }
+}
+
+pub(crate) fn session() -> SessionId {
+    key(300, 2).with(OpenId(Uuid::from_u128(7)))
+}
+
+/// The epoch with this counter at [`NOW_MS`].
+pub(crate) fn epoch(counter: u64) -> Epoch {
+    Epoch::new((NOW_MS << 10) + counter).unwrap()
+}
+
+pub(crate) fn request_id(number: u64) -> RequestId {
+    RequestId::new(number).unwrap()
+}
+
+pub(crate) fn scope(name: &str) -> Scope {
+    Scope::parse(name).unwrap()
+}
+
+pub(crate) fn principal(name: &str) -> Principal {
+    Principal::parse(name).unwrap()
+}
+
+pub(crate) fn grant_terms() -> GrantTerms {
+    GrantTerms {
+        lock_delay: LockDelay::from_ms(5_000).unwrap(),
+        metadata: Metadata::new("run 7").unwrap(),
+    }
+}
+
+fn signing(number: u8) -> SigningKey {
+    SigningKey::from_seed(&[number; 32]).unwrap()
+}
+
+pub(crate) fn verifying(number: u8) -> VerifyingKey {
+    signing(number).verifying_key().clone()
+}
+
+pub(crate) fn key_offer() -> Arc<KeyOffer> {
+    Arc::new(signing(2).offer(CLUSTER, INCARNATION, 3, None).unwrap())
+}
+
+/// Nodes 1 and 2 with the keys of their numbers, signed by the keys of `signers`.
+pub(crate) fn bundle(sequence: u64, signers: &[u8]) -> Arc<SignedBundle> {
+    let (issued_at_s, lifetime_s) = (NOW_MS / 1_000, 30 * 86_400);
+    let terms = BundleTerms {
+        cluster: CLUSTER,
+        incarnation: INCARNATION,
+        sequence,
+        root: verifying(ROOT),
+        issued_at_s,
+        expires_at_s: issued_at_s + lifetime_s,
+        lifetime_s,
+        max_age_s: 600,
+    };
+    let keys = [1, 2].map(|node| BundleKey {
+        node: node.into(),
+        key: verifying(node),
+        since_s: 0,
+    });
+    let payload = Bundle::new(terms, keys.into()).unwrap().to_json();
+    let signers = signers.iter().map(|number| signing(*number));
+    let signatures = signers
+        .map(|key| (key.id(), key.signature(TextKind::Bundle, &payload)))
+        .collect();
+    Arc::new(SignedBundle::from_parts(payload, signatures).unwrap())
+}
+
+pub(crate) fn batch_of(command: impl Into<Command>) -> Batch {
+    Batch {
+        leadership: Leadership { term: 4, node: 2 },
+        wall_ms: Some(NOW_MS),
+        commands: vec![command.into()],
+    }
+}
+
+/// Hexadecimal. Long values, which hold signed texts, are shown as their SHA-256.
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    if bytes.len() > 200 {
+        return format!("sha256:{}", hex(&epoch_core::PayloadDigest::of(bytes).0));
+    }
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(crate) fn hash_of(row: &AnyRow) -> u128 {
+    RowHasher::digest(CLUSTER, |hasher| row.hash(hasher))
+}
+
+/// The bytes with one of them changed, in each of several ways.
+fn corruptions(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let changes = (0..bytes.len()).flat_map(|at| [(at, 1), (at, 2), (at, 0x80)]);
+    changes.map(|(at, bit)| {
+        let mut changed = bytes.to_vec();
+        changed[at] ^= bit;
+        changed
+    })
+}
+
+/// Checks a row's stored bytes, key and hash; that cut or extended bytes are refused; and that every
+/// stored field is part of the hash.
+#[track_caller]
+pub(crate) fn assert_row(row: &AnyRow, stored: &str, key: &str, hash: &str) {
+    let (bytes, decode) = (row.encode(), |bytes: &[u8]| {
+        AnyRow::decode(bytes, Format::DRILL)
+    });
+    let found = [
+        hex(&bytes),
+        hex(&row.key_bytes()),
+        format!("{:032x}", hash_of(row)),
+    ];
+    assert_eq!(found, [stored, key, hash]);
+    assert_eq!(decode(&bytes).unwrap(), *row);
+    assert!((0..bytes.len()).all(|end| decode(&bytes[..end]).is_err()));
+    assert!((0..=255).all(|extra| decode(&[&bytes[..], &[extra]].concat()).is_err()));
+    for other in corruptions(&bytes).filter_map(|changed| decode(&changed).ok()) {
+        assert_eq!(
+            other.encode().len(),
+            bytes.len(),
+            "bytes were dropped: {other:?}"
+        );
+        assert!(
+            other == *row || hash_of(&other) != hash_of(row),
+            "not hashed: {other:?}"
+        );
+    }
+}
+
+pub(crate) fn assert_fits(row: &AnyRow) {
+    let bytes = row.encode();
+    assert!(bytes.len() <= ROW_BYTES_MAX, "{}", bytes.len());
+    assert_eq!(AnyRow::decode(&bytes, Format::FIRST).unwrap(), *row);
+}
+
+/// Checks a command's stored bytes, and that malformed ones are refused rather than partly read.
+#[track_caller]
+pub(crate) fn assert_command(command: impl Into<Command>, stored: &str) {
+    let batch = batch_of(command);
+    let (encoded, decode) = (batch.encoded(), |bytes: &[u8]| {
+        Batch::decode(bytes, READABLE)
+    });
+    let bytes = encoded.encode(Format::FIRST);
+    let start = bytes.len() - encoded.commands[0].size();
+    assert_eq!(hex(&bytes[start..]), stored);
+    assert_eq!(decode(&bytes).unwrap(), batch);
+    assert!((start + 1..bytes.len()).all(|end| decode(&bytes[..end]).is_err()));
+    assert!((0..=255).all(|extra| decode(&[&bytes[..], &[extra]].concat()).is_err()));
+    for other in corruptions(&bytes).filter_map(|changed| decode(&changed).ok()) {
+        let again = other.encoded().encode(Format::FIRST);
+        assert_eq!(again.len(), bytes.len(), "bytes were dropped: {other:?}");
+    }
+}
+
+#[track_caller]
+pub(crate) fn assert_invalid<T: Stored<P> + Debug, P>(stored: impl IntoIterator<Item = P>) {
+    for one in stored {
+        T::parse_stored(one).unwrap_err();
+    }
+}
