@@ -14,7 +14,7 @@ pub(crate) const CHAIN_BYTES_MAX: usize = 16 << 20;
 
 /// Bundles, oldest first, and the operator's statements. Nothing in it is verified yet.
 #[derive(Debug)]
-pub(crate) struct BundleChain {
+pub(crate) struct SuppliedChain {
     pub(crate) bundles: Vec<SignedBundle>,
     pub(crate) statements: Vec<String>,
 }
@@ -31,7 +31,7 @@ pub(crate) struct ChainDocument {
     sequence: Option<u64>,
 }
 
-impl BundleChain {
+impl SuppliedChain {
     /// Fetches the bundles with a number above `after`.
     pub(crate) async fn fetch(client: &Client, after: u64) -> CliResult<Self> {
         let (bundles, statements) = client.bundles(after).await?;
@@ -110,12 +110,12 @@ mod tests {
         let keys = first.bundle().keys().to_vec();
         let second = root(100).sign_next(first.bundle(), NOW_S + 1, keys);
         let (bundles, statements) = (vec![first, second.unwrap()], vec!["s".to_owned()]);
-        let chain = BundleChain {
+        let chain = SuppliedChain {
             bundles,
             statements,
         };
         let printed = |after| serde_json::to_string(&chain.document(after)).unwrap();
-        let parse = |text: &str| BundleChain::parse(text.as_bytes());
+        let parse = |text: &str| SuppliedChain::parse(text.as_bytes());
         let read = parse(&printed(0)).unwrap();
         assert!(read.bundles == chain.bundles && read.statements == chain.statements);
         assert_eq!(parse(&printed(1)).unwrap().bundles.len(), 1);

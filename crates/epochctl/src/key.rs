@@ -8,7 +8,7 @@ use epoch_proto::v1;
 use serde_json::json;
 
 use crate::args::Globals;
-use crate::chain::BundleChain;
+use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
 use crate::output::{joined, note, note_if_unknown, pairs, table};
 use crate::{files, times};
@@ -163,7 +163,7 @@ fn left_without_key(keys: &[v1::NodeSigningKey], retired: &str) -> Option<u64> {
 
 /// The pin that the cluster claims for itself.
 async fn fetch_pin(client: &Client) -> CliResult<Pin> {
-    let chain = BundleChain::fetch(client, 0).await?;
+    let chain = SuppliedChain::fetch(client, 0).await?;
     let Some(newest) = chain.bundles.last() else {
         let message = "the cluster has no trust bundle yet";
         return Err(CliError::local(message, "try again in a moment"));
@@ -182,7 +182,7 @@ async fn fetch_pin(client: &Client) -> CliResult<Pin> {
 async fn bundle(cli: &Globals, after: u64, check: Option<Pin>) -> CliResult {
     // A check needs the whole chain: only its beginning is signed by the root key.
     let first = if check.is_some() { 0 } else { after };
-    let chain = BundleChain::fetch(&cli.client()?, first).await?;
+    let chain = SuppliedChain::fetch(&cli.client()?, first).await?;
     let now_ms = times::now_ms();
     if let Some(pin) = check
         && let Some(newest) = chain.trust(&pin)?.bundle()

@@ -13,7 +13,7 @@ use epoch_core::{
 use serde_json::{Value, json};
 
 use crate::args::Globals;
-use crate::chain::{BundleChain, CHAIN_BYTES_MAX};
+use crate::chain::{CHAIN_BYTES_MAX, SuppliedChain};
 use crate::exit::{CliError, CliResult};
 use crate::output::{note, or_dash, pairs};
 use crate::{files, times};
@@ -93,9 +93,9 @@ impl VerifyArgs {
     async fn pinned_verifier(&self, cli: &Globals, pin: &Pin, now_ms: u64) -> CliResult<Verifier> {
         let chain = match &self.bundle {
             Some(given) => {
-                BundleChain::parse(&read_or_fetch(cli, given, "chain", CHAIN_BYTES_MAX).await?)?
+                SuppliedChain::parse(&read_or_fetch(cli, given, "chain", CHAIN_BYTES_MAX).await?)?
             }
-            None => BundleChain::fetch(&cli.client()?, 0)
+            None => SuppliedChain::fetch(&cli.client()?, 0)
                 .await
                 .map_err(|error| CliError {
                     message: format!("cannot fetch the trust bundles: {}", error.message),

@@ -43,7 +43,7 @@ pub(super) struct SharedGrant {
     audience: Vec<String>,
     /// How many nodes sign the next certificate; 0 means one.
     signatures: AtomicU32,
-    certificate: Mutex<CachedCertificate>,
+    certificate: Mutex<CurrentCertificate>,
     lost: CancellationToken,
     loss: OnceLock<GrantLoss>,
 }
@@ -68,7 +68,7 @@ pub(super) struct GrantOptions {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct CachedCertificate {
+pub(super) struct CurrentCertificate {
     pub(super) token: Arc<str>,
     pub(super) requested_ms: u64,
 }
@@ -102,7 +102,7 @@ impl Grant {
         options: &GrantOptions,
         token: String,
     ) -> Self {
-        let certificate = CachedCertificate {
+        let certificate = CurrentCertificate {
             token: token.into(),
             requested_ms: session.shared().clock.now_ms(),
         };
@@ -311,7 +311,7 @@ impl SharedGrant {
     }
 
     /// Keeps whichever certificate was requested later.
-    pub(super) fn update_certificate(&self, fresh: CachedCertificate) {
+    pub(super) fn update_certificate(&self, fresh: CurrentCertificate) {
         let mut certificate = lock(&self.certificate);
         if certificate.requested_ms <= fresh.requested_ms {
             *certificate = fresh;

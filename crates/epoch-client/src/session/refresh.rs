@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use super::grant::{CachedCertificate, SharedGrant};
+use super::grant::{CurrentCertificate, SharedGrant};
 use super::shared::SharedSession;
 use crate::client::Client;
 use crate::error::Error;
@@ -30,7 +30,7 @@ pub(super) async fn certify(
         .await;
     let response = response.inspect_err(|error| session.call_failed(&grant.key(), error))?;
     let token: Arc<str> = response.certificate.into();
-    grant.update_certificate(CachedCertificate {
+    grant.update_certificate(CurrentCertificate {
         token: Arc::clone(&token),
         requested_ms,
     });

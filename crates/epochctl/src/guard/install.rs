@@ -5,7 +5,7 @@ use epoch_guard::postgres::STEPS;
 
 use super::database::{DatabaseArgs, GuardConnection};
 use crate::args::Globals;
-use crate::chain::BundleChain;
+use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
 
 #[derive(Debug, clap::Args)]
@@ -49,8 +49,8 @@ impl InstallArgs {
 
 async fn install(cli: &Globals, connection: &mut GuardConnection, args: &InstallArgs) -> CliResult {
     let chain = match &args.bundle {
-        Some(file) => BundleChain::read(file)?,
-        None => BundleChain::fetch(&cli.client()?, 0).await?,
+        Some(file) => SuppliedChain::read(file)?,
+        None => SuppliedChain::fetch(&cli.client()?, 0).await?,
     };
     connection.begin().await?;
     let lock = "SELECT pg_advisory_xact_lock(hashtext('epoch_guard install'))";
@@ -124,7 +124,7 @@ async fn role(connection: &mut GuardConnection, name: &str, login: &str) -> CliR
     })
 }
 
-pub(super) async fn import(connection: &mut GuardConnection, chain: &BundleChain) -> CliResult {
+pub(super) async fn import(connection: &mut GuardConnection, chain: &SuppliedChain) -> CliResult {
     let document = serde_json::json!(chain.document(0)).to_string();
     let sql = "SELECT epoch_guard.import_bundles($1::jsonb)";
     connection.call(sql, &[&document]).await

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::database::DatabaseArgs;
 use super::install::import;
 use crate::args::Globals;
-use crate::chain::BundleChain;
+use crate::chain::SuppliedChain;
 use crate::exit::CliResult;
 use crate::output::pairs;
 use crate::paging::PagingArgs;
@@ -30,7 +30,7 @@ impl ReseedArgs {
         let mut connection = self.database.open(cli).await?;
         let (client, prefix) = (&cli.client()?, &self.prefix);
         connection.begin_as_owner().await?;
-        let chain = BundleChain::fetch(client, 0).await?;
+        let chain = SuppliedChain::fetch(client, 0).await?;
         // This also proves that the endpoints are the pinned cluster's.
         import(&mut connection, &chain).await?;
         let marker = v1::RevokeRequest {

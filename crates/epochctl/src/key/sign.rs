@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{RootKeyArg, read_root_key};
 use crate::args::Globals;
-use crate::chain::BundleChain;
+use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
 use crate::output::note;
 use crate::times;
@@ -40,7 +40,7 @@ fn node_key(text: &str) -> Result<BundleKey, String> {
 impl KeySignArgs {
     pub(super) fn run(self, cli: &Globals) -> CliResult {
         let root = read_root_key(&self.root.root)?;
-        let trust = BundleChain::read(&self.chain)?.trust(&root.pin())?;
+        let trust = SuppliedChain::read(&self.chain)?.trust(&root.pin())?;
         let Some(newest) = trust.bundle() else {
             return Err(CliError::usage("the chain has no bundle", "fetch it again"));
         };

@@ -31,7 +31,7 @@ impl GroupMembers {
 
     fn only_zombies_are_left(&mut self) -> bool {
         if let Some(known) = self.known
-            && self.liveness(known) == Some(Liveness::Alive)
+            && self.liveness(known) == Some(ProcessStatus::Alive)
         {
             return false;
         }
@@ -42,11 +42,11 @@ impl GroupMembers {
         let mut has_zombies = false;
         for id in ids {
             match self.liveness(id) {
-                Some(Liveness::Alive) => {
+                Some(ProcessStatus::Alive) => {
                     self.known = Some(id);
                     return false;
                 }
-                Some(Liveness::Zombie) => has_zombies = true,
+                Some(ProcessStatus::Zombie) => has_zombies = true,
                 None => {}
             }
         }
@@ -55,7 +55,7 @@ impl GroupMembers {
     }
 
     /// `None` for a process outside the group.
-    fn liveness(&self, process: i32) -> Option<Liveness> {
+    fn liveness(&self, process: i32) -> Option<ProcessStatus> {
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
         let (group, state) = parse(&stat)?;
         (group == self.group.as_raw_pid()).then_some(state)
@@ -63,13 +63,13 @@ impl GroupMembers {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Liveness {
+enum ProcessStatus {
     Alive,
     Zombie,
 }
 
 /// The group and the state in a `/proc/…/stat`.
-fn parse(stat: &str) -> Option<(i32, Liveness)> {
+fn parse(stat: &str) -> Option<(i32, ProcessStatus)> {
     // The name before it may have spaces and parentheses.
     let (_id_and_name, rest) = stat.rsplit_once(") ")?;
     let mut fields = rest.split(' ');
@@ -79,8 +79,8 @@ fn parse(stat: &str) -> Option<(i32, Liveness)> {
     // The first thread of a process may end before the others.
     let has_ended = matches!(letter, "Z" | "X") && threads <= 1;
     let state = match has_ended {
-        true => Liveness::Zombie,
-        false => Liveness::Alive,
+        true => ProcessStatus::Zombie,
+        false => ProcessStatus::Alive,
     };
     Some((group, state))
 }
@@ -95,13 +95,13 @@ mod tests {
 
     #[test]
     fn only_a_process_without_a_thread_that_runs_has_ended() {
-        assert_eq!(parse(&stat("a", "S", 1)), Some((42, Liveness::Alive)));
-        assert_eq!(parse(&stat("a", "T", 1)), Some((42, Liveness::Alive)));
-        assert_eq!(parse(&stat("a", "Z", 1)), Some((42, Liveness::Zombie)));
-        assert_eq!(parse(&stat("a", "Z", 2)), Some((42, Liveness::Alive)));
+        assert_eq!(parse(&stat("a", "S", 1)), Some((42, ProcessStatus::Alive)));
+        assert_eq!(parse(&stat("a", "T", 1)), Some((42, ProcessStatus::Alive)));
+        assert_eq!(parse(&stat("a", "Z", 1)), Some((42, ProcessStatus::Zombie)));
+        assert_eq!(parse(&stat("a", "Z", 2)), Some((42, ProcessStatus::Alive)));
         assert_eq!(
             parse(&stat("a) Z 1 (b", "S", 1)),
-            Some((42, Liveness::Alive))
+            Some((42, ProcessStatus::Alive))
         );
         assert_eq!(parse("77 (a) Z"), None);
     }
