@@ -106,7 +106,18 @@ async fn a_restarted_worker_takes_over_the_wait_and_the_scope_of_its_predecessor
 
     let first = start("first")?;
     shell.until("job", "waiting", 1).await?;
+    // The predecessor learns of its cancelled wait only once its successor waits too.
+    first.signal(Signal::STOP)?;
+    let queued = shell.json("status").await?["applied"].as_u64();
     let second = start("second")?;
+    wait::until("it has opened, cancelled and queued", async || {
+        let applied = shell.json("status").await?["applied"].as_u64();
+        ensure!(applied >= queued.map(|index| index + 3), "{applied:?}");
+        Ok(())
+    })
+    .await?;
+    shell.until("job", "waiting", 1).await?;
+    first.signal(Signal::CONT)?;
     first.output().await?.exits(125, &["WAIT_CANCELLED"])?;
     shell.until("job", "waiting", 1).await?;
     shell.json(format!("release job {grant}")).await?;

@@ -1,5 +1,6 @@
 //! The session in which `run` holds its scope.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use epoch_client::{Client, Error, Grant, OpenOptions, Session, v1};
@@ -23,6 +24,8 @@ pub(super) struct RunSession<'a> {
     client: &'a Client,
     args: &'a RunArgs,
     session: Session,
+    /// Whether this process may have a wait in the queue. Otherwise any wait is its successor's.
+    may_wait: AtomicBool,
 }
 
 impl<'a> RunSession<'a> {
@@ -38,6 +41,7 @@ impl<'a> RunSession<'a> {
             client,
             args,
             session: opened.map_err(not_acquired)?,
+            may_wait: AtomicBool::new(false),
         })
     }
 
@@ -80,7 +84,11 @@ impl<'a> RunSession<'a> {
             // Supersede the previous process's grant, if there is one.
             request = request.reissue();
         }
-        request.send().await
+        self.may_wait.store(true, Ordering::Relaxed);
+        let result = request.send().await;
+        let is_unknown = result.as_ref().is_err_and(Error::outcome_unknown);
+        self.may_wait.store(is_unknown, Ordering::Relaxed);
+        result
     }
 
     /// Releases the scope, or cancels the wait for it.
@@ -91,7 +99,10 @@ impl<'a> RunSession<'a> {
         let releasing = Box::pin(async {
             match (self.args.open_id, grant) {
                 (None, _) => self.session.close().await.map(drop),
-                (Some(_), None) => self.cancel_waits().await,
+                (Some(_), None) if self.may_wait.load(Ordering::Relaxed) => {
+                    self.cancel_waits().await
+                }
+                (Some(_), None) => Ok(()),
                 (Some(_), Some(grant)) if grant.is_lost() => Ok(()),
                 (Some(_), Some(grant)) => grant.release().await.map(drop),
             }
