@@ -72,7 +72,7 @@ impl ListenerTls for ClientTls {
 fn config(files: &TlsFiles) -> Result<ServerConfig, TlsError> {
     let verifier = match &files.ca {
         None => WebPkiClientVerifier::no_client_auth(),
-        Some(ca) => Arc::new(CallerVerifier::new(ca, None)?),
+        Some(ca) => Arc::new(CallerVerifier::new(ca, super::files::roots(ca)?, None)?),
     };
-    server_config(files, verifier, &[ALPN_H2, ALPN_HTTP1])
+    server_config(files, files.read_pair()?, verifier, &[ALPN_H2, ALPN_HTTP1])
 }

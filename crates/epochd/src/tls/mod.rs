@@ -21,6 +21,7 @@ mod verify;
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ServerConfig, version};
 
@@ -51,10 +52,10 @@ fn provider() -> Arc<CryptoProvider> {
 /// A TLS 1.3 server that presents the certificate in `files`.
 fn server_config(
     files: &TlsFiles,
+    (chain, key): (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>),
     verifier: Arc<dyn ClientCertVerifier>,
     protocols: &[&[u8]],
 ) -> Result<ServerConfig, TlsError> {
-    let (chain, key) = files.read_pair()?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&version::TLS13])
         .map_err(TlsError::Protocol)?

@@ -72,8 +72,9 @@ impl ListenerTls for PeerTls {
 }
 
 fn configs(name: PeerName, files: &TlsFiles, ca: &Path) -> Result<PeerConfigs, TlsError> {
-    let (chain, key) = files.read_pair()?;
-    let peers = PeerVerifier::new(name.cluster_id, files::roots(ca)?);
+    // Each file is read once, so that both sides use exactly what is checked here.
+    let ((chain, key), roots) = (files.read_pair()?, files::roots(ca)?);
+    let peers = PeerVerifier::new(name.cluster_id, roots.clone());
     would_be_accepted(name, &chain, &peers).map_err(|error| TlsError::Refused {
         path: files.cert.clone(),
         ca: ca.into(),
@@ -84,13 +85,13 @@ fn configs(name: PeerName, files: &TlsFiles, ca: &Path) -> Result<PeerConfigs, T
         .map_err(TlsError::Protocol)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(peers))
-        .with_client_auth_cert(chain, key)
+        .with_client_auth_cert(chain.clone(), key.clone_key())
         .map_err(|source| files.mismatch(source))?;
     client.alpn_protocols = vec![ALPN_H2.to_vec()];
     client.enable_sni = false;
-    let callers = Arc::new(CallerVerifier::new(ca, Some(name.cluster_id))?);
+    let callers = Arc::new(CallerVerifier::new(ca, roots, Some(name.cluster_id))?);
     Ok(PeerConfigs {
-        server: Arc::new(server_config(files, callers, &[ALPN_H2])?),
+        server: Arc::new(server_config(files, (chain, key), callers, &[ALPN_H2])?),
         client: Arc::new(client),
     })
 }

@@ -18,7 +18,7 @@ use rustls::{
 };
 
 use super::name::{PeerName, PeerNameError, looks_like_peer, uris};
-use super::{TlsError, files, provider};
+use super::{TlsError, provider};
 
 fn refused(why: PeerNameError) -> Error {
     CertificateError::Other(OtherError(Arc::new(why))).into()
@@ -87,8 +87,12 @@ impl CallerVerifier {
     /// With `peers_of`, for the peer listener: requires a certificate of a node of that cluster.
     /// Without, for the client listener: a certificate is optional, and must not be a node's, even
     /// if one CA signs both kinds.
-    pub(super) fn new(ca: &Path, peers_of: Option<ClusterId>) -> Result<Self, TlsError> {
-        let roots = Arc::new(files::roots(ca)?);
+    pub(super) fn new(
+        ca: &Path,
+        roots: RootCertStore,
+        peers_of: Option<ClusterId>,
+    ) -> Result<Self, TlsError> {
+        let roots = Arc::new(roots);
         let mut chain = WebPkiClientVerifier::builder_with_provider(roots, provider());
         if peers_of.is_none() {
             chain = chain.allow_unauthenticated();
