@@ -80,7 +80,7 @@ impl Session {
 pub(super) async fn reconcile(client: Client, session: Arc<SharedSession>) {
     let expected = session.registry().keys();
     let listing = list_grants(&client, session.id);
-    match session.lost.run_until_cancelled(listing).await {
+    match session.unless_lost(listing).await {
         None => {}
         Some(Ok(listing)) => session.registry().reconcile(&expected, listing),
         Some(Err(error)) => {

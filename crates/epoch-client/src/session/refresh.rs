@@ -61,7 +61,7 @@ pub(super) async fn refresh(
 ) {
     for grant in due {
         let refresh = certify(&client, &session, &grant);
-        let Some(refreshed) = session.lost.run_until_cancelled(refresh).await else {
+        let Some(refreshed) = session.unless_lost(refresh).await else {
             return;
         };
         if let Err(error) = refreshed

@@ -33,6 +33,16 @@ pub(super) struct SharedSession {
 }
 
 impl SharedSession {
+    /// Runs `call` until the session is lost. The loss wins a tie, so no late reply changes why a
+    /// grant was lost.
+    pub(super) async fn unless_lost<T>(&self, call: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.lost.cancelled() => None,
+            result = call => Some(result),
+        }
+    }
+
     pub(super) fn new(
         client: &Client,
         id: SessionId,
