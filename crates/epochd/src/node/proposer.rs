@@ -161,8 +161,8 @@ mod tests {
                 .unwrap();
         }
         let mut left = Vec::new();
-        let counts = [(); 6].map(|()| gather(&mut left, &mut queue).len());
+        let counts = [(); 5].map(|()| gather(&mut left, &mut queue).len());
         let full = (BATCH_BYTES_MAX - BATCH_HEAD_BYTES_MAX) / command.size();
-        assert_eq!(counts, [full, full, full, full, 2_000 - 4 * full, 0]);
+        assert_eq!(counts, [full, full, full, 2_000 - 3 * full, 0]);
     }
 }
