@@ -269,7 +269,7 @@ impl Checkpoint {
         tracing::warn!(
             %checkpoint,
             error = error_chain(&why),
-            "the checkpoint is of no use: a start does without"
+            "the checkpoint is unusable; starting without it"
         );
         // A panic affects only this table. A hung or dead sled thread affects all of them.
         if let Unusable::Gone(OffReason::Stalled(_) | OffReason::ThreadDied | OffReason::Earlier) =

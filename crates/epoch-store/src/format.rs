@@ -105,7 +105,7 @@ mod tests {
         apply_batch(&mut state, 1, &limit(None));
         let first = snapshots.write(&state, &meta(1), &mut || ()).unwrap().file;
 
-        // The chain goes on from a snapshot of the format before.
+        // The chain starts at a snapshot of the previous format.
         state.track_changes();
         let mut state = raised(state, Format::DRILL);
         apply_batch(&mut state, 3, &limit(Some(7)));

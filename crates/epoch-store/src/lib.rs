@@ -9,9 +9,9 @@
 //!   [`inspect_log`] reads one without changing it.
 //! - [`snapshot`]: the whole state as a file, for starts, lagging peers and purging the log.
 //! - [`checkpoint`]: what has changed since a snapshot, in a table, for fast starts.
-//! - [`recovery`]: the start: the newest state, and whether the log goes on from it.
+//! - [`recovery`]: finds the newest state at start, and checks that the log continues it.
 //! - [`readable`]: the formats of all this that can be read.
-//! - [`write_durably`] and [`read_bounded`]: small files that are there whole or not at all;
+//! - [`write_durably`] and [`read_bounded`]: small files that are replaced atomically;
 //!   [`write_sealed`] and [`read_sealed`]: with a hash, so that damage is found.
 //!
 //! Architecture invariant: this crate knows no consensus library and no async runtime. Calls block.

@@ -204,7 +204,7 @@ fn a_chain_from_the_fresh_state_on_is_loaded_without_any_snapshot() {
     }
     assert_eq!(checkpoint.chain().unwrap().base, None);
     let mut checkpoint = running.restart(checkpoint);
-    // It goes on from what was loaded.
+    // The loaded chain can be continued.
     assert!(is_appended(running.save(&mut checkpoint, 3)));
     running.restart(checkpoint);
 }
@@ -242,7 +242,7 @@ fn the_next_snapshot_begins_another_chain_and_the_old_one_is_removed() {
         assert_eq!(chain.base, running.base());
         assert_ne!(chain.base, old);
         let held = checkpoint.held.clone().unwrap();
-        assert_eq!(held.chunks.start, before.end, "numbers go on rising");
+        assert_eq!(held.chunks.start, before.end, "numbers keep rising");
         let table = checkpoint.table.clone().unwrap();
         assert!(!table.has_others(&held.chunks).unwrap());
     }
@@ -458,7 +458,7 @@ fn a_table_that_was_given_up_is_not_called_again_nor_opened_by_the_next_process(
     assert_matches!(refused, CheckpointError::Off(OffReason::Earlier));
     drop(checkpoint);
     assert_matches!(unusable(&running.folder()), Unusable::Marked);
-    // That was told once: the next one is used again.
+    // The marker counts once: the next table is used again.
     let mut checkpoint = open(&running.folder());
     running.snapshot();
     running.save(&mut checkpoint, 1);

@@ -28,7 +28,7 @@ fn a_checkpoint_with_blobs_is_removed() {
     );
 }
 
-/// A panic hook as a process has it that goes on after the checkpoint's panics; counts those.
+/// Installs a panic hook that, like a node's, survives the checkpoint's panics. Counts them.
 fn contain_panics() -> Arc<AtomicU64> {
     let contained = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&contained);
@@ -100,7 +100,7 @@ fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     assert!(loaded > 0 && none > 0);
 }
 
-/// The node goes on, and so does its checkpoint, from the state before or from another.
+/// The checkpoint stays usable after damage, for the old state or for a new one.
 fn assert_goes_on(running: &Running, mut checkpoint: Checkpoint, folder: &Path, number: u64) {
     let mut after = Running::new(number, 200);
     after.advance(20);

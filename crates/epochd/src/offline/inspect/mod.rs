@@ -188,7 +188,7 @@ fn inspect_checkpoint(
         }
         Ok(None) => {}
         Err(why) => {
-            let what = format!("{} is of no use to the next start", original.display());
+            let what = format!("{} cannot be used by the next start", original.display());
             // What a crash can leave behind is not damage.
             let by_crash = matches!(
                 why,
