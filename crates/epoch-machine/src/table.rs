@@ -26,10 +26,12 @@ pub(crate) trait RowKind: Clone + Debug + Eq {
     fn from_message(message: Self::Message) -> Result<(Self::Key, Self), DecodeError>;
 
     /// The key as a checkpoint stores it, after a tag for the kind. Byte order must be the order of
-    /// the rows in a snapshot, so numbers are big-endian. The first byte is never 0.
+    /// the rows in a snapshot, so numbers are big-endian. The first byte is never 0. A new kind's tag
+    /// is `[6, n]`, with `n` one above that of the last kind in `lib.rs`.
     fn key_bytes(key: &Self::Key) -> Vec<u8>;
 
-    /// Feeds a tag for the kind, the key and every stored field to the state hash.
+    /// Feeds a tag for the kind, the key and every stored field to the state hash. A new kind's tag
+    /// is `[4, n]`, with the `n` of its key. The first five kinds have one-byte tags.
     fn hash(&self, key: &Self::Key, hasher: &mut RowHasher);
 
     /// Checks a row from a snapshot against the earlier tables, and adds it.

@@ -15,7 +15,6 @@ const LEVELS: &[(&str, u32)] = &[
     ("epoch-guard", 2),
     ("epoch-client", 2),
     ("epochd", 3),
-    ("epoch-gateway", 3),
     ("epoch-python", 3),
     ("epochctl", 5),
     ("epoch-tests", 6),

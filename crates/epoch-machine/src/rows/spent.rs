@@ -36,11 +36,15 @@ impl SpentAs {
     }
 }
 
-stored_value!(SpentAs as u32, |end| end.number().into(), |number| {
-    let mut all = [Self::Grant, Self::WaitExpired, Self::WaitCancelled].into_iter();
-    all.find(|end| end.store() == number)
-        .ok_or("unknown number")
-});
+stored_value!(
+    SpentAs as u32,
+    |spent_as| spent_as.number().into(),
+    |number| {
+        let mut all = [Self::Grant, Self::WaitExpired, Self::WaitCancelled].into_iter();
+        all.find(|spent_as| spent_as.store() == number)
+            .ok_or("unknown number")
+    }
+);
 
 impl RowKind for SpentRow {
     type Key = (SessionKey, RequestId);
@@ -169,7 +173,7 @@ pub(crate) mod tests {
     #[test]
     fn the_ends_of_a_request_keep_their_numbers() {
         let all = [SpentAs::Grant, SpentAs::WaitExpired, SpentAs::WaitCancelled];
-        assert_eq!(all.map(|end| end.store()), [1, 2, 3]);
+        assert_eq!(all.map(|spent_as| spent_as.store()), [1, 2, 3]);
         assert_invalid::<SpentAs, _>([0, 4, 257]);
     }
 }

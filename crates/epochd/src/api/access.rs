@@ -194,8 +194,8 @@ impl Api {
         (state.is_open() || known.is_some()).then_some(known)
     }
 
-    /// Proves a known caller's connection before its request is forwarded: the leader admits the
-    /// request, but its reply may take as long as the request queues.
+    /// Marks a known caller's connection as authenticated, which protects it from eviction. Only the
+    /// leader checks a forwarded request, and its reply may take as long as the request queues.
     pub(super) fn prove_connection_if_known(&self) {
         if let Some(connection) = &self.connection
             && !connection.is_proven()

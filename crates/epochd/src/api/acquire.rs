@@ -99,7 +99,7 @@ impl Api {
     pub(super) fn claim(&self, grant: &IssuedGrant) -> bool {
         grant.request_id.is_none_or(|request_id| {
             let id = (SessionKey::from(&grant.session), request_id);
-            self.node.queues().claimed(&id)
+            self.node.queues().claim(&id)
         })
     }
 
@@ -181,7 +181,7 @@ impl Api {
         match self.propose(cancel).await? {
             Outcome::WaitCancelled { cancelled, granted } => {
                 let id = (SessionKey::from(&session), request_id);
-                self.node.queues().claimed(&id);
+                self.node.queues().claim(&id);
                 Ok(v1::CancelWaitResponse {
                     cancelled,
                     epoch: granted.map(u64::from),

@@ -153,7 +153,7 @@ impl Api {
                     .grants
                     .map(|grants| grants != session.owned.digest);
                 if grants_differ == Some(false) {
-                    queues.all_claimed(SessionKey::from(&id));
+                    queues.claim_all(SessionKey::from(&id));
                 }
                 Ok(v1::KeepAliveResponse {
                     session_id: keepalive.request.session_id,

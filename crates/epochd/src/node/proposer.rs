@@ -129,6 +129,7 @@ async fn commit(
         // On a deposed leader a proposal can hang. The next leader may still commit it.
         _ = serving.wait_for(|serving| *serving != Some(leadership)) => Err(CommitError::Unknown),
     };
+    // A caller for whom there is no outcome gets the error.
     let (outcomes, error) = match written {
         Ok(Ok(outcomes)) => (outcomes, ProposeError::Unknown),
         Ok(Err(_foreign)) => return batch.commands.into_iter().zip(callers).collect(),

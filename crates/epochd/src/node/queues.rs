@@ -139,7 +139,7 @@ impl Queues {
 
     /// Records that the session knows of this request's grant. Returns false if that is too late:
     /// the grant timed out unclaimed and is being released.
-    pub(crate) fn claimed(&mut self, id: &WaitId) -> bool {
+    pub(crate) fn claim(&mut self, id: &WaitId) -> bool {
         let ending = self.abandoned.get(id).is_some_and(|(_, ending)| ending);
         if !ending {
             self.abandoned.remove(id);
@@ -148,14 +148,14 @@ impl Queues {
     }
 
     /// Records that a session knows of all its grants.
-    pub(crate) fn all_claimed(&mut self, session: SessionKey) {
+    pub(crate) fn claim_all(&mut self, session: SessionKey) {
         let first = (session, RequestId::FIRST);
         let own = self.abandoned.from(&first);
         let own = own.take_while(|(other, _)| *other == session);
         // A wait that still has a deadline has not been granted.
         let granted = own.filter(|id| self.deadlines.get(id).is_none()).copied();
         for id in granted.collect::<Vec<_>>() {
-            self.claimed(&id);
+            self.claim(&id);
         }
     }
 
@@ -284,12 +284,12 @@ mod tests {
             let mut queues = disconnected(102);
             queues.on_event(4, &ended(WaitEnd::Granted), s(108));
             if claimed {
-                assert!(queues.claimed(&ID));
+                assert!(queues.claim(&ID));
             }
             let left = if claimed { vec![] } else { vec![ID] };
             assert_eq!(queues.tick(s(117), GAP_MAX), (vec![], vec![]));
             assert_eq!(queues.tick(s(118), GAP_MAX), (vec![], left));
-            assert_eq!(queues.claimed(&ID), claimed, "it is being released");
+            assert_eq!(queues.claim(&ID), claimed, "it is being released");
         }
         let mut queues = queues();
         let _wake = queues.attach(ID, minute(), s(100));
@@ -308,7 +308,7 @@ mod tests {
             queues.detach(id, false, s(100));
         }
         queues.on_event(4, &ended(WaitEnd::Granted), s(101));
-        queues.all_claimed(ID.0);
+        queues.claim_all(ID.0);
         assert_eq!(queues.tick(s(150), GAP_MAX), (vec![], vec![waiting, other]));
     }
 

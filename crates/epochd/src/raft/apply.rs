@@ -5,8 +5,8 @@ use openraft::EntryPayload;
 
 use super::types::{AppliedMeta, LogEntry, StoredMembership, leadership};
 
-/// How many leaderships are remembered. After more contested elections in a row, sessions get a
-/// full TTL.
+/// How many leaderships are remembered. A new leader uses them to find the last one that served, and
+/// with it the sessions' renewal times. If that one is not among them, sessions get a full TTL.
 const LED_MAX: usize = 8;
 
 const _: () = assert!(epoch_machine::BATCH_DECODED_BYTES_MAX == epoch_store::ENTRY_BYTES_MAX);
