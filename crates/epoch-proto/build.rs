@@ -79,7 +79,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut builder = tonic_prost_build::configure()
         .bytes(".epochd.raft.v1")
         .btree_map(".epochd.v1")
-        .type_attribute(".epochd.v1", json);
+        .type_attribute(".epochd.v1", json)
+        // Programs rely on these traits. prost omits them if a message has a repeated message field.
+        .type_attribute(".epochd.v1.KeepAliveResponse", "#[derive(Eq, Hash)]");
     let files = reflected.file.iter();
     for file in files.filter(|file| file.package() == "epochd.v1") {
         for message in &file.message_type {
@@ -100,7 +102,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             "epochd.v1.Record.value",
             "#[serde(with = \"crate::base64url::option\", skip_serializing_if = \"Option::is_none\")]",
         );
-    // Those that read this as JSON may be older than the field, and refuse what they do not know.
+    // Older JSON clients refuse unknown fields, so this one is left out when it is empty.
     builder = builder.field_attribute(
         "epochd.v1.KeepAliveResponse.lost",
         "#[serde(skip_serializing_if = \"Vec::is_empty\")]",

@@ -20,7 +20,7 @@ pub mod v1 {
     tonic::include_proto!("epochd.v1");
 }
 
-/// The messages that nodes exchange and store.
+/// The messages that nodes exchange.
 #[expect(
     missing_docs,
     unused_qualifications,
@@ -34,3 +34,20 @@ pub mod raft {
 
 /// The public API's descriptors, for reflection.
 pub const PUBLIC_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public.bin"));
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use crate::v1::{KeepAliveResponse, LostGrant};
+
+    #[test]
+    fn keepalive_responses_can_be_keys_of_a_set() {
+        let notice = KeepAliveResponse {
+            lost: vec![LostGrant::default()],
+            ..KeepAliveResponse::default()
+        };
+        let set = HashSet::from([notice.clone(), notice, KeepAliveResponse::default()]);
+        assert_eq!(set.len(), 2);
+    }
+}
