@@ -29,7 +29,7 @@ pub enum ErrorKind {
     SessionLost(Loss),
     /// An argument cannot be used. Nothing was sent.
     Usage,
-    /// The answer does not fit this version of the API: it is from another service or version.
+    /// The answer does not match this version of the API: it is from another service or version.
     Protocol(Code),
 }
 

@@ -76,10 +76,10 @@ pub struct Scopes(Vec<Scope>);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScopesError {
     /// None, or too many.
-    #[error("there are {0}; from 1 to {SCOPES_MAX}")]
+    #[error("{0} were given; from 1 to {SCOPES_MAX} are allowed")]
     Count(usize),
-    /// One is there twice.
-    #[error("{0:?} is there twice")]
+    /// One is given twice.
+    #[error("{0:?} is given twice")]
     Twice(String),
 }
 

@@ -23,7 +23,7 @@ pub enum CheckpointError {
         source: io::Error,
     },
     /// The table is open elsewhere. It was left as it is.
-    #[error("{} is open in another process: end that one first", .0.display())]
+    #[error("{} is open in another process: stop that process first", .0.display())]
     InUse(PathBuf),
     /// It is of a format that cannot be read.
     #[error("the checkpoint is of another format")]
@@ -32,10 +32,10 @@ pub enum CheckpointError {
     #[error("the head of the checkpoint has more than {HEAD_BYTES_MAX} bytes; nothing was saved")]
     HeadTooLarge,
     /// The table has become unusable.
-    #[error("the checkpoint's table was given up; the next snapshot begins another one")]
+    #[error("the checkpoint was discarded; a new one starts after the next snapshot")]
     Table(#[from] TableError),
-    /// The table's code panicked, or hung.
-    #[error("there are no more checkpoints until this process is started again")]
+    /// sled panicked or hung.
+    #[error("checkpoints are disabled until the node restarts")]
     Off(#[source] OffReason),
 }
 
@@ -43,29 +43,29 @@ pub enum CheckpointError {
 #[derive(Debug, thiserror::Error)]
 pub enum OffReason {
     /// It panicked.
-    #[error("the table's code panicked: {0}")]
+    #[error("sled panicked: {0}")]
     Panicked(String),
     /// It hangs.
-    #[error("the table took no step in {0:?}")]
+    #[error("sled made no progress for {0:?}")]
     Stalled(Duration),
     /// One of its own threads panicked.
     #[error("one of sled's threads panicked")]
     ThreadDied,
     /// It did so earlier.
-    #[error("the table's code failed earlier")]
+    #[error("sled failed earlier")]
     Earlier,
 }
 
 /// Why an existing checkpoint is unusable. It is removed, and the node starts without it.
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
-    /// The marker of the last process is there.
-    #[error("the last process may have died of it: it is not read")]
+    /// The last process left its crash marker.
+    #[error("it may have crashed the last process, so it is not read")]
     Marked,
     /// It is damaged, foreign or unfinished, or its base is missing.
-    #[error("it does not make a state")]
+    #[error("no state can be loaded from it")]
     Table(#[source] TableError),
-    /// The table's code panicked, or hung.
+    /// sled panicked or hung.
     #[error("it cannot be opened or read")]
     Gone(#[source] OffReason),
 }
@@ -74,7 +74,7 @@ pub enum Unusable {
 #[derive(Debug, thiserror::Error)]
 pub enum ChunkError {
     /// It ends within an item.
-    #[error("it ends within an item")]
+    #[error("it is truncated")]
     CutOff,
     /// An item without bytes.
     #[error("it has an empty item")]
@@ -115,7 +115,7 @@ pub enum TableError {
     #[error("its head names impossible chunk numbers")]
     ChunkNumbers,
     /// The head's base is malformed.
-    #[error("its head names its snapshot in an unknown way")]
+    #[error("its head has a malformed reference to its snapshot")]
     MalformedBase,
     /// A chunk that the head names is not there.
     #[error("chunk {0} is missing")]
@@ -134,8 +134,8 @@ pub enum TableError {
     /// That snapshot cannot be read.
     #[error("its base snapshot cannot be read")]
     DamagedBase(#[source] Box<DamageKind>),
-    /// With its snapshot its rows are not the state that was saved.
-    #[error("with its snapshot it is not the state that was saved")]
+    /// Its rows and its snapshot do not give the saved state.
+    #[error("its rows and its snapshot do not give the saved state")]
     Rows(#[from] LoadError),
     /// sled has put values beside the table, where nothing syncs them.
     #[error("there are files in its folder 'blobs'")]
@@ -150,6 +150,6 @@ pub enum TableError {
     #[error("no thread can be started for it")]
     Thread(#[source] io::Error),
     /// The caller has stopped waiting.
-    #[error("nobody waits for it any more")]
+    #[error("the caller has stopped waiting")]
     Abandoned,
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use epoch_machine::{LoadError, Unreadable};
+use epoch_machine::{DecodeError, LoadError, Unreadable};
 
 use super::{FILE_BYTES_MAX, META_BYTES_MAX};
 
@@ -17,10 +17,10 @@ pub enum WriteSnapshotError {
     #[error("more than {FILE_BYTES_MAX} bytes were received; the sender is broken")]
     TooLarge,
     /// What was received is whole, and not the one announced.
-    #[error("the snapshot received is another than the one announced")]
+    #[error("the received snapshot is not the one that was announced")]
     Another,
     /// What was received is not a whole snapshot.
-    #[error("what was received is not a whole snapshot; have it sent again")]
+    #[error("the received snapshot is incomplete or damaged; it must be sent again")]
     Received(#[source] DamageKind),
     /// It is written, but the older ones could not be cleaned up.
     #[error(transparent)]
@@ -47,7 +47,7 @@ pub struct ReadSnapshotError {
 
 /// Why the snapshot folder cannot be listed or cleaned up.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot tidy the snapshots in {}; check permissions and the disk", .folder.display())]
+#[error("cannot list or delete the snapshots in {}; check permissions and the disk", .folder.display())]
 pub struct FolderError {
     /// The folder.
     pub folder: PathBuf,
@@ -71,15 +71,23 @@ pub enum DamageKind {
     #[error("its opaque part has {0} bytes; at most {META_BYTES_MAX} are allowed")]
     MetaTooLarge(u64),
     /// Its name and its header give different log positions.
-    #[error("its name does not fit what is in it")]
+    #[error("its file name does not match its log position")]
     Name,
     /// The checksum does not match.
-    #[error("its SHA-256 does not fit")]
+    #[error("its SHA-256 checksum does not match")]
     Hash,
     /// A row is too long.
-    #[error("it has a row of {0} bytes")]
+    #[error("it has an oversized row of {0} bytes")]
     RowTooLarge(u32),
-    /// Its rows are not a state.
+    /// A row cannot be decoded.
+    #[error("row {number} is malformed")]
+    Row {
+        /// Counted from 1. The header is row 0.
+        number: u64,
+        /// What is wrong with it.
+        source: DecodeError,
+    },
+    /// Its rows do not form a consistent state.
     #[error(transparent)]
     Rows(#[from] LoadError),
     /// Bytes after the last row.

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use epoch_machine::{Format, LoadError, Loader, Row, State, StateHeader};
+use epoch_machine::{Format, Loader, Row, State, StateHeader};
 
 use super::body::HashedReader;
 use super::error::{DamageKind, ReadSnapshotError};
@@ -21,7 +21,7 @@ const ZSTD_WINDOW_LOG_MAX: u32 = 22;
 /// Reads the state back.
 ///
 /// # Errors
-/// Any byte is not as it was written, or the rows do not make a state.
+/// The file is damaged, or its rows do not form a consistent state.
 pub fn load(
     fs: &dyn FileSystem,
     file: &SnapshotFile,
@@ -125,7 +125,8 @@ impl RowReader {
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
         let mut buffer = Vec::new();
         read_row(&mut reader, &mut buffer)?;
-        let head = StateHeader::decode(&buffer, format).map_err(LoadError::from)?;
+        let head = StateHeader::decode(&buffer, format)
+            .map_err(|source| DamageKind::Row { number: 0, source })?;
         Ok(Self {
             meta,
             left: head.rows(),
@@ -143,7 +144,10 @@ impl RowReader {
         self.left = left;
         read_row(&mut self.reader, &mut self.buffer)?;
         let row = Row::decode(&self.buffer, self.head.format);
-        Ok(Some(row.map_err(LoadError::from)?))
+        row.map(Some).map_err(|source| DamageKind::Row {
+            number: self.head.rows() - left,
+            source,
+        })
     }
 
     /// Checks that nothing follows the last row, which must have been read, and the file's hash.

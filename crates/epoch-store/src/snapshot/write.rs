@@ -37,7 +37,7 @@ pub struct Written {
 /// for each MiB of the file: a caller that sleeps there leaves processor and disk to the log.
 ///
 /// # Errors
-/// The opaque part is too long, or what the disk reports; nothing is left then.
+/// The opaque part is too long, or the disk fails. No file is left behind.
 pub fn write(
     fs: &Arc<dyn FileSystem>,
     folder: &Path,

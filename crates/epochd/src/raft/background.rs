@@ -99,7 +99,7 @@ impl BackgroundWriter {
     /// Saves the changed rows in the checkpoint. Returns `None` if checkpoints are disabled or no
     /// entry was ever applied. Blocks.
     ///
-    /// A disk error stops the process. If only the table's code has failed, the node continues
+    /// A disk error stops the process. If only sled has failed, the node continues
     /// without checkpoints.
     pub(super) fn save(
         &self,

@@ -1,6 +1,6 @@
 //! Files with a valid checksum whose content no writer would produce.
 
-use epoch_machine::{Format, LoadError, StateHeader};
+use epoch_machine::{Format, StateHeader};
 use sha2::{Digest, Sha256};
 
 use super::*;
@@ -43,5 +43,5 @@ fn malformed_rows_are_refused_though_the_checksum_fits() {
         DamageKind::RowTooLarge(_)
     ));
     let unknown = refusal(&[&counting, &framed(&[15 << 3, 1, 1])], b"");
-    assert!(matches!(unknown, DamageKind::Rows(LoadError::Malformed(_))));
+    assert!(matches!(unknown, DamageKind::Row { number: 1, .. }));
 }
