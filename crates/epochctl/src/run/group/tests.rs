@@ -33,6 +33,16 @@ async fn poll_file(path: &str, part: &str) -> String {
     }
 }
 
+/// Waits for the whole group. The command may exit before or after members that exit with it.
+async fn exit_code(group: &mut ProcessGroup) -> u8 {
+    loop {
+        match group.next_event().await {
+            AllExited(code) => return code,
+            event => assert_eq!(event, CommandExited),
+        }
+    }
+}
+
 async fn shell(script: &str) -> (ProcessGroup, ReadyFile) {
     let ready = ReadyFile(NamedTempFile::new().unwrap(), EXCLUSIVE.lock().await);
     let command = ["sh", "-c", script].map(OsString::from);
@@ -79,7 +89,7 @@ async fn a_zombie_whose_parent_is_outside_the_group_does_not_count() {
     // The parent moves to a session of its own, and never reaps its child.
     let script = "(sh -c 'exit 0' & exec setsid sh -c 'echo $$ > $READY; exec sleep 600') & exit 3";
     let (mut group, ready) = shell(script).await;
-    while group.next_event().await != AllExited(3) {}
+    assert_eq!(exit_code(&mut group).await, 3);
     let parent = ready.line().await.trim().parse().unwrap();
     kill_process(Pid::from_raw(parent).unwrap(), Signal::KILL).unwrap();
 }
@@ -116,9 +126,11 @@ async fn a_signal_reaches_the_group_and_kill_does_so_even_while_it_is_paused() {
         (Signal::TERM, true, 9),
         (Signal::KILL, true, 128 + 9),
     ] {
-        let script = "trap 'exit 9' INT TERM; echo > $READY; while :; do sleep 0.05; done";
+        // The shell runs its trap only once the child has exited, so both must get the signal.
+        let script = "trap 'exit 9' INT TERM; sh -c 'echo $$ > $READY; exec sleep 600'; exit 1";
         let (mut group, ready) = shell(script).await;
-        ready.line().await;
+        let child = ready.line().await;
+        poll_file(&format!("/proc/{}/stat", child.trim()), "(sleep)").await;
         if pause {
             group.pause();
         }
@@ -126,7 +138,7 @@ async fn a_signal_reaches_the_group_and_kill_does_so_even_while_it_is_paused() {
         if signal == Signal::TERM {
             group.resume();
         }
-        assert_eq!(group.next_event().await, AllExited(code));
+        assert_eq!(exit_code(&mut group).await, code);
     }
 }
 
