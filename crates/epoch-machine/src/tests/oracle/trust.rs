@@ -7,6 +7,7 @@ use epoch_core::{Bundle, BundleKey, KeyId, KeyOffer, NodeId, SignedBundle, TextK
 
 use super::{CheckResult, Transition};
 use crate::commands::{ChangeNode, OfferKey, PutBundle, RetireKey};
+use crate::tests::machine::TestMachine;
 use crate::{Command, CommandError, NodeChange, OFFERS_MAX, Outcome, State};
 
 #[derive(Debug, Clone)]
@@ -38,15 +39,15 @@ impl TrustModel {
             offers.map(|offer| (offer.node, offer.key.id())).collect()
         };
         let chain = state.bundles_after(0);
+        let retired = state.rows.retired.values();
+        let retired = retired.map(|retired| (retired.kid, retired.time_ms));
+        let (gone, leaving): (BTreeMap<_, _>, _) =
+            retired.partition(|(_, until_ms)| *until_ms <= state.now_ms());
         Self {
             chain: chain.map(|signed| signed.bundle().clone()).collect(),
             bundle: state.bundle().map(|newest| newest.bundle().clone()),
-            gone: {
-                let retired = state.rows.retired.values();
-                let retired = retired.filter(|retired| retired.time_ms <= state.now_ms());
-                retired.map(|retired| retired.kid).collect()
-            },
-            leaving: BTreeMap::new(),
+            gone: gone.into_keys().collect(),
+            leaving,
             requested: state.rows.rotations.keys().copied().collect(),
             endorsed: keys(true),
             unendorsed: keys(false),
@@ -253,4 +254,25 @@ impl TrustModel {
         });
         Ok(())
     }
+}
+
+#[test]
+fn a_model_rebuilt_after_a_rollback_expects_a_removed_nodes_key_to_leave() {
+    let mut machine = TestMachine::with_bundle();
+    let change = NodeChange::Remove(3);
+    machine.one(Command::ChangeNode(ChangeNode { by: None, change }));
+    let before = machine.state.clone();
+    machine.wall_ms += 24 * 3_600 * 1_000;
+    let (entry, batch) = machine.next_entry(Vec::new());
+    machine.apply(Vec::new());
+    assert_eq!(TrustModel::of(&machine.state).gone.len(), 1);
+    let step = Transition {
+        before: &before,
+        after: &machine.state,
+        entry,
+        batch: &batch,
+        outcomes: &[],
+        events: &[],
+    };
+    assert_eq!(TrustModel::of(&before).follow(&step), Ok(()));
 }
