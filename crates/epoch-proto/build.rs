@@ -55,6 +55,8 @@ const OPTIONALS: &[&str] = &[
     "AcquireRequest.seen",
     "StatusResponse.rollback",
     "StatusResponse.not_ready",
+    "StatusResponse.bundle",
+    "StatusResponse.health",
     "PromoteMemberRequest.replaces",
 ];
 

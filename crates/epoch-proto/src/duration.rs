@@ -85,6 +85,18 @@ pub fn from_ms(ms: u64) -> Duration {
     }
 }
 
+/// A number of seconds for people, in at most two units and rounded down: `42s`, `3m 5s`, `2d 7h`.
+#[must_use]
+pub fn rough(seconds: u64) -> String {
+    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    match seconds {
+        ..60 => format!("{seconds}s"),
+        60..3_600 => format!("{minutes}m {}s", seconds % 60),
+        3_600..86_400 => format!("{hours}h {}m", minutes % 60),
+        86_400.. => format!("{days}d {}h", hours % 24),
+    }
+}
+
 /// Writes whole seconds as `"300s"`, which protobuf's JSON reads too, and others as `"4s 980ms"`: a
 /// reader of whole numbers with units would misread `"4.980s"`.
 ///
@@ -129,6 +141,12 @@ pub fn deserialize<'de, D: Deserializer<'de>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rough_duration_has_its_two_largest_units() {
+        let texts = [59, 61, 3_719, 180_000].map(rough);
+        assert_eq!(texts, ["59s", "1m 1s", "1h 1m", "2d 2h"]);
+    }
 
     #[test]
     fn milliseconds_round_trip() {

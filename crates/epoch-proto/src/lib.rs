@@ -1,8 +1,9 @@
-//! The wire formats: code generated from `proto/`, and the mapping from reasons to gRPC and HTTP
-//! status codes.
+//! The wire formats: code generated from `proto/`, the mapping from reasons to gRPC and HTTP
+//! status codes, and what a node's status means for the cluster's health.
 
 pub mod base64url;
 pub mod duration;
+pub mod health;
 mod json;
 mod status;
 

@@ -12,7 +12,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::access::AccessTarget;
-use super::members::role;
 use super::{Api, ApiError, ReplyStream, Result, page, parse, rpcs};
 
 /// Chunks of a backup, 256 KiB each, that are read ahead of the connection.
@@ -21,39 +20,8 @@ const BACKUP_READ_AHEAD: usize = 4;
 impl Api {
     /// Any node answers, so that an operator sees each node's own view.
     pub(super) async fn status(&self, _request: v1::StatusRequest) -> Result<v1::StatusResponse> {
-        self.admit_locally(rpcs::STATUS, AccessTarget::Nothing)
-            .await?;
-        let consensus = &self.node.consensus;
-        let view = consensus.view_now();
-        let nodes = view.members.iter().map(|(id, member)| v1::Node {
-            id: *id,
-            client: member.addresses.client.clone(),
-            peer: member.addresses.peer.clone(),
-            admin: member.addresses.admin.clone(),
-            role: role(view.leader == Some(*id), member.voter),
-            stalled: consensus.liveness().is_stalled(*id),
-            state: consensus.state_of(*id).to_owned(),
-            formats: consensus.readable_by(*id).map(|readable| v1::FormatRange {
-                lowest: readable.lowest.0.into(),
-                highest: readable.highest.0.into(),
-            }),
-        });
-        // Release the state's lock before `readiness` takes it again: with an apply queued between
-        // two read locks, the node would deadlock.
-        let format = self.node.state.read().format();
-        Ok(v1::StatusResponse {
-            cluster_id: self.node.seed.cluster_id.to_string(),
-            incarnation: self.node.seed.incarnation.to_string(),
-            term: view.term,
-            leader: view.leader,
-            applied: view.applied,
-            nodes: nodes.collect(),
-            node: self.node.id,
-            clock: Some(self.node.clock_status()),
-            rollback: self.node.rollback(),
-            format: format.0.into(),
-            not_ready: self.node.readiness().err().map(|why| why.to_string()),
-        })
+        let admitted = self.admit_locally(rpcs::STATUS, AccessTarget::Nothing);
+        Ok(self.node.status(admitted.await?.as_ref()))
     }
 
     pub(super) async fn transfer_leader(

@@ -15,6 +15,7 @@ use super::access::AccessTarget;
 use super::{Api, ApiError, Result, rpcs, unexpected};
 use crate::addresses::{Addresses, check_wildcards};
 use crate::clock;
+use crate::node::role;
 use crate::raft::Member;
 use crate::seed::JoinToken;
 
@@ -346,15 +347,6 @@ impl Api {
         };
         Err(ApiError::new(Reason::NotReady, why))
     }
-}
-
-pub(super) fn role(is_leader: bool, is_voter: bool) -> String {
-    let role = match (is_leader, is_voter) {
-        (true, _) => "leader",
-        (false, true) => "voter",
-        (false, false) => "learner",
-    };
-    role.to_owned()
 }
 
 /// Whether a node has a key in the newest trust bundle.

@@ -20,6 +20,7 @@ mod queues;
 mod rate_limits;
 mod readiness;
 mod renewals;
+mod status;
 #[cfg(test)]
 pub(crate) mod test_values;
 mod timers;
@@ -60,6 +61,7 @@ pub(crate) use rate_limits::Rates;
 pub(crate) use readiness::Unready;
 pub(crate) use renewal_service::RenewalServer;
 use renewals::{RenewalTable, RenewalTimes};
+pub(crate) use status::role;
 
 /// Watches on one node at most.
 pub(crate) const WATCHES_MAX: usize = 10_000;

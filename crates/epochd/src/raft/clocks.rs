@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use epoch_core::NodeId;
+use epoch_proto::health::CLOCKS_APART_MS_MAX;
 
 use super::voters::Voters;
 use crate::clock::Reading;
 
 /// Clocks agree if they differ by no more than this.
-pub(crate) const APART_MAX: Duration = Duration::from_millis(500);
+pub(crate) const APART_MAX: Duration = Duration::from_millis(CLOCKS_APART_MS_MAX);
 /// A peer's clock is only known to within half the round trip. That error plus [`APART_MAX`] must
 /// stay below the quiet second, so a slower ping counts as failed.
 pub(crate) const ROUND_TRIP_MAX: Duration = Duration::from_millis(300);

@@ -1,0 +1,116 @@
+//! Whether a cluster is healthy, and what to do if it is not.
+//!
+//! This is the one place that judges. It reads nothing but one node's status, so the node's page,
+//! its metrics and `epochctl status` agree, and a status from an older node can be judged too.
+
+mod clocks;
+mod nodes;
+#[cfg(test)]
+mod tests;
+
+pub use self::clocks::{CLOCKS_APART_MS_MAX, ClockSummary};
+pub use self::nodes::{VoterCount, state};
+use crate::duration;
+use crate::v1::{Finding, Health, StatusResponse};
+
+/// There is no finding.
+pub const HEALTHY: &str = "healthy";
+/// An acquire through the node succeeds, but an operator has something to do.
+pub const DEGRADED: &str = "degraded";
+/// An acquire through the node fails.
+pub const UNAVAILABLE: &str = "unavailable";
+
+/// Judges a node's status. Findings that stop grants come first.
+#[must_use]
+pub fn assess(status: &StatusResponse) -> Health {
+    // Nodes of the first release do not report their readiness.
+    let is_poisoned = status.clock.as_ref().is_some_and(|clock| clock.poisoned);
+    let grants = status.leader.is_some() && status.not_ready.is_none() && !is_poisoned;
+    let mut findings = Vec::new();
+    if !grants {
+        findings.push(outage(status));
+    }
+    findings.extend(rollback(status));
+    findings.extend(nodes::findings(status));
+    findings.extend(clocks::findings(status));
+    findings.extend(bundle(status));
+    let VoterCount { reachable, all } = VoterCount::of(status);
+    let (verdict, summary) = match status.leader.filter(|_| grants) {
+        Some(leader) => (
+            match findings.is_empty() {
+                true => HEALTHY,
+                false => DEGRADED,
+            },
+            format!("node {leader} leads and grants, with {reachable} of {all} voters reachable"),
+        ),
+        None => (
+            UNAVAILABLE,
+            format!("nothing is granted through node {}", status.node),
+        ),
+    };
+    Health {
+        verdict: verdict.to_owned(),
+        summary,
+        findings,
+    }
+}
+
+fn finding(kind: &str, problem: impl Into<String>, action: impl Into<String>) -> Finding {
+    Finding {
+        kind: kind.to_owned(),
+        problem: problem.into(),
+        action: action.into(),
+    }
+}
+
+/// Why nothing is granted.
+fn outage(status: &StatusResponse) -> Finding {
+    let known = nodes::outage(status).or_else(|| clocks::outage(status));
+    known.unwrap_or_else(|| {
+        let why = status.not_ready.as_deref().unwrap_or("no leader is known");
+        match status.leader {
+            None => finding(
+                "no_leader",
+                why,
+                "an election takes about a second: try again",
+            ),
+            Some(_) => finding(
+                "not_ready",
+                why,
+                "ask another node; if this lasts, read this node's log",
+            ),
+        }
+    })
+}
+
+fn rollback(status: &StatusResponse) -> Option<Finding> {
+    let evidence = status.rollback.as_ref()?;
+    Some(finding(
+        "rolled_back",
+        format!("the cluster's disks were rolled back: {evidence}"),
+        "check recent sessions, records and permission changes, and find the cause",
+    ))
+}
+
+fn bundle(status: &StatusResponse) -> Option<Finding> {
+    let bundle = status.bundle?;
+    let end = match bundle.left_s {
+        0 => "has expired, so resources refuse every certificate".to_owned(),
+        left_s => format!("expires in {}", duration::rough(left_s)),
+    };
+    if bundle.needs_root {
+        return Some(finding(
+            "bundle_needs_root",
+            format!("too few nodes are left to renew the trust bundle, which {end}"),
+            "sign the next one with the root key: `epochctl key sign --help`",
+        ));
+    }
+    // The leader renews a bundle after a third of its lifetime.
+    (bundle.left_s < bundle.lifetime_s / 2).then(|| {
+        finding(
+            "bundle_overdue",
+            format!("the trust bundle was not renewed, and {end}"),
+            "start the nodes that are down; the leader's log says what else it lacks",
+        )
+    })
+}

@@ -1,0 +1,112 @@
+//! The state of the clocks in words, and findings about them.
+
+use super::{VoterCount, finding};
+use crate::duration;
+use crate::v1::{Clock, Finding, StatusResponse};
+
+/// Clocks agree while they are at most this far apart.
+pub const CLOCKS_APART_MS_MAX: u64 = 500;
+
+const SET_CLOCKS: &str = "set the clocks right with NTP";
+
+/// The responding node's clock, in words.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClockSummary {
+    /// How it compares with the other voters' clocks.
+    pub agreement: String,
+    /// Whether the clock guard is active, and why not.
+    pub guard: String,
+}
+
+impl ClockSummary {
+    /// `None` if the status has no clock.
+    #[must_use]
+    pub fn of(status: &StatusResponse) -> Option<Self> {
+        let (clock, voters) = (status.clock.as_ref()?, VoterCount::of(status));
+        let agreement = match clock.standing.as_str() {
+            "agrees" => "agrees with a majority of voters",
+            "off" => "off from a majority of voters",
+            _ if voters.is_majority() => "no majority of voters agrees",
+            _ => &format!(
+                "cannot be compared: only {} of {} voters reachable",
+                voters.reachable, voters.all
+            ),
+        };
+        let guard = match clock.ahead_ms {
+            _ if clock.guards => "active",
+            1.. => &format!("inactive: {}", time_ahead(clock)),
+            0 if voters.is_majority() => "inactive until the clocks agree",
+            0 => "inactive until a majority is reachable",
+        };
+        Some(Self {
+            agreement: agreement.to_owned(),
+            guard: guard.to_owned(),
+        })
+    }
+}
+
+fn time_ahead(clock: &Clock) -> String {
+    let ahead = duration::rough(clock.ahead_ms / 1_000);
+    format!("the cluster's time is {ahead} ahead of real time")
+}
+
+/// Without a reachable majority, the clocks cannot be compared, and are not to blame.
+fn disagree(status: &StatusResponse, clock: &Clock) -> bool {
+    clock.standing == "disagrees" && VoterCount::of(status).is_majority()
+}
+
+/// Why nothing is granted, if the clocks explain it.
+pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
+    let clock = status.clock.as_ref()?;
+    if clock.poisoned {
+        return Some(finding(
+            "time_poisoned",
+            time_ahead(clock),
+            "wait, or allow grants with the root key: `epochctl statement make clock --help`",
+        ));
+    }
+    // Before its first leader, a node may not have compared any clock yet.
+    (status.leader.is_some() && disagree(status, clock) && !clock.knows_time).then(|| {
+        let problem = "no majority of the clocks agrees, so the time is unknown";
+        finding("time_unknown", problem, SET_CLOCKS)
+    })
+}
+
+/// What is wrong with the clocks, and does not stop grants.
+pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
+    let Some(clock) = &status.clock else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    let off = |node: u64, by: &str| {
+        let problem = format!("the clock of node {node} is {by}");
+        finding("clock_off", problem, "set it right with NTP")
+    };
+    match clock.standing.as_str() {
+        "off" => findings.push(off(status.node, "off, so that node cannot lead")),
+        "agrees" => {
+            let peers = clock.peers_ahead_ms.iter();
+            let apart = peers.filter(|(_, ms)| ms.unsigned_abs() > CLOCKS_APART_MS_MAX);
+            findings.extend(apart.map(|(node, ms)| {
+                let side = if *ms > 0 { "ahead" } else { "behind" };
+                off(*node, &format!("{} ms {side}", ms.unsigned_abs()))
+            }));
+        }
+        _ if disagree(status, clock) && (clock.knows_time || status.not_ready.is_none()) => {
+            findings.push(finding(
+                "clocks_disagree",
+                "no majority of the clocks agrees, so the clock guard is inactive",
+                SET_CLOCKS,
+            ))
+        }
+        _ => {}
+    }
+    if clock.ahead_ms > 0 && !clock.poisoned {
+        findings.push(finding(
+            "time_ahead",
+            time_ahead(clock),
+            "do not roll back any disk until real time has caught up",
+        ));
+    }
+    findings
+}

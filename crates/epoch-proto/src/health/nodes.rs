@@ -1,0 +1,130 @@
+//! Findings about the members.
+
+use super::finding;
+use crate::v1::{Finding, Node, StatusResponse};
+
+/// A node's state. Nodes of the first release send none, but they send the formats of the peers
+/// that they reach.
+#[must_use]
+pub fn state(node: &Node) -> &str {
+    match node.state.as_str() {
+        "" if node.formats.is_some() => "up",
+        "" => "unheard",
+        state => state,
+    }
+}
+
+/// How many voters the responding node reaches, itself included.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VoterCount {
+    /// Those that answer and may vote.
+    pub reachable: usize,
+    /// All voters.
+    pub all: usize,
+}
+
+impl VoterCount {
+    /// Counts the voters in a status.
+    #[must_use]
+    pub fn of(status: &StatusResponse) -> Self {
+        let reachable = voters(status).filter(|node| !matches!(state(node), "unheard" | "lost"));
+        Self {
+            reachable: reachable.count(),
+            all: voters(status).count(),
+        }
+    }
+
+    pub(super) fn is_majority(self) -> bool {
+        self.reachable * 2 > self.all
+    }
+}
+
+fn is_voter(node: &Node) -> bool {
+    node.role != "learner"
+}
+
+fn voters(status: &StatusResponse) -> impl Iterator<Item = &Node> {
+    status.nodes.iter().filter(|node| is_voter(node))
+}
+
+fn is_self_lost(status: &StatusResponse) -> bool {
+    voters(status).any(|node| node.id == status.node && state(node) == "lost")
+}
+
+fn lacks_majority(status: &StatusResponse) -> bool {
+    status.leader.is_none() && !VoterCount::of(status).is_majority()
+}
+
+/// Why nothing is granted, if the members explain it.
+pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
+    if is_self_lost(status) {
+        return Some(finding(
+            "node_lost",
+            "this node's disk was wiped or rolled back",
+            format!("ask another node, and {}", replace(status.node)),
+        ));
+    }
+    lacks_majority(status).then(|| {
+        let down = voters(status).filter(|node| state(node) == "unheard");
+        let down = down.map(|node| format!("node {} ({})", node.id, node.peer));
+        let action = match down.collect::<Vec<_>>().join(" and ").as_str() {
+            "" => "restore a backup: `epochd restore --help`".to_owned(),
+            down => format!("start {down}, or check the network"),
+        };
+        let problem = "a majority of the voters is down or out of reach";
+        finding("no_majority", problem, action)
+    })
+}
+
+/// One finding for each member that is not up, unless the [`outage`] covers it.
+pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
+    if is_self_lost(status) {
+        // Its peers ignore it, so it knows nothing about them.
+        return Vec::new();
+    }
+    let is_covered = |node: &Node| {
+        lacks_majority(status) && is_voter(node) && matches!(state(node), "unheard" | "empty")
+    };
+    let others = status.nodes.iter().filter(|node| !is_covered(node));
+    others.filter_map(of_node).collect()
+}
+
+fn of_node(node: &Node) -> Option<Finding> {
+    let id = node.id;
+    let give_up = match is_voter(node) {
+        true => replace(id),
+        false => format!("remove it: `epochctl member remove {id}`"),
+    };
+    Some(match state(node) {
+        "up" => return None,
+        "unheard" => finding(
+            "node_unheard",
+            format!("node {id} ({}) does not answer", node.peer),
+            format!("start it or fix the network; if its host is gone, {give_up}"),
+        ),
+        "lost" => finding(
+            "node_lost",
+            format!("the disk of node {id} was wiped or rolled back"),
+            give_up,
+        ),
+        "stalled" => finding(
+            "node_stalled",
+            format!("node {id} is behind, and has made no progress for 10 s"),
+            "stop no other node; the leader's log says why",
+        ),
+        "empty" => finding(
+            "node_empty",
+            format!("node {id} has no log yet"),
+            "stop no other node until it has caught up",
+        ),
+        newer => finding(
+            "node_state",
+            format!("node {id} is {newer}"),
+            "read its log",
+        ),
+    })
+}
+
+fn replace(id: u64) -> String {
+    format!("replace node {id}: `epochctl member replace --help`")
+}

@@ -1,0 +1,136 @@
+use super::*;
+use crate::v1::{BundleStatus, Clock, FormatRange, Node};
+
+/// Node 1's view of three nodes that are up. Node 2 leads.
+fn healthy() -> StatusResponse {
+    let node = |id| Node {
+        id,
+        peer: format!("host-{id}:7610"),
+        role: if id == 2 { "leader" } else { "voter" }.to_owned(),
+        state: "up".to_owned(),
+        ..Node::default()
+    };
+    StatusResponse {
+        node: 1,
+        leader: Some(2),
+        nodes: [1, 2, 3].map(node).into(),
+        clock: Some(Clock {
+            standing: "agrees".to_owned(),
+            knows_time: true,
+            guards: true,
+            peers_ahead_ms: [(2, 500), (3, -500)].into(),
+            ..Clock::default()
+        }),
+        bundle: Some(BundleStatus {
+            left_s: 50,
+            lifetime_s: 100,
+            needs_root: false,
+        }),
+        ..StatusResponse::default()
+    }
+}
+
+/// The verdict and the kinds of the findings, after a change to the healthy status.
+fn judged(change: impl FnOnce(&mut StatusResponse)) -> String {
+    let mut status = healthy();
+    change(&mut status);
+    let health = assess(&status);
+    let kinds = health.findings.into_iter().map(|finding| finding.kind);
+    Vec::from_iter([health.verdict].into_iter().chain(kinds)).join(" ")
+}
+
+fn clock(status: &mut StatusResponse) -> &mut Clock {
+    status.clock.as_mut().unwrap()
+}
+
+#[test]
+fn a_node_that_is_not_up_degrades_the_cluster() {
+    assert_eq!(judged(|_| {}), "healthy");
+    for state in ["unheard", "lost", "stalled", "empty"] {
+        let found = judged(|status| status.nodes[2].state = state.to_owned());
+        assert_eq!(found, format!("degraded node_{state}"));
+    }
+}
+
+#[test]
+fn without_a_majority_the_nodes_are_blamed_once_and_the_clocks_not_at_all() {
+    let mut status = healthy();
+    status.leader = None;
+    assert_eq!(assess(&status).findings[0].kind, "no_leader");
+    clock(&mut status).standing = "disagrees".to_owned();
+    for node in &mut status.nodes[1..] {
+        node.state = "unheard".to_owned();
+    }
+    let health = assess(&status);
+    assert_eq!((&*health.verdict, health.findings.len()), (UNAVAILABLE, 1));
+    let action = "start node 2 (host-2:7610) and node 3 (host-3:7610), or check the network";
+    assert_eq!(health.findings[0].action, action);
+    status.nodes[0].state = "lost".to_owned();
+    assert_eq!(judged(|it| *it = status), "unavailable node_lost");
+}
+
+#[test]
+fn a_learner_is_no_voter() {
+    let mut status = healthy();
+    status.nodes[2].role = "learner".to_owned();
+    status.nodes[2].state = "unheard".to_owned();
+    let health = assess(&status);
+    assert!(health.summary.contains("2 of 2 voters"), "{health:?}");
+    assert!(health.findings[0].action.contains("member remove 3"));
+}
+
+#[test]
+fn wrong_clocks_degrade_the_cluster_until_they_stop_grants() {
+    let found = judged(|status| clock(status).peers_ahead_ms = [(3, -501)].into());
+    assert_eq!(found, "degraded clock_off");
+    let found = judged(|status| clock(status).standing = "off".to_owned());
+    assert_eq!(found, "degraded clock_off");
+    for (stops, disagreeing, ahead) in [
+        (false, "degraded clocks_disagree", "degraded time_ahead"),
+        (
+            true,
+            "unavailable time_unknown",
+            "unavailable time_poisoned",
+        ),
+    ] {
+        let not_ready = || stops.then(|| "the time".to_owned());
+        let found = judged(|status| {
+            status.not_ready = not_ready();
+            clock(status).standing = "disagrees".to_owned();
+            clock(status).knows_time = !stops;
+        });
+        assert_eq!(found, disagreeing);
+        let found = judged(|status| {
+            status.not_ready = not_ready();
+            clock(status).ahead_ms = 5_000;
+            clock(status).poisoned = stops;
+        });
+        assert_eq!(found, ahead);
+    }
+}
+
+#[test]
+fn a_rollback_an_old_bundle_and_any_other_outage_are_found() {
+    let found = judged(|status| status.rollback = Some("epoch 7".to_owned()));
+    assert_eq!(found, "degraded rolled_back");
+    let found = judged(|status| status.bundle.as_mut().unwrap().left_s = 49);
+    assert_eq!(found, "degraded bundle_overdue");
+    let found = judged(|status| status.bundle.as_mut().unwrap().needs_root = true);
+    assert_eq!(found, "degraded bundle_needs_root");
+    let found = judged(|status| status.not_ready = Some("nobody signs".to_owned()));
+    assert_eq!(found, "unavailable not_ready");
+}
+
+#[test]
+fn a_status_of_the_first_release_is_judged_without_the_newer_fields() {
+    let found = judged(|status| {
+        status.bundle = None;
+        for node in &mut status.nodes {
+            node.state.clear();
+            node.formats = (node.id != 3).then(FormatRange::default);
+        }
+    });
+    assert_eq!(found, "degraded node_unheard");
+    let found = judged(|status| clock(status).poisoned = true);
+    assert_eq!(found, "unavailable time_poisoned");
+}

@@ -1,0 +1,183 @@
+//! `status`: whether the cluster is healthy, and what to do, on one screen.
+
+use std::time::Duration;
+
+use epoch_client::{Client, Error};
+use epoch_core::Reason;
+use epoch_proto::health::{self, ClockSummary};
+use epoch_proto::v1;
+
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::output::{aligned, joined, or_dash, table};
+
+const SCREEN_COLUMNS: usize = 80;
+/// How long the leader has to give its own view. Followers still name one that has just failed.
+const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+
+/// Shows one node's view. Fails without a leader.
+pub(crate) async fn status(cli: &Globals) -> CliResult {
+    let mut status = best_view(cli).await?;
+    // Older nodes send no verdict.
+    let health = status.health.take();
+    let health = health.unwrap_or_else(|| health::assess(&status));
+    status.health = Some(health.clone());
+    cli.printer.result(&status, || text(&status, &health))?;
+    match (status.leader, health.findings.first()) {
+        (None, Some(outage)) => {
+            let message = format!("node {} has no leader: {}", status.node, outage.problem);
+            Err(CliError::refused(Reason::NoLeader, message).with_next_step(&outage.action))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// With one endpoint, that node's view. With several, the leader's, because only the leader learns
+/// of a rollback. Failing that, the view of a node that knows the leader, or of the first to answer.
+async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
+    let mut client = cli.connect(cli.endpoints())?;
+    let mut status = without_retries(&client).await?;
+    for endpoint in cli.endpoints() {
+        if status.leader.is_none()
+            && let Ok(other) = cli.connect([endpoint])
+            && let Ok(view) = without_retries(&other).await
+            && view.leader.is_some()
+        {
+            (client, status) = (other, view);
+        }
+    }
+    // A client's next call goes to the leader that the last answer named.
+    if cli.endpoints().count() > 1
+        && status.leader.is_some_and(|leader| leader != status.node)
+        && let Ok(Ok(view)) = tokio::time::timeout(LEADER_ANSWERS_WITHIN, client.status()).await
+        && view.leader.is_some()
+    {
+        status = view;
+    }
+    Ok(status)
+}
+
+async fn without_retries(client: &Client) -> Result<v1::StatusResponse, Error> {
+    tokio::select! {
+        biased;
+        unreachable = client.unreachable() => Err(unreachable),
+        status = client.status() => status,
+    }
+}
+
+fn text(status: &v1::StatusResponse, health: &v1::Health) -> String {
+    let verdict = health.verdict.to_uppercase();
+    let mut lines = vec![format!("{verdict}: {}", health.summary)];
+    for finding in &health.findings {
+        lines.push(wrapped("  * ", &finding.problem));
+        lines.push(wrapped("    to do: ", &finding.action));
+    }
+    let (findings, facts) = (lines.join("\n"), facts(status));
+    format!("{findings}\n\n{facts}\n\n{}", nodes(&status.nodes))
+}
+
+/// Breaks a text between words, and indents further lines as far as `lead`. A command in backticks
+/// stays on one line, so that it can be copied.
+fn wrapped(lead: &str, text: &str) -> String {
+    let mut in_command = false;
+    let words = text.split(|letter| {
+        in_command ^= letter == '`';
+        letter == ' ' && !in_command
+    });
+    let mut lines: Vec<String> = Vec::new();
+    for word in words {
+        match lines.last_mut() {
+            Some(line) if lead.len() + line.len() + 1 + word.len() <= SCREEN_COLUMNS => {
+                *line += &format!(" {word}");
+            }
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lead.to_owned() + &lines.join(&format!("\n{}", " ".repeat(lead.len())))
+}
+
+fn facts(status: &v1::StatusResponse) -> String {
+    let (leader, term) = (or_dash(&status.leader), status.term);
+    let (node, applied) = (status.node, status.applied);
+    let mut rows = vec![
+        ("cluster", status.cluster_id.clone()),
+        ("incarnation", status.incarnation.clone()),
+        ("leader", format!("{leader} (term {term})")),
+        ("answered by", format!("{node} (applied {applied})")),
+    ];
+    if let Some((clock, summary)) = status.clock.as_ref().zip(ClockSummary::of(status)) {
+        let peers = clock.peers_ahead_ms.iter();
+        let peers = peers.map(|(node, ms)| format!("node {node} {ms:+} ms"));
+        let peers = Some(joined(peers, ", ")).filter(|peers| !peers.is_empty());
+        rows.extend([
+            ("clock", summary.agreement),
+            ("others' clocks", or_dash(&peers)),
+            ("clock guard", summary.guard),
+        ]);
+    }
+    aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
+}
+
+/// If the table is too wide, a host that repeats the client address's is left out.
+fn nodes(nodes: &[v1::Node]) -> String {
+    let with = |address: fn(&v1::Node, &str) -> String| {
+        table(
+            nodes,
+            &[
+                ("NODE", &|node| node.id.to_string()),
+                ("ROLE", &|node| node.role.clone()),
+                ("STATE", &|node| health::state(node).to_owned()),
+                ("CLIENT", &|node| node.client.clone()),
+                ("PEER", &|node| address(node, &node.peer)),
+                ("ADMIN", &|node| address(node, &node.admin)),
+            ],
+        )
+    };
+    let whole = with(|_, address| address.to_owned());
+    if whole.lines().all(|line| line.len() <= SCREEN_COLUMNS) {
+        return whole;
+    }
+    with(
+        |node, address| match (node.client.rsplit_once(':'), address.rsplit_once(':')) {
+            (Some((own, _)), Some((host, port))) if own == host => format!(":{port}"),
+            _ => address.to_owned(),
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn three_nodes_with_long_names_and_two_findings_fit_on_one_screen() {
+        let node = |id| {
+            let address = |port| format!("epochd-{id}.epochd.default.svc:{port}");
+            v1::Node {
+                id,
+                client: address(7600),
+                peer: address(7610),
+                admin: address(7620),
+                role: "voter".to_owned(),
+                state: if id == 3 { "unheard" } else { "up" }.to_owned(),
+                ..v1::Node::default()
+            }
+        };
+        let status = v1::StatusResponse {
+            leader: Some(1),
+            nodes: [1, 2, 3].map(node).into(),
+            clock: Some(v1::Clock {
+                ahead_ms: 90_000,
+                ..v1::Clock::default()
+            }),
+            ..v1::StatusResponse::default()
+        };
+        let text = text(&status, &health::assess(&status));
+        assert!(text.starts_with("DEGRADED: "), "{text}");
+        assert_eq!(text.matches("to do: ").count(), 2, "{text}");
+        assert!(text.contains("`epochctl member replace --help`"), "{text}");
+        assert!(text.contains("svc:7600  :7610  :7620"), "{text}");
+        let fits = text.lines().count() < 24 && text.lines().all(|line| line.len() <= 80);
+        assert!(fits, "{text}");
+    }
+}

@@ -1,0 +1,74 @@
+//! This node's view of the cluster, for the Status call, the page and the metrics.
+
+use epoch_core::Principal;
+use epoch_proto::{health, v1};
+
+use super::Node;
+
+impl Node {
+    /// The status as `caller` may see it. Contacts no peer. Takes the state's lock.
+    pub(crate) fn status(&self, caller: Option<&Principal>) -> v1::StatusResponse {
+        let consensus = &self.consensus;
+        let view = consensus.view_now();
+        let nodes = view.members.iter().map(|(id, member)| v1::Node {
+            id: *id,
+            client: member.addresses.client.clone(),
+            peer: member.addresses.peer.clone(),
+            admin: member.addresses.admin.clone(),
+            role: role(view.leader == Some(*id), member.voter),
+            stalled: consensus.liveness().is_stalled(*id),
+            state: consensus.state_of(*id).to_owned(),
+            formats: consensus.readable_by(*id).map(|readable| v1::FormatRange {
+                lowest: readable.lowest.0.into(),
+                highest: readable.highest.0.into(),
+            }),
+        });
+        // Release the state's lock before `readiness` takes it again: with an apply queued between
+        // two read locks, the node would deadlock.
+        let format = self.state.read().format();
+        // The evidence names a scope, which may be another tenant's.
+        let rollback =
+            self.rollback()
+                .map(|evidence| match self.state.read().may_operate(caller) {
+                    true => evidence,
+                    false => "an operator can see the evidence".to_owned(),
+                });
+        let mut status = v1::StatusResponse {
+            cluster_id: self.seed.cluster_id.to_string(),
+            incarnation: self.seed.incarnation.to_string(),
+            term: view.term,
+            leader: view.leader,
+            applied: view.applied,
+            nodes: nodes.collect(),
+            node: self.id,
+            clock: Some(self.clock_status()),
+            rollback,
+            format: format.0.into(),
+            not_ready: self.readiness().err().map(|why| why.to_string()),
+            bundle: self.bundle_status(),
+            health: None,
+        };
+        status.health = Some(health::assess(&status));
+        status
+    }
+
+    fn bundle_status(&self) -> Option<v1::BundleStatus> {
+        let now_s = self.now_ms() / 1_000;
+        let state = self.state.read();
+        let terms = state.bundle()?.bundle().terms();
+        Some(v1::BundleStatus {
+            left_s: terms.expires_at_s.saturating_sub(now_s),
+            lifetime_s: terms.expires_at_s.saturating_sub(terms.issued_at_s),
+            needs_root: !state.can_renew_bundle(),
+        })
+    }
+}
+
+pub(crate) fn role(is_leader: bool, is_voter: bool) -> String {
+    let role = match (is_leader, is_voter) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "learner",
+    };
+    role.to_owned()
+}
