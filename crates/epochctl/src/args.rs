@@ -96,7 +96,7 @@ pub(crate) enum CtlCommand {
     Permission(permission::PermissionCommand),
     /// List operator actions or denied calls, newest first (for operators).
     Audit(audit::AuditArgs),
-    /// Show the nodes, the leader and the clocks, as one node sees them. Exits with 6 without a leader.
+    /// Say whether the cluster is healthy, and what to do. Exits with 6 without a leader.
     Status,
     /// List, add and remove the cluster's nodes (for operators).
     #[command(subcommand)]

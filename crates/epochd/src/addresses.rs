@@ -19,7 +19,7 @@ pub struct Addresses {
     pub client: String,
     /// For the other nodes.
     pub peer: String,
-    /// Metrics.
+    /// Metrics and the page.
     pub admin: String,
 }
 
@@ -81,7 +81,7 @@ fn host_of(address: &str) -> Option<&str> {
     (!host.is_empty() && port.parse::<NonZeroU16>().is_ok()).then_some(host)
 }
 
-fn dialable(address: &str) -> Result<String, String> {
+pub(crate) fn dialable(address: &str) -> Result<String, String> {
     let address = address.trim();
     let is_name = |host: &str| {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');

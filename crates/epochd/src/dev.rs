@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::offline::init::{FirstPorts, InitOptions, on_one_host, write_seeds};
 use crate::seed::Seed;
 use crate::server::Server;
-use crate::settings::{NodeArgs, Tuning};
+use crate::settings::{NodeArgs, TraceArgs, Tuning};
 
 const NODES: u16 = 3;
 const HOST: &str = "127.0.0.1";
@@ -35,6 +35,8 @@ pub struct DevArgs {
     ports: FirstPorts,
     #[command(flatten)]
     tuning: Tuning,
+    #[command(flatten)]
+    traces: TraceArgs,
 }
 
 impl DevArgs {
@@ -72,7 +74,8 @@ pub async fn run(args: &DevArgs, stop: impl Future<Output = ()>) -> anyhow::Resu
 async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> {
     let mut endpoints = Vec::new();
     for data_dir in node_folders(&args.data_dir, args.ports)? {
-        let settings = NodeArgs::new(data_dir, args.tuning.clone()).settings()?;
+        let settings =
+            NodeArgs::new(data_dir, args.tuning.clone(), args.traces.clone()).settings()?;
         let server = Server::start(&settings, None).await?;
         endpoints.push(server.client_address().to_string());
         servers.push(server);
@@ -82,7 +85,8 @@ async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> 
     while !servers.iter().all(Server::is_ready) {
         tokio::time::sleep(READY_POLL).await;
     }
-    tracing::info!(endpoints, "the cluster is ready");
+    let page = servers.first().map(Server::page_url);
+    tracing::info!(endpoints, page, "the cluster is ready");
     std::future::pending().await
 }
 

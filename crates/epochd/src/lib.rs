@@ -1,10 +1,11 @@
 //! One node of the cluster, and the commands that create and examine its data folder.
 //!
 //! - [`server`]: the listeners. [`tls`] and [`connections`] guard them.
-//! - [`api`]: the RPCs, over gRPC and JSON.
+//! - [`api`]: the RPCs, over gRPC and JSON, and the page for operators.
 //! - [`node`]: what a node does besides consensus: batching, leases, timers, signing keys.
 //! - [`raft`]: the narrow interface to consensus, and the only user of openraft.
 //! - [`watch`] and [`notices`]: events for watches and for keepalive streams.
+//! - [`metrics`](mod@metrics) and [`traces`]: what monitoring systems get.
 //! - [`offline`]: `init`, `join`, `restore`, `backup` and `inspect`.
 //! - [`dev`]: a cluster in one process.
 //! - [`drills`]: hidden switches for tests.
@@ -33,7 +34,9 @@ pub mod server;
 pub mod settings;
 mod tls;
 mod token;
+mod traces;
 mod watch;
 
 pub use addresses::Addresses;
 pub use tls::TlsFiles;
+pub use traces::Collector;

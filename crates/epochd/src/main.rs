@@ -165,7 +165,7 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
     started = Server::start(&settings, Some(hangup)) => started?,
     () = &mut stopping => return Ok(()),
     };
-    tracing::info!(client = %server.client_address(), "up");
+    tracing::info!(client = %server.client_address(), page = server.page_url(), "up");
     stopping.await;
     server.drain().await;
     server.stop().await;

@@ -1,14 +1,19 @@
 //! A node's metrics. Each node has its own registry: `epochd dev` runs three in one process.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use epoch_core::{NodeId, Reason};
-use epoch_proto::v1;
+use epoch_proto::{health, v1};
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+
+use crate::clock;
 
 /// Flush times from 50 µs to 3 s, in seconds.
 const FLUSH_BUCKETS: &[f64] = &[
@@ -33,7 +38,7 @@ macro_rules! metrics_table {
             pub(crate) client_connections: ConnectionMetrics,
             pub(crate) peer_connections: ConnectionMetrics,
             pub(crate) admin_connections: ConnectionMetrics,
-            refusals: Vec<(Reason, Counter)>,
+            refusals: Arc<[RefusalCounter]>,
             exporter: PrometheusHandle,
         }
 
@@ -54,11 +59,17 @@ macro_rules! metrics_table {
 
 metrics_table! {
     Gauge by gauge, describe_gauge {
+        healthy "epochd_healthy" "1 while this node's status has no finding";
+        ready "epochd_ready" "1 while an acquire through this node would succeed";
+        voters "epochd_voters" "Members that vote";
+        voters_reachable "epochd_voters_reachable"
+            "Voters that answer this node and may vote, itself included";
         is_leader "epochd_is_leader" "1 while this node leads and serves";
         term "epochd_term" "The Raft term this node is in";
         applied_index "epochd_applied_index" "The log index this node has applied";
         grants_held "epochd_grants_held" "Current grants";
         sessions "epochd_sessions" "Live sessions";
+        waits "epochd_waits" "Acquires that wait in a queue";
         scope_rows "epochd_scope_rows" "Rows of scopes, held or not yet forgotten";
         snapshot_index "epochd_snapshot_index" "The log index of the newest snapshot";
         checkpoint_index "epochd_checkpoint_index"
@@ -82,6 +93,8 @@ metrics_table! {
         key_signs "epochd_key_signs" "1 while this node has a key that signs certificates";
         bundle_left "epochd_bundle_left_seconds"
             "Time until the newest trust bundle expires, after which resources refuse everything";
+        bundle_lifetime "epochd_bundle_lifetime_seconds"
+            "Time from the newest trust bundle's issue to its expiry";
     }
     Counter by counter, describe_counter {
         grants "epochd_grants_total" "New grants applied";
@@ -89,6 +102,7 @@ metrics_table! {
         certificates "epochd_certificates_total" "Certificates signed";
         handshakes_failed "epochd_tls_handshakes_failed_total"
             "Connections that were refused in the TLS handshake, or did not finish it";
+        spans_failed "epochd_trace_spans_failed_total" "Spans that the collector did not accept";
     }
     Histogram by histogram, describe_histogram {
         batch_commands "epochd_batch_commands" "Commands in a proposed batch";
@@ -96,10 +110,15 @@ metrics_table! {
     }
 }
 
-fn register_refusals() -> Vec<(Reason, Counter)> {
+fn register_refusals() -> Arc<[RefusalCounter]> {
     const NAME: &str = "epochd_refusals_total";
     describe_counter!(NAME, "Requests refused, by reason");
-    let of = |reason: &Reason| (*reason, counter!(NAME, "reason" => reason.as_str()));
+    let of = |reason: &Reason| RefusalCounter {
+        reason: *reason,
+        exported: counter!(NAME, "reason" => reason.as_str()),
+        count: AtomicU64::default(),
+        latest_ms: AtomicU64::default(),
+    };
     Reason::ALL.iter().map(of).collect()
 }
 
@@ -119,9 +138,22 @@ impl Metrics {
     }
 
     pub(crate) fn refused(&self, reason: Reason) {
-        if let Some((_, counter)) = self.refusals.iter().find(|(known, _)| *known == reason) {
-            counter.increment(1);
+        if let Some(counter) = self.refusals.iter().find(|it| it.reason == reason) {
+            counter.exported.increment(1);
+            counter.latest_ms.store(clock::ms(clock::boot()), Relaxed);
+            counter.count.fetch_add(1, Relaxed);
         }
+    }
+
+    /// The reasons that have occurred.
+    pub(crate) fn refusals(&self) -> impl Iterator<Item = Refusals> {
+        let now_ms = clock::ms(clock::boot());
+        let all = self.refusals.iter().map(move |counter| Refusals {
+            reason: counter.reason,
+            count: counter.count.load(Relaxed),
+            age_ms: now_ms.saturating_sub(counter.latest_ms.load(Relaxed)),
+        });
+        all.filter(|refusals| refusals.count > 0)
     }
 
     pub(crate) fn set_clock(&self, clock: &v1::Clock) {
@@ -132,10 +164,18 @@ impl Metrics {
         self.time_poisoned.set(u8::from(clock.poisoned));
     }
 
-    pub(crate) fn set_trust(&self, trust: &TrustNow) {
-        self.key_signs.set(u8::from(trust.signs));
-        if let Some(left_s) = trust.bundle_left_s {
-            self.bundle_left.set(Duration::from_secs(left_s));
+    /// Sets the gauges that are read only for a scrape, and so cost nothing otherwise.
+    pub(crate) fn set_status(&self, status: &v1::StatusResponse, waits: usize) {
+        let verdict = status.health.as_ref().map(|health| health.verdict.as_str());
+        self.healthy.set(u8::from(verdict == Some(health::HEALTHY)));
+        self.ready.set(u8::from(status.not_ready.is_none()));
+        let voters = health::VoterCount::of(status);
+        self.voters.set(voters.all as f64);
+        self.voters_reachable.set(voters.reachable as f64);
+        self.waits.set(waits as f64);
+        if let Some(bundle) = status.bundle {
+            self.bundle_left.set(bundle.left_s as f64);
+            self.bundle_lifetime.set(bundle.lifetime_s as f64);
         }
     }
 
@@ -155,13 +195,23 @@ impl Metrics {
     }
 }
 
-/// The state of this node's key and of the trust bundle.
+/// The refusals for one reason. The page reads them too, which a [`Counter`] does not allow.
+#[derive(Debug)]
+struct RefusalCounter {
+    reason: Reason,
+    exported: Counter,
+    count: AtomicU64,
+    /// In milliseconds since boot.
+    latest_ms: AtomicU64,
+}
+
+/// How often this process has refused calls for one reason.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TrustNow {
-    /// Whether the node has a key that may sign certificates now.
-    pub(crate) signs: bool,
-    /// Time until the newest bundle expires; `None` before the first bundle.
-    pub(crate) bundle_left_s: Option<u64>,
+pub(crate) struct Refusals {
+    pub(crate) reason: Reason,
+    pub(crate) count: u64,
+    /// How long ago the latest was.
+    pub(crate) age_ms: u64,
 }
 
 /// The metrics of one listener's connections.

@@ -72,6 +72,7 @@ pub struct Server {
     tasks: TaskTracker,
     stop: CancellationToken,
     client_address: SocketAddr,
+    page_url: String,
 }
 
 impl Server {
@@ -121,7 +122,9 @@ impl Server {
                 return Err(error);
             }
         };
+        let scheme = if tls.is_plaintext() { "http" } else { "https" };
         let server = Self {
+            page_url: format!("{scheme}://{}/ui", admin.local_addr()?),
             client_address: client.local_addr()?,
             node,
             tasks,
@@ -139,12 +142,12 @@ impl Server {
             clients,
             CLIENT_LIMITS,
         );
-        let scrapers = api::admin_router(&server.node);
+        let operators = api::admin_router(&server.node, !tls.is_plaintext(), server.stop.clone());
         server.serve(
             &metrics.admin_connections,
             admin,
             tls,
-            scrapers,
+            operators,
             CLIENT_LIMITS,
         );
         server.tasks.close();
@@ -155,6 +158,12 @@ impl Server {
     #[must_use]
     pub fn client_address(&self) -> SocketAddr {
         self.client_address
+    }
+
+    /// The address of the node's page.
+    #[must_use]
+    pub fn page_url(&self) -> &str {
+        &self.page_url
     }
 
     /// Whether an acquire through this node would succeed now, as `/readyz` says.
@@ -195,6 +204,7 @@ impl Server {
         if ended.is_err() {
             tracing::info!("connections were cut off after {STOP_WITHIN:?}");
         }
+        self.node.traces.stop().await;
     }
 
     fn serve_peers(&self, listener: TcpListener) {

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use crate::raft::{QUIET, SILENCE_AFTER};
 use crate::tls::TlsFiles;
+use crate::traces::Collector;
 
 const _: () = assert!(
     SILENCE_AFTER.as_millis() < QUIET.as_millis(),
@@ -33,7 +34,7 @@ pub struct NodeArgs {
     /// Listen here for the other nodes (host:port).
     #[arg(long, env = "EPOCHD_PEER_LISTEN", value_name = "ADDR")]
     peer_listen: Option<String>,
-    /// Listen here for metrics (host:port).
+    /// Listen here for metrics and the page /ui (host:port).
     #[arg(long, env = "EPOCHD_ADMIN_LISTEN", value_name = "ADDR")]
     admin_listen: Option<String>,
     /// Serve clients and metrics in plaintext even on addresses that other hosts can reach.
@@ -51,6 +52,19 @@ pub struct NodeArgs {
     #[command(flatten)]
     #[serde(default)]
     tuning: Tuning,
+    #[command(flatten)]
+    #[serde(default)]
+    traces: TraceArgs,
+}
+
+/// Where traces go.
+#[derive(Debug, Clone, Default, Args, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TraceArgs {
+    /// Send a trace of each call to this OpenTelemetry collector, by OTLP over plaintext gRPC
+    /// (host:port, usually port 4317) [default: no traces].
+    #[arg(long, env = "EPOCHD_OTLP_ENDPOINT", value_name = "ADDR")]
+    otlp_endpoint: Option<String>,
 }
 
 /// TLS of the listeners for clients and metrics. (Between nodes it needs no settings.)
@@ -123,6 +137,8 @@ pub struct Settings {
     pub tls: Option<TlsFiles>,
     /// Whether to serve plaintext on addresses that other hosts can reach.
     pub allow_plaintext: bool,
+    /// Where to send traces; `None` turns them off.
+    pub collector: Option<Collector>,
 }
 
 /// Sizes of the log and snapshots, in bytes.
@@ -172,14 +188,18 @@ impl NodeArgs {
                 snapshot_log_bytes: tuning.snapshot_log_bytes.or(in_file.snapshot_log_bytes),
                 log_segment_bytes: tuning.log_segment_bytes.or(in_file.log_segment_bytes),
             },
+            traces: TraceArgs {
+                otlp_endpoint: self.traces.otlp_endpoint.or(file.traces.otlp_endpoint),
+            },
         }
     }
 
-    /// Arguments that set only the data folder and the tuning.
-    pub(crate) fn new(data_dir: PathBuf, tuning: Tuning) -> Self {
+    /// Arguments that set only the data folder, the tuning and the traces.
+    pub(crate) fn new(data_dir: PathBuf, tuning: Tuning, traces: TraceArgs) -> Self {
         Self {
             data_dir: Some(data_dir),
             tuning,
+            traces,
             ..Self::default()
         }
     }
@@ -203,6 +223,7 @@ impl NodeArgs {
             storage: self.tuning.storage()?,
             tls: self.tls.files()?,
             allow_plaintext: self.allow_plaintext.unwrap_or(false),
+            collector: self.traces.collector()?,
         })
     }
 }
@@ -223,6 +244,15 @@ impl TlsArgs {
                     .to_owned(),
             )),
         }
+    }
+}
+
+impl TraceArgs {
+    fn collector(&self) -> Result<Option<Collector>, SettingsError> {
+        let given = self.otlp_endpoint.as_deref();
+        let given = given.filter(|text| !text.trim().is_empty());
+        let parsed = given.map(Collector::parse).transpose();
+        parsed.map_err(|why| SettingsError(format!("otlp_endpoint: {why}")))
     }
 }
 
@@ -307,6 +337,7 @@ mod tests {
             "tls.cert = '/c'",
             "tls.key = '/k'",
             "tls.client_ca = '/a'",
+            "traces.otlp_endpoint = 'collector'",
         ] {
             assert!(settings(text).is_err(), "{text}");
         }

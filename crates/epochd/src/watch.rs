@@ -10,6 +10,8 @@ use tokio::sync::watch;
 
 /// About 20 MB, and a few seconds of the busiest cluster.
 const EVENTS_MAX: usize = if cfg!(test) { 8 } else { 100_000 };
+/// The most events that a search looks at: applies wait while it holds the ring's lock.
+const SEARCHED_MAX: usize = 10_000;
 /// The most events in one batch.
 const BATCH_MAX: usize = 512;
 /// The most bytes of names in one batch: a connection that is not read holds a few batches.
@@ -106,6 +108,20 @@ impl Watches {
                     && event.epoch == epoch
                     && event.scope == *scope
             })
+    }
+
+    /// The latest `limit` events up to the entry at `index` that are `wanted`, newest first. Looks
+    /// at no more than [`SEARCHED_MAX`] events.
+    pub(crate) fn latest(
+        &self,
+        index: u64,
+        limit: usize,
+        wanted: impl Fn(&Scope) -> bool,
+    ) -> Vec<Arc<GrantEvent>> {
+        let ring = self.ring();
+        let searched = ring.events.iter().rev().take(SEARCHED_MAX);
+        let found = searched.filter(|event| event.cursor.index <= index && wanted(&event.scope));
+        found.take(limit).cloned().collect()
     }
 
     /// Starts reading just after a cursor, or from now on.

@@ -47,6 +47,7 @@ impl LoneNode {
             },
             tls: None,
             allow_plaintext: false,
+            collector: None,
         };
         let (server, router) = runtime.block_on(async {
             let server = Server::start(&settings, None).await?;

@@ -39,6 +39,7 @@ pages! {
     the_postgres_page_runs_as_printed: "postgres.md" in Database;
     the_postgres_reference_runs_as_printed: "postgres-reference.md" in Database;
     the_trust_page_runs_as_printed: "trust.md" in Checkout;
+    the_health_page_runs_as_printed: "ui.md" in Checkout;
     the_deployment_page_runs_as_printed: "deploy.md" in Empty;
     the_tls_page_runs_as_printed: "tls.md" in Empty;
     the_permissions_page_runs_as_printed: "permissions.md" in Empty;

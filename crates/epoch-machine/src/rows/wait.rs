@@ -190,6 +190,14 @@ impl State {
             .unwrap_or(0)
     }
 
+    /// The scopes that begin with `prefix` and have a queue, in byte order, with its length.
+    pub fn queues<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Scope, usize)> {
+        let from = (Bound::Included(prefix), Bound::Unbounded);
+        let lengths = self.rows.waits.index.lengths.range::<_, str>(from);
+        let lengths = lengths.take_while(move |(scope, _)| scope.as_str().starts_with(prefix));
+        lengths.map(|(scope, length)| (scope, *length))
+    }
+
     /// The request id under which a session waits for a scope.
     pub(crate) fn wait_for(&self, scope: &Scope, session: SessionKey) -> Option<RequestId> {
         self.rows

@@ -70,6 +70,8 @@ impl Api {
         let checked = self.check_permission(&state, rpc, target);
         let checked = checked.and_then(|caller| self.check_rate(&state, rpc, caller));
         drop(state);
+        let who = checked.as_ref().unwrap_or_else(|(who, _)| who);
+        self.describe_call(who.as_ref(), target);
         let caller = checked.map_err(|denial| self.record(denial, rpc, target))?;
         if let Some(connection) = &self.connection {
             connection.prove(caller.as_ref());

@@ -28,8 +28,12 @@ impl JsonBody {
         self.0.as_ref().is_ok_and(Bytes::is_empty)
     }
 
+    pub(super) fn bytes(&self) -> Result<&[u8]> {
+        self.0.as_deref().map_err(Clone::clone)
+    }
+
     pub(super) fn parse<T: DeserializeOwned>(&self) -> Result<T> {
-        let body = without_bom(self.0.as_ref().map_err(Clone::clone)?);
+        let body = without_bom(self.bytes()?);
         match body.trim_ascii_start() {
             [b'{', ..] => {
                 serde_json::from_slice(body).map_err(|error| field_error::<T>(body, &error))

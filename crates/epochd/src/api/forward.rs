@@ -8,7 +8,7 @@ use epoch_proto::v1::session_service_client::SessionServiceClient;
 use tonic::transport::Channel;
 
 use super::rpcs::Unary;
-use super::{Api, ApiError, Credential, Result};
+use super::{Api, ApiError, Result};
 use crate::raft::Traffic;
 
 /// Longer than a proposal may take on the leader, so that the leader's own reply arrives.
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(6);
 #[derive(Debug)]
 pub(super) struct RemoteLeader<'a> {
     channel: Channel,
-    credential: &'a Credential,
+    api: &'a Api,
     timeout: Duration,
 }
 
@@ -51,7 +51,7 @@ impl Api {
         self.prove_connection_if_known();
         Ok(Some(RemoteLeader {
             channel,
-            credential: &self.credential,
+            api: self,
             timeout: TIMEOUT + wait,
         }))
     }
@@ -59,8 +59,9 @@ impl Api {
 
 impl RemoteLeader<'_> {
     pub(super) async fn forward<R: Unary>(self, request: R) -> Result<R::Reply> {
-        let mut request = self.credential.forwarded_with(request);
+        let mut request = self.api.credential.forwarded_with(request);
         request.set_timeout(self.timeout);
+        self.api.node.traces.propagate(request.metadata_mut());
         let reply = R::send(request, self.channel).await;
         Ok(reply.map_err(ApiError::from_leader)?.into_inner())
     }
@@ -73,7 +74,10 @@ impl RemoteLeader<'_> {
         let count = requests.len();
         let mut replies = Vec::with_capacity(count);
         let exchange = async {
-            let request = self.credential.forwarded_with(tokio_stream::iter(requests));
+            let request = self
+                .api
+                .credential
+                .forwarded_with(tokio_stream::iter(requests));
             let mut client = SessionServiceClient::new(self.channel);
             let mut stream = client.keep_alive(request).await?.into_inner();
             while replies.len() < count

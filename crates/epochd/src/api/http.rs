@@ -17,16 +17,18 @@ use epoch_proto::v1;
 use futures::StreamExt as _;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::service::Routes;
 
 use super::access::{AccessTarget, Needs};
 use super::body::JsonBody;
 use super::rpcs::{self, Rpc, Unary};
-use super::{Api, ApiError, Credential, Result};
+use super::{Api, ApiError, Credential, Result, ui};
 use crate::connections::{LargeReply, ReplyBody};
 use crate::node::Node;
 use crate::tls::{ClientIdentity, PeerName};
+use crate::traces;
 
 /// Carries the leader's client address in every reply.
 const LEADER_HEADER: HeaderName = HeaderName::from_static("epochd-leader");
@@ -55,17 +57,19 @@ pub(crate) fn peer_router(node: &Arc<Node>, others: Routes) -> Router {
     router.layer(middleware::from_fn_with_state(api, identify_forwarded))
 }
 
-/// The admin listener: metrics.
-pub(crate) fn admin_router(node: &Arc<Node>) -> Router {
+/// The admin listener: metrics and the page. The page's streams end at `stop`.
+pub(crate) fn admin_router(node: &Arc<Node>, is_tls: bool, stop: CancellationToken) -> Router {
     Router::new()
         .route(METRICS.name, axum::routing::get(metrics))
+        .merge(ui::router(node.id, is_tls, stop))
         .with_state(Api::new(node))
         .layer(middleware::from_fn(identify_client))
 }
 
 /// Identifies the client, runs its request, and names the leader in the reply.
 async fn serve_client(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let mut response = identify_client(request, next).await;
+    let parent = api.node.traces.parent(request.headers());
+    let mut response = traces::within(parent, identify_client(request, next)).await;
     if let Some((_, addresses)) = api.node.consensus.leader()
         && let Ok(leader) = HeaderValue::try_from(addresses.client)
     {
@@ -97,7 +101,8 @@ async fn identify_forwarded(State(api): State<Api>, mut request: Request, next: 
     }
     let credential = Credential::of_peer(request.headers());
     request.extensions_mut().insert(credential);
-    next.run(request).await
+    let parent = api.node.traces.parent(request.headers());
+    traces::within(parent, next.run(request)).await
 }
 
 impl FromRequestParts<Self> for Api {
@@ -145,7 +150,7 @@ pub(super) async fn from_query<R: Unary>(api: Api, uri: Uri) -> Response {
     reply(&api, query::<R>(&uri)).await
 }
 
-fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T> {
+pub(super) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T> {
     let invalid = |why: String| ApiError::invalid(format_args!("the query: {why}"));
     // The parser would replace invalid UTF-8 with U+FFFD, and so merge two distinct names.
     let decoded = percent_encoding::percent_decode_str(uri.query().unwrap_or_default());
@@ -291,6 +296,9 @@ pub(super) async fn ready(api: Api) -> Result<&'static str> {
 }
 
 async fn metrics(api: Api) -> Result<String> {
-    api.count_refusal(api.admit(METRICS, AccessTarget::Nothing))?;
+    let caller = api.count_refusal(api.admit(METRICS, AccessTarget::Nothing))?;
+    let status = api.node.status(caller.as_ref());
+    let waits = api.node.state.read().counts().waits;
+    api.node.metrics.set_status(&status, waits);
     Ok(api.node.metrics.render())
 }

@@ -38,7 +38,9 @@ mod records;
 mod rollback;
 mod rpcs;
 mod sessions;
+mod spans;
 mod trust;
+mod ui;
 mod watches;
 
 use std::sync::Arc;
@@ -110,7 +112,8 @@ impl Api {
 
     /// Replicates and applies a command. A refusal by the state machine becomes the error.
     async fn propose(&self, command: impl Into<Command>) -> Result<Outcome> {
-        match self.node.proposer.propose(command.into()).await? {
+        let proposing = self.node.proposer.propose(command.into());
+        match self.step("commit", proposing).await? {
             Outcome::Refused(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),
         }

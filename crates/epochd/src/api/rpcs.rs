@@ -60,7 +60,7 @@ macro_rules! rpcs {
                 name: concat!(stringify!($service), ".", $name),
                 needs: $needs,
             };
-            rpcs!(@unary $($stream)? ($request) -> $reply, $handler, $client, $method);
+            rpcs!(@unary $($stream)? ($request) -> $reply, $rpc, $handler, $client, $method);
         )*)*
 
         $(#[tonic::async_trait]
@@ -70,7 +70,7 @@ macro_rules! rpcs {
             async fn $method(&self, request: Request<$request>) -> tonic::Result<Response<$reply>> {
                 let (_metadata, extensions, request) = request.into_parts();
                 let api = self.for_caller(&extensions);
-                let reply = Api::$handler(&api, request).await;
+                let reply = rpcs!(@handle $($stream)? ($handler, &api, request)).await;
                 Ok(Response::new(api.count_refusal(reply)?))
             }
         )*})*
@@ -89,13 +89,17 @@ macro_rules! rpcs {
         #[cfg(test)]
         const ALL: &[Rpc] = &[$($($rpc,)*)*];
     };
+    (@handle $stream:ident ($handler:ident, $api:expr, $request:expr)) => {
+        Api::$handler($api, $request)
+    };
+    (@handle ($handler:ident, $api:expr, $request:expr)) => { $request.handle($api) };
     (@unary $stream:ident $($not_unary:tt)*) => {};
-    (@unary ($request:ty) -> $reply:ty, $handler:ident, $client:ty, $method:ident) => {
+    (@unary ($request:ty) -> $reply:ty, $rpc:ident, $handler:ident, $client:ty, $method:ident) => {
         impl Unary for $request {
             type Reply = $reply;
 
             fn handle(self, api: &Api) -> impl Future<Output = Result<$reply>> + Send {
-                Api::$handler(api, self)
+                api.traced($rpc, Api::$handler(api, self))
             }
 
             async fn send(request: Request<Self>, to: Channel) -> tonic::Result<Response<$reply>> {

@@ -205,6 +205,7 @@ mod tests {
             storage: tuning.storage().unwrap(),
             tls: None,
             allow_plaintext: false,
+            collector: None,
         };
         let node = Node::start(&settings, tasks, stop).await.unwrap();
         node.consensus.serve_peers(peers);

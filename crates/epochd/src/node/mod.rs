@@ -46,6 +46,7 @@ use crate::quotas::Quota;
 use crate::raft::{CommitError, Consensus, EventSink, SharedState, Traffic};
 use crate::seed::Seed;
 use crate::settings::Settings;
+use crate::traces::Traces;
 use crate::watch::Watches;
 
 pub(crate) use denials::Denials;
@@ -77,6 +78,7 @@ pub(crate) struct Node {
     pub(crate) denials: Denials,
     pub(crate) rates: Rates,
     pub(crate) metrics: Metrics,
+    pub(crate) traces: Traces,
     pub(crate) proposer: Proposer,
     /// Leadership checks for reads.
     pub(crate) reads: LeadershipChecks<()>,
@@ -115,6 +117,7 @@ impl Node {
         let begun = clock::boot();
         let keys = Keys::open(folder, seed.node)?;
         let metrics = Metrics::new(seed.node);
+        let traces = Traces::start(settings.collector.as_ref(), &seed, &metrics).await?;
         let watches = Watches::default();
         let notices = Notices::default();
         let (event_sink, events) = EventSink::new(watches.clone(), notices.clone());
@@ -142,6 +145,7 @@ impl Node {
             denials: Denials::default(),
             rates: Rates::default(),
             metrics,
+            traces,
             proposer,
             reads,
             keepalives,

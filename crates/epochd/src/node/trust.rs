@@ -17,7 +17,6 @@ use futures::stream::FuturesUnordered;
 
 use super::Node;
 use super::cosigning::{own_signature, verified};
-use crate::metrics::TrustNow;
 use crate::raft::ticks;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -31,25 +30,14 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut logged = None;
     loop {
         tick.tick().await;
-        let now = trust_now(&node);
-        node.metrics.set_trust(&now);
-        node.consensus.liveness().set_signs(now.signs);
+        let signs = node.keys.signer(&node.state.read()).is_some();
+        node.metrics.key_signs.set(u8::from(signs));
+        node.consensus.liveness().set_signs(signs);
         let why = maintain(&node).await.err().map(|it| format!("{it:#}"));
         if let Some(why) = why.as_ref().filter(|why| logged.as_ref() != Some(*why)) {
             tracing::warn!(node = node.id, "trust: {why}");
         }
         logged = why;
-    }
-}
-
-/// Whether this node can sign, and how long the bundle remains valid.
-fn trust_now(node: &Node) -> TrustNow {
-    let state = node.state.read();
-    let bundle = state.bundle().map(|current| current.bundle().terms());
-    let now_s = node.now_ms() / 1_000;
-    TrustNow {
-        signs: node.keys.signer(&state).is_some(),
-        bundle_left_s: bundle.map(|terms| terms.expires_at_s.saturating_sub(now_s)),
     }
 }
 

@@ -1,0 +1,80 @@
+# Unit tests of the alert rules: promtool test rules alerts.test.yml
+rule_files: [alerts.yml]
+evaluation_interval: 30s
+
+tests:
+  - name: an election fires nothing, and a lasting outage fires once
+    interval: 30s
+    input_series:
+      - { series: 'epochd_ready{job="epochd",node="1"}', values: 1 0 1 1 0x10 }
+      - { series: 'epochd_ready{job="epochd",node="2"}', values: 1 0 1 1 0x10 }
+      - { series: 'epochd_term{job="epochd",node="1"}', values: 1 2x12 }
+    promql_expr_test:
+      - { eval_time: 30s, expr: &firing 'count by (alertname, node) (ALERTS{alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 1m, expr: *firing, exp_samples: [] }
+      - eval_time: 6m
+        expr: *firing
+        exp_samples: [{ labels: '{alertname="EpochdNotGranting"}', value: 1 }]
+
+  - name: one node is down, and another is cut off
+    interval: 1m
+    input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x5 }
+      - { series: 'up{job="epochd",instance="c"}', values: 0x5 }
+      - { series: 'up{job="other",instance="d"}', values: 0x5 }
+      - { series: 'epochd_is_leader{job="epochd",node="1"}', values: 1x5 }
+      - { series: 'epochd_voters{job="epochd",node="1"}', values: 5x5 }
+      - { series: 'epochd_voters_reachable{job="epochd",node="1"}', values: 3x5 }
+      - { series: 'epochd_ready{job="epochd",node="1"}', values: 1x5 }
+      - { series: 'epochd_ready{job="epochd",node="2"}', values: 0x5 }
+    promql_expr_test:
+      - { eval_time: 1m, expr: *firing, exp_samples: [] }
+      - eval_time: 3m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="EpochdNodeDown"}', value: 1 }
+          - { labels: '{alertname="EpochdVoterUnreachable",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdNodeNotReady",node="2"}', value: 1 }
+
+  - name: every other rule is silent for 20 minutes, and fires when its fault lasts
+    interval: 1m
+    input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x20 0x30 }
+      - { series: 'epochd_healthy{job="epochd",node="1"}', values: 1x20 0x30 }
+      - { series: 'epochd_term{job="epochd",node="1"}', values: 1x20 2+1x30 }
+      - { series: 'epochd_followers_stalled{job="epochd",node="1"}', values: 0x20 1x30 }
+      - { series: 'epochd_disk_lost{job="epochd",node="1"}', values: 0x20 1x30 }
+      - { series: 'epochd_rollback_proven{job="epochd",node="1"}', values: 0x20 1x30 }
+      - { series: 'epochd_clock_off{job="epochd",node="1"}', values: 0x20 1x30 }
+      - { series: 'epochd_clock_guards{job="epochd",node="1"}', values: 1x20 0x30 }
+      - { series: 'epochd_time_poisoned{job="epochd",node="1"}', values: 0x20 1x30 }
+      - { series: 'epochd_key_signs{job="epochd",node="1"}', values: 0x10 1x9 0x30 }
+      - { series: 'epochd_bundle_lifetime_seconds{job="epochd",node="1"}', values: 90000x50 }
+      - { series: 'epochd_bundle_left_seconds{job="epochd",node="1"}', values: 60000x20 40000x30 }
+      - { series: 'epochd_log_flush_seconds_bucket{job="epochd",node="1",le="0.2"}', values: 0+100x20 2000x30 }
+      - { series: 'epochd_log_flush_seconds_bucket{job="epochd",node="1",le="0.6"}', values: 0+100x50 }
+      - { series: 'epochd_log_flush_seconds_bucket{job="epochd",node="1",le="+Inf"}', values: 0+100x50 }
+      - { series: 'epochd_refusals_total{job="epochd",node="1",reason="SCOPE_HELD"}', values: 0+9x50 }
+      - { series: 'epochd_refusals_total{job="epochd",node="1",reason="OVERLOADED"}', values: 0x20 1+1x30 }
+      - { series: 'epochd_connections_closed_total{job="epochd",node="1",cause="silent"}', values: 0+9x50 }
+      - { series: 'epochd_connections_closed_total{job="epochd",node="1",cause="displaced"}', values: 0x20 1+1x30 }
+    promql_expr_test:
+      - { eval_time: 20m, expr: *firing, exp_samples: [] }
+      - eval_time: 45m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="EpochdAllNodesDown"}', value: 1 }
+          - { labels: '{alertname="EpochdNodeDown"}', value: 1 }
+          - { labels: '{alertname="EpochdDegraded"}', value: 1 }
+          - { labels: '{alertname="EpochdFrequentElections"}', value: 1 }
+          - { labels: '{alertname="EpochdFollowerStalled",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdDiskLost",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdRolledBack",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdClockOff",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdClockGuardInactive"}', value: 1 }
+          - { labels: '{alertname="EpochdTimePoisoned"}', value: 1 }
+          - { labels: '{alertname="EpochdKeyDoesNotSign",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdBundleNotRenewed"}', value: 1 }
+          - { labels: '{alertname="EpochdSlowDisk",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdOverloaded",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdConnectionsRefused",node="1"}', value: 1 }

@@ -1,0 +1,178 @@
+# Prometheus alert rules. Scrape each cluster as one job whose name starts with "epochd".
+# `runbook` names a section of docs/runbook.md. To test a change: promtool test rules alerts.test.yml
+groups:
+  - name: epochd
+    rules:
+      - alert: EpochdNotGranting
+        expr: max by (job) (epochd_ready) == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} can grant."
+          description: "Run epochctl status: it names the cause."
+          runbook: runbook.md#look-first
+
+      - alert: EpochdAllNodesDown
+        expr: max by (job) (up{job=~"epochd.*"}) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} can be scraped."
+          description: "Start the nodes. If they run, check the scraper's token and the network."
+          runbook: runbook.md#a-node-does-not-start
+
+      - alert: EpochdNodeDown
+        expr: up{job=~"epochd.*"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped."
+          description: "Start the node. If its host is gone, replace it."
+          runbook: runbook.md#one-node-is-lost
+
+      - alert: EpochdVoterUnreachable
+        expr: epochd_voters_reachable < epochd_voters and epochd_is_leader == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The leader, node {{ $labels.node }}, reaches only {{ $value }} voters."
+          description: "Run epochctl status: it names the others. Stop no further node."
+          runbook: runbook.md#one-node-is-lost
+
+      - alert: EpochdNodeNotReady
+        expr: epochd_ready == 0 and on (job) max by (job) (epochd_ready) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Acquires fail through node {{ $labels.node }}, but not through all."
+          description: "Open that node's page /ui: it names the cause."
+          runbook: runbook.md#look-first
+
+      - alert: EpochdFrequentElections
+        expr: max by (job) (changes(epochd_term[15m])) > 5
+        labels:
+          severity: warning
+        annotations:
+          summary: "The term of {{ $labels.job }} changed {{ $value }} times in 15 minutes."
+          description: "Check the nodes' disks, CPU and round trips."
+          runbook: runbook.md#look-first
+
+      - alert: EpochdFollowerStalled
+        expr: epochd_followers_stalled > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A follower of node {{ $labels.node }} is behind and makes no progress."
+          description: "Stop no other node. The leader's log says why."
+          runbook: runbook.md#a-node-is-behind
+
+      - alert: EpochdSlowDisk
+        expr: histogram_quantile(0.99, sum by (job, node, le) (rate(epochd_log_flush_seconds_bucket[5m]))) > 0.2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One in 100 log flushes of node {{ $labels.node }} takes over 0.2 s."
+          description: "Give the node a faster or less busy disk. At 0.6 s a leader steps down."
+          runbook: runbook.md#a-disk-is-bad
+
+      - alert: EpochdDiskLost
+        expr: epochd_disk_lost == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of node {{ $labels.node }} was wiped or rolled back."
+          description: "Replace the node."
+          runbook: runbook.md#one-node-is-lost
+
+      - alert: EpochdRolledBack
+        expr: epochd_rollback_proven == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "Node {{ $labels.node }} has proof that a majority of the disks was rolled back."
+          description: "Check recent sessions, records and permission changes, and find the cause."
+          runbook: runbook.md#a-disk-is-bad
+
+      - alert: EpochdClockOff
+        expr: epochd_clock_off == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of node {{ $labels.node }} is over 500 ms off."
+          description: "Set it right with NTP."
+          runbook: runbook.md#a-clock-is-wrong
+
+      - alert: EpochdClockGuardInactive
+        expr: max by (job) (epochd_clock_guards) == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A disk rollback in {{ $labels.job }} could repeat an epoch."
+          description: "Run epochctl status: it says why. Roll back no disk meanwhile."
+          runbook: runbook.md#a-clock-is-wrong
+
+      - alert: EpochdTimePoisoned
+        expr: max by (job) (epochd_time_poisoned) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The time of {{ $labels.job }} is over an hour ahead, so nothing is granted."
+          description: "Fix the clocks. Then wait, or allow grants with the root key."
+          runbook: runbook.md#a-clock-is-wrong
+
+      - alert: EpochdBundleNotRenewed
+        expr: max by (job) (epochd_bundle_left_seconds) < max by (job) (epochd_bundle_lifetime_seconds) / 2
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The trust bundle of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
+          description: "Run epochctl status. Once the bundle has expired, resources refuse every certificate."
+          runbook: runbook.md#look-first
+
+      - alert: EpochdKeyDoesNotSign
+        expr: epochd_key_signs == 0
+        for: 20m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} has no key that signs."
+          description: "Run epochctl key list, and read the node's log."
+          runbook: runbook.md#a-node-does-not-start
+
+      - alert: EpochdOverloaded
+        expr: rate(epochd_refusals_total{reason="OVERLOADED"}[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} refuses calls because it is overloaded."
+          description: "Find the busiest principal, and limit it with epochctl permission limits."
+
+      - alert: EpochdConnectionsRefused
+        expr: rate(epochd_connections_closed_total{cause=~"displaced|turned_away"}[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.listener }} listener of node {{ $labels.node }} has no room for connections."
+          description: "Find who opens them, or raise the node's limit on open files."
+
+      - alert: EpochdDegraded
+        expr: min by (job) (epochd_healthy) == 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A node of {{ $labels.job }} has had a finding for 15 minutes."
+          description: "Run epochctl status: it says what to do."
+          runbook: runbook.md#look-first

@@ -1,0 +1,112 @@
+//! Which scopes a viewer asks for, and which of them it may read.
+
+use axum::http::Uri;
+use epoch_core::{Principal, Scope};
+use epoch_machine::{State, Verb};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+
+use crate::api::{Result, http, parse};
+
+/// The page's query: `?prefix=…&after=…`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Selection {
+    pub(super) prefix: String,
+    /// The last scope of the previous page.
+    pub(super) after: Option<Scope>,
+}
+
+impl Selection {
+    /// Ignores other parameters, which chat programs and mail add to links.
+    pub(super) fn of(uri: &Uri) -> Result<Self> {
+        #[derive(Deserialize, Default)]
+        #[serde(default)]
+        struct Given {
+            prefix: String,
+            after: String,
+        }
+        let Given { prefix, after } = http::query(uri)?;
+        Ok(Self {
+            prefix: parse::prefix(prefix.trim_end_matches(['\r', '\n']))?.to_owned(),
+            after: parse::optional("after", Some(&*after).filter(|it| !it.is_empty()))?,
+        })
+    }
+
+    /// With its question mark, or empty.
+    pub(super) fn query(&self) -> String {
+        self.query_after(self.after.as_ref())
+    }
+
+    /// The query of another page of the same scopes.
+    pub(super) fn query_after(&self, after: Option<&Scope>) -> String {
+        let mut query = String::new();
+        let after = after.map_or("", Scope::as_str);
+        for (name, value) in [("prefix", &*self.prefix), ("after", after)] {
+            if !value.is_empty() {
+                let separator = if query.is_empty() { '?' } else { '&' };
+                let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
+                query += &format!("{separator}{name}={value}");
+            }
+        }
+        query
+    }
+}
+
+/// The selected scopes that a viewer may read, as prefixes. They are sorted and none begins with
+/// another, so their scopes follow each other in byte order.
+#[derive(Debug)]
+pub(super) struct VisibleScopes(Vec<String>);
+
+impl VisibleScopes {
+    pub(super) fn of(state: &State, viewer: Option<&Principal>, selected: &str) -> Self {
+        let permissions = viewer.into_iter().flat_map(|who| state.permissions_of(who));
+        let narrower = permissions.map(|permission| permission.prefix.as_str());
+        let narrower = narrower.filter(|prefix| prefix.starts_with(selected));
+        let candidates = narrower.chain([selected]);
+        Self::new(candidates.filter(|prefix| state.allows_prefix(viewer, Verb::Read, prefix)))
+    }
+
+    fn new<'a>(prefixes: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut prefixes: Vec<_> = prefixes.into_iter().map(str::to_owned).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, kept| later.starts_with(kept.as_str()));
+        Self(prefixes)
+    }
+
+    pub(super) fn prefixes(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(String::as_str)
+    }
+
+    pub(super) fn contains(&self, scope: &Scope) -> bool {
+        let scope = scope.as_str();
+        let (before, _) = self.0.split_at(self.0.partition_point(|it| **it <= *scope));
+        before.last().is_some_and(|it| scope.starts_with(it))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_selection_survives_its_query() {
+        let selection = Selection {
+            prefix: "a b+c&d=é%".to_owned(),
+            after: Some(Scope::parse("a b+c&d=é%#\"").unwrap()),
+        };
+        let of = |query: &str| Selection::of(&format!("/ui{query}").parse().unwrap());
+        assert_eq!(of(&selection.query()), Ok(selection));
+        assert_eq!(of("?prefix=&after=&utm=1"), Ok(Selection::default()));
+        assert_eq!(of("?prefix=a+b%0D%0A").unwrap().prefix, "a b");
+        assert!(of("?prefix=%00").is_err() && of("?after=%ff").is_err());
+    }
+
+    #[test]
+    fn overlapping_prefixes_count_once() {
+        let visible = VisibleScopes::new(["c/", "a/x", "a/", "c/", "a/y"]);
+        assert_eq!(Vec::from_iter(visible.prefixes()), ["a/", "c/"]);
+        let contains = |name| visible.contains(&Scope::parse(name).unwrap());
+        assert_eq!(["a/", "a/z", "c/1"].map(contains), [true; 3]);
+        assert_eq!(["a", "b/1", "d"].map(contains), [false; 3]);
+    }
+}

@@ -1,0 +1,81 @@
+//! The page's server-sent events: `overview` with the HTML, and `denied` before a stream ends because
+//! its viewer has lost access.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::http::Uri;
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, Sse};
+use epoch_core::Reason;
+use futures::StreamExt as _;
+use tokio::time::Interval;
+
+use super::overview::Overview;
+use super::selection::Selection;
+use super::sign_in::Viewer;
+use super::{PAGE, Ui, render};
+use crate::api::access::AccessTarget;
+use crate::api::{Api, ApiError, Result};
+use crate::quotas::QuotaPermit;
+use crate::raft::ticks;
+
+/// The most streams of one node. With [`INTERVAL`] this bounds what viewers cost.
+pub(super) const STREAMS_MAX: usize = 32;
+/// `ui.js` takes a few of these without an event as a lost connection.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Renders only when the connection takes more, so nothing piles up for a slow viewer.
+struct PageStream {
+    api: Api,
+    selection: Selection,
+    ticks: Interval,
+    _permit: QuotaPermit,
+}
+
+pub(super) async fn events(
+    Viewer { api, .. }: Viewer,
+    Extension(ui): Extension<Arc<Ui>>,
+    uri: Uri,
+) -> Result<impl IntoResponse> {
+    let stream = api.count_refusal(PageStream::start(&api, &ui, &uri).await)?;
+    let events = futures::stream::unfold(Some(stream), async |stream| {
+        let mut stream = stream?;
+        let (event, rest) = match stream.next_overview().await {
+            Ok(html) => (Event::default().event("overview").data(html), Some(stream)),
+            Err(error) => (Event::default().event("denied").data(error.message), None),
+        };
+        Some((Ok::<_, Infallible>(event), rest))
+    });
+    let events = events.take_until(ui.stop.clone().cancelled_owned());
+    // Without this header, nginx holds the events back.
+    Ok(([("x-accel-buffering", "no")], Sse::new(events)))
+}
+
+impl PageStream {
+    async fn start(api: &Api, ui: &Ui, uri: &Uri) -> Result<Self> {
+        let selection = Selection::of(uri)?;
+        let caller = api.admit_locally(PAGE, AccessTarget::Nothing).await?;
+        let permit = ui.streams.try_acquire(caller.as_ref()).ok_or_else(|| {
+            let why = format!(
+                "this node updates {STREAMS_MAX} pages at most, and half of them for one \
+                 principal; close one, or use another node's page"
+            );
+            ApiError::verbatim(Reason::WatchLimit, why)
+        })?;
+        Ok(Self {
+            api: api.clone(),
+            selection,
+            ticks: ticks(INTERVAL),
+            _permit: permit,
+        })
+    }
+
+    async fn next_overview(&mut self) -> Result<String> {
+        self.ticks.tick().await;
+        let overview = Overview::read(&self.api, &self.selection).await;
+        render(&self.api.count_refusal(overview)?)
+    }
+}

@@ -1,0 +1,70 @@
+// Measurements of a page in the browser.
+
+import axe from 'axe-core';
+import type { Browser, Page } from 'playwright-core';
+
+interface TraceEvent {
+  name: string;
+  pid: number;
+  tid: number;
+  /** Elapsed and CPU time, in microseconds. */
+  dur?: number;
+  tdur?: number;
+  args?: { name?: string };
+}
+
+export interface Tasks {
+  count: number;
+  longestMs: number;
+  /** Far below `longestMs` if the machine was busy with something else. */
+  longestCpuMs: number;
+}
+
+/** The tasks on the page's main thread during `work`, from Chromium's own trace. */
+export async function tasksDuring(browser: Browser, page: Page, work: () => Promise<unknown>): Promise<Tasks> {
+  await browser.startTracing(page, { categories: ['disabled-by-default-devtools.timeline'] });
+  await work();
+  const trace = JSON.parse((await browser.stopTracing()).toString()) as { traceEvents: TraceEvent[] };
+  const thread = (event: TraceEvent) => `${event.pid}/${event.tid}`;
+  const main = new Set(trace.traceEvents.filter((it) => it.args?.name === 'CrRendererMain').map(thread));
+  const tasks = trace.traceEvents.filter((it) => it.name === 'RunTask' && main.has(thread(it)));
+  const longest = (time: 'dur' | 'tdur') => tasks.reduce((most, it) => Math.max(most, it[time] ?? 0), 0) / 1000;
+  return { count: tasks.length, longestMs: longest('dur'), longestCpuMs: longest('tdur') };
+}
+
+/** The uncompressed bytes of the document as it is now, and of the files that it has loaded. */
+export function pageBytes(page: Page): Promise<number> {
+  return page.evaluate(() => {
+    const loaded = performance.getEntriesByType('resource') as PerformanceResourceTiming[];
+    const files = loaded.filter(({ name }) => !name.includes('/ui/events'));
+    const html = new Blob([document.documentElement.outerHTML]).size;
+    return files.reduce((bytes, file) => bytes + file.decodedBodySize, html);
+  });
+}
+
+/** All that axe-core finds, however minor, and whether the page is wider than its window. */
+export async function flaws(page: Page): Promise<string[]> {
+  await page.evaluate(axe.source);
+  return page.evaluate(async () => {
+    const { violations } = await (window as unknown as { axe: typeof axe }).axe.run({ preload: false });
+    const found = violations.map((it) => `${it.id} (${String(it.impact)}): ${it.nodes[0].html}`);
+    const { scrollWidth, clientWidth } = document.documentElement;
+    return scrollWidth > clientWidth ? [...found, 'too-wide'] : found;
+  });
+}
+
+/** Waits until the page has changed `count` times. */
+export function updates(page: Page, count: number): Promise<void> {
+  return page.evaluate(
+    (left) =>
+      new Promise<void>((resolve, reject) => {
+        setTimeout(reject, (left + 60) * 1000, new Error('the page has stopped changing'));
+        new MutationObserver((_, observer) => {
+          if (--left > 0) return;
+          observer.disconnect();
+          resolve();
+        }).observe(document.getElementsByTagName('main')[0], { subtree: true, characterData: true });
+      }),
+    count,
+  );
+}

@@ -1,0 +1,93 @@
+// Three real nodes with permissions, on free loopback ports.
+
+import { type ChildProcess, execFileSync, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { openSync, readFileSync } from 'node:fs';
+import { type AddressInfo, createServer } from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+export function setting(name: string): string {
+  const value = process.env[name];
+  if (!value) throw new Error(`${name} is not set: run scripts/test-ui`);
+  return value;
+}
+
+/** Polls until `probe` succeeds. A minute means a hang. */
+export async function until<T>(probe: () => Promise<T>): Promise<T> {
+  const end = performance.now() + 60_000;
+  for (;;) {
+    try {
+      return await probe();
+    } catch (error) {
+      if (performance.now() > end) throw error;
+      await sleep(50);
+    }
+  }
+}
+
+async function freeAddresses(count: number): Promise<string[]> {
+  const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'));
+  await Promise.all(servers.map((server) => once(server, 'listening')));
+  const ports = servers.map((server) => (server.address() as AddressInfo).port);
+  await Promise.all(servers.map((server) => once(server.close(), 'close')));
+  return ports.map((port) => `127.0.0.1:${port}`);
+}
+
+export class Cluster {
+  readonly token: string;
+  private readonly processes: ChildProcess[];
+
+  /** Each node's addresses are client, peer and admin. */
+  private constructor(private readonly addresses: string[][]) {
+    const epochd = setting('EPOCHD_BIN');
+    const nodes = addresses.map((own, index) => `--node=${index + 1}=${own.join()}`);
+    execFileSync(epochd, ['init', '--out=cluster', '--operator=ops', ...nodes], { stdio: 'pipe' });
+    this.token = readFileSync('cluster/operator.token', 'utf8').trim();
+    this.processes = [1, 2, 3].map((node) => {
+      const log = openSync(`${setting('UI_OUTPUT')}/node${node}.log`, 'w');
+      const stdio = ['ignore' as const, log, log];
+      return spawn(epochd, ['serve', `--data-dir=cluster/node${node}`], { stdio });
+    });
+    process.on('exit', () => {
+      for (const node of this.processes) node.kill('SIGKILL');
+    });
+  }
+
+  /** Creates the cluster in the current folder. Node 1 leads. */
+  static async start(): Promise<Cluster> {
+    const free = await freeAddresses(9);
+    const cluster = new Cluster([0, 3, 6].map((first) => free.slice(first, first + 3)));
+    await cluster.call('/v1/leader/transfer', { node: 1 });
+    return cluster;
+  }
+
+  pageUrl(node: number): string {
+    return `http://${this.addresses[node - 1][2]}/ui`;
+  }
+
+  signal(node: number, signal: NodeJS.Signals): void {
+    this.processes[node - 1].kill(signal);
+  }
+
+  /** Runs `epochctl` as the operator, and returns its output. */
+  epochctl(...args: string[]): string {
+    const endpoints = this.addresses.map(([client]) => client).join();
+    const env = { EPOCHCTL_ENDPOINTS: endpoints, EPOCHCTL_TOKEN_FILE: 'cluster/operator.token' };
+    return execFileSync(setting('EPOCHCTL_BIN'), args, { env, encoding: 'utf8', stdio: 'pipe' });
+  }
+
+  post(path: string, body: object, token = this.token): Promise<Response> {
+    const headers = { authorization: `Bearer ${token}` };
+    const request = { method: 'POST', headers, body: JSON.stringify(body) };
+    return fetch(`http://${this.addresses[0][0]}${path}`, request);
+  }
+
+  /** A call as the operator, repeated until it succeeds. */
+  call<T>(path: string, body: object): Promise<T> {
+    return until(async () => {
+      const reply = await this.post(path, body);
+      if (!reply.ok) throw new Error(`${path}: ${await reply.text()}`);
+      return (await reply.json()) as T;
+    });
+  }
+}
