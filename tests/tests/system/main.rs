@@ -24,6 +24,7 @@ mod messages;
 mod monitoring;
 mod operators;
 mod ordinary_input;
+mod packaging;
 mod postgres;
 mod python;
 mod queue;

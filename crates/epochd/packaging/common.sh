@@ -1,0 +1,42 @@
+# shellcheck shell=bash
+# What scripts/package and scripts/test-package share.
+
+fail() {
+    echo "${0##*/}: $1" >&2
+    exit "${2:-1}"
+}
+
+# Installs those of these Debian packages that are missing.
+need() {
+    local package missing=() as_root=()
+    command -v dpkg-query >/dev/null ||
+        fail "this needs Debian, with $*. Elsewhere, only \`scripts/package archive\` works"
+    for package; do
+        [[ $(dpkg-query --show --showformat '${db:Status-Status}' "$package" 2>/dev/null) == installed ]] ||
+            missing+=("$package")
+    done
+    ((${#missing[@]})) || return 0
+    ((EUID == 0)) || as_root=(sudo -n)
+    "${as_root[@]}" true 2>/dev/null || fail "have root run: apt-get install ${missing[*]}"
+    echo "installing ${missing[*]}" >&2
+    "${as_root[@]}" apt-get update -qq >&2
+    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
+        apt-get install -y -qq --no-install-recommends "${missing[@]}" >&2
+}
+
+# Builds the sources in $1 into the target folder $2, and prints the binaries' folder.
+release_build() {
+    command -v cargo >/dev/null || fail "cargo is not on the PATH: install Rust, or give binaries"
+    (cd "$1" && CARGO_TARGET_DIR=$2 cargo build --release --locked --bin epochd --bin epochctl) &&
+        echo "$2/release"
+}
+
+# Prints the absolute path of a folder, if it has both programs and they run here.
+checked_binaries() {
+    local program
+    for program in epochd epochctl; do
+        "$1/$program" --version >/dev/null ||
+            fail "$1/$program does not run: give a folder with epochd and epochctl, built for this host" 2
+    done
+    realpath "$1"
+}

@@ -1,0 +1,143 @@
+//! What can be checked of the packages in seconds. `scripts/test-package` installs them for real,
+//! with the shell scripts in `packaging/`.
+
+mod pods;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_tests::binaries::binary;
+use epoch_tests::command_line::{ProcessOutput, Subprocess, epochd, run, run_epochctl};
+use epoch_tests::eventually;
+use epoch_tests::ports::Ports;
+use tokio::process::Command;
+
+const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package");
+const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epochd/packaging");
+const DATA_DIR: &str = "/var/lib/epochd";
+
+/// Runs `epochd init` into `folder/cluster`.
+async fn init(folder: &Path, ports: &Ports, options: &[&str]) -> Result<()> {
+    let mut init = epochd(["init", "--out", "cluster"])?;
+    init.args(options).args(ports.arguments());
+    run(init.current_dir(folder)).await?.exits(0, &[])
+}
+
+/// Runs a command line in `folder`, with `epochd-seed` on the path.
+async fn shell(folder: &Path, line: &str) -> Result<ProcessOutput> {
+    let path = format!("{PACKAGING}:{}", std::env::var("PATH")?);
+    let mut shell = Command::new("sh");
+    run(shell
+        .args(["-c", line])
+        .env("PATH", path)
+        .current_dir(folder))
+    .await
+}
+
+/// Builds the Debian package of the binaries under test, and unpacks it into `folder/root`.
+async fn unpacked_deb(folder: &Path) -> Result<PathBuf> {
+    for program in ["epochd", "epochctl"] {
+        std::os::unix::fs::symlink(fs::canonicalize(binary(program)?)?, folder.join(program))?;
+    }
+    let mut package = Command::new(PACKAGE);
+    package.args(["--binaries", ".", "--out", ".", "deb"]);
+    run(package.current_dir(folder)).await?.exits(0, &[])?;
+    let unpacked = shell(folder, "dpkg-deb --raw-extract epochd_*.deb root").await?;
+    unpacked.exits(0, &[]).map(|()| folder.join("root"))
+}
+
+#[tokio::test]
+async fn the_packaged_unit_serves_once_seeded_and_is_not_restarted_in_vain() -> Result<()> {
+    let (folder, ports) = (tempfile::tempdir()?, Ports::claim()?);
+    let folder = folder.path();
+    let root = unpacked_deb(folder).await?;
+    let unit = fs::read_to_string(root.join("usr/lib/systemd/system/epochd.service"))?;
+    let setting = |name: &str| {
+        let value = unit.lines().find_map(|line| line.strip_prefix(name));
+        value.with_context(|| format!("the unit has no {name}"))
+    };
+    let conffile = fs::read_to_string(root.join("DEBIAN/conffiles"))?;
+    let conffile = conffile.trim();
+    let start: Vec<_> = setting("ExecStart=")?.split(' ').collect();
+    ensure!(start.contains(&conffile), "{start:?} without {conffile}");
+
+    // The same paths, relative to the unpacked package.
+    let in_root = |path: &str| path.trim_start_matches('/').to_owned();
+    let settings_file = root.join(in_root(conffile));
+    let writable = format!("/var/lib/{}", setting("StateDirectory=")?);
+    let settings = fs::read_to_string(&settings_file)?;
+    let settings = settings.replace(&format!("\"{writable}\""), "\"../data\"");
+    ensure!(settings.contains("../data"), "only {writable} is writable");
+    let mut service = Command::new(root.join(in_root(start[0])));
+    service.args(start[1..].iter().map(|word| in_root(word)));
+    service.current_dir(&root);
+
+    let final_codes: Vec<_> = setting("RestartPreventExitStatus=")?.split(' ').collect();
+    for (added, cause) in [("", "no seed.json"), ("tuning.heartbeat_ms = 1", "is 1")] {
+        fs::write(&settings_file, format!("{settings}{added}"))?;
+        let ended = run(&mut service).await?;
+        let code = ended.code.context("it was killed")?.to_string();
+        let is_final = final_codes.contains(&code.as_str());
+        ensure!(is_final && ended.stderr.contains(cause), "{ended:?}");
+    }
+
+    fs::write(&settings_file, settings)?;
+    init(folder, &ports, &["--nodes=1"]).await?;
+    let seed = "mkdir data && tar -C cluster/node1 -c . | root/usr/bin/epochd-seed data";
+    shell(folder, seed).await?.exits(0, &[])?;
+    let _node = Subprocess::spawn(&mut service)?;
+    let endpoint = format!("127.0.0.1:{}", ports.client());
+    eventually!(run_epochctl(&endpoint, &["status"]).await?.code == Some(0));
+    Ok(())
+}
+
+#[tokio::test]
+async fn seeding_takes_one_whole_folder_and_never_overwrites_a_node() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let folder = folder.path();
+    init(folder, &Ports::claim()?, &[]).await?;
+    fs::create_dir_all(folder.join("data/lost+found"))?;
+    for (input, cause) in [
+        ("true", "not a complete tar archive"),
+        // Without its two empty blocks and the last key's block, but with the seed.
+        (
+            "tar -C cluster/node1 -b 1 -c ./seed.json ./keys | head -c -1536",
+            "not a complete tar archive",
+        ),
+        ("tar -C cluster -c .", "has no seed.json"),
+    ] {
+        let refused = shell(folder, &format!("{input} | epochd-seed data")).await?;
+        refused.exits(1, &[cause])?;
+        assert_eq!(fs::read_dir(folder.join("data"))?.count(), 1, "{input}");
+    }
+    let seed = async |node: &str, to: &str| {
+        let line = format!("tar -C cluster/{node} -c . | epochd-seed {to}");
+        shell(folder, &line).await
+    };
+    seed("node1", "mistyped").await?.exits(1, &["create it"])?;
+    seed("node1", "data").await?.exits(0, &[])?;
+    seed("node2", "data")
+        .await?
+        .exits(1, &["never overwritten"])?;
+    let compared = shell(folder, "diff -r -x lost+found cluster/node1 data").await?;
+    compared.exits(0, &[])
+}
+
+#[tokio::test]
+async fn packaging_names_a_wrong_argument() -> Result<()> {
+    let empty = tempfile::tempdir()?;
+    for (arguments, cause) in [
+        ("rpm", "unknown argument rpm"),
+        ("--out", "--out needs a value"),
+        ("--version v1", "must start with a digit"),
+        ("", "./epochd does not run"),
+    ] {
+        let mut package = Command::new(PACKAGE);
+        package.args(["--binaries", ".", "archive"]);
+        package.args(arguments.split_whitespace());
+        let refused = run(package.current_dir(&empty)).await?;
+        refused.exits(2, &[cause])?;
+    }
+    Ok(())
+}

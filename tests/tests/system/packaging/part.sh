@@ -1,0 +1,60 @@
+# shellcheck shell=bash
+# What each part of scripts/test-package starts with. It runs as process 1 of its own namespaces.
+set -Eeuo pipefail
+trap 'echo "FAILED at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND" >&2' ERR
+(($$ == 1)) || { echo "run this through scripts/test-package" >&2 && exit 2; }
+: "${checkout:?}"
+
+ip link set lo up
+mount -t tmpfs tmpfs /run
+mount -t sysfs sysfs /sys
+mount -t cgroup2 cgroup2 /sys/fs/cgroup
+
+step() { echo "== $*"; }
+
+# The code block number $2 among those of install.md that are marked `sh $1`.
+printed() {
+    awk -v fence='```sh '"$1" -v wanted="$2" '
+        $0 == "```" { inside = 0 }
+        inside { print; found = 1 }
+        $0 == fence { inside = ++count == wanted }
+        END { if (!found) print "echo install.md lacks this block >&2; false" }
+    ' "$checkout/crates/epochd/docs/install.md"
+}
+
+# Polls a command until it succeeds. The bound is far above what anything needs: it means a hang.
+await() {
+    local ends=$((SECONDS + 120))
+    until "$@" &>/dev/null; do
+        ((SECONDS < ends)) || { echo "gave up waiting for: $*" >&2 && "$@" && return; } || return
+        sleep 0.2
+    done
+}
+
+same() {
+    [[ -n $1 && $1 == "$2" ]] || { echo "expected '$2', found '$1'" >&2 && return 1; }
+}
+
+# Runs a command that must fail, with a message that contains $1.
+refused() {
+    local output
+    if output=$("${@:2}" 2>&1) || [[ $output != *"$1"* ]]; then
+        echo "expected a failure with '$1', found: $output" >&2
+        return 1
+    fi
+}
+
+# These two use the part's own function `ctl`, which runs epochctl.
+write_data() {
+    session=$(ctl session open --holder ops --ttl 1h -o json | jq -r .session_id)
+    epoch=$(ctl acquire kept --session "$session" -o json | jq -r .epoch)
+    ctl record put kept 'the record' --session "$session" --epoch "$epoch" >/dev/null
+}
+
+# The record is there, and the session still holds its grant at the same epoch.
+check_data() {
+    await ctl status
+    same "$(ctl record get kept)" 'the record'
+    same "$(ctl get kept -o json | jq -r .epoch)" "$epoch"
+    ctl certify kept --session "$session" --epoch "$epoch" >/dev/null
+}
