@@ -81,19 +81,26 @@ await signIn(page);
 await step(`with ${SCOPES} scopes and ${EVENTS_PER_SECOND} events a second, it is smooth and small`, async () => {
   const held = await page.locator('dt:text("Held scopes") + dd').innerText();
   const [start, before] = [performance.now(), churn.events];
-  const tasks = await tasksDuring(browser, page, async () => {
-    await page.reload();
-    await updates(page, MEASURED_UPDATES);
-  });
+  // While a browser navigates, its other processes take the cores, whatever the page. An empty one
+  // shows how much. So a load is judged by CPU time, and the updates by elapsed time.
+  const empty = await visit();
+  await empty.route('**/ui', (route) => route.fulfill({ contentType: 'text/html', body: '' }));
+  const emptyLoad = await tasksDuring(browser, empty, () => empty.reload());
+  await empty.close();
+  const load = await tasksDuring(browser, page, () => page.reload().then(() => updates(page, 1)));
+  const live = await tasksDuring(browser, page, () => updates(page, MEASURED_UPDATES));
   const rate = ((churn.events - before) * 1000) / (performance.now() - start);
   const bytes = await pageBytes(page);
-  console.log(`        Chromium ${browser.version()}: one load and ${MEASURED_UPDATES} updates`);
+  console.log(`        Chromium ${browser.version()}`);
   console.log(`        ${held} scopes, ${rate.toFixed(0)} events a second, page of ${bytes} bytes`);
-  console.log(`        longest of ${tasks.count} tasks: ${tasks.longestMs} ms; most CPU time: ${tasks.longestCpuMs} ms`);
+  for (const [name, tasks] of [['an empty page', emptyLoad], ['a load', load], [`${MEASURED_UPDATES} updates`, live]] as const) {
+    console.log(`        ${name}: longest of ${tasks.count} tasks ${tasks.longestMs} ms, most CPU time ${tasks.longestCpuMs} ms`);
+  }
   assert(Number(held.replaceAll(',', '')) >= SCOPES, 'too few scopes');
   assert(rate >= EVENTS_PER_SECOND, 'the load fell behind: is the machine busy?');
   assert(bytes < PAGE_BYTES_MAX, 'the page is too large');
-  assert(tasks.longestMs <= TASK_MS_MAX, 'a task took too long; if its CPU time is low, the machine is busy');
+  assert(load.longestCpuMs <= TASK_MS_MAX, 'a task of the load took too long');
+  assert(live.longestMs <= TASK_MS_MAX, 'a task took too long; if its CPU time is low, the machine is busy');
 });
 
 await step('typed text and the focus survive updates', async () => {

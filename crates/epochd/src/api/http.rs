@@ -127,6 +127,10 @@ async fn no_such_path(request: Request) -> Response {
         let why = format!("the method {path} is not offered by this version");
         return Status::from(ApiError::new(Reason::Unimplemented, why)).into_http();
     }
+    if path == "/ui" {
+        let why = "/ui is on the admin port, by default 7620; `epochctl member list` shows it";
+        return ApiError::verbatim(Reason::NotFound, why.to_owned()).into_response();
+    }
     ApiError::new(Reason::NotFound, format_args!("there is no {path}")).into_response()
 }
 
