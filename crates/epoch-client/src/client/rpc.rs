@@ -11,7 +11,9 @@ use epoch_proto::v1::session_service_client::SessionServiceClient as Sessions;
 use epoch_proto::v1::trust_service_client::TrustServiceClient as Trust;
 use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
 use epoch_proto::{duration, v1};
+use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
@@ -337,8 +339,10 @@ async fn keepalive_once(
     channel: Channel,
     request: Request<KeepAliveRequest>,
 ) -> Result<Response<KeepAliveResponse>, Status> {
-    // The request side stays open until the answer has arrived.
-    let request = request.map(|message| tokio_stream::once(message).chain(tokio_stream::pending()));
+    // The request side stays open until this returns. It must end then: hyper keeps a stream whose
+    // response was dropped for as long as its request goes on.
+    let (_open, no_more) = mpsc::channel(1);
+    let request = request.map(|it| tokio_stream::once(it).chain(ReceiverStream::new(no_more)));
     let response = Sessions::new(channel).keep_alive(request).await?;
     let (metadata, mut answers, extensions) = response.into_parts();
     let answer = answers.message().await?;

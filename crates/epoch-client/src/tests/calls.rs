@@ -3,7 +3,7 @@
 use tokio::net::TcpListener;
 use tonic::Code;
 
-use super::fake_node::WatchStep;
+use super::fake_node::{STREAMS_MAX, WatchStep};
 use super::*;
 
 fn request() -> AcquireRequest {
@@ -139,4 +139,14 @@ async fn the_longest_durations_overflow_nothing() {
     client.watch(Watched::All, None).await.unwrap();
     open(&client).await.close().await.unwrap();
     client.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_keepalives_leave_no_stream_open() {
+    let node = FakeNode::start();
+    let client = client(&[&node]);
+    for _ in 0..=STREAMS_MAX {
+        client.keepalive(KeepAliveRequest::default()).await.unwrap();
+    }
+    assert_eq!(node.script().connects, 1);
 }
