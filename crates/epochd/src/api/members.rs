@@ -45,6 +45,7 @@ impl Api {
                 role: role(is_me, member.voter),
                 state: consensus.state_of(id).to_owned(),
                 matched: own.or_else(|| progress.matched.get(&id).copied()),
+                process: consensus.process_of(id).map(|it| format!("{it:016x}")),
             }
         };
         let members = consensus.view_now().members;

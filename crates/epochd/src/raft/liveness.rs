@@ -238,6 +238,11 @@ impl Liveness {
         Some(self.lock().answers.get(&peer)?.1.disk())
     }
 
+    /// The process that sent a peer's last answer.
+    pub(crate) fn process_of(&self, peer: NodeId) -> Option<u64> {
+        Some(self.lock().answers.get(&peer)?.1.process)
+    }
+
     /// Whether a majority of the voters, this node included, is reachable and may vote.
     pub(crate) fn reaches_quorum(&self) -> bool {
         let me = self.detector.me();

@@ -66,6 +66,14 @@ impl Consensus {
         }
     }
 
+    /// The random id of a node's last known process.
+    pub(crate) fn process_of(&self, node: NodeId) -> Option<u64> {
+        match node == self.identity.me {
+            true => Some(self.identity.process.0),
+            false => self.liveness.process_of(node),
+        }
+    }
+
     /// `None` unless this node leads.
     pub(crate) fn progress(&self) -> Option<ReplicationProgress> {
         let metrics = self.raft.metrics();
