@@ -1,39 +1,28 @@
-//! A cluster of real processes.
+//! The drills' cluster of real processes, with JSON clients of its nodes.
 //!
-//! `setup` creates the nodes' folders, `process` starts and signals the nodes, `status` reads what
-//! they report, and `checks` ends a test.
+//! `setup` creates it, `process` starts it and changes its leader, and `status` reads what the nodes
+//! report.
 
-mod checks;
 mod process;
 mod setup;
 mod status;
 
-use std::ffi::OsString;
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use epoch_core::{Pin, RootKey};
+use epoch_drill::local::LocalCluster;
 use serde_json::Value;
-use tempfile::TempDir;
 
 pub use self::process::LeaderChange;
 use crate::command_line::{ProcessOutput, run_epochctl};
 use crate::json_client::JsonClient;
-use crate::ports::Ports;
 use crate::scale;
 
-const ROOT_KEY: &str = "root-key.json";
-
-/// `epochd serve` processes on loopback, with their data in a temporary folder. Dropping the
-/// cluster kills them. The folder is kept for debugging unless [`unharmed`](Self::unharmed) passed.
+/// A [`LocalCluster`] whose folder is kept for debugging, unless [`unharmed`](Self::unharmed) passed.
 #[derive(Debug)]
 pub struct Cluster {
-    folder: TempDir,
-    ports: Ports,
-    /// Extra arguments of every `epochd serve`.
-    arguments: Vec<String>,
+    local: LocalCluster,
     nodes: Vec<ClusterNode>,
     passed: bool,
 }
@@ -41,59 +30,44 @@ pub struct Cluster {
 #[derive(Debug)]
 struct ClusterNode {
     id: u64,
-    environment: Vec<(String, OsString)>,
-    process: Option<Child>,
     client: JsonClient,
     admin: JsonClient,
 }
 
+impl Deref for Cluster {
+    type Target = LocalCluster;
+
+    fn deref(&self) -> &LocalCluster {
+        &self.local
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut LocalCluster {
+        &mut self.local
+    }
+}
+
 impl Cluster {
-    /// The nodes' ids.
-    pub fn ids(&self) -> Vec<u64> {
-        self.nodes.iter().map(|node| node.id).collect()
+    /// Checks that no running node has exited or panicked. Every test ends with this.
+    pub fn unharmed(&mut self) -> Result<()> {
+        let alive = self.check_alive();
+        self.passed = alive.is_ok();
+        alive
     }
 
-    /// The ids of all nodes but one.
-    pub fn all_but(&self, id: u64) -> Vec<u64> {
-        let mut others = self.ids();
-        others.retain(|other| *other != id);
-        others
-    }
-
-    /// The cluster's folder. `node<id>` in it is a node's data, and `node<id>.log` its log.
-    pub fn path(&self) -> &Path {
-        self.folder.path()
-    }
-
-    /// A node's data folder.
-    pub fn folder(&self, id: u64) -> PathBuf {
-        self.path().join(format!("node{id}"))
-    }
-
-    /// The pin of the root key, read from the key's file.
-    pub fn pin(&self) -> Result<Pin> {
-        Ok(RootKey::from_json(&fs::read(self.path().join(ROOT_KEY))?)?.pin())
+    /// Checks [`unharmed`](Self::unharmed), stops all nodes, and compares their states.
+    pub async fn stop_and_compare(&mut self) -> Result<()> {
+        self.agreed().await?;
+        self.check_alive()?;
+        self.passed = false;
+        self.stop_and_compare_states().await?;
+        self.unharmed()
     }
 
     /// The CA of the client listeners' certificates, if they have any.
     pub fn client_ca(&self) -> PathBuf {
         self.path().join("client-ca.pem")
-    }
-
-    /// The first node's peer port.
-    pub fn peer_port(&self) -> u16 {
-        self.ports.peer()
-    }
-
-    /// A node's client, peer and admin addresses.
-    pub fn addresses(&self, id: u64) -> Result<[String; 3]> {
-        let (_, port) = self.client(id)?.url().rsplit_once(':').context("no port")?;
-        Ok(self.addresses_at(port.parse::<u16>()? - self.ports.client()))
-    }
-
-    fn addresses_at(&self, slot: u16) -> [String; 3] {
-        let first = [self.ports.client(), self.ports.peer(), self.ports.admin()];
-        first.map(|first| format!("127.0.0.1:{}", first + slot))
     }
 
     /// A node's client listener.
@@ -146,21 +120,13 @@ impl Cluster {
         let node = self.nodes.iter().find(|node| node.id == id);
         node.with_context(|| format!("no node {id}"))
     }
-
-    fn node_mut(&mut self, id: u64) -> Result<&mut ClusterNode> {
-        let node = self.nodes.iter_mut().find(|node| node.id == id);
-        node.with_context(|| format!("no node {id}"))
-    }
 }
 
 impl Drop for Cluster {
     #[expect(clippy::print_stderr, reason = "a failure must show where to look")]
     fn drop(&mut self) {
-        for id in self.running() {
-            let _already_dead = self.kill(id);
-        }
         if !self.passed {
-            self.folder.disable_cleanup(true);
+            self.keep_folder();
             eprintln!("data and logs are kept in {}", self.path().display());
         }
     }

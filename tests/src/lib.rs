@@ -7,20 +7,16 @@
 pub mod agent;
 pub mod binaries;
 pub mod caller;
-pub mod clock;
 pub mod cluster;
 pub mod command_line;
 pub mod demo;
-pub mod folder;
 pub mod grants;
 pub mod json_client;
 pub mod keepalive_stream;
 pub mod load;
 pub mod pipe;
-pub mod ports;
 pub mod postgres;
 pub mod procfs;
-pub mod proxy;
 pub mod raw_grpc;
 pub mod raw_watch;
 pub mod report;
@@ -28,10 +24,11 @@ pub mod scale;
 pub mod seed;
 pub mod setting;
 pub mod shell;
-pub mod slow_disk;
 pub mod tls;
-pub mod wait;
 pub mod waiter;
+
+pub use epoch_drill::local::{folder, ports, proxy};
+pub use epoch_drill::{clock, eventually, wait};
 
 /// The hash under which a cluster stores a bearer token.
 pub fn token_hash(token: &str) -> String {

@@ -1,4 +1,7 @@
 //! Background load: clients that acquire and release through failovers, and record a history.
+//!
+//! The drills' load uses the client library. This one makes plain JSON and gRPC calls at any node,
+//! so it also covers the JSON routes and forwarding.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -199,10 +202,7 @@ impl LoadClient {
             .await?;
         let certificate = match answer.as_deref().map_err(String::as_str) {
             Ok(token) => self.state.verifier.verify(token, clock::unix_ms())?,
-            Err("SCOPE_HELD" | "EPOCH_SUPERSEDED") => {
-                self.history.refused();
-                return Ok(None);
-            }
+            Err("SCOPE_HELD" | "EPOCH_SUPERSEDED") => return Ok(None),
             Err(reason) => bail!("acquire of {scope}: {reason}"),
         };
         let (session, request_id) = (self.session.parse()?, RequestId::new(request_id)?);

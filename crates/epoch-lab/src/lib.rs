@@ -2,7 +2,8 @@
 //!
 //! A run is written down as plain records, and one function for each promise checks them. The
 //! checkers do not know where the records come from, so the same ones judge the state machine's
-//! random runs and the runs of real processes. [`History`] collects the records of such a run.
+//! random runs and the runs of real processes. A [`History`] has what the clients of such a run saw,
+//! and [`Verdict::of`] judges it.
 //!
 //! | promise | checker |
 //! | --- | --- |
@@ -13,16 +14,24 @@
 //! | P5 no late write | [`no_late_write`] |
 //! | P6 no early loss | [`no_early_loss`] |
 
+mod entry;
+mod figures;
 mod history;
+mod judge;
+pub mod planted;
 mod promise;
 mod record;
+mod verdict;
 
-pub use history::{CallSpan, History};
+pub use entry::{Answer, Call, Entry, Event, LoggedKind, NodeState, Request, Start, seconds};
+pub use figures::{Figures, Latency};
+pub use history::{CallSpan, History, HistoryError};
 pub use promise::{
-    Violation, committed_before_seen, exactly_one, no_early_loss, no_late_write, provenance,
-    unique_and_rising,
+    Suspect, Violation, committed_before_seen, exactly_one, no_early_loss, no_late_write,
+    provenance, unique_and_rising,
 };
 pub use record::{
     AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, KeepaliveAck,
     LoggedGrant, ObservedExpiry,
 };
+pub use verdict::{Check, Verdict};

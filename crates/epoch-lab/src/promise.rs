@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use epoch_core::{Epoch, Incarnation};
+use epoch_core::{Epoch, Incarnation, Scope, SessionHash};
 
 use crate::record::{
     AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, KeepaliveAck, LoggedGrant,
@@ -15,12 +15,43 @@ use crate::record::{
 pub struct Violation {
     /// The promise's number and name, such as `P3 exactly one`.
     pub promise: &'static str,
-    /// The records that show it.
+    /// What happened, in one sentence.
     pub evidence: String,
+    /// What to look up in the history.
+    pub suspects: Vec<Suspect>,
 }
 
-fn broken(promise: &'static str, evidence: String) -> Result<(), Violation> {
-    Err(Violation { promise, evidence })
+/// A grant or session that is part of a violation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Suspect {
+    /// An epoch of a scope.
+    Grant(Scope, Epoch),
+    /// A session.
+    Session(SessionHash),
+}
+
+impl From<&LoggedGrant> for Suspect {
+    fn from(grant: &LoggedGrant) -> Self {
+        Self::Grant(grant.scope.clone(), grant.epoch)
+    }
+}
+
+impl From<&AdmittedWrite> for Suspect {
+    fn from(write: &AdmittedWrite) -> Self {
+        Self::Grant(write.scope.clone(), write.epoch)
+    }
+}
+
+pub(crate) fn broken<const N: usize>(
+    promise: &'static str,
+    evidence: String,
+    suspects: [impl Into<Suspect>; N],
+) -> Result<(), Violation> {
+    Err(Violation {
+        promise,
+        evidence,
+        suspects: suspects.map(Into::into).into(),
+    })
 }
 
 /// P1: no two grants of a scope share an epoch. If one acquire returned before another was sent,
@@ -35,16 +66,16 @@ fn broken(promise: &'static str, evidence: String) -> Result<(), Violation> {
 /// The first violation, or a record that returned before it was sent.
 pub fn unique_and_rising(history: &[AnsweredGrant]) -> Result<(), Violation> {
     if let Some(record) = history.iter().find(|record| record.returned < record.sent) {
-        let evidence = format!("{record:?} returned before it was sent");
-        return broken("the history", evidence);
+        let evidence = format!("{} returned before it was sent", record.grant);
+        return broken("the history", evidence, [&record.grant]);
     }
     let by_epoch = history.iter().map(|record| {
         let key = (&record.grant.scope, rank(record));
         (key, record)
     });
     if let Some((first, second)) = conflict(by_epoch, |record| &record.grant) {
-        let evidence = format!("{first:?} and {second:?} share an epoch");
-        return broken("P1 unique", evidence);
+        let evidence = format!("{} was granted twice", first.grant);
+        return broken("P1 unique", evidence, [&first.grant, &second.grant]);
     }
     rising(history)
 }
@@ -68,8 +99,9 @@ fn rising(history: &[AnsweredGrant]) -> Result<(), Violation> {
         if let Some(earlier) = highest.get(&later.grant.scope)
             && rank(earlier) > rank(later)
         {
-            let evidence = format!("{earlier:?} returned before {later:?} was sent");
-            return broken("P1 rising", evidence);
+            let (earlier, later) = (&earlier.grant, &later.grant);
+            let evidence = format!("{earlier} was granted, and a later acquire got {later}");
+            return broken("P1 rising", evidence, [earlier, later]);
         }
     }
     Ok(())
@@ -100,10 +132,10 @@ pub fn committed_before_seen(
 ) -> Result<(), Violation> {
     let log: BTreeSet<_> = log.iter().collect();
     match answered.iter().find(|answer| !log.contains(&answer.grant)) {
-        Some(answer) => broken(
-            "P2 committed before seen",
-            format!("no entry has {answer:?}"),
-        ),
+        Some(AnsweredGrant { grant, .. }) => {
+            let evidence = format!("a client received {grant}, which is not in the log");
+            broken("P2 committed before seen", evidence, [grant])
+        }
         None => Ok(()),
     }
 }
@@ -122,8 +154,9 @@ pub fn exactly_one(history: &[AnsweredGrant]) -> Result<(), Violation> {
     });
     match conflict(by_request, |record| &record.grant) {
         Some((first, second)) => {
-            let evidence = format!("one request id yielded {first:?} and {second:?}");
-            broken("P3 exactly one", evidence)
+            let (first, second) = (&first.grant, &second.grant);
+            let evidence = format!("one request id yielded {first} and {second}");
+            broken("P3 exactly one", evidence, [first, second])
         }
         None => Ok(()),
     }
@@ -150,8 +183,10 @@ pub fn provenance(grants: &[CommittedGrant], log: &[AppliedEntry]) -> Result<(),
         let longest = with_commands(u32::MAX);
         let mut matching = entries.range::<AppliedEntry, _>(shortest..=longest);
         if matching.next().is_none() {
-            let evidence = format!("the log has no command at the position of {grant:?}");
-            return broken("P4 provenance", evidence);
+            let CommittedGrant { grant, position } = grant;
+            let evidence =
+                format!("{grant} names the position {position}, which is not in the log");
+            return broken("P4 provenance", evidence, [grant]);
         }
     }
     let by_position = grants.iter().map(|record| {
@@ -160,8 +195,9 @@ pub fn provenance(grants: &[CommittedGrant], log: &[AppliedEntry]) -> Result<(),
     });
     match conflict(by_position, |record| &record.grant) {
         Some((first, second)) => {
-            let evidence = format!("{first:?} and {second:?} share a position");
-            broken("P4 provenance", evidence)
+            let (first, second) = (&first.grant, &second.grant);
+            let evidence = format!("{first} and {second} share a position");
+            broken("P4 provenance", evidence, [first, second])
         }
         None => Ok(()),
     }
@@ -179,8 +215,9 @@ pub fn no_late_write(history: &[AdmittedWrite]) -> Result<(), Violation> {
         if let Some(before) = fences.insert(&write.scope, write)
             && (before.incarnation, before.epoch) > (write.incarnation, write.epoch)
         {
-            let evidence = format!("{write:?} was admitted after {before:?}");
-            return broken("P5 no late write", evidence);
+            let (scope, late, fence) = (&write.scope, write.epoch, before.epoch);
+            let evidence = format!("epoch {late} of {scope} was admitted after epoch {fence}");
+            return broken("P5 no late write", evidence, [before, write]);
         }
     }
     Ok(())
@@ -207,12 +244,18 @@ pub fn no_early_loss(
         if let Some(deadline_ms) = deadlines.get(&expiry.session)
             && expiry.seen_ms < *deadline_ms
         {
-            let evidence = format!("{expiry:?} had a lease until {deadline_ms} ms");
-            return broken("P6 no early loss", evidence);
+            let early_ms = deadline_ms - expiry.seen_ms;
+            let evidence =
+                format!("a session had expired {early_ms} ms before the end of its lease");
+            return broken(
+                "P6 no early loss",
+                evidence,
+                [Suspect::Session(expiry.session)],
+            );
         }
     }
     Ok(())
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -1,6 +1,9 @@
-//! The records that a history consists of.
+//! The records that the checkers take.
 
-use epoch_core::{Epoch, Incarnation, Position, RequestId, Scope, SessionId};
+use std::fmt;
+
+use epoch_core::{Epoch, Incarnation, Position, RequestId, Scope, SessionHash};
+use serde::{Deserialize, Serialize};
 
 /// The identity of a grant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,9 +15,15 @@ pub struct LoggedGrant {
     /// The epoch.
     pub epoch: Epoch,
     /// The session that holds it.
-    pub session: SessionId,
+    pub session: SessionHash,
     /// The acquire's request id; `None` for a transferred grant.
     pub request_id: Option<RequestId>,
+}
+
+impl fmt::Display for LoggedGrant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "epoch {} of {}", self.epoch, self.scope)
+    }
 }
 
 /// A successful acquire, as its caller saw it.
@@ -51,7 +60,8 @@ pub struct AppliedEntry {
 }
 
 /// What a resource admitted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum AdmissionKind {
     /// A write that took effect.
     Write,
@@ -76,7 +86,7 @@ pub struct AdmittedWrite {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeepaliveAck {
     /// The session that it renewed.
-    pub session: SessionId,
+    pub session: SessionHash,
     /// When it was sent, on any clock that all records share. Clients count the TTL from then.
     pub sent_ms: u64,
     /// The TTL in the acknowledgement.
@@ -88,7 +98,7 @@ pub struct KeepaliveAck {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObservedExpiry {
     /// The session.
-    pub session: SessionId,
+    pub session: SessionHash,
     /// When it was observed, on the keepalives' clock. The session expired then or earlier.
     pub seen_ms: u64,
 }

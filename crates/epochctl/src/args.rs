@@ -17,8 +17,8 @@ pub(crate) use self::globals::Globals;
 pub(crate) use self::session_id::{Redacted, SessionFlag, SessionPositional};
 pub(crate) use self::usage_error::usage_error;
 use crate::{
-    acquire, audit, backup, cluster, grant, guard, held, key, member, permission, proof, record,
-    run, scope, session, statement, verify, watch,
+    acquire, audit, backup, cluster, drill, grant, guard, held, key, member, permission, proof,
+    record, run, scope, session, statement, verify, watch,
 };
 
 /// The longest TTL, stall limit, wait or lock delay.
@@ -107,6 +107,9 @@ pub(crate) enum CtlCommand {
     /// Move the leadership to another node (for operators).
     #[command(subcommand)]
     Leader(cluster::LeaderCommand),
+    /// Inject faults, check the promises, and write a report (for operators).
+    #[command(subcommand)]
+    Drill(drill::DrillCommand),
     /// Show the cluster's storage format, and which formats each node can read.
     Version {
         #[command(subcommand)]

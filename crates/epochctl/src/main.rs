@@ -9,6 +9,7 @@ mod audit;
 mod backup;
 mod chain;
 mod cluster;
+mod drill;
 mod escape;
 mod exit;
 mod files;
@@ -83,6 +84,7 @@ async fn dispatch(CtlArgs { globals, command }: CtlArgs) -> CliResult<ExitCode> 
         CtlCommand::Status => cluster::status(cli).await?,
         CtlCommand::Member(command) => command.run(cli).await?,
         CtlCommand::Backup(command) => command.run(cli).await?,
+        CtlCommand::Drill(command) => return command.run(cli).await,
         CtlCommand::Leader(command) => command.run(cli).await?,
         CtlCommand::Version { command } => cluster::version(cli, command).await?,
         CtlCommand::Verify(args) => args.run(cli).await?,

@@ -1,15 +1,21 @@
 //! Hidden switches for drills and tests, which must act inside the server process: a skewed wall
-//! clock, and a made-up next format. Never use them on a cluster that matters.
+//! clock, a slow disk, and a made-up next format. Never use them on a cluster that matters.
+
+#[cfg(feature = "planted-bugs")]
+pub(crate) mod planted;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use epoch_machine::Format;
+use rustix::process::{Signal, set_parent_process_death_signal};
 
 /// Added to the wall clock.
 static CLOCK_OFFSET_MS: AtomicI64 = AtomicI64::new(0);
-/// How often the file of `--bend-clock` is read.
+/// Added to each flush of the log.
+static FLUSH_DELAY_MS: AtomicI64 = AtomicI64::new(0);
+/// How often the files of `--bend-clock` and `--slow-disk` are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // The hidden flags. A doc comment here would become the program's help.
@@ -25,6 +31,18 @@ pub struct DrillArgs {
         value_name = "FILE"
     )]
     bend_clock: Option<PathBuf>,
+    /// Add the milliseconds in this file to each flush of the log, and follow changes of the file.
+    #[arg(
+        long,
+        env = "EPOCHD_SLOW_DISK",
+        hide = true,
+        global = true,
+        value_name = "FILE"
+    )]
+    slow_disk: Option<PathBuf>,
+    /// Die with the thread that started this process, so that a killed drill leaves no node behind.
+    #[arg(long, env = "EPOCHD_DIE_WITH_PARENT", global = true, hide = true)]
+    die_with_parent: bool,
     /// Also read the format after the newest, so that a cluster can be raised to it.
     #[arg(long, env = "EPOCHD_NEXT_FORMAT", global = true, hide = true)]
     next_format: bool,
@@ -36,6 +54,11 @@ impl DrillArgs {
     /// # Errors
     /// No thread can be started.
     pub fn apply(self) -> std::io::Result<()> {
+        #[cfg(feature = "planted-bugs")]
+        planted::announce();
+        if self.die_with_parent {
+            set_parent_process_death_signal(Some(Signal::KILL))?;
+        }
         if self.next_format {
             epoch_store::read_drill_format();
         }
@@ -45,23 +68,46 @@ impl DrillArgs {
                 "the wall clock of this process is BENT by the offset in a file: for drills only, \
                  never for a cluster that matters"
             );
-            let thread = std::thread::Builder::new().name("bent clock".to_owned());
-            thread.spawn(move || follow_clock_offset(&file))?;
+            follow(
+                file,
+                &CLOCK_OFFSET_MS,
+                "the wall clock of this process is bent",
+            )?;
+        }
+        if let Some(file) = self.slow_disk {
+            follow(
+                file,
+                &FLUSH_DELAY_MS,
+                "the flushes of this process are delayed",
+            )?;
         }
         Ok(())
     }
 }
 
-/// Keeps the last offset while the file has no number.
-fn follow_clock_offset(file: &std::path::Path) {
-    loop {
-        let text = std::fs::read_to_string(file).unwrap_or_default();
-        if let Ok(ms) = text.trim().parse()
-            && CLOCK_OFFSET_MS.swap(ms, Ordering::Relaxed) != ms
-        {
-            tracing::error!(ms, "the wall clock of this process is bent");
+/// Copies the file's number to `value` from now on. Keeps the last one while the file has none.
+fn follow(file: PathBuf, value: &'static AtomicI64, message: &'static str) -> std::io::Result<()> {
+    let poll = move || {
+        loop {
+            let text = std::fs::read_to_string(&file).unwrap_or_default();
+            if let Ok(ms) = text.trim().parse()
+                && value.swap(ms, Ordering::Relaxed) != ms
+            {
+                tracing::error!(ms, "{message}");
+            }
+            std::thread::sleep(POLL_INTERVAL);
         }
-        std::thread::sleep(POLL_INTERVAL);
+    };
+    std::thread::Builder::new()
+        .name("drill".to_owned())
+        .spawn(poll)
+        .map(drop)
+}
+
+/// Blocks for the delay of `--slow-disk`.
+pub(crate) fn delay_flush() {
+    if let Ok(ms @ 1..) = u64::try_from(FLUSH_DELAY_MS.load(Ordering::Relaxed)) {
+        std::thread::sleep(Duration::from_millis(ms));
     }
 }
 

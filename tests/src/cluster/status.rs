@@ -1,10 +1,6 @@
-//! What the nodes report: readiness, the leader, log indexes, metrics and log lines.
-
-use std::fs;
-use std::path::PathBuf;
+//! What the nodes report: readiness, the leader, log indexes and metrics.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use serde_json::{Value, json};
 
 use super::{Cluster, number};
 use crate::json_client::JsonClient;
@@ -132,39 +128,5 @@ impl Cluster {
         let line = series.find(|line| labels.iter().all(|label| line.contains(label)));
         let value = line.and_then(|line| line.rsplit(' ').next());
         Ok(value.with_context(|| format!("no {name}"))?.parse()?)
-    }
-
-    /// Everything that a node has written to stdout and stderr, over all its starts.
-    pub fn raw_log(&self, id: u64) -> Result<String> {
-        Ok(fs::read_to_string(self.log_path(id))?)
-    }
-
-    /// A node's log lines as JSON objects. Any other line, such as a panic's, becomes a `message`.
-    pub fn log(&self, id: u64) -> Result<Vec<Value>> {
-        let parse = |line| serde_json::from_str(line).unwrap_or(json!({ "message": line }));
-        Ok(self.raw_log(id)?.lines().map(parse).collect())
-    }
-
-    /// How often a node has logged exactly `message`.
-    pub fn log_count(&self, id: u64, message: &str) -> Result<usize> {
-        let lines = self.log(id)?.into_iter();
-        Ok(lines.filter(|line| line["message"] == message).count())
-    }
-
-    /// The first log line whose message contains `part`, or null.
-    pub fn log_line(&self, id: u64, part: &str) -> Result<Value> {
-        let matches = |line: &Value| line["message"].as_str().is_some_and(|it| it.contains(part));
-        Ok(self.log(id)?.into_iter().find(matches).unwrap_or_default())
-    }
-
-    pub(super) fn log_path(&self, id: u64) -> PathBuf {
-        self.folder(id).with_extension("log")
-    }
-
-    pub(super) fn log_tail(&self, id: u64) -> String {
-        let log = self.raw_log(id).unwrap_or_default();
-        let skipped = log.lines().count().saturating_sub(30);
-        let tail: Vec<&str> = log.lines().skip(skipped).collect();
-        format!("the log of node {id} ends:\n{}", tail.join("\n"))
     }
 }

@@ -1,27 +1,23 @@
-//! Live sessions survive their leader's pause, slow disk or replacement. Dead sessions still expire
-//! within the documented bounds.
+//! However often the leader changes, live sessions survive and dead ones expire within the
+//! documented bounds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::Grant;
-use epoch_tests::clock::{boot, since, unix_ms};
+use epoch_tests::clock::unix_ms;
 use epoch_tests::cluster::{Cluster, LeaderChange};
 use epoch_tests::load::Load;
 use epoch_tests::raw_watch::RawWatch;
 use epoch_tests::setting::setting;
-use epoch_tests::{eventually, grants, seed, slow_disk, wait};
+use epoch_tests::{grants, seed, wait};
 use rand::RngExt as _;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 const TTL_MS: u64 = 5_000;
 const TTL: Duration = Duration::from_millis(TTL_MS);
-/// What a new leader adds to every session's TTL.
-const GRACE: Duration = Duration::from_secs(1);
-/// Allows for committing an expiry and seeing it here, with a wide margin.
-const SEEN_WITHIN: Duration = Duration::from_secs(3);
 
 /// Opens `count` sessions that keep themselves alive, over eight clients. Each holds one scope.
 async fn live_grants(cluster: &Cluster, count: usize) -> Result<Vec<Grant>> {
@@ -60,59 +56,6 @@ async fn abandon(cluster: &Cluster, scope: &str) -> Result<u64> {
     let opened_ms = unix_ms();
     client.acquire(scope, &session, 1).await?.ok()?;
     Ok(opened_ms)
-}
-
-/// Injects `fault` into the leader, which it returns. A dead session must then expire no earlier
-/// than its TTL, and no later than TTL and grace after the last new leader began to serve.
-async fn fail_leader(cluster: &Cluster, fault: impl Fn(u64) -> Result<()>) -> Result<u64> {
-    let (old, opened) = (cluster.leader().await?, boot());
-    abandon(cluster, "dead").await?;
-    fault(old)?;
-    let others = cluster.all_but(old);
-    let mut latest = (None, opened);
-    eventually!({
-        let leader = cluster.leader_among(&others).await?;
-        let leadership = Some(cluster.leadership(leader).await?);
-        if leadership != latest.0 {
-            latest = (leadership, boot());
-        }
-        cluster.client(leader)?.scope("dead").await?["held"] == false
-    });
-    ensure!(since(opened) >= TTL, "it expired early");
-    ensure!(
-        since(latest.1) < TTL + GRACE + SEEN_WITHIN,
-        "it expired late"
-    );
-    Ok(old)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn no_live_session_is_lost_when_the_leader_is_paused_or_its_disk_is_slow() -> Result<()> {
-    let mut cluster = Cluster::init()?;
-    slow_disk::install(&mut cluster)?;
-    cluster.start_all().await?;
-    let live = live_grants(&cluster, 200).await?;
-    // Its writes are what stalls on a slow disk.
-    let load = Load::start(&cluster, 1, 10).await?;
-    for _ in 0..setting("EPOCH_ROUNDS", 1)? {
-        let start = boot();
-        let paused = fail_leader(&cluster, |id| cluster.pause(id)).await?;
-        sleep((3 * TTL).saturating_sub(since(start))).await;
-        cluster.resume(paused)?;
-        cluster.all_ready().await?;
-        check_held(&cluster, &live).await?;
-
-        let led = cluster.log_count(cluster.leader().await?, "leading")?;
-        let slow = fail_leader(&cluster, |id| slow_disk::delay(&cluster, id, 2_000)).await?;
-        ensure!(cluster.log_count(slow, "leading")? == led, "it led again");
-        slow_disk::delay(&cluster, slow, 0)?;
-        let applied = cluster.applied(cluster.leader().await?).await?;
-        eventually!(cluster.applied(slow).await? >= applied);
-        check_held(&cluster, &live).await?;
-    }
-    load.finish(&cluster).await?;
-    cluster.check_leaderships()?;
-    cluster.unharmed()
 }
 
 /// The times of the first `count` expiries, by scope.

@@ -5,8 +5,6 @@ use epoch_tests::clock::unix_ms;
 use epoch_tests::cluster::{Cluster, number};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::json_client::JsonClient;
-use epoch_tests::load::Load;
-use epoch_tests::setting::setting;
 use epoch_tests::{eventually, wait};
 use serde_json::{Value, json};
 
@@ -57,34 +55,6 @@ async fn refuses(client: &JsonClient, grant: &JsonGrant, reason: &str) -> Result
     });
     ensure!(client.scope(&grant.scope).await?["held"] == true);
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_wrong_clock_does_not_lead_and_the_others_keep_granting() -> Result<()> {
-    let steps = usize::try_from(setting("EPOCH_CLOCK_STEPS", 2)?)?;
-    let mut cluster = start().await?;
-    let mut load = Load::start(&cluster, 8, 200).await?;
-    let skews = [-i64::try_from(unix_ms())?, TEN_YEARS_MS, HOUR_MS, -HOUR_MS];
-    for skew_ms in skews.into_iter().cycle().take(steps) {
-        let wrong = cluster.leader().await?;
-        cluster.bend(wrong, skew_ms)?;
-        clock_is(&cluster, wrong, "off", false).await?;
-        cluster.leader_among(&cluster.all_but(wrong)).await?;
-        restart(&mut cluster, wrong, skew_ms)?;
-        cluster.ready(wrong).await?;
-        ensure!(clock_is(&cluster, wrong, "off", false).await?["guards"] == false);
-        load.wait_for_grants(50).await?;
-        ensure!(cluster.leader().await? != wrong);
-        cluster.bend(wrong, 0)?;
-        clock_is(&cluster, wrong, "agrees", true).await?;
-    }
-    load.finish(&cluster).await?;
-    for id in cluster.ids() {
-        let clock = clock_is(&cluster, id, "agrees", true).await?;
-        let is_sound = clock["poisoned"] == false && clock["ahead_ms"] == 0;
-        ensure!(is_sound && clock["guards"] == true, "{clock}");
-    }
-    cluster.stop_and_compare().await
 }
 
 #[tokio::test(flavor = "multi_thread")]

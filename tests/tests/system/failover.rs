@@ -1,5 +1,5 @@
-//! Nodes are killed under load. Epochs stay unique and rising, a request has one epoch, no
-//! acknowledged grant is lost, and no node leads without a new election.
+//! Nodes are killed under a heavy load of plain JSON and gRPC calls, most of which followers forward.
+//! The drills do not reach those paths, because the client library calls the leader.
 
 use std::time::Duration;
 

@@ -16,6 +16,7 @@ const LEVELS: &[(&str, u32)] = &[
     ("epoch-client", 2),
     ("epochd", 3),
     ("epoch-python", 3),
+    ("epoch-drill", 4),
     ("epochctl", 5),
     ("epoch-tests", 6),
     ("epoch-fuzz", 6),

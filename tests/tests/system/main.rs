@@ -12,6 +12,7 @@ mod damage;
 mod demo;
 mod dev;
 mod disk;
+mod drills;
 mod failover;
 mod handover;
 mod inspect;

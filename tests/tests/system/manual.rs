@@ -1,5 +1,6 @@
 //! The README and the docs: their commands run as printed, and their code is code that is tested.
 
+mod assurance;
 mod fencing;
 mod page;
 mod terminal;
@@ -43,6 +44,7 @@ pages! {
     the_deployment_page_runs_as_printed: "deploy.md" in Empty;
     the_tls_page_runs_as_printed: "tls.md" in Empty;
     the_permissions_page_runs_as_printed: "permissions.md" in Empty;
+    the_drills_page_runs_as_printed: "drills.md" in Checkout;
     the_runbook_runs_as_printed: "runbook.md" in Empty;
 }
 

@@ -39,7 +39,8 @@ async fn a_new_leader_keeps_leading_through_a_long_snapshot_and_resumes_it() -> 
     proxies.pass(SLOWLY);
     cluster.start_node(behind)?;
     eventually!(cluster.log_count(behind, RECEIVING)? == 1);
-    cluster.kill(cluster.leader().await?)?;
+    let old = cluster.leader().await?;
+    cluster.kill(old)?;
     eventually!(cluster.log_count(behind, RECEIVING)? == 2);
     proxies.cut();
     // The remaining two are a quorum only once the snapshot has arrived.

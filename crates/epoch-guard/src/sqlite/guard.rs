@@ -8,6 +8,8 @@ use epoch_core::{
     Advance, Attempt, CachedVerifier, Certificate, Fence, Receipt, Refusal, Scope, Verdict, decide,
     decide_advance,
 };
+#[cfg(feature = "planted-bugs")]
+use epoch_lab::planted::Bug;
 use rusqlite::{Connection, Transaction};
 
 use super::error::{GuardError, WriteError};
@@ -130,8 +132,14 @@ impl SqliteGuard {
         business: impl FnOnce(&Transaction<'_>) -> Result<Vec<u8>, E>,
     ) -> Result<Result<Admitted, Refusal>, WriteError<E>> {
         let scope = write.scope;
+        #[cfg(feature = "planted-bugs")]
+        let early = Bug::FenceOutsideTransaction
+            .is_planted()
+            .then(|| fence::read(connection, scope));
         let transaction = schema::begin_checked(connection)?;
         let row = fence::read(&transaction, scope)?;
+        #[cfg(feature = "planted-bugs")]
+        let row = early.unwrap_or(Ok(row))?;
         let recorded = match write.intent {
             Some(intent) => intents::read(&transaction, scope, &intent.id)?,
             None => None,
@@ -147,6 +155,14 @@ impl SqliteGuard {
             expected_revision: write.expected_revision,
             revision,
         });
+        #[cfg(feature = "planted-bugs")]
+        let decision = match row.is_some() && Bug::FenceNotRaised.is_planted() {
+            true => epoch_core::Decision {
+                raise: None,
+                ..decision
+            },
+            false => decision,
+        };
         if let Some(fence) = &decision.raise {
             fence::raise(&transaction, scope, fence, write.now_ms)?;
         }

@@ -3,18 +3,14 @@
 use std::fmt::Debug;
 use std::ops::Range;
 
-use epoch_core::{OpenId, Position, RequestId, Scope, SessionId};
+use epoch_core::{Position, RequestId};
 use uuid::Uuid;
 
 use super::*;
 use crate::AdmissionKind::{self, Barrier, Write};
 
-fn session(index: u64) -> SessionId {
-    SessionId {
-        open_id: OpenId(Uuid::from_u128(7)),
-        index,
-        offset: 0,
-    }
+fn session(number: u8) -> SessionHash {
+    SessionHash([number; 32])
 }
 
 fn grant(scope: &str, epoch: u64, request_id: u64) -> LoggedGrant {
@@ -27,7 +23,7 @@ fn grant(scope: &str, epoch: u64, request_id: u64) -> LoggedGrant {
     }
 }
 
-pub(crate) fn answer(scope: &str, epoch: u64, id: u64, times: Range<u64>) -> AnsweredGrant {
+fn answer(scope: &str, epoch: u64, id: u64, times: Range<u64>) -> AnsweredGrant {
     AnsweredGrant {
         grant: grant(scope, epoch, id),
         sent: times.start,
@@ -35,12 +31,7 @@ pub(crate) fn answer(scope: &str, epoch: u64, id: u64, times: Range<u64>) -> Ans
     }
 }
 
-pub(crate) fn admitted(
-    scope: &str,
-    incarnation: u128,
-    epoch: u64,
-    kind: AdmissionKind,
-) -> AdmittedWrite {
+fn admitted(scope: &str, incarnation: u128, epoch: u64, kind: AdmissionKind) -> AdmittedWrite {
     AdmittedWrite {
         scope: Scope::parse(scope).unwrap(),
         incarnation: Incarnation(Uuid::from_u128(incarnation)),
@@ -52,6 +43,7 @@ pub(crate) fn admitted(
 /// `check` accepts `good`. With any one of `planted` appended, it names the promise and that record.
 #[track_caller]
 fn assert_finds<R: Clone + Debug>(
+    suspect: impl Fn(&R) -> Suspect,
     check: impl Fn(&[R]) -> Result<(), Violation>,
     good: &[R],
     promise: &str,
@@ -62,8 +54,12 @@ fn assert_finds<R: Clone + Debug>(
         let history = [good, std::slice::from_ref(bad)].concat();
         let found = check(&history).expect_err(&format!("{bad:?}"));
         assert_eq!(found.promise, promise, "{found}");
-        assert!(found.evidence.contains(&format!("{bad:?}")), "{found}");
+        assert!(found.suspects.contains(&suspect(bad)), "{found}");
     }
+}
+
+fn granted(answer: &AnsweredGrant) -> Suspect {
+    (&answer.grant).into()
 }
 
 #[test]
@@ -73,7 +69,7 @@ fn an_epoch_granted_twice_is_found_among_many() {
         .map(|(n, scope)| answer(scope, n, n, n * 2..n * 2 + 1))
         .collect();
     let again = answer("a", 3_001, 77_777, 6_002..u64::MAX);
-    assert_finds(unique_and_rising, &history, "P1 unique", &[again]);
+    assert_finds(granted, unique_and_rising, &history, "P1 unique", &[again]);
 }
 
 #[test]
@@ -97,10 +93,16 @@ fn a_lower_epoch_after_a_higher_one_is_found() {
         // A higher epoch, but of the older incarnation.
         answer("a", 99, 6, 96..97),
     ];
-    assert_finds(unique_and_rising, &good, "P1 rising", &planted);
+    assert_finds(granted, unique_and_rising, &good, "P1 rising", &planted);
     let mut backwards = answer("c", 1, 6, 10..20);
     backwards.returned = 9;
-    assert_finds(unique_and_rising, &good, "the history", &[backwards]);
+    assert_finds(
+        granted,
+        unique_and_rising,
+        &good,
+        "the history",
+        &[backwards],
+    );
 }
 
 #[test]
@@ -110,7 +112,7 @@ fn an_answer_that_is_not_in_the_log_is_found() {
     let planted = [("a", 3, 1), ("b", 1, 1), ("a", 1, 2)];
     let planted = planted.map(|(scope, epoch, id)| answer(scope, epoch, id, 1..2));
     let check = |answered: &[_]| committed_before_seen(answered, &log);
-    assert_finds(check, &good, "P2 committed before seen", &planted);
+    assert_finds(granted, check, &good, "P2 committed before seen", &planted);
 }
 
 #[test]
@@ -119,7 +121,7 @@ fn a_second_grant_for_one_request_is_found() {
     let good = [(1, 1), (2, 2), (1, 1), (4, 0), (5, 0)];
     let good = good.map(|(epoch, id)| answer("a", epoch, id, 1..2));
     let planted = [answer("a", 3, 1, 7..8), answer("b", 1, 1, 7..8)];
-    assert_finds(exactly_one, &good, "P3 exactly one", &planted);
+    assert_finds(granted, exactly_one, &good, "P3 exactly one", &planted);
 }
 
 #[test]
@@ -152,7 +154,8 @@ fn a_wrong_or_shared_position_is_found() {
         at("a", 3, 1, 5, 0),
     ];
     let check = |grants: &[_]| provenance(grants, &log);
-    assert_finds(check, &good, "P4 provenance", &planted);
+    let suspect = |it: &CommittedGrant| (&it.grant).into();
+    assert_finds(suspect, check, &good, "P4 provenance", &planted);
 }
 
 #[test]
@@ -170,7 +173,13 @@ fn a_write_below_a_write_or_a_barrier_is_found() {
         admitted("b", 1, 8, Write),
         admitted("c", 1, 99, Write),
     ];
-    assert_finds(no_late_write, &good, "P5 no late write", &planted);
+    assert_finds(
+        |it| it.into(),
+        no_late_write,
+        &good,
+        "P5 no late write",
+        &planted,
+    );
 }
 
 #[test]
@@ -187,5 +196,6 @@ fn a_session_that_expired_early_is_found() {
     let good = [(1, 1_500), (2, 1_000), (3, 0)].map(expiry);
     let planted = [(1, 1_499), (1, 50), (2, 999)].map(expiry);
     let check = |expiries: &[_]| no_early_loss(&keepalives, expiries);
-    assert_finds(check, &good, "P6 no early loss", &planted);
+    let suspect = |it: &ObservedExpiry| Suspect::Session(it.session);
+    assert_finds(suspect, check, &good, "P6 no early loss", &planted);
 }

@@ -79,14 +79,17 @@ impl Globals {
     }
 
     pub(crate) fn connect(&self, to: impl IntoIterator<Item = Endpoint>) -> CliResult<Client> {
-        let options = Options {
+        Ok(Client::connect(to, self.options()?)?)
+    }
+
+    pub(crate) fn options(&self) -> CliResult<Options> {
+        Ok(Options {
             deadline: self.deadline,
             attempt_timeout: ATTEMPT_TIMEOUT_DEFAULT.min(self.deadline),
             tls: self.tls()?,
             token: self.token()?,
             ..Options::default()
-        };
-        Ok(Client::connect(to, options)?)
+        })
     }
 
     pub(crate) fn tls(&self) -> CliResult<Option<Tls>> {

@@ -38,6 +38,8 @@ impl Api {
             wait,
             reissue: request.reissue,
         };
+        #[cfg(feature = "planted-bugs")]
+        let acquire = crate::drills::planted::retry(acquire, &self.node);
         let grant = loop {
             match self.propose(acquire.clone()).await? {
                 Outcome::Granted { grant, .. } if self.claim(&grant) => break grant,

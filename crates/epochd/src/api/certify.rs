@@ -51,6 +51,11 @@ pub(super) async fn grant(
         position: grant.position,
         grant: Some(holder),
     };
+    #[cfg(feature = "planted-bugs")]
+    let fence = Fence {
+        position: crate::drills::planted::position(fence.position, node),
+        ..fence
+    };
     let holder_key = {
         let state = node.state.read();
         let session = state.session(&grant.session);

@@ -52,6 +52,12 @@ pub(super) async fn run(node: Arc<Node>) {
             }
             current = view.leading;
         }
+        #[cfg(feature = "planted-bugs")]
+        if epoch_lab::planted::Bug::LeaderWithoutElection.is_planted()
+            && node.consensus.liveness().quiet_left().is_some()
+        {
+            continue;
+        }
         if let Some(leadership) = current
             && !node.consensus.liveness().may_lead(leadership)
         {

@@ -61,6 +61,8 @@ impl Leases {
         now: Duration,
         sessions: impl Iterator<Item = (SessionKey, Ttl, Option<Duration>)>,
     ) {
+        #[cfg(feature = "planted-bugs")]
+        let stale = std::mem::take(&mut self.deadlines);
         self.end();
         self.leadership = Some(leadership);
         self.deadlines.begin(now);
@@ -68,11 +70,18 @@ impl Leases {
             let ttl = ttl_of(ttl);
             let full = now + ttl + NEW_LEADER_GRACE;
             let deadline = renewed.map_or(full, |renewed| full.min(renewed + ttl + ttl / 2));
+            #[cfg(feature = "planted-bugs")]
+            let deadline = stale.get(&session).map_or(deadline, |(stale, _)| stale);
             self.deadlines.set(session, deadline);
         }
     }
 
     pub(crate) fn end(&mut self) {
+        #[cfg(feature = "planted-bugs")]
+        if epoch_lab::planted::Bug::WokenLeaderExpires.is_planted() {
+            self.leadership = None;
+            return;
+        }
         *self = Self::default();
     }
 
@@ -121,6 +130,10 @@ impl Leases {
         if self.is_stalled(session, renewal) {
             return Err(RenewError::Stalled);
         }
+        #[cfg(feature = "planted-bugs")]
+        if epoch_lab::planted::Bug::KeepaliveIgnored.is_planted() {
+            return Ok(());
+        }
         let deadline = old.max(renewal.arrived + ttl_of(renewal.ttl));
         self.deadlines.set(session, deadline);
         Ok(())
@@ -155,6 +168,8 @@ impl Leases {
         if self.leadership.is_none() {
             return Vec::new();
         }
+        #[cfg(feature = "planted-bugs")]
+        let gap_max = crate::drills::planted::gap_max(gap_max);
         let (due, paused) = self.deadlines.tick(now, gap_max);
         if let Some(gap) = paused {
             tracing::warn!(

@@ -3,11 +3,15 @@
 //! openraft appends one entry at a time and waits for its flush, so throughput comes from putting
 //! many commands into one entry.
 
+#[cfg(feature = "planted-bugs")]
+use epoch_lab::planted::Bug;
 use epoch_machine::{
     BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, Batch, Command, EncodedCommand, Leadership, Outcome,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
+#[cfg(feature = "planted-bugs")]
+use crate::drills::planted;
 use crate::metrics::Metrics;
 use crate::raft::{CommitError, Consensus};
 
@@ -124,8 +128,13 @@ async fn commit(
         wall_ms: consensus.liveness().known_ms(),
         commands,
     };
+    #[cfg(feature = "planted-bugs")]
+    let callers = answer_early(consensus, &batch, callers);
+    let writing = consensus.write(&batch);
+    #[cfg(feature = "planted-bugs")]
+    let writing = planted::impatient(writing);
     let written = tokio::select! {
-        written = consensus.write(&batch) => written,
+        written = writing => written,
         // On a deposed leader a proposal can hang. The next leader may still commit it.
         _ = serving.wait_for(|serving| *serving != Some(leadership)) => Err(CommitError::Unknown),
     };
@@ -136,11 +145,32 @@ async fn commit(
         Err(CommitError::NotLeader) => (Vec::new(), ProposeError::NotLeader),
         Err(CommitError::Unknown) => (Vec::new(), ProposeError::Unknown),
     };
+    #[cfg(feature = "planted-bugs")]
+    let outcomes = match outcomes.is_empty() {
+        true => planted::foreseen(Bug::UnknownAsGranted, consensus, &batch),
+        false => outcomes,
+    };
     let mut outcomes = outcomes.into_iter();
     for caller in callers {
         drop(caller.send(outcomes.next().ok_or(error)));
     }
     Vec::new()
+}
+
+/// Answers the callers whose commands will be granted. Returns the callers that still wait.
+#[cfg(feature = "planted-bugs")]
+fn answer_early(
+    consensus: &Consensus,
+    batch: &Batch<EncodedCommand>,
+    mut callers: Vec<oneshot::Sender<ProposeResult>>,
+) -> Vec<oneshot::Sender<ProposeResult>> {
+    let outcomes = planted::foreseen(Bug::GrantBeforeApply, consensus, batch);
+    for (caller, outcome) in callers.iter_mut().zip(outcomes) {
+        if matches!(outcome, Outcome::Granted { .. }) {
+            drop(std::mem::replace(caller, oneshot::channel().0).send(Ok(outcome)));
+        }
+    }
+    callers
 }
 
 #[cfg(test)]

@@ -51,6 +51,8 @@ impl Replicated {
             }
             EntryPayload::Normal(proposal) => {
                 let batch = Batch::decode(&proposal.0, epoch_store::readable())?;
+                #[cfg(feature = "planted-bugs")]
+                let batch = crate::drills::planted::time_of(batch, &self.state);
                 let (leadership, index) = (leadership(&entry.log_id.leader_id), entry.log_id.index);
                 let at = epoch_machine::Entry { leadership, index };
                 let result = epoch_machine::apply(&mut self.state, at, &batch);

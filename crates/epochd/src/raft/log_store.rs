@@ -23,8 +23,8 @@ use super::types::{
     DiskPosition, LogEntry, LogId, StorageError, TypeConfig, Vote, decode, encode,
     without_own_leadership,
 };
-use crate::clock;
 use crate::metrics::Metrics;
+use crate::{clock, drills};
 
 /// Bytes read for one append to a follower. Bounded because on a slow network a message takes a
 /// while, and progress shows only after each.
@@ -242,9 +242,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let failed = |error| failed(ErrorSubject::Vote, ErrorVerb::Write, error);
         let bytes = encode(vote).map_err(failed)?;
-        self.run(move |log| log.save_vote(bytes))
-            .await
-            .map_err(failed)?;
+        self.run(move |log| {
+            drills::delay_flush();
+            log.save_vote(bytes)
+        })
+        .await
+        .map_err(failed)?;
         let vote = Some(*vote.leader_id());
         self.position.send_modify(|position| position.vote = vote);
         Ok(())
@@ -294,6 +297,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let flush_seconds = self.metrics.flush_seconds.clone();
         let flushing = self.run(move |log| {
             let begun = clock::boot();
+            drills::delay_flush();
             log.append(&encoded)?;
             flush_seconds.record(clock::boot().saturating_sub(begun));
             Ok(())

@@ -145,6 +145,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .map_err(|error| failed(subject(), ErrorVerb::Read, &error))?
             .map_err(|error| failed(subject(), ErrorVerb::Read, &error))?;
         let index = applied.index();
+        #[cfg(feature = "planted-bugs")]
+        let state = crate::drills::planted::installed(state, index.unwrap_or(0));
         self.hashes.clear();
         let replaced = self.state.install(state, applied);
         // Dropping a large state is slow, and nothing has to wait for it.

@@ -121,6 +121,10 @@ pub(crate) fn leadership(id: &LeaderId) -> Leadership {
 /// A node must not resume an old leadership that it learns of from its disk or its peers. On a
 /// rolled-back disk it would write a second entry under a log id that is already in use.
 pub(crate) fn without_own_leadership(vote: Vote, me: NodeId) -> Vote {
+    #[cfg(feature = "planted-bugs")]
+    if epoch_lab::planted::Bug::LeaderWithoutElection.is_planted() {
+        return vote;
+    }
     let id = vote.leader_id();
     if vote.is_committed() && id.node_id == me {
         Vote::new(id.term, id.node_id)

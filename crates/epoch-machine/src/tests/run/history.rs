@@ -96,7 +96,7 @@ impl RunHistory {
             scope: event.scope.clone(),
             incarnation: state.incarnation(),
             epoch: event.epoch,
-            session,
+            session: session.hash(),
             request_id: event.request_id,
         };
         // The position of a grant that ended in the same entry is no longer known.
@@ -119,7 +119,7 @@ impl RunHistory {
             scope: grant.scope.clone(),
             incarnation: state.incarnation(),
             epoch: grant.epoch,
-            session: grant.session,
+            session: grant.session.hash(),
             request_id: grant.request_id,
         };
         self.surviving.committed.push(CommittedGrant {

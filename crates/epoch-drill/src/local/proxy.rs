@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::cluster::Cluster;
+use super::{LocalCluster, sockets};
 
 /// What a proxy forwards. It holds back the rest until that may pass or the connection is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,6 +20,8 @@ pub enum Pass {
     All,
     /// Requests, but no responses.
     Requests,
+    /// Responses, but no requests.
+    Responses,
     /// Everything, at this many bytes a second for each connection and direction.
     Slowly(u32),
     /// Nothing. Connections stay open.
@@ -38,25 +40,44 @@ pub struct Proxies {
 struct Proxy {
     address: String,
     node: String,
-    pass: watch::Sender<Pass>,
+    rules: watch::Sender<Rules>,
     /// Each send closes the connections that are open then.
     cut: watch::Sender<()>,
+}
+
+/// What one proxy forwards.
+#[derive(Debug, Clone)]
+struct Rules {
+    all: Pass,
+    /// Exceptions, by the id of the calling process.
+    from: BTreeMap<u32, Pass>,
+}
+
+impl From<Pass> for Rules {
+    fn from(all: Pass) -> Self {
+        let from = BTreeMap::new();
+        Self { all, from }
+    }
 }
 
 impl Proxies {
     /// Puts proxies in front of the client listeners, before the nodes start. Each listens on
     /// 127.0.0.2 at its node's port. Leader hints then name a proxy too.
-    pub async fn install(cluster: &mut Cluster) -> Result<Self> {
+    pub async fn install(cluster: &mut LocalCluster) -> Result<Self> {
         Self::install_for(cluster, 0, "EPOCHD_CLIENT_LISTEN").await
     }
 
     /// As [`install`](Self::install), for the peer listeners. Clients reach the nodes directly.
-    pub async fn install_between(cluster: &mut Cluster) -> Result<Self> {
+    pub async fn install_between(cluster: &mut LocalCluster) -> Result<Self> {
         Self::install_for(cluster, 1, "EPOCHD_PEER_LISTEN").await
     }
 
     /// `listener` indexes a node's addresses, and `setting` overrides where that listener binds.
-    async fn install_for(cluster: &mut Cluster, listener: usize, setting: &str) -> Result<Self> {
+    async fn install_for(
+        cluster: &mut LocalCluster,
+        listener: usize,
+        setting: &str,
+    ) -> Result<Self> {
         let mut all = Self::default();
         for id in cluster.ids() {
             let node = cluster.addresses(id)?[listener].clone();
@@ -67,11 +88,11 @@ impl Proxies {
                 fs::write(&seed, fs::read_to_string(&seed)?.replace(&node, &address))?;
             }
             let listener = TcpListener::bind(&address).await?;
-            let (pass, cut) = (watch::Sender::new(Pass::All), watch::Sender::new(()));
+            let (rules, cut) = (watch::Sender::new(Pass::All.into()), watch::Sender::new(()));
             let proxy = Proxy {
                 address,
                 node,
-                pass,
+                rules,
                 cut,
             };
             all.tasks.spawn(proxy.clone().serve(listener));
@@ -94,14 +115,30 @@ impl Proxies {
     /// Sets what every proxy forwards.
     pub fn pass(&self, pass: Pass) {
         for proxy in self.proxies.values() {
-            proxy.pass.send_replace(pass);
+            proxy.rules.send_replace(pass.into());
         }
     }
 
     /// Sets what one node's proxy forwards.
     pub fn pass_to(&self, id: u64, pass: Pass) -> Result<()> {
         let proxy = self.proxies.get(&id).context("no such proxy")?;
-        proxy.pass.send_replace(pass);
+        proxy.rules.send_replace(pass.into());
+        Ok(())
+    }
+
+    /// Sets what is forwarded on the connections that node `from` opens to node `to`. It lasts until
+    /// `from` restarts, or until the next [`pass`](Self::pass).
+    pub fn pass_between(
+        &self,
+        cluster: &LocalCluster,
+        from: u64,
+        to: u64,
+        pass: Pass,
+    ) -> Result<()> {
+        let (proxy, pid) = (self.proxies.get(&to), cluster.pid(from)?);
+        proxy.context("no such proxy")?.rules.send_modify(|rules| {
+            rules.from.insert(pid, pass);
+        });
         Ok(())
     }
 
@@ -127,30 +164,43 @@ impl Proxy {
     /// Forwards until one side closes, or until a cut. If the node is down, the client sees its
     /// connection close.
     async fn forward(self, client: TcpStream, mut cut: watch::Receiver<()>) -> Result<()> {
-        let (from_node, to_node) = TcpStream::connect(&self.node).await?.into_split();
-        let (from_client, to_client) = client.into_split();
+        let node = TcpStream::connect(&self.node).await?;
+        node.set_nodelay(true)?;
+        client.set_nodelay(true)?;
+        let caller = sockets::Caller::new(client.peer_addr()?, client.local_addr()?);
+        let ((from_node, to_node), (from_client, to_client)) =
+            (node.into_split(), client.into_split());
         tokio::select! {
             // A cut drops held-back traffic even if `Pass::All` follows at once.
             biased;
             _cut = cut.changed() => Ok(()),
-            end = self.pump(from_client, to_node, &[Pass::Nothing]) => end,
-            end = self.pump(from_node, to_client, &[Pass::Nothing, Pass::Requests]) => end,
+            end = self.pump(&caller, from_client, to_node, Pass::Responses) => end,
+            end = self.pump(&caller, from_node, to_client, Pass::Requests) => end,
         }
     }
 
-    /// Copies one direction, which is held back while the proxy is set to one of `blocked`.
+    /// Copies one direction, which `opposite` and [`Pass::Nothing`] hold back.
     async fn pump(
         &self,
+        caller: &sockets::Caller,
         mut from: OwnedReadHalf,
         mut to: OwnedWriteHalf,
-        blocked: &[Pass],
+        opposite: Pass,
     ) -> Result<()> {
-        let mut pass = self.pass.subscribe();
+        let mut rules = self.rules.subscribe();
         let mut buffer = vec![0; 16 << 10];
         while let read @ 1.. = from.read(&mut buffer).await? {
-            let current = *pass.wait_for(|pass| !blocked.contains(pass)).await?;
+            let pass = loop {
+                let Rules { all, from } = rules.borrow_and_update().clone();
+                let exception = from.into_iter().find(|(pid, _)| caller.is(*pid));
+                let pass = exception.map_or(all, |(_, pass)| pass);
+                if pass != opposite && pass != Pass::Nothing {
+                    break pass;
+                }
+                rules.changed().await?;
+            };
             to.write_all(&buffer[..read]).await?;
-            if let Pass::Slowly(rate) = current {
+            if let Pass::Slowly(rate) = pass {
                 tokio::time::sleep(Duration::from_secs_f64(read as f64 / f64::from(rate))).await;
             }
         }

@@ -17,7 +17,7 @@ const BLOCK: u16 = 20;
 /// Blocks tried before giving up.
 const ATTEMPTS: u16 = 200;
 
-/// A block of ports that no other test uses. The claim ends when this is dropped.
+/// A block of ports that no other drill or test uses. The claim ends when this is dropped.
 #[derive(Debug)]
 pub struct Ports {
     first: u16,
@@ -27,14 +27,19 @@ pub struct Ports {
 impl Ports {
     /// Claims a block in which every port is free.
     pub fn claim() -> Result<Self> {
-        let folder = env::temp_dir().join("epochd-test-ports");
+        let user = rustix::process::geteuid().as_raw();
+        let folder = env::temp_dir().join(format!("epochd-ports-{user}"));
         fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
         let blocks = (LAST - FIRST) / BLOCK;
-        let start = rand::random_range(0..blocks);
+        let start = fastrand::u16(0..blocks);
         for attempt in 0..ATTEMPTS {
             let first = FIRST + (start + attempt) % blocks * BLOCK;
             let path = folder.join(first.to_string());
-            let _lock = File::create(&path).with_context(|| format!("opening {path:?}"))?;
+            let _lock = File::options()
+                .create(true)
+                .append(true)
+                .open(&path)
+                .with_context(|| format!("opening {path:?}"))?;
             if _lock.try_lock().is_ok() && all_free(first) {
                 return Ok(Self { first, _lock });
             }

@@ -1,0 +1,167 @@
+//! The list of drills. Each is a function that injects its faults, says what it expects, and leaves
+//! the cluster healthy. The runner adds the clients and the checks that all drills share.
+
+mod clocks;
+mod disks;
+mod late_writer;
+mod maintenance;
+mod partitions;
+mod processes;
+mod queue_storm;
+mod restart_command;
+mod rollbacks;
+
+use anyhow::Result;
+use futures::future::LocalBoxFuture;
+
+use crate::local::postgres;
+use crate::own::{OwnCluster, Setup};
+use crate::run::Run;
+use crate::runner::Target;
+use crate::running::RunningCluster;
+
+type OnOwn = for<'a> fn(&'a mut Run, &'a mut OwnCluster) -> LocalBoxFuture<'a, Result<()>>;
+type OnRunning = for<'a> fn(&'a mut Run, &'a RunningCluster) -> LocalBoxFuture<'a, Result<()>>;
+
+/// One drill.
+#[derive(Debug, Clone, Copy)]
+pub struct Drill {
+    /// Its name on the command line.
+    pub name: &'static str,
+    /// What it does, in one line.
+    pub about: &'static str,
+    pub(crate) own: Option<(Setup, OnOwn)>,
+    pub(crate) running: Option<OnRunning>,
+    /// With fewer voters, a running cluster could not serve through the drill.
+    pub(crate) voters_min: usize,
+    pub(crate) needs: Needs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    Nothing,
+    Postgres,
+    RestartCommand,
+}
+
+const fn drill(name: &'static str, about: &'static str) -> Drill {
+    Drill {
+        name,
+        about,
+        own: None,
+        running: None,
+        voters_min: 1,
+        needs: Needs::Nothing,
+    }
+}
+
+/// A drill for a cluster of its own only.
+macro_rules! own {
+    ($name:literal, $setup:ident, $scenario:path, $about:literal) => {
+        Drill {
+            own: Some((Setup::$setup, |run, own| Box::pin($scenario(run, own)))),
+            ..drill($name, $about)
+        }
+    };
+}
+
+/// A drill that needs only the API, and so runs on any cluster.
+macro_rules! anywhere {
+    ($name:literal, $scenario:path, $about:literal) => {
+        Drill {
+            own: Some((Setup::Plain, |run, _| Box::pin($scenario(run)))),
+            running: Some(|run, _| Box::pin($scenario(run))),
+            ..drill($name, $about)
+        }
+    };
+}
+
+/// Every drill.
+#[rustfmt::skip]
+pub const DRILLS: &[Drill] = &[
+    own!("leader-kill", FrequentSnapshots, processes::leader_kill,
+        "Kills the leader, twice"),
+    own!("cluster-kill", FrequentSnapshots, processes::cluster_kill,
+        "Kills two nodes, then all three"),
+    own!("leader-pause", Plain, processes::leader_pause,
+        "Pauses the leader for three TTLs"),
+    own!("follower-pause", Plain, processes::follower_pause,
+        "Pauses a follower for more than a TTL"),
+    own!("partition-minority", Proxied, partitions::minority,
+        "Cuts off the leader, then a follower"),
+    own!("partition-one-way", Proxied, partitions::one_way,
+        "Blocks the leader's links in one direction"),
+    own!("partition-flapping", Proxied, partitions::flapping,
+        "Cuts off random nodes for short times"),
+    own!("full-disk", Plain, disks::full,
+        "Makes the leader's writes fail"),
+    own!("slow-disk", Plain, disks::slow,
+        "Slows the leader's flushes, then all"),
+    own!("clock-jump", Plain, clocks::jump,
+        "Sets the leader's clock years ahead, and back"),
+    own!("rolled-back-node", QuickKeys, rollbacks::node,
+        "Rolls back a follower's disk, kills the leader"),
+    own!("rolled-back-cluster", Plain, rollbacks::cluster,
+        "Rolls back all disks without notice"),
+    own!("old-backup-twice", Plain, rollbacks::old_backup_twice,
+        "Restores one old backup twice"),
+    own!("rolling-restart", Plain, maintenance::rolling_restart,
+        "Stops and starts each node in turn"),
+    own!("member-replaced", QuickKeys, maintenance::member_replaced,
+        "Replaces a dead leader by a new node"),
+    own!("key-rotated", QuickKeys, maintenance::key_rotated,
+        "Rotates all signing keys, kills the leader"),
+    Drill { voters_min: 2, ..anywhere!("leader-transfer", maintenance::leader_transfer,
+        "Moves the leadership to each voter and back") },
+    Drill {
+        running: Some(|run, cluster| Box::pin(restart_command::each_node(run, cluster))),
+        voters_min: 3,
+        needs: Needs::RestartCommand,
+        ..drill("node-restart", "Restarts each node with your command")
+    },
+    anywhere!("late-writer-sqlite", late_writer::sqlite,
+        "A replaced holder writes to SQLite"),
+    Drill { needs: Needs::Postgres, ..anywhere!("late-writer-postgres", late_writer::postgres,
+        "A replaced holder writes to PostgreSQL") },
+    Drill {
+        own: Some((Setup::Plain, |run, own| Box::pin(queue_storm::across_a_snapshot(run, own)))),
+        running: Some(|run, _| Box::pin(queue_storm::plain(run))),
+        ..drill("queue-storm", "200 clients wait for one scope; some die")
+    },
+];
+
+impl Drill {
+    /// The drill of this name.
+    pub fn named(name: &str) -> Option<&'static Self> {
+        DRILLS.iter().find(|drill| drill.name == name)
+    }
+
+    /// Whether it can run on a cluster that it starts itself.
+    pub fn runs_on_own(&self) -> bool {
+        self.own.is_some()
+    }
+
+    /// Whether it can run on a cluster that is in use.
+    pub fn runs_on_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Why it cannot run there, and what would help.
+    pub fn unfit_for(&self, target: &Target) -> Option<String> {
+        let why = match (target, self.needs) {
+            (Target::Own(_), _) if !self.runs_on_own() => "it runs only with --cluster",
+            (Target::Running(_), _) if !self.runs_on_running() => {
+                "it would harm a cluster that is in use, so it runs only without --cluster"
+            }
+            (Target::Running(it), Needs::RestartCommand) if it.restart_command.is_none() => {
+                "it needs --restart-command"
+            }
+            (_, Needs::Postgres) if !postgres::is_installed() => {
+                "it starts a PostgreSQL of its own, and initdb was not found: install the \
+                 postgresql package, or set EPOCHD_POSTGRES_BIN to the folder of its programs"
+            }
+            _ => return None,
+        };
+        Some(why.to_owned())
+    }
+}

@@ -1,0 +1,62 @@
+//! Disks are full or slow.
+
+use anyhow::{Result, ensure};
+use tokio::time::sleep;
+
+use crate::load::TTL;
+use crate::own::OwnCluster;
+use crate::run::Run;
+
+/// A node's exit code after a failure that it must not survive.
+const EXIT_FATAL: i32 = 70;
+
+pub(super) async fn full(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    let [leader, ..] = own.roles(&mut run.random).await?;
+    let logged = own.raw_log(leader)?.len();
+    run.log
+        .fault(format!("the disk of leader {leader} takes no more writes"));
+    own.fill_disk(leader)?;
+    let stops = async {
+        let status = own.exited(leader).await?;
+        let said = own.raw_log(leader)?.split_off(logged);
+        ensure!(
+            status.code() == Some(EXIT_FATAL),
+            "it ended with {status}: {said}"
+        );
+        ensure!(said.contains("File too large"), "it logged: {said}");
+        Ok(())
+    };
+    run.log
+        .expect(format!("node {leader} stops, and logs why"), stops.await)?;
+    own.expect_leader_besides(leader).await?;
+    run.expect_grants("grants resume").await?;
+    own.recover(format!("node {leader} has space, and is back"))
+        .await
+}
+
+pub(super) async fn slow(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    let [leader, ..] = own.roles(&mut run.random).await?;
+    run.log
+        .fault(format!("each flush of leader {leader} takes 2 s"));
+    own.slow_disk(leader, 2_000)?;
+    let slowness = sleep(TTL + TTL / 5);
+    own.expect_leader_besides(leader).await?;
+    slowness.await;
+    run.expect_grants("the other nodes grant").await?;
+    own.slow_disk(leader, 0)?;
+    own.recover(format!("the disk of node {leader} is fast"))
+        .await?;
+
+    let delay_ms = run.random.i64(10..=30);
+    run.log
+        .fault(format!("each flush of every node takes {delay_ms} ms"));
+    own.ids()
+        .into_iter()
+        .try_for_each(|id| own.slow_disk(id, delay_ms))?;
+    run.sleep_ms(1_000..=2_000).await;
+    run.expect_grants("grants go on").await?;
+    own.ids()
+        .into_iter()
+        .try_for_each(|id| own.slow_disk(id, 0))?;
+    own.recover("all disks are fast").await
+}

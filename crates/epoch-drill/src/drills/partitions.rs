@@ -1,0 +1,128 @@
+//! The network between the nodes fails. Clients still reach every node.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use epoch_lab::NodeState;
+use epoch_proto::v1::GetRequest;
+use epoch_proto::v1::epoch_service_client::EpochServiceClient;
+use tokio::time::timeout;
+
+use crate::local::proxy::Pass;
+use crate::own::OwnCluster;
+use crate::run::Run;
+use crate::wait;
+
+/// Sets what passes on the connections that `node` opens to `peers`, and on those that it accepts.
+fn disturb(
+    own: &OwnCluster,
+    node: u64,
+    peers: &[u64],
+    [opened, accepted]: [Pass; 2],
+) -> Result<()> {
+    for &peer in peers {
+        own.proxies.pass_between(own, node, peer, opened)?;
+        own.proxies.pass_between(own, peer, node, accepted)?;
+    }
+    Ok(())
+}
+
+fn isolate(own: &OwnCluster, node: u64) -> Result<()> {
+    disturb(own, node, &own.all_but(node), [Pass::Nothing; 2])
+}
+
+/// Either the connections break, or everything that was held back arrives late.
+fn reconnect(run: &mut Run, own: &OwnCluster) {
+    if run.random.bool() {
+        own.proxies.cut();
+    }
+    own.proxies.pass(Pass::All);
+}
+
+async fn hold_and_heal(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    run.sleep_ms(1_000..=2_000).await;
+    run.expect_grants("the majority grants").await?;
+    reconnect(run, own);
+    own.recover("the network is whole").await
+}
+
+pub(super) async fn minority(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    for (role, name) in ["leader", "follower"].into_iter().enumerate() {
+        let (scope, session) = (
+            run.new_scope("during")?,
+            run.caller.open(wait::BOUND).await?,
+        );
+        let node = own.roles(&mut run.random).await?[role];
+        run.log
+            .fault(format!("{name} {node} is cut off from the other nodes"));
+        isolate(own, node)?;
+        // This goes to the leader before it can know. Whoever answers, the grant must be in the log.
+        session.acquire(&scope, 1, None).await?;
+        session.close().await?;
+        own.expect_leader_besides(node).await?;
+        let refuses = async {
+            let unready = async || {
+                let state = own.state(node).await;
+                ensure!(state == NodeState::Unready, "it {state}");
+                Ok(())
+            };
+            wait::until("it is not ready", unready).await?;
+            let request = GetRequest {
+                scope: "drill/any".to_owned(),
+                queue_limit: 0,
+            };
+            let mut client = EpochServiceClient::new(own.channel(node)?);
+            let read = timeout(Duration::from_secs(1), client.get(request)).await;
+            ensure!(!matches!(read, Ok(Ok(_))), "it answered a read");
+            Ok(())
+        };
+        run.log.expect(
+            format!("node {node} is not ready, and answers no read"),
+            refuses.await,
+        )?;
+        hold_and_heal(run, own).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn one_way(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    for (passes, what) in [
+        (
+            [Pass::Requests, Pass::Responses],
+            "can send, but receives nothing",
+        ),
+        (
+            [Pass::Responses, Pass::Requests],
+            "can receive, but nothing it sends arrives",
+        ),
+        ([Pass::Nothing, Pass::All], "can be called, but cannot call"),
+    ] {
+        let [leader, followers @ ..] = own.roles(&mut run.random).await?;
+        run.log.fault(format!("leader {leader} {what}"));
+        disturb(own, leader, &followers, passes)?;
+        own.expect_leader_besides(leader).await?;
+        hold_and_heal(run, own).await?;
+    }
+    let [leader, follower, _] = own.roles(&mut run.random).await?;
+    run.log.fault(format!(
+        "leader {leader} cannot call node {follower}; the third node reaches both"
+    ));
+    disturb(own, leader, &[follower], [Pass::Nothing, Pass::All])?;
+    hold_and_heal(run, own).await
+}
+
+pub(super) async fn flapping(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    for flap in 0..10 {
+        // Every other time the leader. The times straddle its lease.
+        let node = own.roles(&mut run.random).await?[flap % 2];
+        run.log.fault(format!("node {node} is cut off"));
+        isolate(own, node)?;
+        run.sleep_ms(200..=1_500).await;
+        reconnect(run, own);
+        run.log.healed(format!("node {node} is connected"));
+        run.sleep_ms(100..=800).await;
+    }
+    let caught_up = own.caught_up().await;
+    run.log
+        .expect("all nodes are ready and have caught up", caught_up)
+}

@@ -1,0 +1,159 @@
+//! Restarts the nodes of a running cluster with the operator's own command.
+//!
+//! The command may return before the node goes down, or long after it is back. So the next node is
+//! restarted only after this one has a new process, and all have been in step for a while. A node
+//! that merely lags or pauses has not restarted.
+
+use std::collections::BTreeMap;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use epoch_client::{Client, v1};
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
+
+use super::maintenance::voters;
+use crate::clock;
+use crate::run::Run;
+use crate::running::{RunningCluster, check_all_up};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// All nodes must be in step for this many polls before the next restart.
+const POLLS_STEADY: usize = 8;
+/// How long the command may run, and how long the node may take to return: a pod's start, or the
+/// replay of a large log.
+const RESTART_WITHIN: Duration = Duration::from_secs(600);
+/// How long after the command's end the old process may still answer.
+const STOP_WITHIN: Duration = Duration::from_secs(60);
+
+/// Each node's process.
+type Processes = BTreeMap<u64, String>;
+
+/// Waits until every node is up and has the leader's log of one poll earlier, for a while. The
+/// clients keep that log growing.
+async fn steady(client: &Client) -> Result<Processes> {
+    let (mut polls, mut last, mut why) = (0, 0, anyhow!("no answer"));
+    let polling = async {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let in_step = client.members().await.map_err(Into::into).and_then(|now| {
+                let before = std::mem::replace(&mut last, now.last);
+                check_all_up(&now.members)?;
+                match now.members.iter().find(|it| it.matched < Some(before)) {
+                    Some(member) => bail!("node {} is behind", member.id),
+                    None => Ok(now.members),
+                }
+            });
+            match in_step {
+                Ok(members) if polls == POLLS_STEADY => return members,
+                Ok(_) => polls += 1,
+                Err(error) => (polls, why) = (0, error),
+            }
+        }
+    };
+    let members = timeout(RESTART_WITHIN, polling)
+        .await
+        .map_err(|_elapsed| why)?;
+    let processes = members.into_iter().map(|it| Some((it.id, it.process?)));
+    processes
+        .collect::<Option<_>>()
+        .context("the leader's version does not report processes")
+}
+
+/// Waits until `node` has a new process. Fails if another node has one.
+async fn restarted(client: &Client, node: u64, before: &Processes) -> Result<()> {
+    let begun = clock::boot();
+    loop {
+        let members = client
+            .members()
+            .await
+            .map(|it| it.members)
+            .unwrap_or_default();
+        let is_new =
+            |it: &&v1::Member| it.process.is_some() && it.process.as_ref() != before.get(&it.id);
+        let new: Vec<_> = members.iter().filter(is_new).map(|it| it.id).collect();
+        if new == [node] {
+            return Ok(());
+        }
+        let advice = "check that the command restarts node $DRILL_NODE, and no other";
+        ensure!(new.is_empty(), "the nodes {new:?} have restarted: {advice}");
+        let is_up = members.iter().any(|it| it.id == node && it.state == "up");
+        ensure!(
+            !is_up || clock::since(begun) < STOP_WITHIN,
+            "its old process still runs: {advice}"
+        );
+        ensure!(
+            clock::since(begun) < RESTART_WITHIN,
+            "it is still down: start it"
+        );
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The node's id and host reach the command as variables, so that they are never parsed as code.
+async fn run_command(script: &str, member: &v1::Member) -> Result<()> {
+    let host = member
+        .client
+        .rsplit_once(':')
+        .map_or("", |(host, _port)| host);
+    // A file, not a pipe: a node that the command starts would keep a pipe open.
+    let mut output = tempfile::tempfile()?;
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", script])
+        .env("DRILL_NODE", member.id.to_string());
+    command.env("DRILL_HOST", host.trim_matches(['[', ']']));
+    command
+        .stdin(Stdio::null())
+        .stdout(output.try_clone()?)
+        .stderr(output.try_clone()?);
+    // It is never killed, and Ctrl-C does not reach it: half a restart would leave the node down.
+    let status = timeout(RESTART_WITHIN, command.process_group(0).status()).await;
+    let status = status.context("it still runs after ten minutes")??;
+    ensure!(
+        status.success(),
+        "it failed ({status}), and printed: {}",
+        tail(&mut output)?
+    );
+    Ok(())
+}
+
+fn tail(file: &mut std::fs::File) -> Result<String> {
+    use std::io::{Read as _, Seek as _, SeekFrom};
+    const BYTES: u64 = 500;
+    file.seek(SeekFrom::Start(
+        file.metadata()?.len().saturating_sub(BYTES),
+    ))?;
+    let mut bytes = Vec::new();
+    file.take(BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+}
+
+pub(super) async fn each_node(run: &mut Run, cluster: &RunningCluster) -> Result<()> {
+    let script = cluster.restart_command.as_deref().context("no command")?;
+    let members = voters(run).await?;
+    let mut processes = run
+        .log
+        .expect("all nodes are in step", steady(run.client()).await)?;
+    for member in members {
+        let id = member.id;
+        run.log
+            .fault(format!("the restart command runs for {} {id}", member.role));
+        run.log
+            .expect("the command succeeds", run_command(script, &member).await)?;
+        let back = async {
+            restarted(run.client(), id, &processes).await?;
+            let now = steady(run.client()).await?;
+            // Another node may have gone down later than this one came back.
+            restarted(run.client(), id, &processes).await?;
+            Ok(now)
+        };
+        processes = run.log.expect(
+            format!("node {id} alone restarts, and catches up"),
+            back.await,
+        )?;
+        run.log.healed(format!("node {id} is back"));
+    }
+    Ok(())
+}

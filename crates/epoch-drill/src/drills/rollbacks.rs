@@ -1,0 +1,204 @@
+//! Acknowledged data is lost: disks are rolled back, and an old backup is restored.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_client::{Client, v1};
+use epoch_core::Reason;
+use epoch_lab::{Event, NodeState};
+
+use super::maintenance::replace;
+use crate::caller::{HeldGrant, RecordedSession, refusal};
+use crate::load::TTL;
+use crate::local::folder;
+use crate::own::OwnCluster;
+use crate::resource::Resource;
+use crate::run::Run;
+use crate::{clock, eventually, wait};
+
+/// Longer than any election takes. That none happens cannot be awaited.
+const NO_ELECTION_FOR: Duration = Duration::from_secs(2);
+
+/// Copies a stopped node's folder aside, over any earlier copy.
+fn copy_aside(own: &OwnCluster, id: u64) -> Result<()> {
+    let copy = own.folder(id).with_extension("old");
+    fs::create_dir_all(&copy)?;
+    folder::roll_back(&own.folder(id), &copy)
+}
+
+fn roll_back(own: &OwnCluster, id: u64) -> Result<()> {
+    folder::roll_back(&own.folder(id).with_extension("old"), &own.folder(id))
+}
+
+/// Runs slow file operations without stalling the clients.
+fn blocking(work: impl FnOnce() -> Result<()>) -> Result<()> {
+    tokio::task::block_in_place(work)
+}
+
+pub(super) async fn node(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    let [_, lost, _] = own.roles(&mut run.random).await?;
+    run.log
+        .fault(format!("follower {lost} is killed, and its disk is copied"));
+    own.kill(lost)?;
+    blocking(|| copy_aside(own, lost))?;
+    own.recover(format!("node {lost} is back")).await?;
+    run.calm().await?;
+
+    run.log.fault(format!(
+        "node {lost} is killed, and its disk is rolled back"
+    ));
+    own.kill(lost)?;
+    blocking(|| roll_back(own, lost))?;
+    let (_, leader) = own.leadership_among(&own.running()).await?;
+    // The leader received the lost acknowledgements. Without it, the third node must know of them.
+    run.log
+        .fault(format!("leader {leader} is killed, and node {lost} starts"));
+    own.kill(leader)?;
+    own.start_node(lost)?;
+    let is_shut_out = async {
+        eventually!(own.log_line(lost, "neither votes nor leads")?.is_object());
+        tokio::time::sleep(NO_ELECTION_FOR).await;
+        for id in own.running() {
+            let state = own.state(id).await;
+            ensure!(!matches!(state, NodeState::Leader(_)), "node {id} {state}");
+        }
+        Ok(())
+    };
+    run.log.expect(
+        format!("node {lost} does not vote, so nobody leads"),
+        is_shut_out.await,
+    )?;
+    own.start_node(leader)?;
+    run.expect_grants("grants resume once the old leader is back")
+        .await?;
+
+    let is_named = async {
+        let is_lost = |it: &v1::Member| it.id == lost && it.state == "lost";
+        eventually!(run.client().members().await?.members.iter().any(is_lost));
+        let (_, node) = own.leadership_among(&own.all_but(lost)).await?;
+        let node = own
+            .all_but(lost)
+            .into_iter()
+            .find(|id| *id != node)
+            .context("no follower")?;
+        let removed = run
+            .client()
+            .remove_member(v1::RemoveMemberRequest { node })
+            .await;
+        let refused = removed.err().and_then(|error| refusal(&error.into()));
+        ensure!(
+            refused == Some(Reason::NotReady),
+            "removing node {node} was not refused"
+        );
+        Ok(())
+    };
+    run.log.expect(
+        format!("node {lost} is listed as lost, and counts for no majority"),
+        is_named.await,
+    )?;
+    replace(run, own, lost).await.map(drop)
+}
+
+pub(super) async fn cluster(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    // The cluster remembers the last epoch only of a scope that is held.
+    let (scope, witness) = (run.new_scope("witness")?, run.caller.open(12 * TTL).await?);
+    let copied = witness.acquire(&scope, 1, None).await?;
+    run.finish_load().await?;
+    // The copies are of one moment. Otherwise the nodes would detect each other's rollback.
+    run.log
+        .fault("all nodes are killed, and their disks are copied");
+    own.kill_all()?;
+    own.ids()
+        .into_iter()
+        .try_for_each(|id| copy_aside(own, id))?;
+    own.recover("all nodes are back").await?;
+    run.start_load().await?;
+    witness.release(&copied).await?;
+    let forgotten = witness.acquire(&scope, 2, None).await?;
+    run.calm().await?;
+    run.finish_load().await?;
+
+    run.log
+        .fault("all nodes are killed, and their disks are rolled back");
+    own.kill_all()?;
+    own.ids()
+        .into_iter()
+        .try_for_each(|id| roll_back(own, id))?;
+    run.log.record(Event::RolledBack);
+    own.was_rolled_back = true;
+    own.recover("all nodes are back, and know nothing of it")
+        .await?;
+    run.start_load().await?;
+
+    let alarm = async {
+        let shown = witness.acquire_showing(&forgotten, 3).await;
+        ensure!(shown.is_err(), "the scope is not held at its old epoch");
+        let (_, leader) = own.leadership_among(&own.ids()).await?;
+        own.status(leader)
+            .await?
+            .rollback
+            .context("the status has no alarm")?;
+        witness.close().await
+    };
+    run.log.expect(
+        "a client that shows a forgotten grant raises the alarm",
+        alarm.await,
+    )
+}
+
+async fn save(client: &Client, file: &Path) -> Result<()> {
+    let (mut backup, mut bytes) = (client.backup().await?, Vec::new());
+    while let Some(chunk) = backup.next().await? {
+        bytes.extend(chunk.data);
+    }
+    Ok(fs::write(file, bytes)?)
+}
+
+pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let backup = folder.path().join("backup");
+    let (scope, mut resource) = (run.new_scope("report")?, Resource::sqlite(run)?);
+    save(run.client(), &backup).await?;
+    let saved_ms = clock::unix_ms();
+    let mut holders: Vec<(RecordedSession, HeldGrant)> = Vec::new();
+    // The second restore has clocks that are behind the first, so only the root key orders them.
+    for skew_ms in [None, Some(0), Some(-2_000)] {
+        if let Some(skew_ms) = skew_ms {
+            run.finish_load().await?;
+            // A restore refuses a clock that is behind the backup.
+            wait::until("the backup is old", async || {
+                ensure!(clock::unix_ms().saturating_add_signed(skew_ms) > saved_ms);
+                Ok(())
+            })
+            .await?;
+            run.log.fault(format!(
+                "the cluster is lost; the old backup is restored, with clocks off by {skew_ms} ms"
+            ));
+            own.kill_all()?;
+            own.replace_by(own.restored(&backup, skew_ms)?)?;
+            own.recover("the restored cluster serves").await?;
+            run.move_to(own.endpoints()?).await?;
+            resource.trust(run);
+            run.start_load().await?;
+        }
+        let session = run.caller.open(12 * TTL).await?;
+        let grant = session.acquire(&scope, 1, None).await?;
+        let written = resource.write_expecting(&session, &grant, None).await;
+        run.log
+            .expect("the resource admits the current holder", written)?;
+        for (session, grant) in &holders {
+            let written = resource
+                .write_expecting(session, grant, Some(Reason::IncarnationVoid))
+                .await;
+            run.log.expect(
+                "the resource refuses a holder from before a restore",
+                written,
+            )?;
+        }
+        holders.push((session, grant));
+        run.calm().await?;
+    }
+    Ok(())
+}

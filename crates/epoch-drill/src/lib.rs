@@ -1,0 +1,24 @@
+//! Drills: faults on real processes, while clients work and record a history. `epoch-lab` judges it.
+//!
+//! [`DRILLS`] lists them, [`Drill::run`] runs one, and [`report::html`] draws the results.
+//! `epochctl drill` and the system tests are the callers.
+#![cfg_attr(test, allow(clippy::indexing_slicing, reason = "tests may panic"))]
+
+mod caller;
+pub mod clock;
+mod drills;
+mod load;
+pub mod local;
+mod log_watch;
+mod own;
+mod recorder;
+pub mod report;
+mod resource;
+mod run;
+mod runner;
+mod running;
+pub mod wait;
+
+pub use drills::{DRILLS, Drill};
+pub use runner::{NotRun, Settings, Target};
+pub use running::RunningCluster;

@@ -1,0 +1,109 @@
+//! A cluster of real processes on this machine, for drills and for the system tests.
+//!
+//! `setup` creates the nodes' folders, `process` starts and harms the nodes, `proxy` stands between
+//! them, and `checks` reads their logs and folders. `postgres` runs a database beside them.
+
+mod checks;
+pub mod folder;
+pub mod ports;
+pub mod postgres;
+mod process;
+pub mod proxy;
+mod setup;
+mod sockets;
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Child;
+
+use anyhow::{Context as _, Result};
+use epoch_core::{Pin, RootKey};
+use tempfile::TempDir;
+
+use self::ports::Ports;
+pub use self::setup::stdout_of;
+
+const ROOT_KEY: &str = "root-key.json";
+
+/// `epochd serve` processes on loopback, with their data in a temporary folder. Dropping the
+/// cluster kills them, and removes the folder.
+#[derive(Debug)]
+pub struct LocalCluster {
+    epochd: PathBuf,
+    folder: TempDir,
+    ports: Ports,
+    /// Extra arguments of every `epochd serve`.
+    pub arguments: Vec<String>,
+    nodes: Vec<LocalNode>,
+}
+
+#[derive(Debug)]
+struct LocalNode {
+    id: u64,
+    addresses: [String; 3],
+    environment: Vec<(String, OsString)>,
+    process: Option<Child>,
+}
+
+impl LocalCluster {
+    /// The nodes' ids.
+    pub fn ids(&self) -> Vec<u64> {
+        self.nodes.iter().map(|node| node.id).collect()
+    }
+
+    /// The ids of all nodes but one.
+    pub fn all_but(&self, id: u64) -> Vec<u64> {
+        let mut others = self.ids();
+        others.retain(|other| *other != id);
+        others
+    }
+
+    /// The cluster's folder. `node<id>` in it is a node's data, and `node<id>.log` its log.
+    pub fn path(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Leaves the folder in place when the cluster is dropped.
+    pub fn keep_folder(&mut self) {
+        self.folder.disable_cleanup(true);
+    }
+
+    /// A node's data folder.
+    pub fn folder(&self, id: u64) -> PathBuf {
+        self.path().join(format!("node{id}"))
+    }
+
+    /// The pin of the root key, read from the key's file.
+    pub fn pin(&self) -> Result<Pin> {
+        Ok(RootKey::from_json(&fs::read(self.path().join(ROOT_KEY))?)?.pin())
+    }
+
+    /// The first node's peer port.
+    pub fn peer_port(&self) -> u16 {
+        self.ports.peer()
+    }
+
+    /// A node's client, peer and admin addresses.
+    pub fn addresses(&self, id: u64) -> Result<[String; 3]> {
+        Ok(self.node(id)?.addresses.clone())
+    }
+
+    fn node(&self, id: u64) -> Result<&LocalNode> {
+        let node = self.nodes.iter().find(|node| node.id == id);
+        node.with_context(|| format!("no node {id}"))
+    }
+
+    fn node_mut(&mut self, id: u64) -> Result<&mut LocalNode> {
+        let node = self.nodes.iter_mut().find(|node| node.id == id);
+        node.with_context(|| format!("no node {id}"))
+    }
+}
+
+impl Drop for LocalCluster {
+    fn drop(&mut self) {
+        for id in self.running() {
+            let _already_dead = self.kill(id);
+        }
+    }
+}

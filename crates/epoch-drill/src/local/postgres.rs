@@ -1,0 +1,157 @@
+//! A throwaway PostgreSQL server.
+
+use std::env;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use tempfile::TempDir;
+use tokio::task::spawn_blocking;
+
+use super::ports::Ports;
+use super::stdout_of;
+use crate::wait;
+
+/// The user `nobody`: PostgreSQL and PgBouncer refuse to run as root.
+const NOBODY: u32 = 65_534;
+
+/// The path of one of PostgreSQL's programs: in `EPOCHD_POSTGRES_BIN`, in Debian's newest folder, or
+/// on the `PATH`.
+#[must_use]
+pub fn program(name: &str) -> PathBuf {
+    let debian = || {
+        let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
+        let bins = versions.map(|version| version.path().join("bin"));
+        bins.filter(|bin| bin.join("initdb").exists()).max()
+    };
+    let chosen = env::var_os("EPOCHD_POSTGRES_BIN").map(PathBuf::from);
+    chosen.or_else(debian).unwrap_or_default().join(name)
+}
+
+/// Whether PostgreSQL's server programs can be run.
+pub fn is_installed() -> bool {
+    stdout_of(Command::new(program("initdb")).arg("--version")).is_ok()
+}
+
+/// A server that speaks PostgreSQL's protocol, with a port and a private folder. Dropping it stops
+/// it.
+#[derive(Debug)]
+pub struct Daemon {
+    /// The process, and the signal that stops it.
+    process: Option<(Child, Signal)>,
+    ports: Ports,
+    folder: TempDir,
+}
+
+impl Daemon {
+    /// A port and a folder, without a process yet.
+    pub fn new() -> Result<Self> {
+        let folder = TempDir::with_prefix("epochd-pg-")?;
+        fs::set_permissions(&folder, Permissions::from_mode(0o700))?;
+        if geteuid().is_root() {
+            chown(&folder, Some(NOBODY), Some(NOBODY))?;
+        }
+        Ok(Self {
+            process: None,
+            ports: Ports::claim()?,
+            folder,
+        })
+    }
+
+    /// Starts a new PostgreSQL without passwords or `fsync`. Without a `host`, it listens only on a
+    /// socket in its folder, which other users cannot reach.
+    pub async fn postgres(superuser: &str, host: Option<&str>) -> Result<Self> {
+        let init = ["--username", superuser, "--auth=trust", "--encoding=UTF8"];
+        Self::postgres_from("initdb", &init, host).await
+    }
+
+    /// As [`postgres`](Self::postgres), on the data that PostgreSQL's program `maker` creates.
+    pub async fn postgres_from(
+        maker: &str,
+        arguments: &[&str],
+        host: Option<&str>,
+    ) -> Result<Self> {
+        let mut server = Self::new()?;
+        let mut make = server.command(&program(maker));
+        make.args(["--pgdata=data", "--no-sync"]).args(arguments);
+        spawn_blocking(move || stdout_of(&mut make)).await??;
+        let mut postgres = server.command(&program("postgres"));
+        postgres.args(["-D", "data", "-F", "-h", host.unwrap_or(""), "-k"]);
+        postgres.arg(host.map_or(server.path(), |_| Path::new("")));
+        postgres.arg("-p").arg(server.port().to_string());
+        // Unlike SIGKILL, this lets PostgreSQL end its children and free its shared memory.
+        server.start(postgres, Signal::QUIT, host).await?;
+        Ok(server)
+    }
+
+    /// The port, which also names the socket.
+    pub fn port(&self) -> u16 {
+        self.ports.client()
+    }
+
+    /// The folder.
+    pub fn path(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// A command that runs in the folder, as the server's user.
+    pub fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        if geteuid().is_root() {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command.current_dir(self.path()).env("LC_ALL", "C");
+        command
+    }
+
+    /// Starts the process, and waits until it accepts connections.
+    pub async fn start(
+        &mut self,
+        mut command: Command,
+        stop: Signal,
+        host: Option<&str>,
+    ) -> Result<()> {
+        let log_path = self.path().join("log");
+        let log = File::create(&log_path)?;
+        let child = command.stdout(log.try_clone()?).stderr(log).spawn();
+        self.process = Some((
+            child.with_context(|| format!("cannot run {command:?}"))?,
+            stop,
+        ));
+        let mut probe = tokio::process::Command::new(program("pg_isready"));
+        probe.args([
+            "-U",
+            "test",
+            "-d",
+            "postgres",
+            "-p",
+            &self.port().to_string(),
+            "-h",
+        ]);
+        probe
+            .arg(host.map_or(self.path(), Path::new))
+            .stdout(Stdio::null());
+        let ready = async || {
+            ensure!(
+                probe.status().await?.success(),
+                fs::read_to_string(&log_path)?
+            );
+            Ok(())
+        };
+        wait::until("the database is ready", ready).await
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        if let Some((child, stop)) = &mut self.process
+            && kill_process(Pid::from_child(child), *stop).is_ok()
+        {
+            drop(child.wait());
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Creating the nodes' folders: by `init`, `restore` or `join`.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use tempfile::TempDir;
+
+use super::ports::Ports;
+use super::{LocalCluster, LocalNode, ROOT_KEY};
+
+/// A block of ports has room for this many nodes.
+const NODES_MAX: u16 = 5;
+
+/// Runs a command, which must succeed. Returns its stdout.
+pub fn stdout_of(command: &mut Command) -> Result<Vec<u8>> {
+    let output = command.stdin(Stdio::null()).output();
+    let output =
+        output.with_context(|| format!("cannot run {}", command.get_program().display()))?;
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    ensure!(
+        output.status.success(),
+        "{}: {stdout}{stderr}",
+        output.status
+    );
+    Ok(output.stdout)
+}
+
+impl LocalCluster {
+    /// An empty folder, and ports for `count` nodes of the program `epochd`.
+    pub fn unseeded(epochd: &Path, count: u16) -> Result<Self> {
+        let mut cluster = Self {
+            epochd: epochd.to_owned(),
+            folder: TempDir::with_prefix("epochd-local-")
+                .context("no temporary folder: check TMPDIR")?,
+            ports: Ports::claim()?,
+            arguments: Vec::new(),
+            nodes: Vec::new(),
+        };
+        for slot in 0..count {
+            cluster.add_node(u64::from(slot) + 1, cluster.addresses_at(slot));
+        }
+        Ok(cluster)
+    }
+
+    /// Seeds up to five nodes with `epochd init` and these extra arguments, and starts none.
+    pub fn init(epochd: &Path, count: u16, arguments: &[&str]) -> Result<Self> {
+        let cluster = Self::unseeded(epochd, count)?;
+        let mut init = cluster.epochd();
+        init.args(["init", "--nodes", &count.to_string(), "--out"]);
+        init.arg(cluster.path()).args(cluster.ports.arguments());
+        stdout_of(init.args(arguments)).context("epochd init")?;
+        Ok(cluster)
+    }
+
+    /// Restores a backup of this cluster into a second cluster, and starts no node. The clocks of
+    /// the restore and of the new nodes are off by `skew_ms`.
+    pub fn restored(&self, backup: &Path, skew_ms: i64) -> Result<Self> {
+        let mut restored = Self::unseeded(&self.epochd, u16::try_from(self.nodes.len())?)?;
+        restored.make_bendable()?;
+        let root = self.path().join(ROOT_KEY);
+        let mut restore = self.epochd();
+        restore.envs(restored.node(1)?.environment.clone());
+        restore
+            .arg("restore")
+            .arg(backup)
+            .arg("--root-key")
+            .arg(&root);
+        for id in restored.ids() {
+            restored.bend(id, skew_ms)?;
+            restore.arg(format!("--node={id}={}", restored.addresses(id)?.join(",")));
+        }
+        stdout_of(restore.arg("--out").arg(restored.path()))?;
+        fs::copy(root, restored.path().join(ROOT_KEY))?;
+        Ok(restored)
+    }
+
+    /// The addresses for one more node.
+    pub fn free_addresses(&self) -> Result<[String; 3]> {
+        let mut slots = (0..NODES_MAX).map(|slot| self.addresses_at(slot));
+        let free = slots.find(|slot| self.nodes.iter().all(|node| node.addresses != *slot));
+        free.context("no ports for another node")
+    }
+
+    /// Creates the folder of a learner at [`free_addresses`](Self::free_addresses), with
+    /// `epochd join`. Does not start it.
+    pub fn join_as(&mut self, id: u64, token: &str) -> Result<()> {
+        let mut join = self.epochd();
+        join.args(["join", token, "--data-dir"])
+            .arg(self.folder(id));
+        join.arg("--peer-ca-cert")
+            .arg(self.path().join("peer-ca.pem"));
+        join.arg("--peer-ca-key")
+            .arg(self.path().join("peer-ca-key.pem"));
+        stdout_of(&mut join).context("epochd join")?;
+        self.add_node(id, self.free_addresses()?);
+        Ok(())
+    }
+
+    /// Adds a node whose folder exists.
+    pub fn add_node(&mut self, id: u64, addresses: [String; 3]) {
+        self.nodes.push(LocalNode {
+            id,
+            addresses,
+            environment: Vec::new(),
+            process: None,
+        });
+    }
+
+    /// Stops a removed member, and drops it from this cluster.
+    pub async fn forget(&mut self, id: u64) -> Result<()> {
+        if self.is_running(id)? {
+            self.terminate(id).await?;
+        }
+        self.nodes.retain(|node| node.id != id);
+        Ok(())
+    }
+
+    /// The server's program, without this process's `EPOCHD_*` settings. On an operator's machine
+    /// those may name a real node's folder, files and addresses.
+    pub(super) fn epochd(&self) -> Command {
+        let mut command = Command::new(&self.epochd);
+        for (name, _) in std::env::vars_os() {
+            let is_setting = name.as_encoded_bytes().starts_with(b"EPOCHD_");
+            if is_setting && name != epoch_lab::planted::VARIABLE || name == "NOTIFY_SOCKET" {
+                command.env_remove(name);
+            }
+        }
+        command
+    }
+
+    fn addresses_at(&self, slot: u16) -> [String; 3] {
+        let first = [self.ports.client(), self.ports.peer(), self.ports.admin()];
+        first.map(|first| format!("127.0.0.1:{}", first + slot))
+    }
+}

@@ -1,0 +1,120 @@
+//! The history of a drill while it runs.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use epoch_lab::{Entry, Event, History};
+use tokio::sync::watch;
+
+use crate::clock;
+
+/// Is told each step of a drill, as text.
+pub(crate) type OnStep = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// Shared by all tasks of a drill.
+#[derive(Clone)]
+pub(crate) struct Recorder {
+    begun: Duration,
+    history: Arc<Mutex<History>>,
+    on_step: OnStep,
+    /// The first error of a background task.
+    failure: watch::Sender<Option<String>>,
+}
+
+/// The error of [`Recorder::expect`]. It ends the drill.
+#[derive(Debug)]
+struct Unexpected(String);
+
+impl fmt::Display for Unexpected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "expected that {}", self.0)
+    }
+}
+
+impl Recorder {
+    pub(crate) fn new(on_step: OnStep) -> Self {
+        Self {
+            begun: clock::boot(),
+            history: Arc::default(),
+            on_step,
+            failure: watch::Sender::new(None),
+        }
+    }
+
+    pub(crate) fn now_us(&self) -> u64 {
+        u64::try_from(clock::since(self.begun).as_micros()).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn record(&self, event: Event) {
+        if matches!(
+            event,
+            Event::Fault { .. } | Event::Healed { .. } | Event::Expected { .. }
+        ) {
+            (self.on_step)(&event.to_string());
+        }
+        // The time is read under the lock, so that the entries are in order.
+        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let at_us = self.now_us();
+        history.entries.push(Entry { at_us, event });
+    }
+
+    pub(crate) fn fault(&self, what: impl Into<String>) {
+        self.record(Event::Fault { what: what.into() });
+    }
+
+    pub(crate) fn healed(&self, what: impl Into<String>) {
+        self.record(Event::Healed { what: what.into() });
+    }
+
+    /// Records that `what` was seen. Otherwise returns the error, for [`Self::failed`].
+    pub(crate) fn expect<T>(&self, what: impl Into<String>, seen: Result<T>) -> Result<T> {
+        let what = what.into();
+        match seen {
+            Ok(_) => self.record(Event::Expected {
+                what,
+                instead: None,
+            }),
+            Err(error) => return Err(anyhow!("{error:#}").context(Unexpected(what))),
+        }
+        seen
+    }
+
+    /// Records the error that ended a drill.
+    pub(crate) fn failed(&self, error: &anyhow::Error) {
+        let (what, instead) = match error.downcast_ref() {
+            Some(Unexpected(what)) => (what.clone(), error.root_cause().to_string()),
+            None => ("the drill runs to its end".to_owned(), format!("{error:#}")),
+        };
+        let instead = Some(instead);
+        self.record(Event::Expected { what, instead });
+    }
+
+    /// Passes a background task's result on. Its error also resolves [`Self::background_failure`].
+    pub(crate) fn watch_over<T>(&self, result: Result<T>) -> Option<T> {
+        let note = |error: anyhow::Error| {
+            self.failure.send_modify(|first| {
+                first.get_or_insert(format!("{error:#}"));
+            });
+        };
+        result.map_err(note).ok()
+    }
+
+    /// Resolves when a background task has failed.
+    pub(crate) async fn background_failure(&self) -> anyhow::Error {
+        let mut failure = self.failure.subscribe();
+        let why = failure
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|why| why.clone());
+        let what = "the clients work throughout, and keep their sessions";
+        anyhow!(why.unwrap_or_default()).context(Unexpected(what.to_owned()))
+    }
+
+    /// The entries so far. Later ones are lost.
+    pub(crate) fn take(&self) -> History {
+        std::mem::take(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

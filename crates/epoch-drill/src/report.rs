@@ -1,0 +1,149 @@
+//! The report: one HTML file without scripts or links to other files, made from histories alone.
+
+mod timeline;
+
+use std::collections::BTreeMap;
+
+use askama::Template;
+use epoch_lab::{Answer, Event, History, Latency, Verdict, seconds};
+
+use self::timeline::Timeline;
+
+/// A drill's history and what follows from it.
+#[derive(Debug)]
+pub struct Section {
+    /// The judgement.
+    pub verdict: Verdict,
+    timeline: Timeline,
+    steps: Vec<Step>,
+    /// How often each reason was given.
+    refusals: BTreeMap<String, usize>,
+}
+
+#[derive(Debug)]
+struct Step {
+    time: String,
+    class: &'static str,
+    text: String,
+}
+
+impl Section {
+    /// Judges and draws a history. The section is small, so the history can be dropped.
+    pub fn of(history: &History) -> Self {
+        let steps = history.entries.iter().filter_map(|entry| {
+            let class = match &entry.event {
+                Event::Fault { .. } => "fault",
+                Event::Expected {
+                    instead: Some(_), ..
+                } => "bad",
+                Event::Healed { .. } | Event::Expected { .. } => "",
+                _ => return None,
+            };
+            Some(Step {
+                time: seconds(entry.at_us),
+                class,
+                text: entry.event.to_string(),
+            })
+        });
+        let mut refusals = BTreeMap::new();
+        for (_, call) in history.calls() {
+            if let Answer::Refused { reason } = &call.answer {
+                *refusals.entry(reason.clone()).or_default() += 1;
+            }
+        }
+        let verdict = Verdict::of(history);
+        Self {
+            timeline: Timeline::of(history, &verdict.figures),
+            verdict,
+            steps: steps.collect(),
+            refusals,
+        }
+    }
+
+    fn phases(&self) -> [(&'static str, Latency); 3] {
+        let figures = &self.verdict.figures;
+        [
+            ("before", figures.before),
+            ("during", figures.during),
+            ("after", figures.after),
+        ]
+    }
+
+    fn broken(&self) -> String {
+        let names: Vec<_> = self.verdict.broken().map(|check| check.name).collect();
+        names.join(", ")
+    }
+}
+
+/// A time in the unit that suits it, such as `1.4 ms` or `2.05 s`.
+pub fn duration(us: impl std::borrow::Borrow<u64>) -> String {
+    match *us.borrow() {
+        us @ ..10_000 => format!("{}.{} ms", us / 1_000, us / 100 % 10),
+        us @ ..1_000_000 => format!("{} ms", us / 1_000),
+        us => format!("{}.{:02} s", us / 1_000_000, us / 10_000 % 100),
+    }
+}
+
+#[derive(Template)]
+#[template(path = "report.html")]
+struct Report<'a> {
+    sections: &'a [Section],
+    not_run: &'a [(String, String)],
+    failed: usize,
+    incomplete: bool,
+}
+
+/// How every report begins.
+pub const BEGINNING: &str = "<!doctype html>";
+
+/// The report on some drills. `not_run` has the names of others, each with the reason.
+pub fn html(sections: &[Section], not_run: &[(String, String)]) -> String {
+    let failed = sections
+        .iter()
+        .filter(|it| !it.verdict.passed && !it.verdict.incomplete)
+        .count();
+    let incomplete = sections.iter().any(|it| it.verdict.incomplete);
+    Report {
+        sections,
+        not_run,
+        failed,
+        incomplete,
+    }
+    .to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(lines: &[&str]) -> String {
+        let history = History::read(lines.join("\n").as_bytes()).unwrap();
+        html(
+            &[Section::of(&history)],
+            &[("<i>".to_owned(), "<i>".to_owned())],
+        )
+    }
+
+    #[test]
+    fn text_in_a_history_stays_text_and_extreme_times_are_drawn() {
+        let page = report(&[
+            r#"{"at_us":0,"event":"start","format":1,"drill":"\"><i>","about":"<i>","cluster":"<i>"}"#,
+            r#"{"at_us":9,"event":"fault","what":"</title><i>"}"#,
+            r#"{"at_us":5,"event":"healed","what":"<i>"}"#,
+            r#"{"at_us":7,"event":"node","node":1,"state":{"leader":2}}"#,
+            r#"{"at_us":8,"event":"call","sent_us":0,"call":"close","outcome":"refused","reason":"<i>"}"#,
+            r#"{"at_us":18446744073709551615,"event":"expected","what":"<i>","instead":"<i>"}"#,
+        ]);
+        assert!(page.starts_with(BEGINNING));
+        assert!(page.contains("1 of 1 drills failed") && page.contains("term 2"));
+        assert!(!page.contains("<i>") && !page.contains("<script") && !page.contains("NaN"));
+        let empty = report(&[r#"{"at_us":0,"event":"start","format":1}"#]);
+        assert!(empty.contains("the history has no calls") && !empty.contains("NaN"));
+    }
+
+    #[test]
+    fn a_duration_has_the_unit_that_suits_it() {
+        let texts = [1_450, 10_000, 999_999, 2_050_000].map(duration);
+        assert_eq!(texts, ["1.4 ms", "10 ms", "999 ms", "2.05 s"]);
+    }
+}

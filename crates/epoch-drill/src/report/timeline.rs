@@ -1,0 +1,294 @@
+//! The picture of a drill: lanes over one time axis, as rectangles and labels for the SVG template.
+
+use std::collections::BTreeMap;
+
+use epoch_lab::{Answer, Entry, Event, Figures, History, NodeState, Request, seconds};
+
+use super::duration;
+
+/// Where the time axis begins, after the lanes' names.
+const LEFT: u32 = 110;
+/// Calls are counted in this many intervals, so the picture's size does not depend on their number.
+const BUCKETS: u32 = 210;
+const BUCKET_WIDTH: u32 = 4;
+const WIDTH: u32 = BUCKETS * BUCKET_WIDTH;
+const LANE_GAP: u32 = 6;
+/// A little more than a character of a label.
+const CHARACTER_WIDTH: usize = 7;
+
+#[derive(Debug, Default)]
+pub(super) struct Timeline {
+    pub(super) height: u32,
+    pub(super) marks: Vec<Mark>,
+    pub(super) labels: Vec<Label>,
+    /// The faults, in the order of their numbers in the picture.
+    pub(super) faults: Vec<String>,
+    end_us: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Mark {
+    pub(super) class: &'static str,
+    pub(super) x: u32,
+    pub(super) y: u32,
+    pub(super) width: u32,
+    pub(super) height: u32,
+    /// Shown when the pointer rests on it.
+    pub(super) title: String,
+}
+
+#[derive(Debug)]
+pub(super) struct Label {
+    pub(super) class: &'static str,
+    pub(super) x: u32,
+    pub(super) y: u32,
+    pub(super) text: String,
+}
+
+/// `value / max` of `full`, rounded down.
+fn scaled(value: u64, max: u64, full: u32) -> u32 {
+    let share = u128::from(value) * u128::from(full) / u128::from(max.max(1));
+    u32::try_from(share).unwrap_or(full).min(full)
+}
+
+/// A logarithm in sixteenths of a doubling, which is 0 up to 0.25 ms.
+fn log_of(us: u64) -> u64 {
+    let whole = us.max(256).ilog2();
+    u64::from(whole - 8) * 16 + (us.max(256) >> (whole - 4) & 15)
+}
+
+impl Timeline {
+    pub(super) fn of(history: &History, figures: &Figures) -> Self {
+        // After the last call, a drill only stops its nodes and reads their folders.
+        let is_shown = |entry: &&Entry| {
+            matches!(
+                entry.event,
+                Event::Call(_) | Event::Fault { .. } | Event::Node { .. }
+            )
+        };
+        let times = history
+            .entries
+            .iter()
+            .filter(is_shown)
+            .map(|entry| entry.at_us);
+        let mut timeline = Self {
+            end_us: times.max().unwrap_or(0),
+            ..Self::default()
+        };
+        timeline.faults(history);
+        timeline.nodes(history);
+        timeline.calls(history, figures);
+        timeline.axis();
+        timeline
+    }
+
+    fn x(&self, at_us: u64) -> u32 {
+        LEFT + scaled(at_us, self.end_us, WIDTH)
+    }
+
+    /// Adds a lane, and returns its top.
+    fn lane(&mut self, name: String, note: String, height: u32) -> u32 {
+        let y = self.height + LANE_GAP;
+        self.height = y + height;
+        self.span("lane", (0, self.end_us), y, height, String::new());
+        self.labels.push(Label {
+            class: "name",
+            x: 0,
+            y: y + 13,
+            text: name,
+        });
+        self.labels.push(Label {
+            class: "note",
+            x: 0,
+            y: y + 27,
+            text: note,
+        });
+        y
+    }
+
+    fn span(
+        &mut self,
+        class: &'static str,
+        (from, until): (u64, u64),
+        y: u32,
+        height: u32,
+        title: String,
+    ) {
+        let (x, width) = (
+            self.x(from),
+            self.x(until).saturating_sub(self.x(from)).max(1),
+        );
+        self.marks.push(Mark {
+            class,
+            x,
+            y,
+            width,
+            height,
+            title,
+        });
+    }
+
+    /// Writes into a span, if the text fits.
+    fn caption(&mut self, class: &'static str, (from, until): (u64, u64), y: u32, text: String) {
+        let room = self.x(until).saturating_sub(self.x(from)) as usize;
+        if (text.chars().count() + 1) * CHARACTER_WIDTH <= room {
+            self.labels.push(Label {
+                class,
+                x: self.x(from) + 4,
+                y: y + 13,
+                text,
+            });
+        }
+    }
+
+    fn faults(&mut self, history: &History) {
+        let y = self.lane("faults".to_owned(), String::new(), 18);
+        let mut open: Option<(u64, &String)> = None;
+        let changes = history
+            .entries
+            .iter()
+            .filter_map(|entry| match &entry.event {
+                Event::Fault { what } => Some((entry.at_us, Some(what))),
+                Event::Healed { .. } => Some((entry.at_us, None)),
+                _ => None,
+            });
+        for (at_us, next) in changes.chain([(self.end_us, None)]) {
+            if let Some((from, what)) = open {
+                self.span(
+                    "fault",
+                    (from, at_us),
+                    y,
+                    18,
+                    format!("{}: {what}", seconds(from)),
+                );
+                self.faults.push(what.clone());
+                self.caption("on-fault", (from, at_us), y, self.faults.len().to_string());
+            }
+            open = next.map(|what| (at_us, what));
+        }
+    }
+
+    fn nodes(&mut self, history: &History) {
+        let mut nodes = BTreeMap::<_, Vec<(u64, NodeState)>>::new();
+        for entry in &history.entries {
+            if let Event::Node { node, state } = entry.event {
+                nodes.entry(node).or_default().push((entry.at_us, state));
+            }
+        }
+        for (node, mut changes) in nodes {
+            changes.dedup_by_key(|(_, state)| *state);
+            let y = self.lane(format!("node {node}"), String::new(), 18);
+            let ends = changes
+                .iter()
+                .skip(1)
+                .map(|(at_us, _)| *at_us)
+                .chain([self.end_us]);
+            for (&(from, state), until) in changes.iter().zip(ends) {
+                let class = match state {
+                    NodeState::Leader(term) => {
+                        self.caption("on-leader", (from, until), y, format!("term {term}"));
+                        "leader"
+                    }
+                    NodeState::Follower => "follower",
+                    NodeState::Unready => "unready",
+                    NodeState::Silent => "silent",
+                };
+                self.span(
+                    class,
+                    (from, until),
+                    y,
+                    18,
+                    format!("{}: node {node} {state}", seconds(from)),
+                );
+            }
+        }
+    }
+
+    fn calls(&mut self, history: &History, figures: &Figures) {
+        let [mut grants, mut refusals, mut failed, mut slowest] = [[0; BUCKETS as usize]; 4];
+        let mut refused_writes = Vec::new();
+        for (at_us, call) in history.calls() {
+            let bucket = scaled(at_us, self.end_us, BUCKETS).min(BUCKETS - 1) as usize;
+            match (&call.request, &call.answer) {
+                (_, Answer::Granted { .. }) => grants[bucket] += 1,
+                (Request::Write { .. }, Answer::Refused { .. }) => {
+                    refused_writes.push((at_us, call))
+                }
+                (_, Answer::Refused { .. }) => refusals[bucket] += 1,
+                (_, answer) => failed[bucket] += u64::from(answer.is_missing()),
+            }
+            if matches!(call.request, Request::Acquire { waits: false, .. }) {
+                slowest[bucket] = at_us.saturating_sub(call.sent_us).max(slowest[bucket]);
+            }
+        }
+        let peak = |values: &[u64]| values.iter().copied().max().unwrap_or(0);
+        let bucket_us = (self.end_us / u64::from(BUCKETS)).max(1);
+        let rate = |values: &[u64]| format!("up to {}/s", peak(values) * 1_000_000 / bucket_us);
+
+        let y = self.lane("grants".to_owned(), rate(&grants), 44);
+        let gap = (
+            figures.longest_gap_from_us,
+            figures.longest_gap_from_us + figures.longest_gap_us,
+        );
+        let length = duration(figures.longest_gap_us);
+        self.span("gap", gap, y, 44, format!("{length} without a grant"));
+        self.caption("note", gap, y + 13, length);
+        self.bars("grants", &grants, y, 44);
+
+        let y = self.lane("refusals".to_owned(), rate(&refusals), 30);
+        self.bars("refusals", &refusals, y, 30);
+        self.bars("failed", &failed, y, 30);
+        for (at_us, call) in refused_writes {
+            self.span("late", (at_us, at_us), y, 30, call.to_string());
+        }
+        let y = self.lane(
+            "slowest acquire".to_owned(),
+            format!("up to {}", duration(peak(&slowest))),
+            44,
+        );
+        self.bars("latency", &slowest.map(log_of), y, 44);
+    }
+
+    fn bars(&mut self, class: &'static str, values: &[u64], top: u32, full: u32) {
+        let max = values.iter().copied().max().unwrap_or(0);
+        for (bucket, &value) in (0..).zip(values).filter(|(_, value)| **value > 0) {
+            let (x, height) = (
+                LEFT + bucket * BUCKET_WIDTH,
+                scaled(value, max, full).max(1),
+            );
+            let (y, width, title) = (top + full - height, BUCKET_WIDTH - 1, String::new());
+            self.marks.push(Mark {
+                class,
+                x,
+                y,
+                width,
+                height,
+                title,
+            });
+        }
+    }
+
+    fn axis(&mut self) {
+        let end_s = self.end_us / 1_000_000;
+        let mut steps = (0..19).flat_map(|power| [1, 2, 5].map(|it| it * 10_u64.pow(power)));
+        let step = steps.find(|step| end_s / step < 14).unwrap_or(1);
+        for second in (0..=end_s / step).map(|number| number * step) {
+            let (x, y) = (self.x(second * 1_000_000), self.height);
+            self.marks.push(Mark {
+                class: "tick",
+                x,
+                y,
+                width: 1,
+                height: 5,
+                title: String::new(),
+            });
+            self.labels.push(Label {
+                class: "time",
+                x,
+                y: y + 18,
+                text: format!("{second} s"),
+            });
+        }
+        self.height += 24;
+    }
+}

@@ -1,0 +1,105 @@
+//! The resource as a PostgreSQL server of its own. Each operation has a connection of its own.
+
+use anyhow::Result;
+use epoch_core::{Reason, SignedBundle};
+use epoch_guard::postgres::{PostgresGuard, STEPS, Schema, Write, WriteError};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
+
+use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
+use crate::caller::HeldGrant;
+use crate::local::postgres::Daemon;
+use crate::run::Run;
+
+const USER: &str = "drill";
+const TABLE: &str = "
+    CREATE TABLE written (number serial, scope text, incarnation text, epoch bigint);
+    SELECT epoch_guard.protect('written', '{scope}');";
+
+pub(super) struct PostgresResource {
+    server: Daemon,
+    guard: PostgresGuard,
+}
+
+impl PostgresResource {
+    pub(super) async fn create(run: &Run) -> Result<Self> {
+        let server = Daemon::postgres(USER, None).await?;
+        let resource = Self {
+            server,
+            guard: PostgresGuard::default(),
+        };
+        let mut connection = resource.connect().await?;
+        let steps = STEPS.iter().map(|step| step.sql(&Schema::default()));
+        for script in steps.chain([TABLE.to_owned()]) {
+            sqlx::raw_sql(AssertSqlSafe(script))
+                .execute(&mut connection)
+                .await?;
+        }
+        let (bundles, statements) = run.client().bundles(0).await?;
+        let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
+        let chain = serde_json::json!({ "bundles": bundles, "statements": statements });
+        for (sql, argument) in [
+            ("SELECT epoch_guard.pin($1)", run.access.pin.to_string()),
+            (
+                "SELECT epoch_guard.import_bundles($1::jsonb)",
+                chain.to_string(),
+            ),
+        ] {
+            sqlx::query(sql)
+                .bind(argument)
+                .execute(&mut connection)
+                .await?;
+        }
+        Ok(resource)
+    }
+
+    async fn connect(&self) -> Result<PgConnection> {
+        // Each of these overrides a PG variable, which may name the operator's real database.
+        let options = PgConnectOptions::new_without_pgpass()
+            .socket(self.server.path())
+            .port(self.server.port())
+            .ssl_mode(PgSslMode::Disable)
+            .username(USER)
+            .database("postgres");
+        Ok(PgConnection::connect_with(&options).await?)
+    }
+
+    pub(super) async fn write(&self, grant: &HeldGrant, inside: Inside) -> Result<Option<Reason>> {
+        let write = Write {
+            scope: &grant.scope,
+            certificate: Some(&grant.certificate),
+            intent: None,
+            expected_revision: None,
+        };
+        let (mut connection, (scope, incarnation, epoch)) = (self.connect().await?, row_of(grant)?);
+        let written = self
+            .guard
+            .write(&mut connection, &write, async |transaction| {
+                if inside.is_some_and(|inside| inside.send(()).is_ok()) {
+                    tokio::time::sleep(RACE_OVERLAP).await;
+                }
+                let insert = sqlx::query("INSERT INTO written VALUES (DEFAULT, $1, $2, $3)");
+                let insert = insert.bind(scope).bind(incarnation).bind(epoch);
+                insert.execute(&mut **transaction).await.map(|_| Vec::new())
+            });
+        match written.await {
+            Ok(_admitted) => Ok(None),
+            Err(WriteError::Guard(error)) if error.refusal().is_some() => Ok(Some(error.reason())),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) async fn barrier(&self, grant: &HeldGrant) -> Result<()> {
+        let mut connection = self.connect().await?;
+        self.guard
+            .advance(&mut connection, &grant.scope, &grant.certificate)
+            .await?;
+        Ok(())
+    }
+
+    pub(super) async fn rows(&self) -> Result<Vec<WrittenRow>> {
+        let select =
+            sqlx::query_as("SELECT scope, incarnation, epoch FROM written ORDER BY number");
+        Ok(select.fetch_all(&mut self.connect().await?).await?)
+    }
+}

@@ -1,0 +1,164 @@
+//! What every drill has: its history, its random choices, its scopes and its clients.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use epoch_client::{
+    ATTEMPT_TIMEOUT_DEFAULT, Client, DEADLINE_DEFAULT, Endpoint, Options, TrustFollower,
+    TrustSettings,
+};
+use epoch_core::{Pin, Scope};
+use fastrand::Rng;
+use tokio_util::task::TaskTracker;
+
+use crate::caller::Caller;
+use crate::load::Load;
+use crate::recorder::Recorder;
+
+/// Grants that show that a cluster serves.
+const GRANTS_ENOUGH: u64 = 50;
+/// How long the clients work undisturbed, so that the report has a latency to compare with.
+const CALM: Duration = Duration::from_secs(1);
+
+/// How to reach a cluster, and whom to trust.
+#[derive(Debug, Clone)]
+pub(crate) struct Access {
+    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) options: Options,
+    pub(crate) pin: Pin,
+    pub(crate) holder: String,
+}
+
+impl Access {
+    /// A client with the default deadline, which tries the endpoint number `first` first.
+    pub(crate) fn client(&self, first: usize) -> Result<Client> {
+        let endpoints = self.endpoints.iter().cycle().skip(first);
+        let options = Options {
+            deadline: DEADLINE_DEFAULT,
+            attempt_timeout: ATTEMPT_TIMEOUT_DEFAULT,
+            ..self.options.clone()
+        };
+        Ok(Client::connect(
+            endpoints.take(self.endpoints.len()).cloned(),
+            options,
+        )?)
+    }
+}
+
+pub(crate) struct Run {
+    pub(crate) log: Recorder,
+    pub(crate) random: Rng,
+    pub(crate) access: Access,
+    /// For the drill's own calls.
+    pub(crate) caller: Caller,
+    prefix: String,
+    /// Counts the names made, so that no round or load reuses one.
+    names: u32,
+    clients: usize,
+    load: Option<Load>,
+}
+
+async fn caller(access: &Access, log: &Recorder) -> Result<Caller> {
+    let client = access.client(0)?;
+    // A drill changes keys far faster than a resource has to expect.
+    let settings = TrustSettings {
+        refetch_after: Duration::from_millis(200),
+        ..TrustSettings::default()
+    };
+    Ok(Caller {
+        trust: TrustFollower::start(client.clone(), access.pin.clone(), settings).await?,
+        client,
+        log: log.clone(),
+        holder: access.holder.clone(),
+        open: Arc::default(),
+        opening: TaskTracker::new(),
+    })
+}
+
+impl Run {
+    pub(crate) async fn new(
+        log: Recorder,
+        seed: u64,
+        access: Access,
+        prefix: String,
+        clients: usize,
+    ) -> Result<Self> {
+        Ok(Self {
+            caller: caller(&access, &log).await?,
+            log,
+            random: Rng::with_seed(seed),
+            access,
+            prefix,
+            names: 0,
+            clients,
+            load: None,
+        })
+    }
+
+    /// Uses these endpoints from the next [`start_load`](Self::start_load) on.
+    pub(crate) async fn move_to(&mut self, endpoints: Vec<Endpoint>) -> Result<()> {
+        self.access.endpoints = endpoints;
+        self.caller = caller(&self.access, &self.log).await?;
+        Ok(())
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.caller.client
+    }
+
+    /// A scope that this run has not used.
+    pub(crate) fn new_scope(&mut self, name: &str) -> Result<Scope> {
+        self.names += 1;
+        Ok(format!("{}{name}-{}", self.prefix, self.names).parse()?)
+    }
+
+    /// Starts the clients, and lets them work for a moment. Every load competes for the same scopes,
+    /// so that their epochs are compared across a rollback.
+    pub(crate) async fn start_load(&mut self) -> Result<()> {
+        let callers = (0..self.clients).map(|number| {
+            Ok(Caller {
+                client: self.access.client(number)?,
+                ..self.caller.clone()
+            })
+        });
+        let callers = callers.collect::<Result<_>>()?;
+        let own = format!("{}/", self.new_scope("load")?);
+        let load = Load::start(
+            self.caller.clone(),
+            callers,
+            &self.prefix,
+            &own,
+            &mut self.random,
+        );
+        self.load = Some(load.await?);
+        self.calm().await
+    }
+
+    /// Stops the clients, if they run.
+    pub(crate) async fn finish_load(&mut self) -> Result<()> {
+        match self.load.take() {
+            Some(load) => load.finish().await,
+            None => Ok(()),
+        }
+    }
+
+    async fn grants(&self) -> Result<()> {
+        let load = self.load.as_ref().context("no clients run")?;
+        load.wait_for_grants(GRANTS_ENOUGH).await
+    }
+
+    pub(crate) async fn expect_grants(&self, what: &str) -> Result<()> {
+        self.log.expect(what, self.grants().await)
+    }
+
+    /// Lets the clients work undisturbed.
+    pub(crate) async fn calm(&self) -> Result<()> {
+        tokio::join!(self.grants(), tokio::time::sleep(CALM)).0
+    }
+
+    /// Sleeps for a random time.
+    pub(crate) async fn sleep_ms(&mut self, range: std::ops::RangeInclusive<u64>) {
+        tokio::time::sleep(Duration::from_millis(self.random.u64(range))).await;
+    }
+}

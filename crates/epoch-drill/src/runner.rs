@@ -1,0 +1,259 @@
+//! The frame of every drill: set up, start the clients, run the rounds, check, and return the history.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Result, anyhow};
+use epoch_client::Options;
+use epoch_lab::{Event, History, Start, Verdict};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::drills::{Drill, Needs};
+use crate::local::stdout_of;
+use crate::own::OwnCluster;
+use crate::recorder::{OnStep, Recorder};
+use crate::run::{Access, Run};
+use crate::running::{self, RunningCluster};
+
+/// How long the clients may take to finish after a failure or an interruption.
+const CLEAN_UP_WITHIN: Duration = Duration::from_secs(15);
+
+/// Where drills run.
+#[derive(Debug, Clone)]
+pub enum Target {
+    /// Each on a new cluster of this `epochd` program.
+    Own(PathBuf),
+    /// On a cluster that is in use.
+    Running(Box<RunningCluster>),
+}
+
+/// How drills run.
+#[derive(Clone)]
+pub struct Settings {
+    /// Where.
+    pub target: Target,
+    /// Decides which nodes are harmed, for how long, and what the clients ask.
+    pub seed: u64,
+    /// The number of clients.
+    pub clients: usize,
+    /// How often a drill repeats its faults.
+    pub rounds: u32,
+    /// A failed drill leaves its nodes' logs here.
+    pub folder: PathBuf,
+    /// Is told each step.
+    pub on_step: OnStep,
+    /// Ends the drill early. Its history then has no end.
+    pub interrupt: CancellationToken,
+}
+
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Settings")
+            .field("seed", &self.seed)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Why a drill did not begin. It has injected no fault.
+#[derive(Debug)]
+pub enum NotRun {
+    /// It lacks a program or a setting, or does not fit the target. Other drills may still run.
+    Unfit(String),
+    /// A node of the running cluster is not up.
+    Unhealthy(String),
+    /// The running cluster refused a call, or did not answer.
+    Call(epoch_client::Error),
+    /// Anything else.
+    Failed(anyhow::Error),
+}
+
+impl From<epoch_client::Error> for NotRun {
+    fn from(error: epoch_client::Error) -> Self {
+        Self::Call(error)
+    }
+}
+
+impl From<anyhow::Error> for NotRun {
+    fn from(error: anyhow::Error) -> Self {
+        error.downcast().map_or_else(Self::Failed, Self::Call)
+    }
+}
+
+impl Drill {
+    /// Runs the drill. Whatever happens after its setup is in the history: see [`Verdict::of`].
+    pub async fn run(&self, settings: &Settings) -> Result<History, NotRun> {
+        if let Some(why) = self.unfit_for(&settings.target) {
+            return Err(NotRun::Unfit(why));
+        }
+        let log = Recorder::new(settings.on_step.clone());
+        match &settings.target {
+            Target::Own(epochd) => Box::pin(self.run_on_own(epochd, settings, log)).await,
+            Target::Running(cluster) => Box::pin(self.run_on_running(cluster, settings, log)).await,
+        }
+    }
+
+    fn start(&self, settings: &Settings, cluster: String) -> Event {
+        Event::Start(Start {
+            format: Start::FORMAT,
+            drill: self.name.to_owned(),
+            about: self.about.to_owned(),
+            seed: settings.seed,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster,
+            time: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
+        })
+    }
+
+    async fn run_on_own(
+        &self,
+        epochd: &Path,
+        settings: &Settings,
+        log: Recorder,
+    ) -> Result<History, NotRun> {
+        let (setup, scenario) = self
+            .own
+            .ok_or_else(|| anyhow!("it needs a running cluster"))?;
+        let version = stdout_of(Command::new(epochd).arg("--version"))?;
+        let version = String::from_utf8_lossy(&version);
+        log.record(self.start(
+            settings,
+            format!("three nodes of its own ({})", version.trim()),
+        ));
+        let mut own = OwnCluster::start(epochd, setup, log.clone()).await?;
+        let access = Access {
+            endpoints: own.endpoints()?,
+            options: Options::default(),
+            pin: own.pin()?,
+            holder: "drill".to_owned(),
+        };
+        let prefix = "drill/".to_owned();
+        let mut run =
+            Run::new(log.clone(), settings.seed, access, prefix, settings.clients).await?;
+        let drill = async {
+            run.start_load().await?;
+            for _ in 0..settings.rounds {
+                scenario(&mut run, &mut own).await?;
+                run.calm().await?;
+            }
+            run.finish_load().await?;
+            own.finish().await
+        };
+        let ended = until_stopped(drill, settings, &log).await;
+        // After an interruption a node may be paused, and nothing here needs cleaning up.
+        let finishing = ended.is_some().then_some(async {
+            // If the clients still run, the drill has failed. Their end may add evidence.
+            drop(run.finish_load().await);
+            Ok(())
+        });
+        let history = conclude(finishing, ended, &log).await;
+        if !Verdict::of(&history).passed {
+            own.save_logs(&settings.folder, self.name);
+        }
+        Ok(history)
+    }
+
+    async fn run_on_running(
+        &self,
+        cluster: &RunningCluster,
+        settings: &Settings,
+        log: Recorder,
+    ) -> Result<History, NotRun> {
+        let scenario = self
+            .running
+            .ok_or_else(|| anyhow!("it needs a cluster of its own"))?;
+        let (access, client) = (cluster.access(), cluster.access().client(0)?);
+        cluster.check(&client).await?;
+        let members = client.members().await?.members;
+        if self.needs == Needs::RestartCommand && members.iter().any(|it| it.process.is_none()) {
+            let why =
+                "the leader's version cannot show that a node has restarted: upgrade it first";
+            return Err(NotRun::Unfit(why.to_owned()));
+        }
+        let voters = members.iter().filter(|it| it.role != "learner").count();
+        if voters < self.voters_min {
+            let why = format!(
+                "it needs {} voters, and the cluster has {voters}",
+                self.voters_min
+            );
+            return Err(NotRun::Unfit(why));
+        }
+        // Not from the seed: two runs with one seed must not share scopes.
+        let prefix = format!("{}{}/{:08x}/", cluster.prefix, self.name, fastrand::u32(..));
+        let name = format!(
+            "cluster {}, under {prefix}",
+            client.status().await?.cluster_id
+        );
+        log.record(self.start(settings, name));
+        let _observer = AbortOnDropHandle::new(tokio::spawn(running::observe(client, log.clone())));
+        let mut run =
+            Run::new(log.clone(), settings.seed, access, prefix, settings.clients).await?;
+        run.start_load().await?;
+        let drill = async {
+            for _ in 0..settings.rounds {
+                scenario(&mut run, cluster).await?;
+                run.calm().await?;
+            }
+            run.finish_load().await
+        };
+        let ended = until_stopped(drill, settings, &log).await;
+        let left = async {
+            // If the clients still run, the drill has ended early, and has said why.
+            drop(run.finish_load().await);
+            run.caller.close_all().await?;
+            running::check_all_up(&run.client().members().await?.members)
+        };
+        Ok(conclude(Some(left), ended, &log).await)
+    }
+}
+
+/// Runs a drill until it ends or a client fails. `None` if it is interrupted.
+async fn until_stopped(
+    drill: impl Future<Output = Result<()>>,
+    settings: &Settings,
+    log: &Recorder,
+) -> Option<Result<()>> {
+    tokio::select! {
+        result = drill => Some(result),
+        error = log.background_failure() => Some(Err(error)),
+        () = settings.interrupt.cancelled() => None,
+    }
+}
+
+async fn conclude(
+    clean_up: Option<impl Future<Output = Result<()>>>,
+    ended: Option<Result<()>>,
+    log: &Recorder,
+) -> History {
+    if let Some(Err(error)) = &ended {
+        log.failed(error);
+    }
+    if let Some(clean_up) = clean_up {
+        let cleaned = tokio::time::timeout(CLEAN_UP_WITHIN, clean_up).await;
+        let cleaned =
+            cleaned.unwrap_or_else(|_elapsed| Err(anyhow!("the cluster does not answer")));
+        if let Err(error) = cleaned {
+            let what =
+                "all nodes are up at the end, and the drill's sessions are closed".to_owned();
+            log.record(Event::Expected {
+                what,
+                instead: Some(format!("{error:#}")),
+            });
+        }
+    }
+    if ended.is_some() {
+        log.record(Event::End);
+    }
+    let mut history = log.take();
+    // Other tasks may have recorded more since.
+    if let Some(end) = history
+        .entries
+        .iter()
+        .rposition(|entry| entry.event == Event::End)
+    {
+        history.entries.truncate(end + 1);
+    }
+    history
+}

@@ -1,0 +1,304 @@
+//! One line of a history. The JSON names are a stored format: see `docs/drill-history.md` of epochd.
+//!
+//! Sessions appear as their hashes, and certificates not at all, so a history holds no secret.
+
+use std::fmt;
+
+use epoch_core::{Epoch, Incarnation, NodeId, Position, RequestId, Scope, SessionHash};
+use serde::{Deserialize, Serialize};
+
+use crate::record::AdmissionKind;
+
+/// An event and its time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// Microseconds on a monotonic clock that all entries share. For a call, when it returned.
+    pub at_us: u64,
+    /// What happened.
+    #[serde(flatten)]
+    pub event: Event,
+}
+
+/// What a run records.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+#[expect(missing_docs, reason = "each variant's comment covers its fields")]
+pub enum Event {
+    /// The first entry.
+    Start(Start),
+    /// A client's call, with all its retries.
+    Call(Call),
+    /// A watch reported this event of the log entry `index`.
+    Logged {
+        incarnation: Incarnation,
+        index: u64,
+        kind: LoggedKind,
+        scope: Scope,
+        epoch: Epoch,
+        session: SessionHash,
+    },
+    /// Every grant with a log index above `after` and below `before` is recorded as `Logged`.
+    Watched {
+        incarnation: Incarnation,
+        after: u64,
+        before: u64,
+    },
+    /// A live session never released `epoch`. At the end, the scope was held at `found`.
+    Kept {
+        scope: Scope,
+        epoch: Epoch,
+        found: Option<Epoch>,
+    },
+    /// A write or barrier took effect in a resource, after those recorded earlier.
+    Admitted {
+        resource: String,
+        kind: AdmissionKind,
+        scope: Scope,
+        incarnation: Incarnation,
+        epoch: Epoch,
+    },
+    /// A node's state has changed.
+    Node { node: NodeId, state: NodeState },
+    /// A fault begins.
+    Fault { what: String },
+    /// All faults have ended.
+    Healed { what: String },
+    /// The cluster's disks were rolled back. Log positions and request ids may repeat from here on.
+    RolledBack,
+    /// The drill expected `what`. `instead` says what it saw, if that was something else.
+    Expected {
+        what: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        instead: Option<String>,
+    },
+    /// The last entry.
+    End,
+}
+
+/// What was run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Start {
+    /// The version of the history's format.
+    pub format: u32,
+    /// The drill's name.
+    pub drill: String,
+    /// What the drill does.
+    pub about: String,
+    /// The seed of its random choices.
+    pub seed: u64,
+    /// The version of the program that ran it.
+    pub version: String,
+    /// The cluster that it ran on.
+    pub cluster: String,
+    /// When it began, in RFC 3339.
+    pub time: String,
+}
+
+impl Start {
+    /// The format that this version writes and reads.
+    pub const FORMAT: u32 = 1;
+}
+
+/// One call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Call {
+    /// When its first attempt was sent.
+    pub sent_us: u64,
+    /// The caller's session. Absent for an open that got no answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<SessionHash>,
+    /// What was asked.
+    #[serde(flatten)]
+    pub request: Request,
+    /// What came of it.
+    #[serde(flatten)]
+    pub answer: Answer,
+}
+
+/// What a call asked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "call", rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the fields are those of the API")]
+pub enum Request {
+    /// Opens a session.
+    Open { ttl_ms: u64 },
+    /// Renews the session.
+    Keepalive { ttl_ms: u64 },
+    /// Closes the session.
+    Close,
+    /// Acquires a scope. If it `waits` in a queue, its duration is no latency.
+    Acquire {
+        scope: Scope,
+        request_id: RequestId,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        waits: bool,
+    },
+    /// Releases a grant.
+    Release { scope: Scope, epoch: Epoch },
+    /// Writes to a guarded resource.
+    Write { scope: Scope, epoch: Epoch },
+}
+
+/// How a call ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "outcome", rename_all = "snake_case")]
+#[expect(missing_docs, reason = "each variant's comment covers its fields")]
+pub enum Answer {
+    /// It succeeded.
+    Ok,
+    /// An acquire succeeded. `position` is the certificate's. `certificate_fault` says why the
+    /// certificate does not verify, or how it differs from the answer.
+    Granted {
+        incarnation: Incarnation,
+        epoch: Epoch,
+        position: Position,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        certificate_fault: Option<String>,
+    },
+    /// It was refused for a reason such as `SCOPE_HELD`.
+    Refused { reason: String },
+    /// It got no answer within its deadline, and had no effect.
+    Failed { error: String },
+    /// It got no answer within its deadline, and may have taken effect.
+    Unknown { error: String },
+}
+
+impl Answer {
+    /// Whether the deadline passed without an answer.
+    #[must_use]
+    pub fn is_missing(&self) -> bool {
+        matches!(self, Self::Failed { .. } | Self::Unknown { .. })
+    }
+}
+
+/// The events of the log that the checkers need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LoggedKind {
+    /// The session got the scope.
+    Granted,
+    /// The session lost the scope by expiring.
+    Expired,
+}
+
+/// A node, as an observer sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeState {
+    /// It leads in this term, and is ready.
+    Leader(u64),
+    /// It is ready, and another node leads.
+    Follower,
+    /// It answers, but cannot serve.
+    Unready,
+    /// It does not answer.
+    Silent,
+}
+
+impl fmt::Display for NodeState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Leader(term) => write!(f, "leads in term {term}"),
+            Self::Follower => f.write_str("follows"),
+            Self::Unready => f.write_str("is not ready"),
+            Self::Silent => f.write_str("does not answer"),
+        }
+    }
+}
+
+/// Microseconds as seconds, such as `1.250 s`.
+#[must_use]
+pub fn seconds(us: u64) -> String {
+    format!("{}.{:03} s", us / 1_000_000, us / 1_000 % 1_000)
+}
+
+/// Enough of a session's hash to tell it from the others of a run.
+fn short(session: &SessionHash) -> String {
+    session.to_string().chars().take(6).collect()
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Start(start) => write!(f, "{} starts", start.drill),
+            Self::Call(call) => call.fmt(f),
+            Self::Logged {
+                index,
+                kind,
+                scope,
+                epoch,
+                session,
+                ..
+            } => {
+                let verb = match kind {
+                    LoggedKind::Granted => "gets",
+                    LoggedKind::Expired => "expires with",
+                };
+                let session = short(session);
+                write!(
+                    f,
+                    "log entry {index}: session {session} {verb} epoch {epoch} of {scope}"
+                )
+            }
+            Self::Watched { after, before, .. } => {
+                write!(f, "the log was watched between {after} and {before}")
+            }
+            Self::Kept { scope, found, .. } => match found {
+                Some(found) => write!(f, "{scope} is held at epoch {found}"),
+                None => write!(f, "{scope} is free"),
+            },
+            Self::Admitted {
+                resource,
+                kind,
+                scope,
+                epoch,
+                ..
+            } => {
+                let what = match kind {
+                    AdmissionKind::Write => "a write",
+                    AdmissionKind::Barrier => "a barrier",
+                };
+                write!(f, "{resource} admits {what} at epoch {epoch} of {scope}")
+            }
+            Self::Node { node, state } => write!(f, "node {node} {state}"),
+            Self::Fault { what } => write!(f, "fault: {what}"),
+            Self::Healed { what } => write!(f, "healed: {what}"),
+            Self::RolledBack => f.write_str("all disks are rolled back"),
+            Self::Expected {
+                what,
+                instead: None,
+            } => write!(f, "as expected, {what}"),
+            Self::Expected { what, .. } => write!(f, "not seen: {what}"),
+            Self::End => f.write_str("the drill ends"),
+        }
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let session = self.session.as_ref().map_or("?".to_owned(), short);
+        write!(f, "session {session} ")?;
+        match &self.request {
+            Request::Open { ttl_ms } => write!(f, "opens for {ttl_ms} ms"),
+            Request::Keepalive { ttl_ms } => write!(f, "renews for {ttl_ms} ms"),
+            Request::Close => f.write_str("closes"),
+            Request::Acquire {
+                scope, request_id, ..
+            } => {
+                write!(f, "acquires {scope} with request id {}", request_id.get())
+            }
+            Request::Release { scope, epoch } => write!(f, "releases epoch {epoch} of {scope}"),
+            Request::Write { scope, epoch } => write!(f, "writes at epoch {epoch} of {scope}"),
+        }?;
+        match &self.answer {
+            Answer::Ok => f.write_str(": ok"),
+            Answer::Granted {
+                epoch, position, ..
+            } => write!(f, ": epoch {epoch} at {position}"),
+            Answer::Refused { reason } => write!(f, ": {reason}"),
+            Answer::Failed { error } => write!(f, ": failed ({error})"),
+            Answer::Unknown { error } => write!(f, ": outcome unknown ({error})"),
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Bugs that a test build can switch on, to prove that the drills find them.
+//!
+//! Their code is behind the feature `planted-bugs` of `epochd` and `epoch-guard`, which only the
+//! tests enable. A process of such a build has the bug that [`VARIABLE`] names at its start.
+
+use std::sync::LazyLock;
+
+/// The environment variable with a bug's name.
+pub const VARIABLE: &str = "EPOCHD_PLANT";
+
+macro_rules! bugs {
+    ($($(#[$doc:meta])* $bug:ident = $name:literal,)*) => {
+        /// One planted bug.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Bug {$($(#[$doc])* $bug,)*}
+
+        impl Bug {
+            /// Every bug, with its name.
+            pub const ALL: &[(Self, &str)] = &[$((Self::$bug, $name),)*];
+        }
+    };
+}
+
+bugs! {
+    /// P1: replicated time stands still, so epochs are plain counters.
+    EpochWithoutClock = "epoch-without-clock",
+    /// P2: a leader that cannot commit a batch answers as if it had.
+    UnknownAsGranted = "unknown-as-granted",
+    /// P3: the retry of a granted request gets the next epoch.
+    RetryReissues = "retry-reissues",
+    /// P4: a certificate names the log index at the time of signing.
+    WrongPosition = "wrong-position",
+    /// P5: a write compares the fence, but does not raise an existing one.
+    FenceNotRaised = "fence-not-raised",
+    /// P6: a keepalive is acknowledged, but renews nothing.
+    KeepaliveIgnored = "keepalive-ignored",
+    /// A restarted leader leads again without an election.
+    LeaderWithoutElection = "leader-without-election",
+    /// The leader answers acquires before it commits and applies them.
+    GrantBeforeApply = "grant-before-apply",
+    /// A leader that was paused expires sessions by the deadlines from before its pause.
+    WokenLeaderExpires = "woken-leader-expires",
+    /// The guard reads the fence before its transaction begins.
+    FenceOutsideTransaction = "fence-outside-transaction",
+    /// A snapshot from the leader arrives without the queues.
+    SnapshotWithoutQueue = "snapshot-without-queue",
+}
+
+impl Bug {
+    /// Whether this process has the bug.
+    #[must_use]
+    pub fn is_planted(self) -> bool {
+        static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {
+            let chosen = std::env::var(VARIABLE).ok()?;
+            let found = Bug::ALL.iter().find(|(_, name)| *name == chosen);
+            found.map(|(bug, _)| *bug)
+        });
+        *CHOSEN == Some(self)
+    }
+}

@@ -1,0 +1,253 @@
+//! Whether a run passed, and the evidence if it did not.
+
+use serde::Serialize;
+
+use crate::entry::{Answer, Entry, Event, LoggedKind, NodeState, Request, Start, seconds};
+use crate::figures::Figures;
+use crate::history::History;
+use crate::judge;
+use crate::promise::{Suspect, Violation};
+
+/// At most one call in this many may fail: 0.05 %.
+const CALLS_PER_FAILURE: usize = 2_000;
+/// The length of the evidence: what a person reads at a glance.
+const EVIDENCE_LINES_MAX: usize = 10;
+/// Of those, the entries that show the failure itself. The rest tell what led to it.
+const DIRECT_LINES_MAX: usize = 6;
+
+/// The judgement of one history. The JSON names are stable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Verdict {
+    /// What was run.
+    #[serde(flatten)]
+    pub start: Start,
+    /// Whether every check held.
+    pub passed: bool,
+    /// Whether the history has no end, and nothing else is wrong with it.
+    pub incomplete: bool,
+    /// P1 to P6, the share of failed calls, and the drill's own expectations.
+    pub checks: Vec<Check>,
+    /// Counts and times.
+    pub figures: Figures,
+}
+
+/// One thing that must hold.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Check {
+    /// Its name, such as `P3 exactly one`.
+    pub name: &'static str,
+    /// Whether it held. If nothing was checked, it did.
+    pub held: bool,
+    /// How many records were checked.
+    pub checked: usize,
+    /// What those records are.
+    pub unit: &'static str,
+    /// If it did not hold: what happened, then the entries that show it. At most ten lines.
+    pub evidence: Vec<String>,
+}
+
+/// A sentence, and the indexes of the entries that it is about.
+type Failure = (String, Vec<usize>);
+
+impl Verdict {
+    /// Judges a history, in O(n log n) time.
+    #[must_use]
+    pub fn of(history: &History) -> Self {
+        let figures = Figures::of(history);
+        let check = |name, checked, unit, failure: Option<Failure>| Check {
+            name,
+            held: failure.is_none(),
+            checked,
+            unit,
+            evidence: failure.map(|it| evidence(history, it)).unwrap_or_default(),
+        };
+        let promises = judge::promises(history).map(|judged| {
+            let failure = judged.result.err().map(|found| violated(history, found));
+            check(judged.name, judged.checked, judged.unit, failure)
+        });
+        let expected = indexes(history, |event| matches!(event, Event::Expected { .. }));
+        // Answers that cannot be compared with any part of the log prove too little to pass.
+        let is_blind = figures.grants > 0 && promises[1].checked == 0;
+        let blind = || {
+            (
+                "no grant is in a watched part of the log, so P2 is unchecked".to_owned(),
+                Vec::new(),
+            )
+        };
+        let surprise = unexpected(history);
+        let cut_off = cut_off(history);
+        let incomplete = cut_off.is_some() && surprise.is_none();
+        let surprise = surprise.or(cut_off).or_else(|| is_blind.then(blind));
+        let mut checks = Vec::from(promises);
+        checks.extend([
+            check(
+                "calls answered",
+                figures.calls,
+                "calls",
+                unanswered(history, &figures),
+            ),
+            check(
+                "expected behaviour",
+                expected.len(),
+                "expectations",
+                surprise,
+            ),
+        ]);
+        let start = match history.entries.first().map(|entry| &entry.event) {
+            Some(Event::Start(start)) => start.clone(),
+            _ => Start::default(),
+        };
+        Self {
+            start,
+            passed: checks.iter().all(|check| check.held),
+            incomplete: incomplete && checks.iter().filter(|it| !it.held).count() == 1,
+            checks,
+            figures,
+        }
+    }
+
+    /// `passed`, `FAILED` or `INCOMPLETE`.
+    #[must_use]
+    pub fn outcome(&self) -> &'static str {
+        match (self.passed, self.incomplete) {
+            (true, _) => "passed",
+            (_, true) => "INCOMPLETE",
+            _ => "FAILED",
+        }
+    }
+
+    /// The checks that did not hold.
+    pub fn broken(&self) -> impl Iterator<Item = &Check> {
+        self.checks.iter().filter(|check| !check.held)
+    }
+}
+
+fn indexes(history: &History, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
+    let entries = history.entries.iter().enumerate();
+    let wanted = entries.filter(|(_, entry)| is_wanted(&entry.event));
+    wanted.map(|(index, _)| index).collect()
+}
+
+fn unanswered(history: &History, figures: &Figures) -> Option<Failure> {
+    let Figures { failed, calls, .. } = *figures;
+    if calls == 0 {
+        return Some(("the history has no calls".to_owned(), Vec::new()));
+    }
+    (failed * CALLS_PER_FAILURE > calls).then(|| {
+        let is_failed = |event: &Event| matches!(event, Event::Call(it) if it.answer.is_missing());
+        let sentence = format!("{failed} of {calls} calls got no answer; at most 0.05 % may");
+        (sentence, indexes(history, is_failed))
+    })
+}
+
+fn unexpected(history: &History) -> Option<Failure> {
+    for (index, entry) in history.entries.iter().enumerate() {
+        if let Event::Expected {
+            what,
+            instead: Some(instead),
+        } = &entry.event
+        {
+            return Some((format!("expected that {what}, but: {instead}"), vec![index]));
+        }
+    }
+    None
+}
+
+fn cut_off(history: &History) -> Option<Failure> {
+    let last = history.entries.len().checked_sub(1)?;
+    let sentence = "the history has no end: the file is cut off, or the drill was interrupted";
+    (history.entries[last].event != Event::End).then(|| (sentence.to_owned(), vec![last]))
+}
+
+fn violated(history: &History, found: Violation) -> Failure {
+    let is_about = |event: &Event| found.suspects.iter().any(|it| concerns(event, it));
+    let mut shown = indexes(history, is_about);
+    // A session's last renewals and the first sign of its end.
+    if let Some(end) = shown
+        .iter()
+        .position(|index| is_expiry(&history.entries[*index].event))
+    {
+        shown.truncate(end + 1);
+    }
+    shown.drain(..shown.len().saturating_sub(DIRECT_LINES_MAX));
+    (found.evidence, shown)
+}
+
+fn is_expiry(event: &Event) -> bool {
+    match event {
+        Event::Logged { kind, .. } => *kind == LoggedKind::Expired,
+        Event::Call(call) => {
+            matches!(&call.answer, Answer::Refused { reason } if reason == "SESSION_EXPIRED")
+        }
+        _ => false,
+    }
+}
+
+fn concerns(event: &Event, suspect: &Suspect) -> bool {
+    let (of_scope, of_epoch) = match suspect {
+        Suspect::Grant(scope, epoch) => (scope, epoch),
+        Suspect::Session(of_session) => {
+            return match event {
+                Event::Logged { session, .. } => session == of_session && is_expiry(event),
+                Event::Call(call) if call.session.as_ref() == Some(of_session) => {
+                    let renews = matches!(
+                        call.request,
+                        Request::Open { .. } | Request::Keepalive { .. }
+                    );
+                    renews || is_expiry(event)
+                }
+                _ => false,
+            };
+        }
+    };
+    let named = match event {
+        Event::Logged {
+            kind: LoggedKind::Granted,
+            scope,
+            epoch,
+            ..
+        }
+        | Event::Kept { scope, epoch, .. }
+        | Event::Admitted { scope, epoch, .. } => (scope, epoch),
+        Event::Call(call) => match (&call.request, &call.answer) {
+            (Request::Acquire { scope, .. }, Answer::Granted { epoch, .. }) => (scope, epoch),
+            _ => return false,
+        },
+        _ => return false,
+    };
+    named == (of_scope, of_epoch)
+}
+
+/// The sentence, then its entries among the latest faults and leader changes before them.
+fn evidence(history: &History, (sentence, mut shown): Failure) -> Vec<String> {
+    shown.truncate(DIRECT_LINES_MAX);
+    let last = shown.last().copied().unwrap_or(0);
+    let causes = indexes(history, |event| {
+        let leads = matches!(
+            event,
+            Event::Node {
+                state: NodeState::Leader(_),
+                ..
+            }
+        );
+        leads || matches!(event, Event::Fault { .. } | Event::Healed { .. })
+    });
+    let room = EVIDENCE_LINES_MAX - 1 - shown.len();
+    shown.extend(
+        causes
+            .into_iter()
+            .rev()
+            .filter(|index| *index < last)
+            .take(room),
+    );
+    shown.sort_unstable();
+    let line = |index: usize| {
+        let Entry { at_us, event } = &history.entries[index];
+        format!("{:>9}  {event}", seconds(*at_us))
+    };
+    let lines = std::iter::once(sentence).chain(shown.into_iter().map(line));
+    lines.map(|line| line.replace(['\r', '\n'], " ")).collect()
+}
+
+#[cfg(test)]
+mod tests;

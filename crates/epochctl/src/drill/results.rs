@@ -1,0 +1,99 @@
+//! The results of some drills: as a table or JSON, and as the report's file.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use epoch_drill::report::{self, Section, duration};
+use epoch_lab::Verdict;
+use serde_json::json;
+
+use crate::args::Globals;
+use crate::escape;
+use crate::exit::{CliError, CliResult};
+use crate::output::table;
+
+#[derive(Debug, Default)]
+pub(super) struct Results {
+    pub(super) sections: Vec<Section>,
+    /// Drills that were left out, each with the reason.
+    pub(super) not_run: Vec<(String, String)>,
+    pub(super) report: Option<PathBuf>,
+}
+
+impl Results {
+    pub(super) fn write_report(&self) -> CliResult {
+        let Some(path) = &self.report else {
+            return Ok(());
+        };
+        std::fs::write(path, report::html(&self.sections, &self.not_run)).map_err(|error| {
+            let message = format!("cannot write the report {}: {error}", path.display());
+            CliError::local(message, "check the folder and its free space")
+        })
+    }
+
+    /// Returns the exit code.
+    pub(super) fn print(&self, cli: &Globals) -> CliResult<ExitCode> {
+        let verdicts: Vec<_> = self.sections.iter().map(|it| &it.verdict).collect();
+        let passed = !verdicts.is_empty() && verdicts.iter().all(|verdict| verdict.passed);
+        let not_run = self
+            .not_run
+            .iter()
+            .map(|(drill, why)| json!({ "drill": drill, "why": why }));
+        let document = json!({
+            "passed": passed,
+            "drills": verdicts,
+            "not_run": not_run.collect::<Vec<_>>(),
+            "report": self.report.as_ref().map(|path| path.to_string_lossy()),
+        });
+        cli.printer.result(&document, || self.text(&verdicts))?;
+        Ok(if passed {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
+    }
+
+    fn text(&self, verdicts: &[&Verdict]) -> String {
+        let summary = table(
+            verdicts,
+            &[
+                ("DRILL", &|it| it.start.drill.clone()),
+                ("VERDICT", &|it| it.outcome().to_owned()),
+                ("CALLS", &|it| it.figures.calls.to_string()),
+                ("UNANSWERED", &|it| it.figures.failed.to_string()),
+                ("LONGEST GAP", &|it| duration(it.figures.longest_gap_us)),
+                ("TIME", &|it| {
+                    format!("{} s", it.figures.duration_us / 1_000_000)
+                }),
+            ],
+        );
+        let mut lines = Vec::new();
+        for verdict in verdicts.iter().filter(|it| !it.incomplete) {
+            for check in verdict.broken() {
+                lines.push(format!(
+                    "{}, seed {}, broke {}:",
+                    verdict.start.drill, verdict.start.seed, check.name
+                ));
+                lines.extend(check.evidence.iter().map(|line| format!("  {line}")));
+                lines.push(String::new());
+            }
+        }
+        lines.extend(
+            self.not_run
+                .iter()
+                .map(|(drill, why)| format!("{drill} was not run: {why}")),
+        );
+        let passed = verdicts.iter().filter(|verdict| verdict.passed).count();
+        let report = self
+            .report
+            .as_ref()
+            .map(|path| format!("; the report is {}", path.display()));
+        lines.push(format!(
+            "{passed} of {} passed{}",
+            verdicts.len(),
+            report.unwrap_or_default()
+        ));
+        let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
+        format!("{summary}\n\n{}", lines.join("\n"))
+    }
+}

@@ -1,0 +1,110 @@
+//! The drills, as an operator runs them. Each passes; the ignored ones run in `scripts/soak`.
+
+mod command_line;
+mod planted;
+mod running;
+
+use std::path::Path;
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_drill::DRILLS;
+use epoch_tests::binaries::binary;
+use epoch_tests::command_line::{ProcessOutput, epochctl};
+use epoch_tests::ports::Ports;
+use epoch_tests::seed;
+use epoch_tests::setting::setting;
+use rand::RngExt as _;
+use serde_json::Value;
+use tokio::process::Command;
+
+/// `epochctl drill run` on a cluster of its own, with JSON output. Nothing listens at its endpoints.
+fn on_own_cluster(drill: &str, out: &Path) -> Result<Command> {
+    let unused = format!("127.0.0.1:{}", Ports::claim()?.client());
+    let mut command = epochctl(&unused, ["drill", "run", drill, "-o", "json"])?;
+    command.arg(format!("--seed={}", seed::rng(0)?.random::<u32>()));
+    command.arg("--epochd").arg(binary("epochd")?);
+    command.arg("--out").arg(out);
+    Ok(command)
+}
+
+/// Runs a drill to its end, which each of its steps bounds.
+async fn finished(command: &mut Command) -> Result<ProcessOutput> {
+    let output = command
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output()
+        .await?;
+    Ok(ProcessOutput {
+        code: output.status.code(),
+        stdout: String::from_utf8(output.stdout)?,
+        stderr: String::from_utf8(output.stderr)?,
+    })
+}
+
+/// The checks of the first drill in a result.
+fn checks(ran: &ProcessOutput) -> Result<Vec<Value>> {
+    let checks = ran.json()?["drills"][0]["checks"].as_array().cloned();
+    checks.with_context(|| format!("no checks in {ran:?}"))
+}
+
+async fn passes(drill: &str) -> Result<()> {
+    let mut out = tempfile::tempdir()?;
+    let mut command = on_own_cluster(drill, out.path())?;
+    command.arg(format!("--rounds={}", setting("EPOCH_ROUNDS", 1)?));
+    let ran = finished(&mut command).await?;
+    // The history and the nodes' logs are the way to the cause.
+    out.disable_cleanup(ran.code != Some(0));
+    ran.exits(0, &[])?;
+    for check in checks(&ran)? {
+        // Only some drills write to a resource.
+        let is_optional = check["name"] == "P5 no late write" && !drill.starts_with("late-writer");
+        ensure!(
+            check["held"] == true && (check["checked"] != 0 || is_optional),
+            "{check}"
+        );
+    }
+    Ok(())
+}
+
+macro_rules! drills {
+    ($($(#[$ignored:meta])? $test:ident,)*) => {
+        const TESTED: &[&str] = &[$(stringify!($test),)*];
+
+        $(#[tokio::test]
+        $(#[$ignored])?
+        async fn $test() -> Result<()> {
+            passes(&stringify!($test).replace('_', "-")).await
+        })*
+    };
+}
+
+drills! {
+    #[ignore = "soak"] leader_kill,
+    cluster_kill,
+    leader_pause,
+    #[ignore = "soak"] follower_pause,
+    partition_minority,
+    #[ignore = "soak"] partition_one_way,
+    #[ignore = "soak"] partition_flapping,
+    full_disk,
+    slow_disk,
+    clock_jump,
+    rolled_back_node,
+    rolled_back_cluster,
+    #[ignore = "soak"] old_backup_twice,
+    #[ignore = "soak"] rolling_restart,
+    #[ignore = "soak"] member_replaced,
+    #[ignore = "soak"] key_rotated,
+    #[ignore = "soak"] leader_transfer,
+    #[ignore = "soak"] late_writer_sqlite,
+    late_writer_postgres,
+    queue_storm,
+}
+
+#[test]
+fn every_drill_that_starts_a_cluster_has_a_test() {
+    let drills = DRILLS.iter().filter(|drill| drill.runs_on_own());
+    let names: Vec<_> = drills.map(|drill| drill.name.replace('-', "_")).collect();
+    assert_eq!(names, TESTED);
+}

@@ -1,0 +1,89 @@
+//! Each planted bug fails its drill, at the check that the assurance page names. These need the
+//! binaries of the test build. The ignored ones run in `scripts/soak`.
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_lab::planted::{Bug, VARIABLE};
+use epoch_tests::cluster::{array, text};
+use epoch_tests::command_line::run_offline;
+use serde_json::json;
+
+use super::{checks, finished, on_own_cluster};
+
+const PAGE: &str = include_str!("../../../../crates/epochd/docs/assurance.md");
+
+/// The drill and the check in the bug's row of the page's table.
+fn documented(bug: &str) -> Result<(&'static str, &'static str)> {
+    let row = PAGE
+        .lines()
+        .find(|line| line.starts_with(&format!("| `{bug}` |")));
+    let cells: Vec<_> = row.context("it is not on the page")?.split('|').collect();
+    Ok((cells[3].trim_matches([' ', '`']), cells[4].trim()))
+}
+
+#[expect(
+    clippy::print_stdout,
+    reason = "with --no-capture, the evidence is the point"
+)]
+async fn is_caught(bug: &str) -> Result<()> {
+    let ((drill, name), out) = (documented(bug)?, tempfile::tempdir()?);
+    let ran = finished(on_own_cluster(drill, out.path())?.env(VARIABLE, bug)).await?;
+    ran.exits(1, &["FAILED"])?;
+    let found = checks(&ran)?;
+    let check = found
+        .iter()
+        .find(|check| check["name"] == name && check["held"] == false);
+    let evidence = array(
+        check.with_context(|| format!("{name} held: {ran:?}"))?,
+        "evidence",
+    )?;
+    ensure!((2..=10).contains(&evidence.len()), "{evidence:?}");
+    println!("{bug} in {drill}: {:#}", json!(evidence));
+
+    // The file alone gives the same verdict, and the nodes' logs are beside it.
+    let history = out.path().join(drill).with_extension("jsonl");
+    let checked = run_offline(["drill", "check", "-o", "json", &history.to_string_lossy()]).await?;
+    checked.exits(1, &[])?;
+    assert_eq!(checks(&checked)?, found);
+    let report = std::fs::read_to_string(text(&ran.json()?, "report")?)?;
+    ensure!(report.contains(&format!("Broken: {name}")));
+    ensure!(std::fs::read_to_string(history.with_extension("node1.log"))?.contains("PLANTED"));
+    Ok(())
+}
+
+macro_rules! bugs {
+    ($($(#[$ignored:meta])? $test:ident,)*) => {
+        const TESTED: &[&str] = &[$(stringify!($test),)*];
+
+        $(#[tokio::test]
+        $(#[$ignored])?
+        async fn $test() -> Result<()> {
+            is_caught(&stringify!($test).replace('_', "-")).await
+        })*
+    };
+}
+
+bugs! {
+    #[ignore = "soak"] epoch_without_clock,
+    #[ignore = "soak"] unknown_as_granted,
+    #[ignore = "soak"] retry_reissues,
+    #[ignore = "soak"] wrong_position,
+    #[ignore = "soak"] fence_not_raised,
+    #[ignore = "soak"] keepalive_ignored,
+    #[ignore = "soak"] leader_without_election,
+    #[ignore = "soak"] grant_before_apply,
+    #[ignore = "soak"] woken_leader_expires,
+    fence_outside_transaction,
+    #[ignore = "soak"] snapshot_without_queue,
+}
+
+#[test]
+fn every_bug_has_a_test_and_a_row_on_the_page() -> Result<()> {
+    let names: Vec<_> = Bug::ALL
+        .iter()
+        .map(|(_, name)| name.replace('-', "_"))
+        .collect();
+    assert_eq!(names, TESTED);
+    Bug::ALL
+        .iter()
+        .try_for_each(|(_, name)| documented(name).map(drop))
+}
