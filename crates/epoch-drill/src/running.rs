@@ -46,7 +46,7 @@ impl RunningCluster {
     pub(crate) async fn check(&self, client: &Client) -> Result<(), NotRun> {
         let mut members = client.members().await?.members;
         if members.iter().any(|member| member.state == "empty") {
-            // In a cluster that has just formed, this is the news of the last ping.
+            // Just after a cluster has formed, the leader's last ping may predate a node's log.
             tokio::time::sleep(Duration::from_secs(1)).await;
             members = client.members().await?.members;
         }
