@@ -58,8 +58,8 @@ fn forget_old_rows(state: &mut State) {
         state.now_ms.saturating_sub(REMOVED_KEPT_MS),
     );
     for _ in 0..FORGOTTEN_PER_BATCH_MAX {
-        let free = passed(rows.scopes.index.free.get_min(), state.now_ms);
-        let deleted = passed(rows.records.index.deleted.get_min(), deleted_before_ms);
+        let free = passed(rows.scopes.index.free.first(), state.now_ms);
+        let deleted = passed(rows.records.index.deleted.first(), deleted_before_ms);
         let free = free.and_then(|scope| rows.scopes.remove(&scope));
         let deleted = deleted.and_then(|scope| rows.records.remove(&scope));
         if free.is_none() && deleted.is_none() {

@@ -29,6 +29,7 @@ mod event;
 mod format;
 mod hash;
 mod load;
+mod map;
 mod outcome;
 mod queries;
 mod restore;

@@ -10,9 +10,6 @@ use prost::Message as _;
 use crate::{AnyRow, DecodeError, Format, GrantOrigin, Leadership, State, StateHash};
 use crate::{Stored as _, Tables, decode_whole, field, proto};
 
-/// Rows are inserted in runs of this many, so that little work is left after the last one.
-const RUN_ROWS: usize = 4_096;
-
 /// The part of a stored state that precedes its rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateHeader {
@@ -161,8 +158,6 @@ pub struct Loader {
     pub(crate) origins: BTreeMap<Leadership, Arc<GrantOrigin>>,
     /// Its sections count the rows that are still to come.
     header: StateHeader,
-    /// Rows of one section that are not in the state yet.
-    run: Vec<AnyRow>,
 }
 
 impl Loader {
@@ -173,14 +168,13 @@ impl Loader {
             state: header.empty.clone(),
             origins: BTreeMap::new(),
             header,
-            run: Vec::new(),
         }
     }
 
     /// Adds the next row.
     ///
     /// # Errors
-    /// The header expects another kind, or this row or an earlier one is inconsistent.
+    /// The header expects another kind, or the row is inconsistent.
     pub fn add(&mut self, row: Row) -> Result<(), LoadError> {
         let mut sections = self.header.sections.iter_mut().enumerate();
         let next = sections.find(|(_, left)| **left > 0);
@@ -188,20 +182,7 @@ impl Loader {
             .filter(|(at, _)| *at == row.section())
             .ok_or(LoadError::Miscounted)?;
         *left -= 1;
-        self.run.push(row.0);
-        if *left > 0 && self.run.len() < RUN_ROWS {
-            return Ok(());
-        }
-        // Inserting in order leaves a map's leaves half full. Every other row first, then the rest,
-        // takes a fifth less memory.
-        let mut rest = Vec::new();
-        for (at, row) in std::mem::take(&mut self.run).into_iter().enumerate() {
-            match at % 2 {
-                0 => row.load(self)?,
-                _ => rest.push(row),
-            }
-        }
-        rest.into_iter().try_for_each(|row| row.load(self))
+        row.0.load(self)
     }
 
     /// The state that was stored.

@@ -2,7 +2,6 @@
 //! empty page would have no position to continue from.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 
 use epoch_core::{Epoch, Holder, Position, Principal, RequestId, Scope, SessionHash, SessionId};
 
@@ -102,13 +101,6 @@ pub enum SessionCursor {
     Wait(RequestId),
 }
 
-fn after<K>(key: Option<K>) -> (Bound<K>, Bound<K>) {
-    (
-        key.map_or(Bound::Unbounded, Bound::Excluded),
-        Bound::Unbounded,
-    )
-}
-
 impl State {
     /// One scope, with the first `queue_limit` waits of its queue.
     #[must_use]
@@ -188,9 +180,8 @@ impl State {
         after: Option<&Scope>,
         limit: usize,
     ) -> Page<ScopeState, Scope> {
-        let after = after.map(Scope::as_str).filter(|after| *after >= prefix);
-        let start = after.map_or(Bound::Included(prefix), Bound::Excluded);
-        let rows = self.rows.scopes.range::<_, str>((start, Bound::Unbounded));
+        let is_reached = |scope: &Scope| scope.as_str() >= prefix && Some(scope) > after;
+        let rows = self.rows.scopes.iter_from(is_reached);
         let rows = rows.take_while(|(scope, _)| scope.as_str().starts_with(prefix));
         let rows = rows.map(|(scope, row)| {
             let session = row.holder().and_then(|key| self.rows.sessions.get(&key));
@@ -212,7 +203,7 @@ impl State {
         last: Option<SessionKey>,
         limit: usize,
     ) -> Page<(SessionKey, &SessionState), SessionKey> {
-        let rows = self.rows.sessions.range(after(last));
+        let rows = self.rows.sessions.iter_from(|key| Some(*key) > last);
         Page::of(
             rows.map(|(key, row)| (*key, wanted(row).then_some((*key, row)))),
             limit,
@@ -264,8 +255,8 @@ impl State {
         last: Option<(&Principal, &Prefix)>,
         limit: usize,
     ) -> Page<Permission, (Principal, Prefix)> {
-        let last = last.map(|(principal, prefix)| (principal.clone(), prefix.clone()));
-        let rows = self.rows.permissions.range(after(last));
+        let rows = &self.rows.permissions;
+        let rows = rows.iter_from(|(principal, prefix)| Some((principal, prefix)) > last);
         Page::of(
             rows.map(|(key, row)| (key.clone(), Some(row.clone()))),
             limit,
@@ -285,7 +276,7 @@ impl State {
     /// The audit records with a number below `before`, newest first.
     #[must_use]
     pub fn audit(&self, before: Option<u64>, limit: usize) -> Page<AuditRecord, u64> {
-        let rows = self.rows.audit.range(..before.unwrap_or(u64::MAX)).rev();
+        let rows = self.rows.audit.iter_below(before.unwrap_or(u64::MAX));
         Page::of(
             rows.map(|(number, row)| (*number, Some(row.clone()))),
             limit,

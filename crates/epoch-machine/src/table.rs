@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use std::ops::Deref;
 
 use epoch_core::ClusterId;
-use imbl::{OrdMap, OrdSet};
 
+use crate::map::{MapKey, OrdMap, OrdSet};
 use crate::{DecodeError, Format, LoadError, Loader, RowHasher, State};
 
 /// Largest stored row, in bytes. The tests of the large kinds (record, bundle, statement) check it.
@@ -14,7 +14,7 @@ pub const ROW_BYTES_MAX: usize = (6 << 10) - 3;
 
 /// One kind of row.
 pub(crate) trait RowKind: Clone + Debug + Eq {
-    type Key: Clone + Debug + Ord;
+    type Key: MapKey + Debug;
     /// The stored form, key included.
     type Message;
     /// Lookups that follow from the rows. They are neither stored nor hashed.
@@ -107,7 +107,7 @@ impl<R: RowKind> PartialEq for Table<R> {
 impl<R: RowKind> Table<R> {
     pub(crate) fn new(cluster_id: ClusterId) -> Self {
         Self {
-            rows: OrdMap::new(),
+            rows: OrdMap::default(),
             index: R::Index::default(),
             cluster_id,
             sum: 0,
@@ -192,7 +192,7 @@ macro_rules! tables {
 
         /// The keys of the rows that have changed. See [`State::track_changes`].
         #[derive(Debug, Clone, Default)]
-        pub struct Changes { $($table: imbl::OrdSet<<$row as RowKind>::Key>,)* }
+        pub struct Changes { $($table: map::OrdSet<<$row as RowKind>::Key>,)* }
 
         impl Changes {
             /// How many rows have changed.
@@ -203,7 +203,7 @@ macro_rules! tables {
 
             /// Adds the changes of another period, such as those of a checkpoint that failed.
             pub fn merge(&mut self, other: Self) {
-                $(self.$table.extend(other.$table);)*
+                $(self.$table.insert_all(&other.$table);)*
             }
         }
 
@@ -221,7 +221,7 @@ macro_rules! tables {
             }
 
             pub(crate) fn track_changes(&mut self) {
-                $(self.$table.changed = Some(imbl::OrdSet::new());)*
+                $(self.$table.changed = Some(map::OrdSet::default());)*
             }
 
             pub(crate) fn take_changes(&mut self) -> Changes {

@@ -22,7 +22,7 @@ mod machine;
 mod mutants;
 mod oracle;
 mod promises;
-mod random;
+pub(crate) mod random;
 mod reads;
 mod restore;
 mod run;

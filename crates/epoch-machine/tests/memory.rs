@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 const SESSIONS: u64 = 100;
 const SCOPES: u64 = 100_000;
-const BYTES_PER_SCOPE_MAX: u64 = 400;
+const BYTES_PER_SCOPE_MAX: u64 = 280;
 const LEADERSHIP: Leadership = Leadership { term: 1, node: 1 };
 
 fn resident_bytes() -> u64 {
@@ -46,7 +46,7 @@ fn applied(state: &mut State, index: u64, commands: Vec<Command>) -> Vec<Outcome
 }
 
 #[test]
-fn a_held_scope_of_64_bytes_takes_at_most_400() {
+fn a_held_scope_of_64_bytes_takes_at_most_280() {
     let mut state = State::new(
         ClusterId(Uuid::from_u128(1)),
         Incarnation(Uuid::from_u128(2)),

@@ -72,7 +72,8 @@ fn make_room(state: &mut State, node: NodeId) -> Result<(), CommandError> {
         .rows
         .offers
         .keys()
-        .rfind(|other| !nodes.contains(other))
+        .filter(|other| !nodes.contains(other))
+        .last()
     {
         state.rows.offers.remove(&last);
     }

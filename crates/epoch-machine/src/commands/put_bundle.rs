@@ -66,7 +66,7 @@ impl PutBundle {
         if !follows || (by_root && signed.check_first(&terms.root).is_err()) {
             return Err(CommandError::BundleInvalid);
         }
-        while let Some(&(sequence, _)) = state.rows.bundles.get_min().filter(|_| by_root) {
+        while let Some(&(sequence, _)) = state.rows.bundles.first().filter(|_| by_root) {
             state.rows.bundles.remove(&sequence);
         }
         state.add_bundle(signed);

@@ -139,7 +139,7 @@ impl RowKind for AuditRecord {
 impl State {
     /// The numbers of the oldest and the newest record.
     pub(crate) fn audit_numbers(&self) -> Option<(u64, u64)> {
-        Some((self.rows.audit.get_min()?.0, self.rows.audit.get_max()?.0))
+        Some((self.rows.audit.first()?.0, self.rows.audit.last()?.0))
     }
 
     /// Appends a record, and drops the oldest if there are too many.

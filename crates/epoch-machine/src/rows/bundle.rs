@@ -91,14 +91,14 @@ impl State {
     /// The newest bundle. `None` until the first is applied.
     #[must_use]
     pub fn bundle(&self) -> Option<&SignedBundle> {
-        self.rows.bundles.get_max().map(|(_, row)| &*row.0)
+        self.rows.bundles.last().map(|(_, row)| &*row.0)
     }
 
     /// The bundles above a sequence number, oldest first.
     pub fn bundles_after(&self, sequence: u64) -> impl Iterator<Item = &SignedBundle> {
         self.rows
             .bundles
-            .range(sequence.saturating_add(1)..)
+            .iter_from(move |other| *other > sequence)
             .map(|(_, row)| &*row.0)
     }
 

@@ -53,7 +53,7 @@ impl State {
     pub(crate) fn note_node(&mut self, node: NodeId, removed: bool) {
         let nodes = &mut self.rows.nodes;
         nodes.put(node, NodeRow { node, removed });
-        if let Some(&(lowest, _)) = nodes.get_min().filter(|_| nodes.len() > NODES_KEPT) {
+        if let Some(&(lowest, _)) = nodes.first().filter(|_| nodes.len() > NODES_KEPT) {
             nodes.remove(&lowest);
         }
     }

@@ -293,7 +293,7 @@ impl State {
         let from = self
             .rows
             .permissions
-            .range((principal.clone(), Prefix::default())..);
+            .iter_from(move |(owner, _)| owner >= principal);
         from.map(|(_, one)| one)
             .take_while(move |one| one.principal == *principal)
     }

@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use epoch_core::{Epoch, IntentId, PayloadDigest, Scope};
-use imbl::OrdSet;
 
+use crate::map::OrdSet;
 use crate::{
     DecodeError, LoadError, Loader, RowHasher, RowKind, State, Stored, TableIndex, field, invalid,
     proto, stored_struct, stored_value,

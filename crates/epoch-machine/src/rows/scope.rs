@@ -1,12 +1,11 @@
 //! Scopes: the last epoch of each, and its current grant. A free scope keeps its row only until
 //! replicated time has passed its epoch.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use epoch_core::{Epoch, RequestId, Scope};
-use imbl::OrdSet;
 
+use crate::map::OrdSet;
 use crate::{
     DecodeError, GrantTerms, Leadership, LoadError, Loader, LockDelay, RowHasher, RowKind,
     SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
@@ -213,8 +212,8 @@ impl RowKind for ScopeRow {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ScopeIndex {
-    /// Current grants by session and request id. The scope is `None` only in a range's bound.
-    pub(crate) grants: OrdSet<(SessionKey, Option<RequestId>, Option<Scope>)>,
+    /// Current grants by session and request id.
+    pub(crate) grants: OrdSet<(SessionKey, Option<RequestId>, Scope)>,
     /// Available scopes by last epoch, so those that can be forgotten come first.
     pub(crate) free: OrdSet<(Epoch, Scope)>,
     /// Scopes in their lock delay.
@@ -223,26 +222,22 @@ pub(crate) struct ScopeIndex {
 
 impl TableIndex<ScopeRow> for ScopeIndex {
     fn add(&mut self, scope: &Scope, row: &ScopeRow) {
+        let scope = scope.clone();
         match row.held() {
-            Some(held) => drop(self.grants.insert((
-                held.session(),
-                held.request_id,
-                Some(scope.clone()),
-            ))),
-            None if row.is_available() => drop(self.free.insert((row.epoch, scope.clone()))),
-            None => drop(self.delayed.insert(scope.clone())),
+            Some(held) => self.grants.insert((held.session(), held.request_id, scope)),
+            None if row.is_available() => self.free.insert((row.epoch, scope)),
+            None => self.delayed.insert(scope),
         }
     }
 
     fn remove(&mut self, scope: &Scope, row: &ScopeRow) {
+        let scope = scope.clone();
         match row.held() {
-            Some(held) => drop(self.grants.remove(&(
-                held.session(),
-                held.request_id,
-                Some(scope.clone()),
-            ))),
-            None if row.is_available() => drop(self.free.remove(&(row.epoch, scope.clone()))),
-            None => drop(self.delayed.remove(scope)),
+            Some(held) => self
+                .grants
+                .remove(&(held.session(), held.request_id, scope)),
+            None if row.is_available() => self.free.remove(&(row.epoch, scope)),
+            None => self.delayed.remove(&scope),
         }
     }
 }
@@ -305,16 +300,11 @@ impl State {
         session: SessionKey,
         request_id: RequestId,
     ) -> Option<&Scope> {
-        let mut from = self
-            .rows
-            .scopes
-            .index
-            .grants
-            .range((session, Some(request_id), None)..);
-        let (key, id, scope) = from.next()?;
-        scope
-            .as_ref()
-            .filter(|_| (*key, *id) == (session, Some(request_id)))
+        let (grants, wanted) = (&self.rows.scopes.index.grants, (session, Some(request_id)));
+        let (key, id, scope) = grants
+            .iter_from(|&(key, id, _)| (key, id) >= wanted)
+            .next()?;
+        ((*key, *id) == wanted).then_some(scope)
     }
 
     /// The scopes that a session holds, by request id, after `after`.
@@ -323,16 +313,16 @@ impl State {
         session: SessionKey,
         after: Option<(Option<RequestId>, Scope)>,
     ) -> impl Iterator<Item = &Scope> {
-        let (id, scope) = after.unzip();
-        let start = Bound::Excluded((session, id.flatten(), scope));
         let from = self
             .rows
             .scopes
             .index
             .grants
-            .range((start, Bound::Unbounded));
-        from.take_while(move |(key, ..)| *key == session)
-            .filter_map(|(.., scope)| scope.as_ref())
+            .iter_from(move |(key, id, scope)| {
+                let after = after.as_ref().map(|(id, scope)| (id, scope));
+                (*key, Some((id, scope))) > (session, after)
+            });
+        from.map_while(move |(key, _, scope)| (*key == session).then_some(scope))
     }
 
     /// Every scope in its lock delay, with the epoch that expired.

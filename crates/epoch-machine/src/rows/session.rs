@@ -1,8 +1,8 @@
 //! Live sessions, keyed by the log position of their open.
 
 use epoch_core::{GrantsDigest, Holder, OpenId, Principal, RequestId, SessionHash, SessionId};
-use imbl::{OrdMap, OrdSet};
 
+use crate::map::{Direct, MapKey, OrdMap, OrdSet};
 use crate::{
     DecodeError, LoadError, Loader, RowHasher, RowKind, State, Stored, TEST_BOUND, TableIndex, Ttl,
     Usage, field, proto, required, stored_struct,
@@ -18,6 +18,10 @@ pub struct SessionKey {
     pub index: u64,
     /// The offset in the batch.
     pub offset: u32,
+}
+
+impl MapKey for SessionKey {
+    type Search = Direct;
 }
 
 impl SessionKey {
@@ -169,13 +173,14 @@ impl SessionIndex {
         let Some(principal) = &session.principal else {
             return;
         };
-        let usage = self.usage.entry(principal.clone()).or_default();
+        let mut usage = self.usage.get(principal).copied().unwrap_or_default();
         usage.sessions = operation(usage.sessions, 1);
         usage.grants = operation(usage.grants, session.owned.grants);
         usage.waits = operation(usage.waits, session.owned.waits);
-        if usage.sessions == 0 {
-            self.usage.remove(principal);
-        }
+        match usage.sessions {
+            0 => self.usage.remove(principal),
+            _ => self.usage.insert(principal.clone(), usage),
+        };
     }
 }
 
@@ -241,7 +246,7 @@ impl State {
             .sessions
             .index
             .hashes
-            .range((start, SessionKey::default())..);
+            .iter_from(|(other, _)| *other >= start);
         let keys = from.take_while(|(other, _)| *other == start);
         let matches = |key: &SessionKey| {
             self.holder_of(*key)

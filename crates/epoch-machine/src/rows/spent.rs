@@ -126,7 +126,7 @@ impl State {
     }
 
     pub(crate) fn spent_of(&self, session: SessionKey) -> impl Iterator<Item = RequestId> {
-        let from = self.rows.spent.range((session, RequestId::FIRST)..);
+        let from = self.rows.spent.iter_from(move |(key, _)| *key >= session);
         from.map_while(move |((key, request_id), _)| (*key == session).then_some(*request_id))
     }
 

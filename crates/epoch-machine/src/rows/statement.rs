@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use epoch_core::{Statement, TextKind};
 
+use crate::map::{Direct, MapKey};
 use crate::{LoadError, Loader, RowHasher, RowKind, State, keyed_row, stored_struct, stored_value};
 
 /// How far replicated time may be ahead of real time before grants stop, in milliseconds.
@@ -49,6 +50,10 @@ stored_value!(Arc<str> as String, |text| text.to_string(), |text| {
     (text.len() <= TextKind::Statement.part_bytes_max()).then(|| text.into()).ok_or("too long")
 });
 stored_struct!(StatementRow as StatementRow { topic, issued_at_s, text });
+
+impl MapKey for StatementTopic {
+    type Search = Direct;
+}
 
 impl RowKind for StatementRow {
     keyed_row!(StatementRow, |row| -> StatementTopic { row.topic });

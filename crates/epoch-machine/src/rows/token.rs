@@ -5,8 +5,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use epoch_core::Principal;
-use imbl::OrdMap;
 
+use crate::map::{Direct, MapKey, OrdMap};
 use crate::{
     LoadError, Loader, RowHasher, RowKind, State, Stored, TableIndex, keyed_row, stored_struct,
     stored_value,
@@ -99,6 +99,10 @@ impl Token {
     }
 }
 
+impl MapKey for TokenHash {
+    type Search = Direct;
+}
+
 impl RowKind for Token {
     keyed_row!(TokenRow, |row| -> TokenHash { row.hash });
     type Index = TokenIndex;
@@ -145,7 +149,12 @@ impl TableIndex<Token> for TokenIndex {
 impl State {
     /// The tokens of a principal, by label.
     pub fn tokens(&self, principal: &Principal) -> impl Iterator<Item = &Token> {
-        let from = self.rows.tokens.index.0.range((principal.clone(), None)..);
+        let from = self
+            .rows
+            .tokens
+            .index
+            .0
+            .iter_from(move |(owner, _)| owner >= principal);
         let own = from.take_while(move |((owner, _), _)| owner == principal);
         own.filter_map(|(_, hash)| self.rows.tokens.get(hash))
     }

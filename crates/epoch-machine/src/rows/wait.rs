@@ -1,10 +1,8 @@
 //! Queued acquires, keyed by scope and log position, so each scope's queue is in arrival order.
 
-use std::ops::Bound;
-
 use epoch_core::{RequestId, Scope};
-use imbl::OrdMap;
 
+use crate::map::{Direct, MapKey, OrdMap};
 use crate::{
     DecodeError, GrantTerms, LoadError, Loader, RowHasher, RowKind, ScopeRow, SessionKey, State,
     Stored, TEST_BOUND, TableIndex, Wait, epoch_rule, field, proto,
@@ -30,6 +28,10 @@ pub(crate) struct WaitRow {
     /// Never 0.
     pub(crate) wait: Wait,
     pub(crate) terms: GrantTerms,
+}
+
+impl MapKey for WaitKey {
+    type Search = Direct;
 }
 
 impl RowKind for WaitRow {
@@ -131,7 +133,8 @@ impl TableIndex<WaitRow> for WaitIndex {
             .insert((row.session, row.request_id), key.clone());
         self.by_session
             .insert((key.scope.clone(), row.session), row.request_id);
-        *self.lengths.entry(key.scope.clone()).or_default() += 1;
+        let length = self.lengths.get(&key.scope).map_or(1, |length| length + 1);
+        self.lengths.insert(key.scope.clone(), length);
     }
 
     fn remove(&mut self, key: &WaitKey, row: &WaitRow) {
@@ -169,14 +172,9 @@ impl State {
 
     /// A scope's queue, in order.
     pub(crate) fn queue(&self, scope: &Scope) -> impl Iterator<Item = (&WaitKey, &WaitRow)> {
-        let start = WaitKey {
-            scope: scope.clone(),
-            index: 0,
-            offset: 0,
-        };
         self.rows
             .waits
-            .range(start..)
+            .iter_from(move |key| key.scope >= *scope)
             .take_while(move |(key, _)| key.scope == *scope)
     }
 
@@ -192,8 +190,8 @@ impl State {
 
     /// The scopes that begin with `prefix` and have a queue, in byte order, with its length.
     pub fn queues<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Scope, usize)> {
-        let from = (Bound::Included(prefix), Bound::Unbounded);
-        let lengths = self.rows.waits.index.lengths.range::<_, str>(from);
+        let lengths = &self.rows.waits.index.lengths;
+        let lengths = lengths.iter_from(move |scope| scope.as_str() >= prefix);
         let lengths = lengths.take_while(move |(scope, _)| scope.as_str().starts_with(prefix));
         lengths.map(|(scope, length)| (scope, *length))
     }
@@ -214,14 +212,8 @@ impl State {
         session: SessionKey,
         after: Option<RequestId>,
     ) -> impl Iterator<Item = (RequestId, &WaitKey)> {
-        let first = Bound::Included((session, RequestId::FIRST));
-        let start = after.map_or(first, |id| Bound::Excluded((session, id)));
-        let from = self
-            .rows
-            .waits
-            .index
-            .by_request
-            .range((start, Bound::Unbounded));
+        let waits = &self.rows.waits.index.by_request;
+        let from = waits.iter_from(move |&(owner, id)| (owner, Some(id)) > (session, after));
         from.map_while(move |((owner, id), key)| (*owner == session).then_some((*id, key)))
     }
 

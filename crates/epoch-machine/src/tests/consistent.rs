@@ -72,7 +72,7 @@ fn totals(state: &State) -> CheckResult {
     }
     let expected = usage.iter().map(|(principal, usage)| (*principal, usage));
     ensure!(
-        expected.eq(&state.rows.sessions.index.usage),
+        expected.eq(state.rows.sessions.index.usage.iter()),
         "usage is not {usage:?}"
     );
     Ok(())

@@ -13,17 +13,17 @@ use crate::{
 
 pub(super) fn grants_the_last_epoch_again(step: &mut Mutation<'_>) {
     step.apply();
-    for (epoch, name) in step.state.rows.scopes.index.free.clone() {
+    for (epoch, name) in step.state.rows.scopes.index.free.clone().iter() {
         let lower = Epoch::new(epoch.get() - 1).unwrap();
         step.state
-            .put_scope(&name, ScopeRow::free(lower, LockDelay::default()));
+            .put_scope(name, ScopeRow::free(lower, LockDelay::default()));
     }
 }
 
 pub(super) fn drops_free_rows_too_early(step: &mut Mutation<'_>) {
     step.apply();
-    for (_, name) in step.state.rows.scopes.index.free.clone() {
-        step.state.rows.scopes.remove(&name);
+    for (_, name) in step.state.rows.scopes.index.free.clone().iter() {
+        step.state.rows.scopes.remove(name);
     }
 }
 
@@ -81,8 +81,8 @@ pub(super) fn changes_the_state_on_a_refusal(step: &mut Mutation<'_>) {
 
 pub(super) fn leaves_an_ended_grant_in_the_index(step: &mut Mutation<'_>) {
     step.apply();
-    let ended = step.before.rows.scopes.index.grants.clone();
-    step.state.rows.scopes.index.grants.extend(ended);
+    let ended = &step.before.rows.scopes.index.grants;
+    step.state.rows.scopes.index.grants.insert_all(ended);
 }
 
 pub(super) fn keeps_the_old_digest_after_a_transfer(step: &mut Mutation<'_>) {
@@ -166,9 +166,8 @@ pub(super) fn queues_a_retry_again(step: &mut Mutation<'_>) {
 
 pub(super) fn ignores_lock_delays(step: &mut Mutation<'_>) {
     step.apply();
-    for name in step.state.rows.scopes.index.delayed.clone() {
+    for (name, epoch, _) in Vec::from_iter(step.state.delays()) {
         if step.state.queue_length(&name) == 0 {
-            let epoch = step.state.rows.scopes[&name].epoch;
             step.state
                 .put_scope(&name, ScopeRow::free(epoch, LockDelay::default()));
             step.events.retain(
@@ -230,7 +229,8 @@ pub(super) fn executes_an_intent_again(step: &mut Mutation<'_>) {
 
 pub(super) fn forgets_an_intent(step: &mut Mutation<'_>) {
     step.apply();
-    for (name, mut record) in (*step.state.rows.records).clone() {
+    for (name, record) in step.state.rows.records.clone().iter() {
+        let (name, mut record) = (name.clone(), record.clone());
         record.intents = record.intents.iter().skip(1).copied().collect();
         step.state.rows.records.put(name, record);
     }

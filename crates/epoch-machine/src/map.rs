@@ -1,0 +1,204 @@
+//! The ordered map and set that hold the state. Both are B+ trees whose nodes are copied on write,
+//! so a clone takes constant time.
+//!
+//! They are our own for two measured reasons. A node's memory follows its number of entries, where
+//! nodes of a fixed size stay half empty under rising keys. And a [`search`] among scopes does
+//! not follow a pointer for each comparison.
+
+mod node;
+mod search;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::{self, Debug};
+
+use self::node::Node;
+pub(crate) use self::search::Direct;
+use self::search::{ByHeads, Search};
+
+/// A key of an [`OrdMap`] or [`OrdSet`].
+pub(crate) trait MapKey: Clone + Ord {
+    type Search: Search<Self>;
+}
+
+impl MapKey for epoch_core::Scope {
+    type Search = ByHeads;
+}
+impl MapKey for epoch_core::KeyId {
+    type Search = Direct;
+}
+
+impl MapKey for epoch_core::Principal {
+    type Search = Direct;
+}
+
+impl MapKey for u64 {
+    type Search = Direct;
+}
+
+impl MapKey for () {
+    type Search = Direct;
+}
+
+impl<A: Clone + Ord, B: Clone + Ord> MapKey for (A, B) {
+    type Search = Direct;
+}
+
+impl<A: Clone + Ord, B: Clone + Ord, C: Clone + Ord> MapKey for (A, B, C) {
+    type Search = Direct;
+}
+
+#[derive(Clone)]
+pub(crate) struct OrdMap<K: MapKey, V> {
+    root: Node<K, V>,
+    len: usize,
+}
+
+impl<K: MapKey, V> Default for OrdMap<K, V> {
+    fn default() -> Self {
+        let root = Node::default();
+        Self { root, len: 0 }
+    }
+}
+
+impl<K: MapKey, V: Clone> OrdMap<K, V> {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(crate) fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
+        self.root.get(key).map(|(key, value)| (key, value))
+    }
+
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
+        self.root.get(key).map(|(_, value)| value)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        self.root.get_mut(key)
+    }
+
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
+        self.root.get(key).is_some()
+    }
+
+    /// Returns the value that it replaces. The map then keeps its own copy of the key.
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let old = self.root.insert(key, value);
+        self.len += usize::from(old.is_none());
+        self.root.adjust_height();
+        old
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        let old = self.root.remove(key)?;
+        self.len -= 1;
+        self.root.adjust_height();
+        Some(old)
+    }
+
+    pub(crate) fn first(&self) -> Option<&(K, V)> {
+        self.root.leaf_from(&|_| true).first()
+    }
+
+    pub(crate) fn last(&self) -> Option<&(K, V)> {
+        self.root.last_where(&|_| true)
+    }
+
+    /// In order, from the first key that is `wanted`. All keys above a wanted one must be wanted.
+    pub(crate) fn iter_from<F: Fn(&K) -> bool>(
+        &self,
+        wanted: F,
+    ) -> impl Iterator<Item = (&K, &V)> + use<'_, K, V, F> {
+        let (mut leaf, mut last) = (self.root.leaf_from(&wanted), None);
+        // Each further leaf is searched from the root, so an iterator needs no stack.
+        std::iter::from_fn(move || {
+            if leaf.is_empty() {
+                let last = last?;
+                leaf = self.root.leaf_from(&|key| key > last);
+            }
+            let (key, value) = leaf.split_off_first()?;
+            last = Some(key);
+            Some((key, value))
+        })
+    }
+
+    /// The entries below `end`, highest first.
+    pub(crate) fn iter_below(&self, end: K) -> impl Iterator<Item = &(K, V)> {
+        let below = |end: &K| self.root.last_where(&|key| key < end);
+        std::iter::successors(below(&end), move |(key, _)| below(key))
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.iter_from(|_| true)
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+        self.iter().map(|(_, value)| value)
+    }
+}
+
+impl<K: MapKey, V: Clone + PartialEq> PartialEq for OrdMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.root.is_shared_with(&other.root)
+            || (self.len == other.len && self.iter().eq(other.iter()))
+    }
+}
+
+impl<K: MapKey, V: Clone + Eq> Eq for OrdMap<K, V> {}
+
+impl<K: MapKey + Debug, V: Debug> Debug for OrdMap<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut map = f.debug_map();
+        self.root.describe(&mut map);
+        map.finish()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct OrdSet<K: MapKey>(OrdMap<K, ()>);
+
+impl<K: MapKey> Default for OrdSet<K> {
+    fn default() -> Self {
+        Self(OrdMap::default())
+    }
+}
+
+impl<K: MapKey> OrdSet<K> {
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn insert(&mut self, key: K) {
+        self.0.insert(key, ());
+    }
+
+    pub(crate) fn insert_all(&mut self, other: &Self) {
+        other.iter().for_each(|key| self.insert(key.clone()));
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) {
+        self.0.remove(key);
+    }
+
+    pub(crate) fn first(&self) -> Option<&K> {
+        self.0.first().map(|(key, ())| key)
+    }
+
+    /// See [`OrdMap::iter_from`].
+    pub(crate) fn iter_from(&self, wanted: impl Fn(&K) -> bool) -> impl Iterator<Item = &K> {
+        self.0.iter_from(wanted).map(|(key, ())| key)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &K> {
+        self.0.keys()
+    }
+}

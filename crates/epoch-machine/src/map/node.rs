@@ -1,0 +1,298 @@
+//! The nodes of a map's tree.
+
+use std::fmt::{Debug, DebugMap};
+use std::sync::Arc;
+
+use super::MapKey;
+use super::search::{Search as _, count_while};
+
+/// A node with this many entries is split. Wider nodes make a tree lower, but the first change
+/// after a clone copies whole nodes. It is small in tests, so that small states have deep trees.
+const SPLIT_AT: usize = if cfg!(test) { 8 } else { 32 };
+/// A node with fewer entries is merged with a neighbour. At least 2, so that each has a neighbour.
+const MERGE_BELOW: usize = SPLIT_AT / 4;
+/// Most entries that a node ever has: after a merge, before it is split.
+pub(super) const ENTRIES_MAX: usize = SPLIT_AT + MERGE_BELOW;
+/// A full node grows by this many entries. Doubling would leave a third of all memory unused.
+const GROWTH: usize = SPLIT_AT / 8;
+
+/// All leaves have the same depth, and only the root may be empty.
+#[derive(Clone)]
+pub(super) enum Node<K: MapKey, V> {
+    Leaf(Arc<Sorted<K, V>>),
+    /// A child's key is at most its lowest key, and above all keys of the children before it.
+    Branch(Arc<Sorted<K, Self>>),
+}
+
+impl<K: MapKey, V> Default for Node<K, V> {
+    fn default() -> Self {
+        Self::Leaf(Arc::new(Sorted::new(Vec::new())))
+    }
+}
+
+impl<K: MapKey, V: Clone> Node<K, V> {
+    pub(super) fn get(&self, key: &K) -> Option<&(K, V)> {
+        match self {
+            Self::Leaf(leaf) => leaf.entries.get(leaf.search(key).ok()?),
+            Self::Branch(branch) => branch.entries.get(branch.floor(key)?)?.1.get(key),
+        }
+    }
+
+    pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        match self {
+            Self::Leaf(leaf) => {
+                let at = leaf.search(key).ok()?;
+                Arc::make_mut(leaf).value_mut(at)
+            }
+            Self::Branch(branch) => {
+                let at = branch.floor(key)?;
+                Arc::make_mut(branch).value_mut(at)?.get_mut(key)
+            }
+        }
+    }
+
+    /// The rest of a leaf from the first key that is `wanted`; empty if there is no such key.
+    pub(super) fn leaf_from(&self, wanted: &impl Fn(&K) -> bool) -> &[(K, V)] {
+        match self {
+            Self::Leaf(leaf) => {
+                let before = count_while(&leaf.entries, |key| !wanted(key));
+                leaf.entries.split_at(before).1
+            }
+            Self::Branch(branch) => {
+                let before = count_while(&branch.entries, |key| !wanted(key));
+                let children = branch.entries.iter().skip(before.saturating_sub(1));
+                let mut leaves = children.map(|(_, child)| child.leaf_from(wanted));
+                leaves.find(|leaf| !leaf.is_empty()).unwrap_or_default()
+            }
+        }
+    }
+
+    /// The highest entry that is `wanted`. All keys below a wanted one must be wanted.
+    pub(super) fn last_where(&self, wanted: &impl Fn(&K) -> bool) -> Option<&(K, V)> {
+        match self {
+            Self::Leaf(leaf) => leaf.entries.iter().rfind(|(key, _)| wanted(key)),
+            Self::Branch(branch) => {
+                let children = branch.entries.iter().rev().filter(|(key, _)| wanted(key));
+                children
+                    .map(|(_, child)| child)
+                    .find_map(|child| child.last_where(wanted))
+            }
+        }
+    }
+
+    /// The caller splits this node afterwards, if it is full.
+    pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
+        match self {
+            Self::Leaf(leaf) => {
+                let leaf = Arc::make_mut(leaf);
+                match leaf.search(&key) {
+                    Ok(at) => Some(std::mem::replace(leaf.value_mut(at)?, value)),
+                    Err(at) => {
+                        leaf.insert(at, key, value);
+                        None
+                    }
+                }
+            }
+            Self::Branch(branch) => {
+                let branch = Arc::make_mut(branch);
+                let at = branch.floor(&key).unwrap_or_else(|| {
+                    let first = branch.remove(0);
+                    branch.insert(0, key.clone(), first);
+                    0
+                });
+                let child = branch.value_mut(at)?;
+                let old = child.insert(key, value);
+                if let Some((key, upper)) = child.split_if_full() {
+                    branch.insert(at + 1, key, upper);
+                }
+                old
+            }
+        }
+    }
+
+    /// The caller merges this node afterwards, if it is too small.
+    pub(super) fn remove(&mut self, key: &K) -> Option<V> {
+        match self {
+            Self::Leaf(leaf) => {
+                let at = leaf.search(key).ok()?;
+                Some(Arc::make_mut(leaf).remove(at))
+            }
+            Self::Branch(branch) => {
+                let at = branch.floor(key)?;
+                let branch = Arc::make_mut(branch);
+                let child = branch.value_mut(at)?;
+                let old = child.remove(key);
+                if child.len() < MERGE_BELOW {
+                    let at = at.saturating_sub(1);
+                    let upper = branch.remove(at + 1);
+                    let lower = branch.value_mut(at)?;
+                    lower.append(upper);
+                    if let Some((key, upper)) = lower.split_if_full() {
+                        branch.insert(at + 1, key, upper);
+                    }
+                }
+                old
+            }
+        }
+    }
+
+    /// For the root: adds a level if it is full, and removes one if it has a single child.
+    pub(super) fn adjust_height(&mut self) {
+        if let Self::Branch(branch) = self
+            && let [(_, only)] = branch.entries.as_slice()
+        {
+            *self = only.clone();
+        } else if let Some(upper) = self.split_if_full()
+            && let Some(lowest) = self.first_key()
+        {
+            let children = vec![(lowest, self.clone()), upper];
+            *self = Self::Branch(Arc::new(Sorted::new(children)));
+        }
+    }
+
+    pub(super) fn is_shared_with(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Leaf(one), Self::Leaf(other)) => Arc::ptr_eq(one, other),
+            (Self::Branch(one), Self::Branch(other)) => Arc::ptr_eq(one, other),
+            _ => false,
+        }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Self::Leaf(leaf) => leaf.entries.len(),
+            Self::Branch(branch) => branch.entries.len(),
+        }
+    }
+
+    fn first_key(&self) -> Option<K> {
+        match self {
+            Self::Leaf(leaf) => leaf.entries.first().map(|(key, _)| key.clone()),
+            Self::Branch(branch) => branch.entries.first().map(|(key, _)| key.clone()),
+        }
+    }
+
+    /// Returns the upper half, with its key.
+    fn split_if_full(&mut self) -> Option<(K, Self)> {
+        let upper = match self {
+            _ if self.len() < SPLIT_AT => return None,
+            Self::Leaf(leaf) => Self::Leaf(Arc::new(Arc::make_mut(leaf).split())),
+            Self::Branch(branch) => Self::Branch(Arc::new(Arc::make_mut(branch).split())),
+        };
+        Some((upper.first_key()?, upper))
+    }
+
+    fn append(&mut self, upper: Self) {
+        match (self, upper) {
+            (Self::Leaf(lower), Self::Leaf(upper)) => Arc::make_mut(lower).append(upper),
+            (Self::Branch(lower), Self::Branch(upper)) => Arc::make_mut(lower).append(upper),
+            _ => unreachable!("neighbours have the same height"),
+        }
+    }
+
+    /// Checks the bounds on every node's size, and returns the height.
+    #[cfg(test)]
+    pub(super) fn checked_height(&self) -> usize {
+        assert!(self.len() < SPLIT_AT);
+        match self {
+            Self::Leaf(leaf) => {
+                assert!(leaf.entries.capacity() <= self.len() + 2 * GROWTH);
+                1
+            }
+            Self::Branch(branch) => {
+                let children = || branch.entries.iter().map(|(_, child)| child);
+                assert!(self.len() >= 2 && children().all(|child| child.len() >= MERGE_BELOW));
+                1 + children().map(Self::checked_height).max().unwrap()
+            }
+        }
+    }
+}
+
+impl<K: MapKey + Debug, V: Debug> Node<K, V> {
+    pub(super) fn describe(&self, map: &mut DebugMap<'_, '_>) {
+        match self {
+            Self::Leaf(leaf) => {
+                map.entries(leaf.entries.iter().map(|(key, value)| (key, value)));
+            }
+            Self::Branch(branch) => {
+                for (_, child) in &branch.entries {
+                    child.describe(map);
+                }
+            }
+        }
+    }
+}
+
+/// The entries of a node, in the order of their keys.
+pub(super) struct Sorted<K: MapKey, T> {
+    entries: Vec<(K, T)>,
+    search: K::Search,
+}
+
+impl<K: MapKey, T> Sorted<K, T> {
+    fn new(entries: Vec<(K, T)>) -> Self {
+        let search = K::Search::of(&entries);
+        Self { entries, search }
+    }
+}
+
+/// A node is cloned in order to be changed, so the clone has room for that.
+impl<K: MapKey, T: Clone> Clone for Sorted<K, T> {
+    fn clone(&self) -> Self {
+        K::Search::prefetch(&self.entries);
+        let mut entries = Vec::with_capacity((self.entries.len() + 1).next_multiple_of(GROWTH));
+        entries.extend_from_slice(&self.entries);
+        let search = self.search.clone();
+        Self { entries, search }
+    }
+}
+
+impl<K: MapKey, T: Clone> Sorted<K, T> {
+    /// The key's position, or where it belongs.
+    fn search(&self, key: &K) -> Result<usize, usize> {
+        self.search.find(&self.entries, key)
+    }
+
+    /// The position of the highest key that is at most `key`.
+    fn floor(&self, key: &K) -> Option<usize> {
+        self.search(key).map_or_else(|at| at.checked_sub(1), Some)
+    }
+
+    fn value_mut(&mut self, at: usize) -> Option<&mut T> {
+        self.entries.get_mut(at).map(|(_, value)| value)
+    }
+
+    fn insert(&mut self, at: usize, key: K, value: T) {
+        if self.entries.len() == self.entries.capacity() {
+            self.entries.reserve_exact(GROWTH);
+        }
+
+        self.entries.insert(at, (key, value));
+        self.search.inserted(&self.entries, at);
+    }
+
+    fn remove(&mut self, at: usize) -> T {
+        let (_, value) = self.entries.remove(at);
+        self.search.removed(at);
+        if self.entries.capacity() > self.entries.len() + 2 * GROWTH {
+            self.entries.shrink_to(self.entries.len() + GROWTH);
+        }
+        value
+    }
+
+    /// Both halves move: an allocator may keep the whole block of a vector that shrinks by half.
+    fn split(&mut self) -> Self {
+        let upper = self.entries.split_off(self.entries.len() / 2);
+        let mut lower = Vec::with_capacity(self.entries.len());
+        lower.append(&mut self.entries);
+        *self = Self::new(lower);
+        Self::new(upper)
+    }
+
+    fn append(&mut self, upper: Arc<Self>) {
+        let mut entries = std::mem::take(&mut self.entries);
+        entries.reserve_exact(upper.entries.len());
+        entries.extend(Arc::unwrap_or_clone(upper).entries);
+        *self = Self::new(entries);
+    }
+}

@@ -1,0 +1,146 @@
+//! Finding a key in one node. In a large state, the time goes to cache misses that wait for each
+//! other, not to comparisons.
+
+use std::cmp::Ordering;
+
+use epoch_core::Scope;
+
+use super::node::ENTRIES_MAX;
+
+/// A longer shared start leaves the heads equal, and the names themselves are compared. With this
+/// bound, a node's header takes 256 bytes.
+const PREFIX_BYTES_MAX: usize = 40;
+
+/// How a node searches its entries, and what it keeps for that.
+pub(crate) trait Search<K>: Clone {
+    fn of<T>(entries: &[(K, T)]) -> Self;
+
+    /// The key's position, or where it belongs.
+    fn find<T>(&self, entries: &[(K, T)], key: &K) -> Result<usize, usize>;
+
+    /// The entry at this position is new.
+    fn inserted<T>(&mut self, _entries: &[(K, T)], _at: usize) {}
+
+    fn removed(&mut self, _at: usize) {}
+
+    /// The entries are about to be cloned.
+    fn prefetch<T>(_entries: &[(K, T)]) {}
+}
+
+/// Compares the keys themselves.
+#[derive(Clone)]
+pub(crate) struct Direct;
+
+impl<K: Ord> Search<K> for Direct {
+    fn of<T>(_entries: &[(K, T)]) -> Self {
+        Self
+    }
+
+    fn find<T>(&self, entries: &[(K, T)], key: &K) -> Result<usize, usize> {
+        let at = count_while(entries, |other| other < key);
+        match entries.get(at) {
+            Some((other, _)) if other == key => Ok(at),
+            _ => Err(at),
+        }
+    }
+}
+
+/// Like `partition_point`, but in strides, whose reads need not wait for each other.
+pub(super) fn count_while<K, T>(entries: &[(K, T)], holds: impl Fn(&K) -> bool) -> usize {
+    const STRIDE: usize = 4;
+    let strides = entries.as_chunks::<STRIDE>().0.iter();
+    let passed = STRIDE * strides.take_while(|[.., (key, _)]| holds(key)).count();
+    let rest = entries.split_at(passed).1.iter();
+    passed + rest.take_while(|(key, _)| holds(key)).count()
+}
+
+/// Searches scopes mostly without reading their names, each of which is an allocation of its own.
+#[derive(Clone)]
+pub(crate) struct ByHeads {
+    /// A start that all names share.
+    prefix: [u8; PREFIX_BYTES_MAX],
+    prefix_len: usize,
+    /// The next four bytes of each name; `u32::MAX`, which no UTF-8 gives, after the last.
+    heads: [u32; ENTRIES_MAX],
+}
+
+impl ByHeads {
+    fn prefix(&self) -> &[u8] {
+        self.prefix.split_at(self.prefix_len).0
+    }
+}
+
+impl Search<Scope> for ByHeads {
+    fn of<T>(entries: &[(Scope, T)]) -> Self {
+        let [first, last] = [entries.first(), entries.last()]
+            .map(|entry| entry.map_or(&[][..], |(scope, _)| name(scope)));
+        let shared = first.iter().zip(last).take_while(|(a, b)| a == b);
+        let prefix_len = shared.count().min(PREFIX_BYTES_MAX);
+        let (mut prefix, mut heads) = ([0; _], [u32::MAX; _]);
+        for (to, byte) in prefix.iter_mut().zip(first) {
+            *to = *byte;
+        }
+        for (to, (scope, _)) in heads.iter_mut().zip(entries) {
+            *to = head(name(scope).split_at(prefix_len).1);
+        }
+        Self {
+            prefix,
+            prefix_len,
+            heads,
+        }
+    }
+
+    fn find<T>(&self, entries: &[(Scope, T)], key: &Scope) -> Result<usize, usize> {
+        let (start, rest) = name(key).split_at(self.prefix_len.min(name(key).len()));
+        let head = head(rest);
+        let lower: u32 = self
+            .heads
+            .iter()
+            .map(|other| u32::from(*other < head))
+            .sum();
+        let lower = usize::try_from(lower).unwrap_or_default();
+        match start.cmp(self.prefix()) {
+            Ordering::Less => Err(0),
+            Ordering::Greater => Err(entries.len()),
+            Ordering::Equal => {
+                let later = self.heads.iter().skip(lower);
+                let ties = later.take_while(|other| **other == head).count();
+                let ties = entries.get(lower..lower + ties).unwrap_or_default();
+                let found = ties.binary_search_by(|(other, _)| other.cmp(key));
+                found.map(|at| lower + at).map_err(|at| lower + at)
+            }
+        }
+    }
+
+    fn inserted<T>(&mut self, entries: &[(Scope, T)], at: usize) {
+        let new = entries.get(at).map(|(scope, _)| name(scope));
+        let rest = new.and_then(|name| name.strip_prefix(self.prefix()));
+        self.heads.copy_within(at..ENTRIES_MAX - 1, at + 1);
+        match (rest, self.heads.get_mut(at)) {
+            (Some(rest), Some(to)) => *to = head(rest),
+            _ => *self = Self::of(entries),
+        }
+    }
+
+    fn removed(&mut self, at: usize) {
+        self.heads.copy_within(at + 1.., at);
+        self.heads[ENTRIES_MAX - 1] = u32::MAX;
+    }
+
+    /// Cloning a name is an atomic step, so its cache misses would come one after the other.
+    fn prefetch<T>(entries: &[(Scope, T)]) {
+        for (scope, _) in entries {
+            std::hint::black_box(name(scope).first().copied());
+        }
+    }
+}
+
+fn name(scope: &Scope) -> &[u8] {
+    scope.as_str().as_bytes()
+}
+
+/// The first four bytes, padded with zeros. A lower head means a lower name.
+fn head(rest: &[u8]) -> u32 {
+    let padded = || [0, 1, 2, 3].map(|at| rest.get(at).copied().unwrap_or(0));
+    u32::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(padded))
+}

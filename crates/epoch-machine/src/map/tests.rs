@@ -1,0 +1,90 @@
+//! The map against the standard library's, under random changes.
+
+use std::collections::BTreeMap;
+
+use epoch_core::Scope;
+
+use super::*;
+use crate::tests::random::Random;
+
+const STEPS: u64 = 3_000;
+
+/// Names that share starts of many lengths, are starts of each other, and tie in their hints.
+fn name(number: u64) -> Scope {
+    let start = ["a", "a/", "a/long/shared/start/", "b", "\u{e9}"][(number % 5) as usize];
+    let digits = format!("{:b}", number / 5);
+    Scope::parse(&format!("{start}{}", &digits[1..])).unwrap()
+}
+
+fn assert_same<K: MapKey + Debug>(map: &OrdMap<K, u64>, model: &BTreeMap<K, u64>, at: &K) {
+    assert_eq!(format!("{map:?}"), format!("{model:?}"));
+    assert_eq!(map.len(), model.len());
+    assert!(map.iter().eq(model));
+    assert!(map.iter_from(|key| key >= at).eq(model.range(at..)));
+    let below = map.iter_below(at.clone()).map(|(key, value)| (key, value));
+    assert!(below.eq(model.range(..at).rev()));
+    assert_eq!(map.first().map(|(key, _)| key), model.keys().next());
+    assert_eq!(map.last().map(|(key, _)| key), model.keys().last());
+}
+
+/// Grows a map and empties it again. Clones from along the way must not change.
+fn follows_the_model<K: MapKey + Debug>(seed: u64, key: impl Fn(u64, u64) -> K) {
+    let (mut random, mut clones) = (Random::new(seed), Vec::new());
+    let (mut map, mut model, mut height) = (OrdMap::default(), BTreeMap::<K, u64>::new(), 0);
+    for step in 0..2 * STEPS {
+        let mut key = key(step, random.below(1_000));
+        assert_eq!(map.get(&key), model.get(&key), "seed {seed}, {key:?}");
+        let removes = step >= STEPS || random.one_in(4);
+        if removes && !random.one_in(4) {
+            let next = model.range(&key..).chain(&model).next();
+            key = next.map_or(key.clone(), |(key, _)| key.clone());
+        }
+        match removes {
+            true => assert_eq!(map.remove(&key), model.remove(&key)),
+            false if random.one_in(8) => assert_eq!(
+                map.get_mut(&key).map(std::mem::take),
+                model.get_mut(&key).map(std::mem::take)
+            ),
+            false => assert_eq!(
+                map.insert(key.clone(), step),
+                model.insert(key.clone(), step)
+            ),
+        }
+        height = height.max(map.root.checked_height());
+        if step % 100 == 0 {
+            clones.push((map.clone(), model.clone(), key));
+        }
+    }
+    assert!(height >= 4 && map.is_empty(), "{height} levels, {map:?}");
+    for (map, model, key) in &clones {
+        assert_same(map, model, key);
+    }
+}
+
+#[test]
+fn a_map_of_random_rising_or_falling_numbers_follows_the_model() {
+    follows_the_model(1, |_, random| random);
+    follows_the_model(2, |step, _| step);
+    follows_the_model(3, |step, _| 2 * STEPS - step);
+}
+
+#[test]
+fn a_map_of_names_follows_the_model() {
+    follows_the_model(4, |_, random| name(5 + random));
+    follows_the_model(5, |step, _| name(5 + step));
+    follows_the_model(6, |step, _| name(5 + 2 * STEPS - step));
+}
+
+#[test]
+fn maps_are_equal_by_their_entries_whatever_their_shape() {
+    let (mut rising, mut falling) = (OrdMap::default(), OrdMap::default());
+    for key in 0..100_u64 {
+        rising.insert(key, ());
+        falling.insert(99 - key, ());
+    }
+    assert_eq!(rising, falling);
+    let mut changed = rising.clone();
+    changed.remove(&50);
+    changed.insert(100, ());
+    assert_ne!(rising, changed);
+}
