@@ -118,7 +118,10 @@ impl LockDelay {
 
 /// Text that is shown with a grant: UTF-8, at most 1 KiB, any characters.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Metadata(Arc<str>);
+pub struct Metadata(
+    /// `None` if empty, as most are, so that they need no allocation and no reference count.
+    Option<Arc<str>>,
+);
 
 /// Metadata out of bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -134,19 +137,19 @@ impl Metadata {
         if text.len() > METADATA_BYTES_MAX {
             return Err(MetadataError(text.len()));
         }
-        Ok(Self(text.into()))
+        Ok(Self((!text.is_empty()).then(|| text.into())))
     }
 
     /// The text as it was given.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
+        self.0.as_deref().unwrap_or_default()
     }
 }
 
 impl fmt::Debug for Metadata {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&*self.0, f)
+        fmt::Debug::fmt(self.as_str(), f)
     }
 }
 

@@ -81,7 +81,7 @@ impl State {
         epoch: Epoch,
     ) -> Result<IssuedGrant, CommandError> {
         self.session(session).ok_or(CommandError::SessionExpired)?;
-        let (key, row) = (SessionKey::from(session), self.rows.scopes.get(scope));
+        let (key, (scope, row)) = (SessionKey::from(session), self.scope_row(scope));
         let row =
             row.filter(|row| row.holder() == Some(key) || self.session_may_acquire(key, scope));
         match row
@@ -124,9 +124,14 @@ impl State {
         ensure(allowed, CommandError::PermissionDenied)
     }
 
-    /// Whether a session can have a scope without waiting.
-    pub(crate) fn check_available(&self, scope: &Scope, session: SessionKey) -> Checked {
-        let Some(row @ &ScopeRow { epoch, .. }) = self.rows.scopes.get(scope) else {
+    /// Whether a session can have the scope with this row without waiting.
+    pub(crate) fn check_available(
+        &self,
+        scope: &Scope,
+        row: Option<&ScopeRow>,
+        session: SessionKey,
+    ) -> Checked {
+        let Some(row @ &ScopeRow { epoch, .. }) = row else {
             return Ok(());
         };
         ensure(

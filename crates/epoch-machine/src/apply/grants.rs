@@ -11,17 +11,18 @@ use crate::{
 };
 
 impl Applying<'_> {
-    /// Grants a scope under its next epoch. `replaced` is the grant that ends by it: the session's
-    /// own for a reissue, another's for a transfer. Its request id must be spent already.
+    /// Grants a scope at `epoch`, which must come from [`next_epoch`](Self::next_epoch). `replaced`
+    /// is the grant that ends by it: the session's own for a reissue, another's for a transfer. Its
+    /// request id must be spent already.
     pub(crate) fn grant(
         &mut self,
         scope: &Scope,
+        epoch: Epoch,
         session: SessionKey,
         request_id: Option<RequestId>,
         terms: GrantTerms,
         replaced: Option<(SessionKey, Epoch)>,
     ) -> Result<IssuedGrant, CommandError> {
-        let epoch = self.next_epoch(self.state.last_epoch(scope))?;
         let (plain, before) = (
             &self.state.origin,
             replaced.filter(|(from, _)| *from != session),
@@ -103,7 +104,7 @@ impl Applying<'_> {
     /// Frees a scope at `epoch`, and grants it to the first waiter if there is one.
     pub(crate) fn hand_over(&mut self, scope: &Scope, epoch: Epoch) {
         let first = self.state.queue(scope).next().map(|(_, wait)| wait.clone());
-        let next = first.map(|wait| self.next_epoch(Some(epoch)).map(|_| wait));
+        let next = first.map(|wait| self.next_epoch(Some(epoch)).map(|next| (next, wait)));
         // While the clocks allow no grant, keep the scope for its waiters. Otherwise a newcomer
         // would overtake them afterwards.
         if let Some(Err(CommandError::ClockUntrusted | CommandError::ClockPoisoned)) = next {
@@ -111,10 +112,17 @@ impl Applying<'_> {
         }
         self.put_scope(scope, ScopeRow::free(epoch, LockDelay::default()));
         // If the epochs are exhausted, the waits just time out.
-        if let Some(Ok(wait)) = next {
+        if let Some(Ok((epoch, wait))) = next {
             self.end_wait(wait.session, wait.request_id, WaitEnd::Granted);
-            // It cannot fail: there is a next epoch, and a waiting session is live.
-            drop(self.grant(scope, wait.session, Some(wait.request_id), wait.terms, None));
+            // It cannot fail: a waiting session is live.
+            drop(self.grant(
+                scope,
+                epoch,
+                wait.session,
+                Some(wait.request_id),
+                wait.terms,
+                None,
+            ));
         }
     }
 

@@ -43,18 +43,14 @@ impl CommandKind for Acquire {
             RequestStatus::Waiting => return Ok(Outcome::Waiting),
             RequestStatus::New => {}
         }
-        let scope = cx.state.interned(&self.scope);
-        let ended = match cx.state.check_available(&scope, key) {
+        let (scope, row) = cx.state.scope_row(&self.scope);
+        let (scope, last) = (scope.clone(), row.map(|row| row.epoch));
+        let ended = match cx.state.check_available(&scope, row, key) {
             Ok(()) => {
                 cx.state.check_room_for_grants(key, 1)?;
                 None
             }
-            Err(CommandError::AlreadyHeld { epoch }) if self.reissue => {
-                // Checked first, because a refused command must change nothing.
-                cx.next_epoch(Some(epoch))?;
-                cx.spend_grant(&scope);
-                Some(epoch)
-            }
+            Err(CommandError::AlreadyHeld { epoch }) if self.reissue => Some(epoch),
             Err(CommandError::ScopeHeld { .. } | CommandError::LockDelayed { .. })
                 if !self.wait.is_zero() =>
             {
@@ -62,8 +58,14 @@ impl CommandKind for Acquire {
             }
             Err(error) => return Err(error),
         };
+        // Checked first, because a refused command must change nothing.
+        let epoch = cx.next_epoch(last)?;
+        if ended.is_some() {
+            cx.spend_grant(&scope);
+        }
         let grant = cx.grant(
             &scope,
+            epoch,
             key,
             Some(request_id),
             self.terms.clone(),

@@ -48,18 +48,19 @@ impl CommandKind for AcquireMany {
             // Another call has used some of the ids.
             _ => return Err(CommandError::RequestIdReused),
         }
+        let mut next = Vec::with_capacity(ids.len());
         for scope in self.scopes.iter() {
-            let available = cx.state.check_available(scope, key);
-            if let Err(refusal) = available.and_then(|()| cx.next_epoch(cx.state.last_epoch(scope)))
-            {
-                let scope = scope.clone();
-                return Ok(Outcome::RefusedMany { scope, refusal });
+            let (scope, row) = cx.state.scope_row(scope);
+            let available = cx.state.check_available(scope, row, key);
+            let scope = scope.clone();
+            match available.and_then(|()| cx.next_epoch(row.map(|row| row.epoch))) {
+                Ok(epoch) => next.push((scope, epoch)),
+                Err(refusal) => return Ok(Outcome::RefusedMany { scope, refusal }),
             }
         }
         cx.state.check_room_for_grants(key, ids.len())?;
-        for (scope, id) in self.scopes.iter().zip(ids) {
-            let scope = cx.state.interned(scope);
-            grants.push(cx.grant(&scope, key, Some(id), self.terms.clone(), None)?);
+        for ((scope, epoch), id) in next.into_iter().zip(ids) {
+            grants.push(cx.grant(&scope, epoch, key, Some(id), self.terms.clone(), None)?);
         }
         Ok(Outcome::GrantedMany { grants, new: true })
     }

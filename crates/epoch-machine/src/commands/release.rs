@@ -31,11 +31,7 @@ impl CommandKind for Release {
             }
             found => found?,
         };
-        let (scope, epoch, who) = (
-            cx.state.interned(&self.scope),
-            self.epoch,
-            (grant.holder, grant.session),
-        );
+        let (scope, epoch, who) = (grant.scope, self.epoch, (grant.holder, grant.session));
         cx.spend_grant(&scope);
         cx.grant_ended(GrantEventKind::Released, &scope, epoch, Some((epoch, who)));
         cx.hand_over(&scope, epoch);

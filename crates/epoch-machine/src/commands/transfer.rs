@@ -42,17 +42,17 @@ impl CommandKind for Transfer {
         if target == from {
             return Err(CommandError::TargetIsSelf);
         }
-        let scope = state.interned(&self.scope);
+        let scope = grant.scope;
         let request_id = state.wait_for(&scope, target);
         if request_id.is_none() && state.principal_of(target) != state.principal_of(from) {
             state.check_grant_quota(target, 1)?;
         }
-        cx.next_epoch(Some(self.epoch))?;
+        let epoch = cx.next_epoch(Some(self.epoch))?;
         cx.spend_grant(&scope);
         // If the target waits for the scope, this grant answers its acquire, on its terms.
         let wait = request_id.and_then(|id| cx.end_wait(target, id, WaitEnd::Granted));
         let terms = wait.map_or(grant.terms, |wait| wait.terms);
-        let epoch = cx.grant(&scope, target, request_id, terms, before)?.epoch;
+        cx.grant(&scope, epoch, target, request_id, terms, before)?;
         Ok(Outcome::Transferred { epoch, new: true })
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
 };
 
-/// Most current grants, at about 400 bytes each. Scopes in their lock delay count too, because each
+/// Most current grants, at about 250 bytes each. Scopes in their lock delay count too, because each
 /// keeps a place for its next holder.
 pub const GRANTS_MAX: usize = if cfg!(test) { TEST_BOUND } else { 4_000_000 };
 
@@ -277,11 +277,13 @@ impl State {
 
     /// The table's own copy of a name, so that all rows of a scope share one allocation.
     pub(crate) fn interned(&self, scope: &Scope) -> Scope {
-        self.rows
-            .scopes
-            .get_key_value(scope)
-            .map_or(scope, |(name, _)| name)
-            .clone()
+        self.scope_row(scope).0.clone()
+    }
+
+    /// The [interned](Self::interned) name and the row, in one lookup.
+    pub(crate) fn scope_row<'a>(&'a self, scope: &'a Scope) -> (&'a Scope, Option<&'a ScopeRow>) {
+        let (name, row) = self.rows.scopes.get_key_value(scope).unzip();
+        (name.unwrap_or(scope), row)
     }
 
     pub(crate) fn last_epoch(&self, scope: &Scope) -> Option<Epoch> {
