@@ -109,7 +109,8 @@ fn instruction_counts_stay_within_a_tenth_of_the_recorded_ones() {
     let moved = String::from_iter(moved);
     assert!(
         moved.is_empty(),
-        "{moved}To see where they go, run callgrind_annotate on target/tmp/instructions/counts.N, \
-         with N the operation's place in {RECORDED}.\nIf the change is intended, run: {RECORD}"
+        "{moved}To see where they go, with N the operation's place in {RECORDED}:\n  \
+         callgrind_annotate --inclusive=yes --threshold=100 target/tmp/instructions/counts.N\n\
+         If the change is intended, record the counts again:\n  {RECORD}"
     );
 }
