@@ -16,7 +16,6 @@ pub mod keepalive_stream;
 pub mod load;
 pub mod pipe;
 pub mod postgres;
-pub mod procfs;
 pub mod raw_grpc;
 pub mod raw_watch;
 pub mod report;
@@ -27,7 +26,7 @@ pub mod shell;
 pub mod tls;
 pub mod waiter;
 
-pub use epoch_drill::local::{folder, ports, proxy};
+pub use epoch_drill::local::{folder, ports, procfs, proxy};
 pub use epoch_drill::{clock, eventually, wait};
 
 /// The hash under which a cluster stores a bearer token.

@@ -1,5 +1,4 @@
-//! Bulk load over `epoch-client`'s plain calls: many held scopes, acquire latency, and churn over a
-//! pool of names.
+//! Bulk load over `epoch-client`'s plain calls: many held scopes, and churn over a pool of names.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use epoch_client::{Client, Endpoint, Options};
 use epoch_proto::v1::{AcquireRequest, OpenRequest, PutRecordRequest, ReleaseRequest};
-use hdrhistogram::Histogram;
 use rand::RngExt as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 
@@ -121,27 +119,6 @@ pub async fn hold(client: &Client, plan: HoldPlan) -> Result<()> {
         }
     });
     wait::all(tasks.collect()).await.map(drop)
-}
-
-/// Acquire latency in microseconds, while `clients` clients acquire and release their own scopes.
-pub async fn latency(client: &Client, clients: u64, time: Duration) -> Result<Histogram<u64>> {
-    let end = clock::boot() + time;
-    let tasks = (0..clients).map(|number| {
-        let client = client.clone();
-        async move {
-            let mut latencies = Histogram::<u64>::new(3)?;
-            let session = open(&client, &format!("measure-{number}")).await?;
-            for request_id in (1..).take_while(|_| clock::boot() < end) {
-                let scope = format!("measure/{number}/{}", request_id % 100);
-                let sent_ns = clock::boot_ns();
-                let epoch = acquire(&client, &scope, &session, request_id).await?;
-                latencies.record((clock::boot_ns() - sent_ns) / 1_000)?;
-                release(&client, &scope, &session, epoch).await?;
-            }
-            Ok(latencies)
-        }
-    });
-    Ok(wait::all(tasks.collect()).await?.into_iter().sum())
 }
 
 /// Acquires and releases names drawn from a pool of `names`, and checks that each name's epochs

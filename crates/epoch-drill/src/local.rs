@@ -8,6 +8,7 @@ pub mod folder;
 pub mod ports;
 pub mod postgres;
 mod process;
+pub mod procfs;
 pub mod proxy;
 mod setup;
 mod sockets;

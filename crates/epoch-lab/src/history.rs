@@ -1,7 +1,6 @@
 //! What the clients and resources saw during a run, and its file: one JSON object a line.
 
 use std::io::{self, BufRead, Read as _, Write};
-use std::time::Duration;
 
 use epoch_core::{Certificate, Epoch, RequestId, SessionId, without_bom};
 
@@ -195,14 +194,6 @@ impl History {
             .copied()
             .zip(times.iter().copied().skip(1))
             .collect()
-    }
-
-    /// The longest of the [`gaps`](Self::gaps) that end from `from_ns` on and before `until_ns`.
-    #[must_use]
-    pub fn longest_gap(&self, from_ns: u64, until_ns: u64) -> Duration {
-        let (gaps, ends) = (self.gaps().into_iter(), from_ns / 1_000..until_ns / 1_000);
-        let gaps = gaps.filter(|(_, end)| ends.contains(end));
-        Duration::from_micros(gaps.map(|(start, end)| end - start).max().unwrap_or(0))
     }
 
     /// The highest epoch that was granted.

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
@@ -37,6 +38,10 @@ pub fn is_installed() -> bool {
     stdout_of(Command::new(program("initdb")).arg("--version")).is_ok()
 }
 
+fn initdb_arguments(superuser: &str) -> [&str; 4] {
+    ["--username", superuser, "--auth=trust", "--encoding=UTF8"]
+}
+
 /// A server that speaks PostgreSQL's protocol, with a port and a private folder. Dropping it stops
 /// it.
 #[derive(Debug)]
@@ -50,7 +55,11 @@ pub struct Daemon {
 impl Daemon {
     /// A port and a folder, without a process yet.
     pub fn new() -> Result<Self> {
-        let folder = TempDir::with_prefix("epochd-pg-")?;
+        Self::new_in(&env::temp_dir())
+    }
+
+    fn new_in(parent: &Path) -> Result<Self> {
+        let folder = TempDir::with_prefix_in("epochd-pg-", parent)?;
         fs::set_permissions(&folder, Permissions::from_mode(0o700))?;
         if geteuid().is_root() {
             chown(&folder, Some(NOBODY), Some(NOBODY))?;
@@ -65,8 +74,13 @@ impl Daemon {
     /// Starts a new PostgreSQL without passwords or `fsync`. Without a `host`, it listens only on a
     /// socket in its folder, which other users cannot reach.
     pub async fn postgres(superuser: &str, host: Option<&str>) -> Result<Self> {
-        let init = ["--username", superuser, "--auth=trust", "--encoding=UTF8"];
-        Self::postgres_from("initdb", &init, host).await
+        Self::postgres_from("initdb", &initdb_arguments(superuser), host).await
+    }
+
+    /// As [`postgres`](Self::postgres) without a host, but with `fsync`, and under `parent`.
+    pub async fn durable_postgres(parent: &Path, superuser: &str) -> Result<Self> {
+        let (server, init) = (Self::new_in(parent)?, initdb_arguments(superuser));
+        server.serve("initdb", &init, None, "--fsync=on").await
     }
 
     /// As [`postgres`](Self::postgres), on the data that PostgreSQL's program `maker` creates.
@@ -75,17 +89,27 @@ impl Daemon {
         arguments: &[&str],
         host: Option<&str>,
     ) -> Result<Self> {
-        let mut server = Self::new()?;
-        let mut make = server.command(&program(maker));
+        let server = Self::new()?;
+        server.serve(maker, arguments, host, "--fsync=off").await
+    }
+
+    async fn serve(
+        mut self,
+        maker: &str,
+        arguments: &[&str],
+        host: Option<&str>,
+        fsync: &str,
+    ) -> Result<Self> {
+        let mut make = self.command(&program(maker));
         make.args(["--pgdata=data", "--no-sync"]).args(arguments);
         spawn_blocking(move || stdout_of(&mut make)).await??;
-        let mut postgres = server.command(&program("postgres"));
-        postgres.args(["-D", "data", "-F", "-h", host.unwrap_or(""), "-k"]);
-        postgres.arg(host.map_or(server.path(), |_| Path::new("")));
-        postgres.arg("-p").arg(server.port().to_string());
+        let mut postgres = self.command(&program("postgres"));
+        postgres.args(["-D", "data", fsync, "-h", host.unwrap_or(""), "-k"]);
+        postgres.arg(host.map_or(self.path(), |_| Path::new("")));
+        postgres.arg("-p").arg(self.port().to_string());
         // Unlike SIGKILL, this lets PostgreSQL end its children and free its shared memory.
-        server.start(postgres, Signal::QUIT, host).await?;
-        Ok(server)
+        self.start(postgres, Signal::QUIT, host).await?;
+        Ok(self)
     }
 
     /// The port, which also names the socket.
@@ -96,6 +120,17 @@ impl Daemon {
     /// The folder.
     pub fn path(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// How to connect to a server that has no host.
+    pub fn socket_options(&self, user: &str) -> PgConnectOptions {
+        // Each of these overrides a PG variable, which may name the operator's real database.
+        PgConnectOptions::new_without_pgpass()
+            .socket(self.path())
+            .port(self.port())
+            .ssl_mode(PgSslMode::Disable)
+            .username(user)
+            .database("postgres")
     }
 
     /// A command that runs in the folder, as the server's user.

@@ -12,6 +12,7 @@ use super::{LocalCluster, LocalNode, ROOT_KEY};
 
 /// A block of ports has room for this many nodes.
 const NODES_MAX: u16 = 5;
+const FOLDER_PREFIX: &str = "epochd-local-";
 
 /// Runs a command, which must succeed. Returns its stdout.
 pub fn stdout_of(command: &mut Command) -> Result<Vec<u8>> {
@@ -30,10 +31,15 @@ pub fn stdout_of(command: &mut Command) -> Result<Vec<u8>> {
 impl LocalCluster {
     /// An empty folder, and ports for `count` nodes of the program `epochd`.
     pub fn unseeded(epochd: &Path, count: u16) -> Result<Self> {
+        let folder = TempDir::with_prefix(FOLDER_PREFIX);
+        let folder = folder.context("no temporary folder: check TMPDIR")?;
+        Self::unseeded_in(folder, epochd, count)
+    }
+
+    fn unseeded_in(folder: TempDir, epochd: &Path, count: u16) -> Result<Self> {
         let mut cluster = Self {
             epochd: epochd.to_owned(),
-            folder: TempDir::with_prefix("epochd-local-")
-                .context("no temporary folder: check TMPDIR")?,
+            folder,
             ports: Ports::claim()?,
             arguments: Vec::new(),
             nodes: Vec::new(),
@@ -46,12 +52,21 @@ impl LocalCluster {
 
     /// Seeds up to five nodes with `epochd init` and these extra arguments, and starts none.
     pub fn init(epochd: &Path, count: u16, arguments: &[&str]) -> Result<Self> {
-        let cluster = Self::unseeded(epochd, count)?;
-        let mut init = cluster.epochd();
-        init.args(["init", "--nodes", &count.to_string(), "--out"]);
-        init.arg(cluster.path()).args(cluster.ports.arguments());
+        Self::unseeded(epochd, count)?.seeded(arguments)
+    }
+
+    /// As [`init`](Self::init) without extra arguments, in a new folder under `parent`.
+    pub fn init_in(parent: &Path, epochd: &Path, count: u16) -> Result<Self> {
+        let folder = TempDir::with_prefix_in(FOLDER_PREFIX, parent)?;
+        Self::unseeded_in(folder, epochd, count)?.seeded(&[])
+    }
+
+    fn seeded(self, arguments: &[&str]) -> Result<Self> {
+        let mut init = self.epochd();
+        init.args(["init", "--nodes", &self.nodes.len().to_string(), "--out"]);
+        init.arg(self.path()).args(self.ports.arguments());
         stdout_of(init.args(arguments)).context("epochd init")?;
-        Ok(cluster)
+        Ok(self)
     }
 
     /// Restores a backup of this cluster into a second cluster, and starts no node. The clocks of

@@ -3,7 +3,6 @@
 use anyhow::Result;
 use epoch_core::{Reason, SignedBundle};
 use epoch_guard::postgres::{PostgresGuard, STEPS, Schema, Write, WriteError};
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
@@ -54,13 +53,7 @@ impl PostgresResource {
     }
 
     async fn connect(&self) -> Result<PgConnection> {
-        // Each of these overrides a PG variable, which may name the operator's real database.
-        let options = PgConnectOptions::new_without_pgpass()
-            .socket(self.server.path())
-            .port(self.server.port())
-            .ssl_mode(PgSslMode::Disable)
-            .username(USER)
-            .database("postgres");
+        let options = self.server.socket_options(USER);
         Ok(PgConnection::connect_with(&options).await?)
     }
 

@@ -230,8 +230,6 @@ fn latency_is_split_at_the_fault_and_leaves_out_waits() {
         (figures.longest_gap_from_us, figures.longest_gap_us),
         (95_000, 305_000)
     );
-    let history = History::read(text.as_bytes()).unwrap();
-    assert_eq!(history.longest_gap(30_000_000, 400_000_000).as_millis(), 70);
 }
 
 #[test]

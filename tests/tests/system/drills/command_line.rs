@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use epoch_tests::command_line::{Subprocess, run_offline};
-use epoch_tests::{eventually, folder};
+use epoch_tests::{eventually, folder, procfs};
 use rustix::process::Signal;
 
 use super::on_own_cluster;
@@ -41,13 +41,6 @@ async fn mistakes_are_named_before_anything_starts() -> Result<()> {
     Ok(())
 }
 
-/// The processes that have `text` in their arguments.
-fn processes_with(text: &str) -> Result<usize> {
-    let all = fs::read_dir("/proc")?.flatten();
-    let lines = all.filter_map(|process| fs::read_to_string(process.path().join("cmdline")).ok());
-    Ok(lines.filter(|line| line.contains(text)).count())
-}
-
 #[tokio::test]
 async fn an_interrupted_drill_fails_and_leaves_no_node_and_ignores_the_hosts_settings() -> Result<()>
 {
@@ -63,10 +56,10 @@ async fn an_interrupted_drill_fails_and_leaves_no_node_and_ignores_the_hosts_set
             |file: &_| fs::read_to_string(file).is_ok_and(|it| it.contains("\"serving\""));
         eventually!(folder::files(temporary.path())?.iter().any(has_served));
         let path = temporary.path().to_string_lossy();
-        assert_eq!(processes_with(&path)?, 3);
+        assert_eq!(procfs::processes_with(&path)?, 3);
         drill.signal(signal)?;
         let ended = drill.output().await?;
-        eventually!(processes_with(&path)? == 0);
+        eventually!(procfs::processes_with(&path)? == 0);
         if signal == Signal::TERM {
             ended.exits(1, &[])?;
             ensure!(fs::read_to_string(out.path().join("report.html"))?.contains("interrupted"));

@@ -1,7 +1,6 @@
 //! What `/proc` reports about a process.
 
 use std::fs;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
@@ -19,14 +18,14 @@ pub fn is_stopped(pid: u32) -> Result<bool> {
     Ok(stat(pid, 3)? == "T")
 }
 
-/// User and system time of all threads, to about 10 ms.
-pub fn cpu_time(pid: u32) -> Result<Duration> {
-    let ticks = stat(pid, 14)?.parse::<u64>()? + stat(pid, 15)?.parse::<u64>()?;
-    let per_second = rustix::param::clock_ticks_per_second();
-    Ok(Duration::from_millis(ticks * 1_000 / per_second))
-}
-
 /// Resident memory.
 pub fn resident_bytes(pid: u32) -> Result<u64> {
     Ok(stat(pid, 24)?.parse::<u64>()? * u64::try_from(rustix::param::page_size())?)
+}
+
+/// How many processes have `text` in their arguments.
+pub fn processes_with(text: &str) -> Result<usize> {
+    let all = fs::read_dir("/proc")?.flatten();
+    let lines = all.filter_map(|process| fs::read_to_string(process.path().join("cmdline")).ok());
+    Ok(lines.filter(|line| line.contains(text)).count())
 }
