@@ -17,8 +17,8 @@ pub(crate) use self::globals::Globals;
 pub(crate) use self::session_id::{Redacted, SessionFlag, SessionPositional};
 pub(crate) use self::usage_error::usage_error;
 use crate::{
-    acquire, audit, backup, cluster, drill, grant, guard, held, key, member, permission, proof,
-    record, run, scope, session, statement, verify, watch,
+    acquire, audit, backup, bench, cluster, drill, grant, guard, held, key, member, permission,
+    proof, record, run, scope, session, statement, verify, watch,
 };
 
 /// The longest TTL, stall limit, wait or lock delay.
@@ -110,6 +110,10 @@ pub(crate) enum CtlCommand {
     /// Inject faults, check the promises, and write a report (for operators).
     #[command(subcommand)]
     Drill(drill::DrillCommand),
+    /// Measure epochd on this machine, alone or beside etcd, and write a report.
+    ///
+    /// Starts three nodes of its own for each measurement. No other cluster is contacted.
+    Bench(Box<bench::BenchArgs>),
     /// Show the cluster's storage format, and which formats each node can read.
     Version {
         #[command(subcommand)]

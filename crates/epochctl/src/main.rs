@@ -7,6 +7,7 @@ mod acquire;
 mod args;
 mod audit;
 mod backup;
+mod bench;
 mod chain;
 mod cluster;
 mod drill;
@@ -17,6 +18,7 @@ mod grant;
 mod guard;
 mod held;
 mod key;
+mod local_run;
 mod member;
 mod output;
 mod paging;
@@ -85,6 +87,7 @@ async fn dispatch(CtlArgs { globals, command }: CtlArgs) -> CliResult<ExitCode> 
         CtlCommand::Member(command) => command.run(cli).await?,
         CtlCommand::Backup(command) => command.run(cli).await?,
         CtlCommand::Drill(command) => return command.run(cli).await,
+        CtlCommand::Bench(args) => args.run(cli).await?,
         CtlCommand::Leader(command) => command.run(cli).await?,
         CtlCommand::Version { command } => cluster::version(cli, command).await?,
         CtlCommand::Verify(args) => args.run(cli).await?,

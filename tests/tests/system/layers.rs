@@ -17,9 +17,10 @@ const LEVELS: &[(&str, u32)] = &[
     ("epochd", 3),
     ("epoch-python", 3),
     ("epoch-drill", 4),
-    ("epochctl", 5),
-    ("epoch-tests", 6),
-    ("epoch-fuzz", 6),
+    ("epoch-bench", 5),
+    ("epochctl", 6),
+    ("epoch-tests", 7),
+    ("epoch-fuzz", 7),
 ];
 
 /// The one exception: the state machine's tests, but not its library, use the promise checkers.

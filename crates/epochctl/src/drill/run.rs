@@ -5,7 +5,7 @@ use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::value_parser;
 use epoch_core::{Holder, Pin, Scope};
@@ -19,6 +19,7 @@ use super::results::Results;
 use crate::args::Globals;
 use crate::escape;
 use crate::exit::{CliError, CliResult};
+use crate::local_run::{create_folder, find_program, unwritable};
 use crate::output::{note, progress_bar};
 use crate::signals::CaughtSignals;
 
@@ -144,53 +145,6 @@ fn chosen(names: &[String], on_running: bool) -> CliResult<Vec<(&'static Drill, 
     Ok(drills)
 }
 
-fn find_epochd(given: Option<PathBuf>) -> CliResult<PathBuf> {
-    let beside = std::env::current_exe()
-        .ok()
-        .map(|own| own.with_file_name("epochd"));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let on_path = std::env::split_paths(&path).map(|folder| folder.join("epochd"));
-    let (found, message) = match given {
-        Some(file) => (
-            Some(file.clone()).filter(|it| it.is_file()),
-            format!("there is no file {}", file.display()),
-        ),
-        None => (
-            beside
-                .into_iter()
-                .chain(on_path)
-                .find(|file| file.is_file()),
-            "drills start the server, and epochd is neither beside epochctl nor on the PATH"
-                .to_owned(),
-        ),
-    };
-    let found = found.and_then(|file| std::path::absolute(file).ok());
-    found.ok_or_else(|| CliError::usage(message, "install epochd, or name it with --epochd"))
-}
-
-fn unwritable(path: &Path) -> impl FnOnce(std::io::Error) -> CliError {
-    move |error| {
-        let message = format!("cannot write {}: {error}", path.display());
-        CliError::local(message, "name another folder with --out")
-    }
-}
-
-/// Creates the folder. One that has a report is refused: that may be the evidence of a failure.
-fn create_folder(given: Option<PathBuf>) -> CliResult<PathBuf> {
-    let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    let folder = given.unwrap_or_else(|| format!("drill-{}", time.replace([':', '-'], "")).into());
-    fs::create_dir_all(&folder).map_err(unwritable(&folder))?;
-    tempfile::tempfile_in(&folder).map_err(unwritable(&folder))?;
-    if folder.join("report.html").exists() {
-        let message = format!("{} has the report of an earlier run", folder.display());
-        return Err(CliError::usage(
-            message,
-            "remove it, or name another folder with --out",
-        ));
-    }
-    Ok(folder)
-}
-
 fn store(history: &History, path: &Path) -> CliResult {
     let written = File::create(path).and_then(|file| history.write(BufWriter::new(file)));
     written.map_err(unwritable(path))
@@ -228,7 +182,7 @@ impl DrillRunArgs {
         let drills = chosen(&self.names, self.running.cluster)?;
         let target = match self.running.cluster {
             true => self.running.target(cli)?,
-            false => Target::Own(find_epochd(self.epochd)?),
+            false => Target::Own(find_program("epochd", self.epochd)?),
         };
         for (drill, _) in drills.iter().filter(|(_, is_named)| *is_named) {
             if let Some(why) = drill.unfit_for(&target) {
@@ -242,7 +196,7 @@ impl DrillRunArgs {
             seed: self.seed.unwrap_or_else(|| fastrand::u32(..).into()),
             clients: self.clients.into(),
             rounds: self.rounds,
-            folder: create_folder(self.out)?,
+            folder: create_folder("drill", self.out)?,
             on_step: Arc::new(move |step| steps.set_message(escape::line(step))),
             interrupt: CancellationToken::new(),
         };

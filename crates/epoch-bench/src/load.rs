@@ -1,0 +1,197 @@
+//! Clients that run in a loop, and what they and the servers did during a window of time.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use epoch_drill::{clock, wait};
+use hdrhistogram::Histogram;
+use tokio::task::JoinSet;
+
+use crate::figure::Figure;
+use crate::machine::{self, Device};
+
+/// Longer latencies count as this long.
+const LATENCY_MAX_US: u64 = 3_600_000_000;
+
+/// Where clients record their operations.
+pub(crate) struct Meter {
+    latencies_us: Mutex<Histogram<u64>>,
+    is_running: AtomicBool,
+}
+
+impl Meter {
+    pub(crate) fn is_running(&self) -> bool {
+        self.is_running.load(Ordering::Relaxed)
+    }
+
+    /// Counts one operation that has succeeded.
+    pub(crate) fn record(&self, latency: Duration) {
+        let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+        self.latencies_us().saturating_record(latency_us);
+    }
+
+    fn latencies_us(&self) -> MutexGuard<'_, Histogram<u64>> {
+        let locked = self.latencies_us.lock();
+        locked.unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The processes and the disk that a load uses.
+#[derive(Default)]
+pub(crate) struct Gauges {
+    /// The leader first.
+    pub(crate) servers: Vec<u32>,
+    pub(crate) device: Option<Device>,
+}
+
+impl Gauges {
+    /// Running totals.
+    fn read(&self) -> Result<Vec<(Figure, f64)>> {
+        let cpu_us = |pid: &u32| anyhow::Ok(machine::cpu_time(*pid)?.as_secs_f64() * 1e6);
+        let servers: Vec<_> = self.servers.iter().map(cpu_us).collect::<Result<_>>()?;
+        let mut totals = vec![(Figure::SERVERS_CPU, servers.iter().sum())];
+        totals.extend(servers.first().map(|cpu| (Figure::LEADER_CPU, *cpu)));
+        totals.push((Figure::GENERATOR_CPU, cpu_us(&std::process::id())?));
+        if let Some(device) = &self.device {
+            let bytes = device.written_bytes().context("the disk has no counters")?;
+            totals.push((Figure::DEVICE_WRITES, bytes as f64));
+        }
+        Ok(totals)
+    }
+}
+
+/// What happened during one stretch of a load.
+pub(crate) struct Window {
+    /// Operations a second.
+    pub(crate) rate: f64,
+    pub(crate) p50_ms: f64,
+    pub(crate) p99_ms: f64,
+    /// For each operation.
+    costs: Vec<(Figure, f64)>,
+}
+
+impl Window {
+    /// The rate and the latency.
+    pub(crate) fn speed(&self) -> [(Figure, f64); 3] {
+        [
+            (Figure::RATE, self.rate),
+            (Figure::P50, self.p50_ms),
+            (Figure::P99, self.p99_ms),
+        ]
+    }
+
+    /// The speed and the costs.
+    pub(crate) fn figures(&self) -> impl Iterator<Item = (Figure, f64)> {
+        self.speed().into_iter().chain(self.costs.iter().copied())
+    }
+}
+
+/// Running clients. Dropping it aborts them.
+pub(crate) struct Load {
+    meter: Arc<Meter>,
+    clients: JoinSet<Result<()>>,
+    listeners: JoinSet<Result<()>>,
+}
+
+impl Load {
+    pub(crate) fn new() -> Result<Self> {
+        let meter = Meter {
+            latencies_us: Mutex::new(Histogram::new_with_max(LATENCY_MAX_US, 3)?),
+            is_running: AtomicBool::new(true),
+        };
+        Ok(Self {
+            meter: Arc::new(meter),
+            clients: JoinSet::new(),
+            listeners: JoinSet::new(),
+        })
+    }
+
+    pub(crate) fn meter(&self) -> Arc<Meter> {
+        Arc::clone(&self.meter)
+    }
+
+    /// Starts a client, which must loop while [`Meter::is_running`].
+    pub(crate) fn spawn(&mut self, client: impl Future<Output = Result<()>> + Send + 'static) {
+        self.clients.spawn(client);
+    }
+
+    /// Starts a task that only receives. It is aborted after the clients have ended.
+    pub(crate) fn listen(&mut self, listener: impl Future<Output = Result<()>> + Send + 'static) {
+        self.listeners.spawn(listener);
+    }
+
+    /// Measures for `duration`, or until the first operation if that takes longer. Fails as soon as
+    /// a client does.
+    pub(crate) async fn window(&mut self, gauges: &Gauges, duration: Duration) -> Result<Window> {
+        let before = gauges.read()?;
+        self.meter.latencies_us().reset();
+        let began = clock::boot();
+        let passed = async {
+            tokio::time::sleep(duration).await;
+            wait::until("an operation has succeeded", async || {
+                ensure!(!self.meter.latencies_us().is_empty(), "no call returns");
+                Ok(())
+            })
+            .await
+        };
+        let ended = tokio::select! {
+            passed = passed => passed.map(|()| None)?,
+            Some(ended) = self.clients.join_next() => Some(ended),
+            Some(ended) = self.listeners.join_next() => Some(ended),
+        };
+        if let Some(ended) = ended {
+            ended?.context("a call failed")?;
+            bail!("a stream has ended");
+        }
+        let latencies_us = self.meter.latencies_us().clone();
+        let (elapsed, after) = (clock::since(began), gauges.read()?);
+        let operations = latencies_us.len() as f64;
+        let quantile_ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1e3;
+        let cost = |((figure, after), (_, before))| (figure, (after - before) / operations);
+        Ok(Window {
+            rate: operations / elapsed.as_secs_f64(),
+            p50_ms: quantile_ms(0.5),
+            p99_ms: quantile_ms(0.99),
+            costs: after.into_iter().zip(before).map(cost).collect(),
+        })
+    }
+
+    /// Lets every client end its operation, so that none is left for the next measurement.
+    pub(crate) async fn finish(self) -> Result<()> {
+        self.meter.is_running.store(false, Ordering::Relaxed);
+        let ended = wait::bounded("the clients have ended", wait::all(self.clients)).await?;
+        ended.map(drop).context("a call failed")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::anyhow;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_window_has_only_the_operations_that_ended_in_it() {
+        let mut load = Load::new().unwrap();
+        let meter = load.meter();
+        meter.record(Duration::from_secs(9));
+        load.listen(async move {
+            (1..=10).for_each(|number| meter.record(Duration::from_micros(100 * number)));
+            std::future::pending().await
+        });
+        let window = load.window(&Gauges::default(), Duration::ZERO).await;
+        let window = window.unwrap();
+        assert_eq!((window.p50_ms, window.p99_ms), (0.5, 1.0));
+    }
+
+    #[tokio::test]
+    async fn a_failed_call_fails_the_window_at_once() {
+        let mut load = Load::new().unwrap();
+        load.spawn(async { Err(anyhow!("refused")) });
+        let window = load.window(&Gauges::default(), wait::BOUND).await;
+        let error = window.err().unwrap();
+        assert_eq!(format!("{error:#}"), "a call failed: refused");
+    }
+}

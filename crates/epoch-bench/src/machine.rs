@@ -1,0 +1,125 @@
+//! What the kernel reports about processes, memory and the disk.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use epoch_drill::clock;
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
+use rustix::fs::{major, minor, statfs};
+
+/// The block layer counts in these, whatever the device's own sectors are.
+const SECTOR_BYTES: u64 = 512;
+/// `TMPFS_MAGIC` in statfs(2).
+const TMPFS: i128 = 0x0102_1994;
+/// Flushes of which the median is taken.
+const FLUSHES: usize = 51;
+
+/// User and system time of all threads that a process has had. `/proc` has it only to 10 ms.
+pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
+    let clock = clock_getcpuclockid(Pid::from_raw(pid.try_into()?));
+    let time = clock.and_then(|clock| clock.now());
+    Ok(time.with_context(|| format!("no process {pid}"))?.into())
+}
+
+pub(crate) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+pub(crate) fn processor() -> Option<String> {
+    let table = fs::read_to_string("/proc/cpuinfo").ok()?;
+    field(&table, "model name").map(str::to_owned)
+}
+
+/// A line of `/proc/meminfo`, such as `MemAvailable`.
+pub(crate) fn memory_bytes(name: &str) -> Option<u64> {
+    bytes_in(&fs::read_to_string("/proc/meminfo").ok()?, name)
+}
+
+fn bytes_in(table: &str, name: &str) -> Option<u64> {
+    let kibibytes = field(table, name)?.strip_suffix(" kB")?;
+    Some(kibibytes.parse::<u64>().ok()? << 10)
+}
+
+fn field<'a>(table: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = table.lines().filter_map(|line| line.split_once(':'));
+    Some(pairs.find(|(key, _)| key.trim() == name)?.1.trim())
+}
+
+pub(crate) fn is_in_memory(folder: &Path) -> bool {
+    statfs(folder).is_ok_and(|it| i128::from(it.f_type) == TMPFS)
+}
+
+/// The median time to overwrite 4 KiB of a file in `folder` and `fdatasync` it.
+pub(crate) fn flush_time(folder: &Path) -> Result<Duration> {
+    const BLOCK: [u8; 4096] = [1; 4096];
+    let mut file = tempfile::tempfile_in(folder)?;
+    // Both systems' logs are allocated ahead too.
+    file.write_all(&vec![0; FLUSHES * BLOCK.len()])?;
+    file.sync_all()?;
+    let mut times = Vec::new();
+    for number in 0..FLUSHES {
+        let began = clock::boot();
+        file.write_all_at(&BLOCK, (number * BLOCK.len()) as u64)?;
+        file.sync_data()?;
+        times.push(clock::since(began));
+    }
+    times.sort_unstable();
+    Ok(times[FLUSHES / 2])
+}
+
+/// A block device's counters. A process's own `write_bytes` would count whole folios.
+#[derive(Debug, Clone)]
+pub(crate) struct Device(PathBuf);
+
+impl Device {
+    /// `None` if the folder's file system names no block device, as tmpfs and overlays do not.
+    pub(crate) fn of(folder: &Path) -> Option<Self> {
+        let number = fs::metadata(folder).ok()?.dev();
+        let path = format!("/sys/dev/block/{}:{}/stat", major(number), minor(number));
+        Some(Self(path.into())).filter(|device| device.written_bytes().is_some())
+    }
+
+    /// By all processes, since the machine started.
+    pub(crate) fn written_bytes(&self) -> Option<u64> {
+        written_bytes_in(&fs::read_to_string(&self.0).ok()?)
+    }
+}
+
+/// The columns are described in the kernel's `Documentation/block/stat.rst`.
+fn written_bytes_in(stat: &str) -> Option<u64> {
+    Some(stat.split_whitespace().nth(6)?.parse::<u64>().ok()? * SECTOR_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_bytes_are_the_seventh_column_in_sectors() {
+        let stat = "  11   12 13   14  15   16 17  18        0   20  21\n";
+        assert_eq!(written_bytes_in(stat), Some(17 * 512));
+        assert_eq!(written_bytes_in("1 2 3"), None);
+    }
+
+    #[test]
+    fn a_line_of_meminfo_is_found_by_its_whole_name() {
+        let table = "Active(anon):     7 kB\nActive:       2 kB\nHugePages_Total:  3\n";
+        assert_eq!(bytes_in(table, "Active"), Some(2_048));
+        assert_eq!(bytes_in(table, "HugePages_Total"), None);
+        assert_eq!(bytes_in(table, "MemTotal"), None);
+    }
+
+    #[test]
+    fn cpu_time_includes_threads_that_have_ended() {
+        let own = || cpu_time(std::process::id()).unwrap();
+        let enough = own() + Duration::from_millis(5);
+        let work = std::thread::spawn(move || while own() < enough {});
+        work.join().unwrap();
+        assert!(own() >= enough);
+    }
+}

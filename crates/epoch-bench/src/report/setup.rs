@@ -1,0 +1,139 @@
+//! The programs, the machine and the command that a report's figures come from.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::SystemTime;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_drill::local::stdout_of;
+use serde::Serialize;
+
+use crate::Settings;
+use crate::machine::{self, Device};
+use crate::statistics::{counted, rounded};
+
+/// What is needed to repeat a run.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(Default))]
+pub struct Setup {
+    pub(super) command: String,
+    pub(super) time: String,
+    pub(super) epochd: String,
+    pub(super) etcd: Option<String>,
+    repetitions: u32,
+    pub(crate) generator_threads: usize,
+    cores: usize,
+    processor: Option<String>,
+    memory_bytes: Option<u64>,
+    data_dir: String,
+    data_in_memory: bool,
+    device_counted: bool,
+    fdatasync_ms: f64,
+}
+
+impl Setup {
+    pub(crate) fn probe(settings: &Settings) -> Result<Self> {
+        let (data, cores) = (&settings.data, machine::cores());
+        let words: Vec<_> = settings.command.iter().map(|it| quoted(it)).collect();
+        let etcd = settings.etcd.as_ref().map(|it| version("etcd", it));
+        let flush = machine::flush_time(data);
+        let flush = flush.with_context(|| format!("cannot write in {}", data.display()))?;
+        Ok(Self {
+            command: words.join(" "),
+            time: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
+            epochd: version("epochd", &settings.epochd)?,
+            etcd: etcd.transpose()?,
+            repetitions: settings.repetitions,
+            generator_threads: settings.threads.unwrap_or(cores.div_ceil(4)),
+            cores,
+            processor: machine::processor(),
+            memory_bytes: machine::memory_bytes("MemTotal"),
+            data_dir: data.display().to_string(),
+            data_in_memory: machine::is_in_memory(data),
+            device_counted: Device::of(data).is_some(),
+            fdatasync_ms: flush.as_secs_f64() * 1e3,
+        })
+    }
+
+    /// Names and values, for people.
+    pub fn facts(&self) -> Vec<(&'static str, String)> {
+        let mut machine = vec![counted(self.cores, "core")];
+        machine.extend(self.processor.clone());
+        let gibibytes = |bytes| format!("{} GiB", rounded(bytes as f64 / f64::from(1 << 30)));
+        machine.extend(self.memory_bytes.map(gibibytes));
+        let flush_ms = rounded(self.fdatasync_ms);
+        let disk = format!("{}, where fdatasync takes {flush_ms} ms", self.data_dir);
+        let method = format!(
+            "median (lowest to highest) of {}; three nodes and the generator ({}) on one machine",
+            counted(self.repetitions, "repetition"),
+            counted(self.generator_threads, "thread")
+        );
+        let mut facts = vec![("epochd", self.epochd.clone())];
+        facts.extend(self.etcd.clone().map(|version| ("etcd", version)));
+        facts.extend([
+            ("machine", machine.join(", ")),
+            ("disk", disk),
+            ("figures", method),
+            ("started", self.time.clone()),
+            ("command", self.command.clone()),
+        ]);
+        facts
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let warnings = [
+            (
+                self.data_in_memory,
+                "the data is on tmpfs, where a flush costs nothing: name a folder on a disk with --data-dir",
+            ),
+            (
+                !self.device_counted,
+                "the data's file system names no block device, so device writes are left out",
+            ),
+            (
+                self.repetitions < 3,
+                "with fewer than three repetitions, one disturbance can decide a figure",
+            ),
+            (
+                cfg!(debug_assertions),
+                "this epochctl is a debug build, so the generator is slow: use scripts/bench",
+            ),
+        ];
+        let warnings = warnings.into_iter().filter(|(applies, _)| *applies);
+        warnings.map(|(_, text)| text.to_owned()).collect()
+    }
+}
+
+/// Both programs begin with their name and their version.
+fn version(name: &str, program: &Path) -> Result<String> {
+    let is_not = || format!("{} is not {name}", program.display());
+    let printed = stdout_of(Command::new(program).arg("--version").env_clear());
+    let printed = String::from_utf8_lossy(&printed.with_context(is_not)?).into_owned();
+    let line = printed.lines().next().unwrap_or_default();
+    let (first, rest) = line.split_once(' ').unwrap_or_default();
+    ensure!(first == name, "{}: its version is {line:?}", is_not());
+    Ok(rest.trim_start_matches("Version: ").to_owned())
+}
+
+/// A word as a shell needs it.
+fn quoted(word: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./,=:".contains(it);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_can_be_pasted_into_a_shell() {
+        let words = ["--clients=1,16", "my disk", "it's", "$HOME", ""].map(quoted);
+        assert_eq!(
+            words.join(" "),
+            r"--clients=1,16 'my disk' 'it'\''s' '$HOME' ''"
+        );
+    }
+}

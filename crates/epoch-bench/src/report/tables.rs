@@ -1,0 +1,107 @@
+//! The report as tables of text, for the terminal and the page.
+
+use super::{Report, Row, distinct};
+use crate::Shape;
+use crate::statistics::{Summary, rounded};
+
+/// Cells of text, unescaped.
+#[derive(Debug)]
+pub struct Table {
+    /// One line that says what the table has.
+    pub title: String,
+    /// The columns' names.
+    pub header: Vec<String>,
+    /// Each has one cell for each column.
+    pub rows: Vec<Vec<String>>,
+}
+
+impl Report {
+    /// The ratios, if there are any, and then each shape's figures.
+    pub fn tables(&self) -> Vec<Table> {
+        let shapes = self.shapes().into_iter().map(|shape| self.table(shape));
+        self.ratios().into_iter().chain(shapes).collect()
+    }
+
+    pub(super) fn ratios(&self) -> Option<Table> {
+        let cells = |row: &&Row| {
+            let etcd = row.etcd.as_ref().map(|it| it.median);
+            vec![
+                row.shape.name().to_owned(),
+                row.figure.label(),
+                row.case.clone(),
+                ratio(row),
+                row.winner().unwrap_or("unclear").to_owned(),
+                rounded(row.epochd.median),
+                etcd.map(rounded).unwrap_or_default(),
+            ]
+        };
+        let header = [
+            "shape", "figure", "case", "ratio", "better", "epochd", "etcd",
+        ];
+        let (epochd, etcd) = (&self.setup.epochd, self.setup.etcd.as_ref()?);
+        let table = Table {
+            title: format!("Ratios: epochd {epochd} divided by etcd {etcd}"),
+            header: header.map(str::to_owned).to_vec(),
+            rows: self.comparisons().iter().map(cells).collect(),
+        };
+        Some(table).filter(|table| !table.rows.is_empty())
+    }
+
+    pub(super) fn table(&self, shape: Shape) -> Table {
+        let (header, rows) = match shape {
+            Shape::Steady => self.by_period(shape),
+            _ => self.by_figure(shape),
+        };
+        Table {
+            title: format!("{}: {}", shape.name(), shape.about()),
+            header,
+            rows,
+        }
+    }
+
+    fn by_figure(&self, shape: Shape) -> (Vec<String>, Vec<Vec<String>>) {
+        let header: &[&str] = match self.rows(shape).any(|row| row.etcd.is_some()) {
+            true => &["figure", "case", "ratio", "epochd", "etcd"],
+            false => &["figure", "case", "epochd"],
+        };
+        let cells = |row: &Row| {
+            let mut cells = vec![row.figure.label(), row.case.clone()];
+            cells.extend(row.etcd.as_ref().map(|_| ratio(row)));
+            cells.push(row.epochd.text());
+            cells.extend(row.etcd.as_ref().map(Summary::text));
+            cells
+        };
+        let figures = distinct(self.rows(shape).map(|row| row.figure)).into_iter();
+        let rows = figures.flat_map(|it| self.rows(shape).filter(move |row| row.figure == it));
+        let header = header.iter().map(|name| (*name).to_owned());
+        (header.collect(), rows.map(cells).collect())
+    }
+
+    /// A row for each period, and a column for each unit.
+    fn by_period(&self, shape: Shape) -> (Vec<String>, Vec<Vec<String>>) {
+        let figures = distinct(self.rows(shape).map(|row| row.figure));
+        let units = distinct(figures.iter().map(|figure| figure.unit));
+        let name = |unit: &&str| {
+            let same = figures.iter().filter(|figure| figure.unit == *unit);
+            let names: Vec<_> = same.map(|figure| figure.name).collect();
+            format!("{} ({unit})", names.join(" / "))
+        };
+        let cells = |case: &String| {
+            let cell = |unit: &&str| {
+                let same = |row: &&Row| row.case == *case && row.figure.unit == *unit;
+                let values = self.rows(shape).filter(same).map(|row| row.epochd.text());
+                Vec::from_iter(values).join(" / ")
+            };
+            std::iter::once(case.clone())
+                .chain(units.iter().map(cell))
+                .collect()
+        };
+        let header = std::iter::once("until".to_owned()).chain(units.iter().map(name));
+        let cases = distinct(self.rows(shape).map(|row| &row.case));
+        (header.collect(), cases.into_iter().map(cells).collect())
+    }
+}
+
+fn ratio(row: &Row) -> String {
+    row.ratio.map_or("-".to_owned(), |it| format!("{it:.2}"))
+}

@@ -1,0 +1,68 @@
+use serde_json::json;
+
+use super::*;
+
+fn findings(figure: Figure, values: &[f64]) -> Findings {
+    let mut findings = Findings::default();
+    findings.add("1 client", values.iter().map(|value| (figure, *value)));
+    findings
+}
+
+fn report(figure: Figure, epochd: &[f64], etcd: &[f64]) -> Report {
+    let mut setup = Setup::default();
+    setup.etcd = Some("3.5".to_owned());
+    let mut report = Report::new(setup);
+    report.add(
+        Shape::Acquire,
+        findings(figure, epochd),
+        findings(figure, etcd),
+    );
+    report
+}
+
+#[test]
+fn the_first_table_divides_the_medians_and_names_a_winner_only_without_overlap() {
+    let verdict = |figure, epochd: &[f64], etcd: &[f64]| {
+        report(figure, epochd, etcd).tables()[0].rows[0][3..5].join(" ")
+    };
+    let (high, low) = ([30.0, 90.0, 20.0], [10.0, 12.0, 11.0]);
+    assert_eq!(verdict(Figure::RATE, &high, &low), "2.73 epochd");
+    assert_eq!(verdict(Figure::P99, &high, &low), "2.73 etcd");
+    assert_eq!(verdict(Figure::P99, &low, &high), "0.37 epochd");
+    assert_eq!(verdict(Figure::RATE, &high, &[9.0, 21.0]), "2.00 unclear");
+}
+
+#[test]
+fn json_has_every_repetition_and_no_ratio_to_zero() {
+    let report = report(Figure::RATE, &[3.0, 1.0, 2.0], &[0.0]);
+    let expected = json!([{
+        "shape": "acquire", "case": "1 client", "figure": "rate", "unit": "1/s", "better": "higher",
+        "ratio": null,
+        "epochd": { "median": 2.0, "min": 1.0, "max": 3.0, "values": [3.0, 1.0, 2.0] },
+        "etcd": { "median": 0.0, "min": 0.0, "max": 0.0, "values": [0.0] },
+    }]);
+    assert_eq!(json!(report)["results"], expected);
+}
+
+#[test]
+fn an_advantage_points_right_if_epochd_is_better() {
+    let bar = |figure| {
+        let bars = report(figure, &[4.0], &[1.0]).advantages();
+        (bars[0].left, bars[0].width)
+    };
+    assert_eq!(bar(Figure::RATE), (50.0, 25.0));
+    assert_eq!(bar(Figure::P99), (25.0, 25.0));
+}
+
+#[test]
+fn the_page_escapes_what_programs_and_people_wrote() {
+    let markup = "<b>bold</b>";
+    let mut report = report(Figure::RATE, &[2.0], &[1.0]);
+    report.setup.command = markup.to_owned();
+    report.setup.etcd = Some(markup.to_owned());
+    report.notes.push(markup.to_owned());
+    report.failures.push(markup.to_owned());
+    let page = report.html();
+    assert!(!page.contains("<b>"));
+    assert!(page.matches("&#60;b&#62;bold").count() >= 4);
+}

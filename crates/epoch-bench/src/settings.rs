@@ -1,0 +1,96 @@
+//! What to measure, with which programs, and for how long.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Shape;
+
+/// The settings of one run.
+#[derive(Clone)]
+pub struct Settings {
+    /// If empty, all shapes; in a quick run, the main ones.
+    pub shapes: Vec<Shape>,
+    /// Chooses the shorter defaults.
+    pub quick: bool,
+    /// Numbers of clients. If empty, each shape has its own.
+    pub clients: Vec<usize>,
+    /// Numbers of held scopes. If empty, each shape has its own.
+    pub held: Vec<u64>,
+    /// The length of one measurement. If absent, each shape has its own.
+    pub duration: Option<Duration>,
+    /// How often each measurement is made.
+    pub repetitions: u32,
+    /// The generator's threads. If absent, one for every four cores.
+    pub threads: Option<usize>,
+    /// The folder in which the servers get their temporary folders.
+    pub data: PathBuf,
+    /// The program `epochd`.
+    pub epochd: PathBuf,
+    /// The program `etcd`, if it is to be measured too.
+    pub etcd: Option<PathBuf>,
+    /// The command line, for the report.
+    pub command: Vec<String>,
+    /// Gets a line of progress for each step.
+    pub on_step: Arc<dyn Fn(&str) + Send + Sync>,
+}
+
+impl Settings {
+    /// The shapes to run, once each and in their usual order.
+    pub(crate) fn chosen_shapes(&self) -> Vec<Shape> {
+        let is_chosen = |shape: &Shape| match self.shapes.is_empty() {
+            true => !self.quick || shape.is_main(),
+            false => self.shapes.contains(shape),
+        };
+        Shape::ALL.into_iter().filter(is_chosen).collect()
+    }
+
+    pub(crate) fn clients_or(&self, default: &[usize]) -> Vec<usize> {
+        rising(&self.clients, default)
+    }
+
+    /// For shapes that have one number of clients.
+    pub(crate) fn most_clients_or(&self, default: usize) -> usize {
+        self.clients.iter().copied().max().unwrap_or(default)
+    }
+
+    pub(crate) fn held_or(&self, default: &[u64]) -> Vec<u64> {
+        rising(&self.held, default)
+    }
+
+    pub(crate) fn duration_or(&self, quick_s: u64, full_s: u64) -> Duration {
+        let default_s = if self.quick { quick_s } else { full_s };
+        self.duration.unwrap_or(Duration::from_secs(default_s))
+    }
+
+    /// The length of an ordinary measurement.
+    pub(crate) fn window(&self) -> Duration {
+        self.duration_or(1, 2)
+    }
+
+    /// How long a load runs before it is measured.
+    pub(crate) fn warm_up(&self) -> Duration {
+        self.window() / 5
+    }
+
+    /// How long a filled cluster is left alone before its memory is read or it is killed.
+    pub(crate) fn rest(&self) -> Duration {
+        self.window().min(Duration::from_secs(2))
+    }
+}
+
+fn rising<T: Copy + Ord>(given: &[T], default: &[T]) -> Vec<T> {
+    let mut numbers = if given.is_empty() { default } else { given }.to_vec();
+    numbers.sort_unstable();
+    numbers.dedup();
+    numbers
+}
+
+impl fmt::Debug for Settings {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut settings = formatter.debug_struct("Settings");
+        settings.field("command", &self.command);
+        settings.finish_non_exhaustive()
+    }
+}

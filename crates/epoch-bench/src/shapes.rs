@@ -1,0 +1,151 @@
+//! The list of shapes. Each has a file of its own, and starts the clusters that it needs.
+
+mod acquire;
+mod failover;
+mod growth;
+mod guard;
+mod handover;
+mod keepalive;
+mod memory;
+mod restart;
+mod steady;
+mod verify;
+mod watch;
+
+use anyhow::Result;
+use serde::Serialize;
+
+use crate::Settings;
+use crate::figure::{Figure, Findings};
+use crate::system::System;
+
+/// One kind of load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(into = "&'static str")]
+#[expect(missing_docs, reason = "`about` describes each")]
+pub enum Shape {
+    Acquire,
+    AcquireRelease,
+    Handover,
+    Keepalive,
+    Watch,
+    Failover,
+    Restart,
+    Memory,
+    Verify,
+    Guard,
+    Growth,
+    Steady,
+}
+
+impl From<Shape> for &'static str {
+    fn from(shape: Shape) -> Self {
+        shape.name()
+    }
+}
+
+impl Shape {
+    /// In the order in which they run.
+    pub const ALL: [Self; 12] = [
+        Self::Acquire,
+        Self::AcquireRelease,
+        Self::Handover,
+        Self::Keepalive,
+        Self::Watch,
+        Self::Failover,
+        Self::Restart,
+        Self::Memory,
+        Self::Verify,
+        Self::Guard,
+        Self::Growth,
+        Self::Steady,
+    ];
+
+    /// Its name on the command line and in reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Acquire => "acquire",
+            Self::AcquireRelease => "acquire-release",
+            Self::Handover => "handover",
+            Self::Keepalive => "keepalive",
+            Self::Watch => "watch",
+            Self::Failover => "failover",
+            Self::Restart => "restart",
+            Self::Memory => "memory",
+            Self::Verify => "verify",
+            Self::Guard => "guard",
+            Self::Growth => "growth",
+            Self::Steady => "steady",
+        }
+    }
+
+    /// What it measures, in one line.
+    pub fn about(self) -> &'static str {
+        match self {
+            Self::Acquire => "Clients acquire new scopes and keep them",
+            Self::AcquireRelease => "Clients acquire a new scope and release it",
+            Self::Handover => "Waiters pass one scope on through its queue",
+            Self::Keepalive => "Sessions are renewed over streams",
+            Self::Watch => "Each grant is delivered to many watchers",
+            Self::Failover => "The leader is killed, paused or stopped",
+            Self::Restart => "All nodes are killed and started again",
+            Self::Memory => "A node's resident memory grows with held scopes",
+            Self::Verify => "A resource verifies a certificate",
+            Self::Guard => "Guarded and bare writes to SQLite and PostgreSQL",
+            Self::Growth => "Acquire and release among more and more held scopes",
+            Self::Steady => "Acquire and release for long, at 80 % of the highest rate",
+        }
+    }
+
+    /// Whether a quick run includes it.
+    pub(crate) fn is_main(self) -> bool {
+        self.runs_on_etcd() && !matches!(self, Self::AcquireRelease | Self::Watch)
+    }
+
+    pub(crate) fn runs_on_etcd(self) -> bool {
+        !matches!(
+            self,
+            Self::Verify | Self::Guard | Self::Growth | Self::Steady
+        )
+    }
+
+    /// Whether the runner repeats it. Growth repeats its own measurements, because filling its
+    /// cluster takes minutes. Steady is one long run.
+    pub(crate) fn is_repeated(self) -> bool {
+        !matches!(self, Self::Growth | Self::Steady)
+    }
+
+    /// The figures that are plotted, and compared in the table of ratios.
+    pub(crate) fn headlines(self) -> &'static [Figure] {
+        match self {
+            Self::Acquire => &[Figure::RATE, Figure::P99, Figure::SERVERS_CPU],
+            Self::AcquireRelease | Self::Handover => &[Figure::RATE],
+            Self::Watch => &[Figure::P99, Figure::SERVERS_CPU],
+            Self::Keepalive => &[Figure::SERVERS_CPU],
+            Self::Failover => &[Figure::GAP],
+            Self::Restart => &[Figure::FIRST_GRANT],
+            Self::Memory => &[Figure::MEMORY],
+            Self::Verify | Self::Guard => &[Figure::TIME],
+            Self::Growth => &[Figure::RATE, Figure::P99],
+            Self::Steady => &[],
+        }
+    }
+
+    /// Runs the shape once. Unless it [runs on etcd](Self::runs_on_etcd), `S` must be epochd.
+    pub(crate) async fn measure<S: System>(self, settings: &Settings) -> Result<Findings> {
+        match self {
+            Self::Acquire => acquire::keeping::<S>(settings).await,
+            Self::AcquireRelease => acquire::releasing::<S>(settings).await,
+            Self::Handover => handover::measure::<S>(settings).await,
+            Self::Keepalive => keepalive::measure::<S>(settings).await,
+            Self::Watch => watch::measure::<S>(settings).await,
+            Self::Failover => failover::measure::<S>(settings).await,
+            Self::Restart => restart::measure::<S>(settings).await,
+            Self::Memory => memory::measure::<S>(settings).await,
+            Self::Verify => verify::measure(settings).await,
+            Self::Guard => Box::pin(guard::measure(settings)).await,
+            Self::Growth => growth::measure(settings).await,
+            Self::Steady => steady::measure(settings).await,
+        }
+    }
+}

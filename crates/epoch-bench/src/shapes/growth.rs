@@ -1,0 +1,145 @@
+//! Acquire and release on one cluster that holds more and more scopes.
+//!
+//! With default settings, a large state is snapshotted only every few minutes. So each repetition
+//! makes the leader write a snapshot, unless it is still writing the last one.
+
+mod saves;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use epoch_core::Reason;
+use epoch_drill::clock;
+use epoch_drill::local::procfs;
+use tokio::task::JoinSet;
+
+use self::saves::Saves;
+use super::acquire::{self, Then};
+use crate::figure::{Better, Figure, Findings};
+use crate::load::Window;
+use crate::statistics::{Summary, counted};
+use crate::system::epochd::{Epochd, EpochdConnection};
+use crate::system::{Cluster, Connection as _, NODES, System as _};
+use crate::{Settings, fill, machine, scopes};
+
+const LEVELS: [u64; 4] = [0, 100_000, 1_000_000, 5_000_000];
+const CLIENTS: usize = 256;
+/// A generous estimate for one node, to leave out a level that would exhaust the machine.
+const SCOPE_MEMORY_BYTES: u64 = 700;
+/// As long as the client library waits for a backup.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+
+const RELATIVE_RATE: Figure = Figure::new("rate over the first level's", "", Better::Higher);
+const RELATIVE_P99: Figure = Figure::cost("p99 over the first level's", "");
+const SNAPSHOT_SHARE: Figure =
+    Figure::new("leader writes a snapshot", "% of time", Better::Neither);
+const SNAPSHOTS: Figure = Figure::new("snapshots finished", "", Better::Neither);
+const CHECKPOINTS: Figure = Figure::new("checkpoints finished", "", Better::Neither);
+const LEADER_MEMORY: Figure = Figure::cost("leader's memory", "MiB");
+
+pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
+    let mut cluster = Cluster::<Epochd>::start(settings).await?;
+    let clients = settings.most_clients_or(CLIENTS);
+    let (mut findings, mut held, mut first_level) = (Findings::default(), 0, None);
+    for level in settings.held_or(&LEVELS) {
+        let wanted = counted(level, "scope");
+        let needed_bytes = (level - held) * SCOPE_MEMORY_BYTES * u64::from(NODES);
+        if machine::memory_bytes("MemAvailable").is_some_and(|it| it < needed_bytes) {
+            let note = format!("growth stopped before {wanted}: too little memory is available");
+            findings.notes.push(note);
+            break;
+        }
+        (settings.on_step)(&format!("growth: {wanted}"));
+        let before = held;
+        let is_full = grow(&cluster, level, clients, &mut held).await?;
+        let case = counted(held, "scope");
+        if is_full {
+            let note = format!("growth stopped at {case}, not {wanted}: epochd refuses more");
+            findings.notes.push(note);
+        }
+        if held > before || !is_full {
+            cluster.settle().await?;
+            let windows = repeat(&mut cluster, settings, clients, &case, &mut findings).await?;
+            let median = |of: fn(&Window) -> f64| Summary::of(windows.iter().map(of).collect());
+            let medians = median(|it| it.rate).zip(median(|it| it.p99_ms));
+            let (rate, p99) = &*first_level.get_or_insert(medians.context("no repetition")?);
+            for window in &windows {
+                findings.add(&case, [(RELATIVE_RATE, window.rate / rate.median)]);
+                findings.add(&case, [(RELATIVE_P99, window.p99_ms / p99.median)]);
+            }
+        }
+        if is_full {
+            break;
+        }
+    }
+    Ok(findings)
+}
+
+/// Fills the cluster up to `level`. Returns true if it stopped at epochd's limit of grants instead.
+async fn grow(
+    cluster: &Cluster<Epochd>,
+    level: u64,
+    clients: usize,
+    held: &mut u64,
+) -> Result<bool> {
+    // Held during the fill, so that the clients have room even at the limit.
+    let (mut connection, reserve) = cluster.client().await?;
+    for _ in 0..clients {
+        connection.acquire(&reserve, scopes::fresh()).await?;
+    }
+    let is_limit = |error: &anyhow::Error| {
+        error.downcast_ref().and_then(epoch_proto::reason_of) == Some(Reason::GrantLimit)
+    };
+    let is_full = match fill::shared_session(cluster, level - *held, held).await {
+        Err(error) if is_limit(&error) => true,
+        filled => filled.map(|()| false)?,
+    };
+    connection.close(&reserve).await?;
+    Ok(is_full)
+}
+
+async fn repeat(
+    cluster: &mut Cluster<Epochd>,
+    settings: &Settings,
+    clients: usize,
+    case: &str,
+    findings: &mut Findings,
+) -> Result<Vec<Window>> {
+    let gauges = cluster.gauges()?;
+    let leader = EpochdConnection::over(cluster.channel(cluster.leader).await?);
+    let mut load = acquire::start(cluster, clients, Then::Release).await?;
+    load.window(&gauges, settings.warm_up()).await?;
+    let (mut windows, mut snapshot) = (Vec::new(), JoinSet::new());
+    for _ in 0..settings.repetitions {
+        let mut saves = Saves::from_now(&cluster.nodes).await?;
+        if snapshot.is_empty() {
+            let written = leader.clone().snapshot();
+            snapshot.spawn(async { written.await.map(|()| clock::boot()) });
+        }
+        let began = clock::boot();
+        let window = tokio::select! {
+            window = load.window(&gauges, settings.duration_or(2, 8)) => window?,
+            Err(error) = saves.keep_counting() => return Err(error),
+        };
+        let elapsed = clock::since(began);
+        let writing = match snapshot.try_join_next() {
+            Some(written) => written??.saturating_sub(began).min(elapsed),
+            None => elapsed,
+        };
+        saves.count().await?;
+        let memory = procfs::resident_bytes(cluster.nodes.pid(cluster.leader)?)?;
+        let others = [
+            (SNAPSHOT_SHARE, 100.0 * writing.div_duration_f64(elapsed)),
+            (SNAPSHOTS, f64::from(saves.snapshots)),
+            (CHECKPOINTS, f64::from(saves.checkpoints)),
+            (LEADER_MEMORY, (memory >> 20) as f64),
+        ];
+        findings.add(case, window.speed().into_iter().chain(others));
+        windows.push(window);
+    }
+    cluster.finish(load).await?;
+    let last = tokio::time::timeout(SNAPSHOT_TIMEOUT, snapshot.join_next()).await;
+    let last = last.context("the leader's snapshot does not end")?;
+    last.transpose()?.transpose()?;
+    Ok(windows)
+}

@@ -1,0 +1,39 @@
+//! Waiters queue for one scope. Each releases it as soon as it has it, and queues again.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Result, ensure};
+use epoch_drill::clock;
+
+use crate::figure::Findings;
+use crate::load::Load;
+use crate::statistics::counted;
+use crate::system::{Cluster, Connection as _, System};
+use crate::{Settings, scopes};
+
+pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
+    let mut cluster = Cluster::<S>::start(settings).await?;
+    let mut findings = Findings::default();
+    for waiters in settings.clients_or(&[2, 16, 64]) {
+        let (scope, last_epoch) = (scopes::fresh(), Arc::new(AtomicU64::new(0)));
+        let mut load = Load::new()?;
+        for (mut connection, session) in cluster.clients(waiters).await? {
+            let (meter, scope, last_epoch) = (load.meter(), scope.clone(), Arc::clone(&last_epoch));
+            load.spawn(async move {
+                while meter.is_running() {
+                    let began = clock::boot();
+                    let held = connection.lock(&session, scope.clone()).await?;
+                    let (epoch, last) = (held.epoch, last_epoch.swap(held.epoch, Ordering::SeqCst));
+                    ensure!(epoch > last, "epoch {epoch} was granted after {last}");
+                    meter.record(clock::since(began));
+                    connection.unlock(&session, held).await?;
+                }
+                Ok(())
+            });
+        }
+        let window = cluster.measure(load, settings).await?;
+        findings.add(&counted(waiters, "waiter"), window.figures());
+    }
+    Ok(findings)
+}

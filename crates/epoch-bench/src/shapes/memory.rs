@@ -1,0 +1,46 @@
+//! How much a node's resident memory grows for each held scope: the mean of the three nodes.
+
+use anyhow::Result;
+use epoch_drill::local::procfs;
+
+use crate::figure::{Figure, Findings};
+use crate::statistics::counted;
+use crate::system::{Cluster, NODES, System};
+use crate::{Settings, fill};
+
+const SCOPES: u64 = 100_000;
+/// Opening a session for each scope is slow.
+const OWN_SESSIONS_QUICK: u64 = 20_000;
+
+pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
+    let mut findings = Findings::default();
+    for (name, has_own) in [("own sessions", true), ("shared session", false)] {
+        let default = match has_own && settings.quick {
+            true => OWN_SESSIONS_QUICK,
+            false => SCOPES,
+        };
+        for count in settings.held_or(&[default]) {
+            if count == 0 {
+                let note = "memory is measured for each held scope, so 0 scopes were left out";
+                findings.notes.push(note.to_owned());
+                continue;
+            }
+            let cluster = Cluster::<S>::start(settings).await?;
+            let before = resident_bytes(&cluster)?;
+            match has_own {
+                true => fill::own_sessions(&cluster, count).await?,
+                false => fill::shared_session(&cluster, count, &mut 0).await?,
+            }
+            tokio::time::sleep(settings.rest()).await;
+            let bytes = (resident_bytes(&cluster)? - before) / count as f64;
+            let case = format!("{name}, {}", counted(count, "scope"));
+            findings.add(&case, [(Figure::MEMORY, bytes)]);
+        }
+    }
+    Ok(findings)
+}
+
+fn resident_bytes<S: System>(cluster: &Cluster<S>) -> Result<f64> {
+    let each = (0..NODES).map(|node| procfs::resident_bytes(cluster.nodes.pid(node)?));
+    Ok(each.sum::<Result<u64>>()? as f64 / f64::from(NODES))
+}

@@ -1,0 +1,99 @@
+//! Acquire and release at a fixed pace, for ten periods. Nobody reads the nodes' metrics.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use epoch_drill::clock;
+use epoch_drill::local::{folder, procfs};
+
+use super::acquire::{self, Then};
+use crate::figure::{Figure, Findings};
+use crate::load::Load;
+use crate::statistics::rounded;
+use crate::system::epochd::{Epochd, id};
+use crate::system::{Cluster, Connection as _, System as _};
+use crate::{Settings, scopes};
+
+const CLIENTS: usize = 256;
+const PERIODS: u32 = 10;
+/// Of the highest rate.
+const SHARE: f64 = 0.8;
+/// The highest rate is measured over one period, but no longer than this.
+const HIGHEST_RATE_WINDOW_MAX: Duration = Duration::from_secs(10);
+
+/// Each node's memory and disk, in the order of [`Cluster::roles`].
+const NODE_FIGURES: [[Figure; 2]; 3] = [
+    [
+        Figure::cost("leader", "MiB in memory"),
+        Figure::cost("leader", "MiB on disk"),
+    ],
+    [
+        Figure::cost("follower 1", "MiB in memory"),
+        Figure::cost("follower 1", "MiB on disk"),
+    ],
+    [
+        Figure::cost("follower 2", "MiB in memory"),
+        Figure::cost("follower 2", "MiB on disk"),
+    ],
+];
+
+pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
+    let mut cluster = Cluster::<Epochd>::start(settings).await?;
+    let (clients, period) = (
+        settings.most_clients_or(CLIENTS),
+        settings.duration_or(6, 60),
+    );
+    let gauges = cluster.gauges()?;
+    let mut load = acquire::start(&cluster, clients, Then::Release).await?;
+    let window = period.min(HIGHEST_RATE_WINDOW_MAX);
+    load.window(&gauges, window / 5).await?;
+    let highest = load.window(&gauges, window).await?.rate;
+    cluster.finish(load).await?;
+
+    let mut findings = Findings::default();
+    let [pace, of] = [SHARE * highest, highest].map(rounded);
+    let note = format!("steady was paced at {pace} operations a second; unpaced it reached {of}");
+    findings.notes.push(note);
+    let mut load = start_paced(&cluster, clients, SHARE * highest).await?;
+    load.window(&gauges, window / 5).await?;
+    for number in 1..=PERIODS {
+        let window = load.window(&gauges, period).await?;
+        let case = humantime::format_duration(period * number).to_string();
+        findings.add(&case, window.speed());
+        for (node, [memory, disk]) in cluster.roles().into_iter().zip(NODE_FIGURES) {
+            let resident = procfs::resident_bytes(cluster.nodes.pid(node)?)?;
+            let stored = folder::bytes(&cluster.nodes.0.folder(id(node)))?;
+            let sizes = [(memory, resident), (disk, stored)];
+            findings.add(&case, sizes.map(|(it, bytes)| (it, (bytes >> 20) as f64)));
+        }
+        (settings.on_step)(&format!("steady: period {number} of {PERIODS} has ended"));
+    }
+    cluster.finish(load).await?;
+    Ok(findings)
+}
+
+/// Latency counts from when an acquire was due, so a stall counts for every call that it delays.
+async fn start_paced(cluster: &Cluster<Epochd>, clients: usize, rate: f64) -> Result<Load> {
+    let mut load = Load::new()?;
+    let spacing = Duration::try_from_secs_f64(1.0 / rate)?;
+    let interval = spacing * u32::try_from(clients)?;
+    let clients = cluster.clients(clients).await?;
+    let start = clock::boot();
+    for (number, (mut connection, session)) in (0..).zip(clients) {
+        let (meter, mut due) = (load.meter(), start + spacing * number);
+        load.spawn(async move {
+            while meter.is_running() {
+                if let Some(early) = due.checked_sub(clock::boot()) {
+                    tokio::time::sleep(early).await;
+                }
+                let held = connection.acquire(&session, scopes::fresh()).await?;
+                let latency = clock::since(due);
+                connection.release(&session, held).await?;
+                meter.record(latency);
+                due += interval;
+            }
+            Ok(())
+        });
+    }
+    Ok(load)
+}

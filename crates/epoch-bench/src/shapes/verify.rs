@@ -1,0 +1,83 @@
+//! Verifying a certificate on one thread: with its signature, and from the verifier's cache.
+
+use std::hint::black_box;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use epoch_client::{Client, TrustFollower, TrustSettings};
+use epoch_core::{CachedVerifier, Pin, Scope, SignedBundle};
+use epoch_drill::clock;
+
+use crate::figure::{Figure, Findings};
+use crate::system::Cluster;
+use crate::system::epochd::Epochd;
+use crate::{Settings, scopes};
+
+/// A real grant, and all that a resource needs to trust it.
+pub(super) struct Issued {
+    pub(super) scope: Scope,
+    pub(super) certificate: String,
+    pub(super) verifier: Arc<CachedVerifier>,
+    pub(super) pin: Pin,
+    /// The trust bundles, as the PostgreSQL guard imports them.
+    pub(super) chain: serde_json::Value,
+}
+
+impl Issued {
+    /// Starts a cluster for it, and stops that again.
+    pub(super) async fn new(settings: &Settings) -> Result<Self> {
+        let cluster = Cluster::<Epochd>::start(settings).await?;
+        let (client, pin): (Client, _) = (cluster.retrying_client()?, cluster.nodes.0.pin()?);
+        let (_, session) = cluster.client().await?;
+        let grant = client.acquire(session.request(scopes::fresh())).await?;
+        let (bundles, statements) = client.bundles(0).await?;
+        let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
+        let follower = TrustFollower::start(client, pin.clone(), TrustSettings::default()).await?;
+        Ok(Self {
+            scope: grant.scope.parse()?,
+            certificate: grant.certificate,
+            verifier: Arc::clone(follower.verifier()),
+            pin,
+            chain: serde_json::json!({ "bundles": bundles, "statements": statements }),
+        })
+    }
+}
+
+/// The mean time of `operation` in microseconds, after a warm-up.
+pub(super) async fn time_us(
+    settings: &Settings,
+    mut operation: impl AsyncFnMut() -> Result<()>,
+) -> Result<f64> {
+    let mut mean_us = async |duration: Duration| {
+        let (began, mut count) = (clock::boot(), 0_u64);
+        while count == 0 || clock::since(began) < duration {
+            operation().await?;
+            count += 1;
+            // Notices Ctrl-C even if the operation never waits.
+            tokio::task::consume_budget().await;
+        }
+        anyhow::Ok(clock::since(began).as_secs_f64() * 1e6 / count as f64)
+    };
+    let duration = settings.duration_or(1, 1);
+    mean_us(duration / 5).await?;
+    mean_us(duration).await
+}
+
+pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
+    let issued = Issued::new(settings).await?;
+    let (cached, uncached) = (&issued.verifier, issued.verifier.verifier());
+    let (certificate, now_ms) = (issued.certificate.as_str(), clock::unix_ms());
+    let first_use = time_us(settings, async || {
+        black_box(uncached.verify(black_box(certificate), now_ms)?);
+        Ok(())
+    });
+    let mut findings = Findings::default();
+    findings.add("first use", [(Figure::TIME, first_use.await?)]);
+    let later_use = time_us(settings, async || {
+        black_box(cached.verify(black_box(certificate), now_ms)?);
+        Ok(())
+    });
+    findings.add("cached", [(Figure::TIME, later_use.await?)]);
+    Ok(findings)
+}

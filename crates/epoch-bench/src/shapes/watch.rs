@@ -1,0 +1,91 @@
+//! One client acquires new scopes at a fixed pace, and many watch them. An operation is one
+//! delivery, and its latency counts from when the acquire was sent.
+//!
+//! The pace gives both systems the same events. epochd batches each watch's events, so in a closed
+//! loop it would only show the length of its batches.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use epoch_drill::{clock, wait};
+use futures::TryStreamExt as _;
+use futures::future::try_join_all;
+use tokio::sync::Semaphore;
+use tokio::time::MissedTickBehavior;
+
+use crate::figure::Findings;
+use crate::load::Load;
+use crate::statistics::counted;
+use crate::system::{Cluster, Connection as _, System};
+use crate::{Settings, scopes};
+
+/// The time between two acquires.
+const PACE: Duration = Duration::from_millis(10);
+
+/// What the client and the watchers share.
+struct Grants {
+    /// When each acquire was sent. They are made in turn, so every watch has this order.
+    began: Mutex<Vec<Duration>>,
+    deliveries: Semaphore,
+}
+
+impl Grants {
+    fn began(&self) -> MutexGuard<'_, Vec<Duration>> {
+        self.began.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
+    let mut cluster = Cluster::<S>::start(settings).await?;
+    let mut findings = Findings::default();
+    for watchers in settings.clients_or(&[100]) {
+        let load = start(&cluster, watchers).await?;
+        let window = cluster.measure(load, settings).await?;
+        findings.add(&counted(watchers, "watcher"), window.figures());
+    }
+    Ok(findings)
+}
+
+async fn start<S: System>(cluster: &Cluster<S>, watchers: usize) -> Result<Load> {
+    let prefix = format!("watched-by-{watchers}/");
+    let grants = Arc::new(Grants {
+        began: Mutex::default(),
+        deliveries: Semaphore::new(0),
+    });
+    let mut load = Load::new()?;
+    let mut connections = cluster.connect(cluster.leader, watchers).await?;
+    let watches = try_join_all(connections.iter_mut().map(|it| it.watch(&prefix)));
+    for mut watch in wait::bounded("the watches have begun", watches).await?? {
+        let (meter, grants) = (load.meter(), Arc::clone(&grants));
+        load.listen(async move {
+            let mut seen = 0;
+            while let Some(count) = watch.try_next().await? {
+                let all = grants.began();
+                let began = all.get(seen..seen + count);
+                for began in began.context("a watch had more events than there were grants")? {
+                    meter.record(clock::since(*began));
+                }
+                seen += count;
+                grants.deliveries.add_permits(count);
+            }
+            Ok(())
+        });
+    }
+    let ((mut connection, session), meter) = (cluster.client().await?, load.meter());
+    load.spawn(async move {
+        let mut pace = tokio::time::interval(PACE);
+        pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        while meter.is_running() {
+            pace.tick().await;
+            let scope = scopes::fresh_under(&prefix);
+            grants.began().push(clock::boot());
+            connection.acquire(&session, scope).await?;
+        }
+        // The load ends only when every watcher has had every grant.
+        let due = u32::try_from(grants.began().len() * watchers)?;
+        grants.deliveries.acquire_many(due).await?.forget();
+        Ok(())
+    });
+    Ok(load)
+}

@@ -1,0 +1,146 @@
+//! A running cluster of any system: finding its leader, and connecting clients to it.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use epoch_drill::wait;
+use futures::{StreamExt as _, TryStreamExt as _};
+
+use super::grpc::Channel;
+use super::{Connection as _, NODES, RetryingClient as _, SessionOf, System};
+use crate::Settings;
+use crate::load::{Gauges, Load, Window};
+use crate::machine::Device;
+
+/// Clients share this many connections. More would cost the generator more system calls, and it
+/// shares the cores with the servers.
+const CONNECTIONS_MAX: usize = 4;
+const CONCURRENT_OPENS: usize = 256;
+/// A starting node may accept a connection long before it answers.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Lines of a failed node's log in the error.
+const LOG_LINES: usize = 5;
+
+/// Three running nodes.
+pub(crate) struct Cluster<S> {
+    pub(crate) nodes: S,
+    /// As of the last [`settle`](Self::settle).
+    pub(crate) leader: u16,
+    device: Option<Device>,
+}
+
+impl<S: System> Cluster<S> {
+    /// Starts a new cluster, and waits until all nodes serve.
+    pub(crate) async fn start(settings: &Settings) -> Result<Self> {
+        let mut nodes = S::create(settings)?;
+        (0..NODES).try_for_each(|node| nodes.start(node))?;
+        let mut cluster = Self {
+            nodes,
+            leader: 0,
+            device: Device::of(&settings.data),
+        };
+        cluster.settle().await?;
+        Ok(cluster)
+    }
+
+    /// Waits until all nodes serve and one leads. Fails at once if a node has exited.
+    pub(crate) async fn settle(&mut self) -> Result<()> {
+        let leader = wait::until("all nodes serve", async || match self.check_running() {
+            Ok(()) => self.find_leader().await.map(Ok),
+            Err(exited) => Ok(Err(exited)),
+        });
+        self.leader = leader.await??;
+        Ok(())
+    }
+
+    fn check_running(&mut self) -> Result<()> {
+        for node in 0..NODES {
+            if !self.nodes.is_running(node)? {
+                let log = self.nodes.log(node)?;
+                let skipped = log.lines().count().saturating_sub(LOG_LINES);
+                let tail: Vec<_> = log.lines().skip(skipped).collect();
+                bail!("a node has exited; its log ends: {}", tail.join(" "));
+            }
+        }
+        Ok(())
+    }
+
+    async fn find_leader(&self) -> Result<u16> {
+        let mut leaders = Vec::new();
+        for node in 0..NODES {
+            let leads = async { S::Connection::over(self.channel(node).await?).leads().await };
+            if tokio::time::timeout(STATUS_TIMEOUT, leads).await?? {
+                leaders.push(node);
+            }
+        }
+        match leaders[..] {
+            [leader] => Ok(leader),
+            _ => bail!("{} nodes lead", leaders.len()),
+        }
+    }
+
+    /// The leader, then the followers.
+    pub(crate) fn roles(&self) -> [u16; 3] {
+        [0, 1, 2].map(|step| (self.leader + step) % NODES)
+    }
+
+    pub(crate) async fn channel(&self, node: u16) -> Result<Channel> {
+        Channel::connect(&self.nodes.address(node)?).await
+    }
+
+    /// A handle for each of `clients` clients of `node`, over a few new connections.
+    pub(crate) async fn connect(&self, node: u16, clients: usize) -> Result<Vec<S::Connection>> {
+        let mut connections = Vec::new();
+        for _ in 0..clients.min(CONNECTIONS_MAX) {
+            connections.push(S::Connection::over(self.channel(node).await?));
+        }
+        Ok(connections.into_iter().cycle().take(clients).collect())
+    }
+
+    /// Clients of the leader, each with a session of its own.
+    pub(crate) async fn clients(&self, count: usize) -> Result<Vec<(S::Connection, SessionOf<S>)>> {
+        let connections = futures::stream::iter(self.connect(self.leader, count).await?);
+        let opens = connections.map(async |mut connection| {
+            let session = connection.open().await?;
+            anyhow::Ok((connection, session))
+        });
+        let opened = opens.buffered(CONCURRENT_OPENS).try_collect();
+        wait::bounded("the sessions are open", opened).await?
+    }
+
+    /// One client of the leader, with its session.
+    pub(crate) async fn client(&self) -> Result<(S::Connection, SessionOf<S>)> {
+        self.clients(1).await?.pop().context("no client")
+    }
+
+    pub(crate) fn retrying_client(&self) -> Result<S::Client> {
+        let addresses = (0..NODES).map(|node| self.nodes.address(node));
+        S::Client::connect(&addresses.collect::<Result<Vec<_>>>()?)
+    }
+
+    pub(crate) fn gauges(&self) -> Result<Gauges> {
+        let pids = self.roles().map(|node| self.nodes.pid(node));
+        Ok(Gauges {
+            servers: pids.into_iter().collect::<Result<_>>()?,
+            device: self.device.clone(),
+        })
+    }
+
+    /// Lets a load warm up, measures it, and stops it.
+    pub(crate) async fn measure(&mut self, mut load: Load, settings: &Settings) -> Result<Window> {
+        let gauges = self.gauges()?;
+        load.window(&gauges, settings.warm_up()).await?;
+        let window = load.window(&gauges, settings.window()).await?;
+        self.finish(load).await?;
+        Ok(window)
+    }
+
+    /// Stops a load. Fails if the leader has changed, because calls were then forwarded.
+    pub(crate) async fn finish(&mut self, load: Load) -> Result<()> {
+        load.finish().await?;
+        let before = self.leader;
+        self.settle().await?;
+        ensure!(self.leader == before, "the leader changed under the load");
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! etcd as a system under test. This file has its processes; `connection` has its calls.
+
+mod connection;
+mod messages;
+mod retrying;
+
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, Result};
+use epoch_drill::local::ports::Ports;
+use epoch_drill::local::stdout_of;
+use tempfile::TempDir;
+
+use super::{NODES, System};
+use crate::Settings;
+
+pub(crate) struct Etcd {
+    program: PathBuf,
+    /// Whether util-linux's `setpriv` can make a node die with the bench, even after SIGKILL.
+    has_setpriv: bool,
+    processes: [Option<Child>; NODES as usize],
+    ports: Ports,
+    folder: TempDir,
+}
+
+fn setpriv() -> Command {
+    let mut setpriv = Command::new("setpriv");
+    setpriv.args(["--pdeathsig", "KILL"]);
+    setpriv
+}
+
+impl Etcd {
+    fn peer_url(&self, node: u16) -> String {
+        format!("http://127.0.0.1:{}", self.ports.peer() + node)
+    }
+
+    fn log_path(&self, node: u16) -> PathBuf {
+        self.folder.path().join(format!("node{node}.log"))
+    }
+
+    /// etcd without this process's `ETCD_*` settings, which may name a real cluster.
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        if self.has_setpriv {
+            command = setpriv();
+            command.arg(&self.program);
+        }
+        for (name, _) in std::env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"ETCD_") || name == "NOTIFY_SOCKET" {
+                command.env_remove(name);
+            }
+        }
+        command
+    }
+
+    fn process(&mut self, node: u16) -> &mut Option<Child> {
+        &mut self.processes[usize::from(node)]
+    }
+}
+
+impl System for Etcd {
+    const NAME: &'static str = "etcd";
+    type Connection = connection::EtcdConnection;
+    type Client = retrying::RoundRobin;
+
+    fn create(settings: &Settings) -> Result<Self> {
+        Ok(Self {
+            program: settings.etcd.clone().context("no etcd was named")?,
+            has_setpriv: stdout_of(setpriv().arg("true")).is_ok(),
+            processes: Default::default(),
+            ports: Ports::claim()?,
+            folder: TempDir::with_prefix_in("epochd-etcd-", &settings.data)?,
+        })
+    }
+
+    fn start(&mut self, node: u16) -> Result<()> {
+        let (name, peer) = (format!("node{node}"), self.peer_url(node));
+        let client = format!("http://{}", self.address(node)?);
+        let members = (0..NODES).map(|node| format!("node{node}={}", self.peer_url(node)));
+        let mut etcd = self.command();
+        etcd.args(["--name", &name, "--data-dir"])
+            .arg(self.folder.path().join(&name))
+            .args(["--listen-client-urls", &client])
+            .args(["--advertise-client-urls", &client])
+            .args(["--listen-peer-urls", &peer])
+            .args(["--initial-advertise-peer-urls", &peer])
+            .args(["--initial-cluster", &Vec::from_iter(members).join(",")]);
+        let log = self.log_path(node);
+        let log = File::options().create(true).append(true).open(log)?;
+        etcd.stdin(Stdio::null()).stdout(log.try_clone()?);
+        // In a group of its own, so that Ctrl-C reaches the bench first.
+        etcd.stderr(log).process_group(0);
+        *self.process(node) = Some(etcd.spawn().context("cannot start etcd")?);
+        Ok(())
+    }
+
+    fn kill(&mut self, node: u16) -> Result<()> {
+        if let Some(mut process) = self.process(node).take() {
+            process.kill()?;
+            process.wait()?;
+        }
+        Ok(())
+    }
+
+    fn is_running(&mut self, node: u16) -> Result<bool> {
+        match self.process(node) {
+            Some(process) => Ok(process.try_wait()?.is_none()),
+            None => Ok(false),
+        }
+    }
+
+    fn pid(&self, node: u16) -> Result<u32> {
+        let process = self.processes[usize::from(node)].as_ref();
+        Ok(process.context("a node is not running")?.id())
+    }
+
+    fn address(&self, node: u16) -> Result<String> {
+        Ok(format!("127.0.0.1:{}", self.ports.client() + node))
+    }
+
+    fn log(&self, node: u16) -> Result<String> {
+        Ok(fs::read_to_string(self.log_path(node))?)
+    }
+}
+
+impl Drop for Etcd {
+    fn drop(&mut self) {
+        for node in 0..NODES {
+            let _already_dead = self.kill(node);
+        }
+    }
+}
