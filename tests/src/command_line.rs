@@ -155,7 +155,7 @@ pub fn epochd<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Result<Comm
 }
 
 /// Closes a command's stdin, and captures its stdout and stderr.
-pub(crate) fn captured(command: &mut Command) -> &mut Command {
+pub fn captured(command: &mut Command) -> &mut Command {
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -4,6 +4,7 @@ mod access;
 mod alive;
 mod api_table;
 mod bad_input;
+mod bench;
 mod cli;
 mod clocks;
 mod conformance;

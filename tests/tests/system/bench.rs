@@ -1,0 +1,210 @@
+//! `epochctl bench` at a tiny size. Its figures depend on the machine, so none is compared.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_tests::binaries::{binary, installed};
+use epoch_tests::command_line::{Subprocess, captured, epochctl, run, run_offline};
+use epoch_tests::{eventually, folder, procfs};
+use rustix::process::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::process::Command;
+
+const TINY: &str = "--clients 3 --held 100 --duration 100ms --repetitions 1";
+
+/// A folder for the nodes' data, which PostgreSQL's user can enter, and one for the report.
+struct Folders {
+    data: TempDir,
+    out: TempDir,
+}
+
+impl Folders {
+    fn new() -> Result<Self> {
+        let (data, out) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        fs::set_permissions(&data, Permissions::from_mode(0o755))?;
+        Ok(Self { data, out })
+    }
+
+    fn bench(&self, arguments: &str) -> Result<Command> {
+        let mut command = epochctl("", ["bench"])?;
+        command.args(arguments.split(' ')).arg("--out");
+        command.arg(self.out.path()).env("TMPDIR", self.data.path());
+        // As on a host that has real nodes.
+        command.env("EPOCHD_CONFIG", "/nowhere.toml");
+        command.env("ETCD_CONFIG_FILE", "/nowhere.yaml");
+        Ok(command)
+    }
+
+    fn beside_etcd(&self, arguments: &str) -> Result<Command> {
+        let mut command = self.bench(arguments)?;
+        command.arg("--etcd").arg(installed("etcd")?);
+        Ok(command)
+    }
+
+    /// The servers that have their data here, and whose arguments contain `part`.
+    fn servers(&self, part: &str) -> Result<usize> {
+        procfs::processes_with(&format!("{}/{part}", self.data.path().display()))
+    }
+
+    fn check_clean(&self) -> Result<()> {
+        ensure!(self.servers("")? == 0, "a server is left");
+        for entry in fs::read_dir(&self.data)? {
+            let name = entry?.file_name();
+            // All runs share the locks of their ports.
+            let is_shared = name.to_string_lossy().starts_with("epochd-ports-");
+            ensure!(is_shared, "{} is left", name.display());
+        }
+        Ok(())
+    }
+
+    fn report(&self) -> Result<Value> {
+        let json = fs::read(self.out.path().join("report.json"))?;
+        Ok(serde_json::from_slice(&json)?)
+    }
+}
+
+/// Checks that each of `systems` has a figure above zero for each "shape: case: figure".
+fn check_figures(report: &Value, systems: &[&str], expected: &[&str]) -> Result<()> {
+    let rows = report["results"].as_array().context("no results")?;
+    let name = |row: &Value| {
+        ["shape", "case", "figure"]
+            .map(|it| row[it].to_string())
+            .join(": ")
+    };
+    for wanted in expected {
+        let row = rows
+            .iter()
+            .find(|row| name(row).replace('"', "") == *wanted);
+        let row = row.with_context(|| format!("no {wanted} in {report}"))?;
+        for system in systems {
+            ensure!(row[system]["median"].as_f64() > Some(0.0), "{row}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<()> {
+    let folders = Folders::new()?;
+    let arguments = format!("acquire acquire-release handover keepalive watch {TINY}");
+    let output = run(&mut folders.beside_etcd(&arguments)?).await?;
+    output.exits(0, &["watch on etcd"])?;
+    ensure!(output.stdout.starts_with("Ratios"), "{output:?}");
+    let expected = [
+        "acquire: 3 clients: rate",
+        "acquire: 3 clients: generator's CPU",
+        "acquire-release: 3 clients: p99",
+        "handover: 3 waiters: rate",
+        "keepalive: single, 3 sessions: servers' CPU",
+        "keepalive: through a follower, 3 sessions: rate",
+        "watch: 3 watchers: p50",
+    ];
+    check_figures(&folders.report()?, &["epochd", "etcd"], &expected)?;
+    let page = fs::read_to_string(folders.out.path().join("report.html"))?;
+    ensure!(page.contains("beside etcd 3.") && page.contains("<svg"));
+    folders.check_clean()
+}
+
+#[tokio::test]
+async fn faults_are_timed_on_both_systems() -> Result<()> {
+    let folders = Folders::new()?;
+    let arguments = format!("failover restart -o json {TINY}");
+    let output = run(&mut folders.beside_etcd(&arguments)?).await?;
+    output.exits(0, &[])?;
+    let expected = [
+        "failover: kill -9: time without a grant",
+        "failover: SIGSTOP: time without a grant",
+        "failover: SIGTERM: time without a grant",
+        "restart: 100 scopes: start to first grant",
+    ];
+    check_figures(&output.json()?, &["epochd", "etcd"], &expected)?;
+    folders.check_clean()
+}
+
+#[tokio::test]
+async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
+    let folders = Folders::new()?;
+    let arguments = format!("memory verify guard growth steady --held 1000 {TINY}");
+    let output = run(&mut folders.bench(&arguments)?).await?;
+    output.exits(0, &[])?;
+    let expected = [
+        "memory: own sessions, 1,000 scopes: memory",
+        "verify: first use: time",
+        "guard: SQLite, guarded: time",
+        "guard: PostgreSQL, guarded: time",
+        "growth: 1,000 scopes: rate over the first level's",
+        "steady: 1s: follower 2",
+    ];
+    check_figures(&folders.report()?, &["epochd"], &expected)?;
+    folders.check_clean()
+}
+
+#[tokio::test]
+async fn an_interrupted_bench_leaves_no_server() -> Result<()> {
+    for (signal, system) in [(Signal::TERM, "local"), (Signal::KILL, "etcd")] {
+        let folders = Folders::new()?;
+        let mut command = folders.beside_etcd("acquire --clients 1 --duration 100ms")?;
+        let bench = Subprocess::spawn(captured(command.args(["--repetitions", "100"])))?;
+        eventually!(folders.servers(&format!("epochd-{system}-"))? == 3);
+        if system == "etcd" {
+            // Only a node that has got this far is sure to die with the bench.
+            let is_database = |file: &PathBuf| file.ends_with("member/snap/db");
+            let databases = || {
+                anyhow::Ok(
+                    folder::files(folders.data.path())?
+                        .into_iter()
+                        .filter(is_database)
+                        .count(),
+                )
+            };
+            eventually!(databases()? == 3);
+        }
+        bench.signal(signal)?;
+        let output = bench.output().await?;
+        eventually!(folders.servers("")? == 0);
+        if signal == Signal::TERM {
+            output.exits(1, &["interrupted"])?;
+            folders.check_clean()?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_node_that_exits_fails_the_run_with_its_last_words() -> Result<()> {
+    let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
+    let (broken, real) = (scripts.path().join("epochd"), binary("epochd")?);
+    let script = "#!/bin/sh\n[ $1 = serve ] && echo out of luck && exit 1\nexec";
+    fs::write(&broken, format!("{script} {real:?} \"$@\""))?;
+    fs::set_permissions(&broken, Permissions::from_mode(0o755))?;
+    let output = run(folders.bench("acquire")?.arg("--epochd").arg(&broken)).await?;
+    output.exits(1, &["acquire failed on epochd", "out of luck"])?;
+    ensure!(output.stdout.is_empty(), "{output:?}");
+    folders.check_clean()
+}
+
+#[tokio::test]
+async fn mistakes_are_named_before_anything_starts() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let report = &folder.path().join("report.html");
+    fs::write(report, "earlier")?;
+    for (arguments, part) in [
+        ("aquire", "acquire"),
+        ("--against consul", "etcd"),
+        ("--clients 1,0", "--clients"),
+        ("--duration 2h", "at most 1h"),
+        ("--data-dir /nowhere", "--data-dir"),
+        ("--etcd /nowhere", "no file /nowhere"),
+        ("--etcd /bin/true", "is not etcd"),
+        ("--epochd /bin/false", "is not epochd"),
+        ("acquire", "an earlier run"),
+    ] {
+        let line = format!("bench {arguments} --out {}", folder.path().display());
+        run_offline(line).await?.exits(2, &[part])?;
+    }
+    assert_eq!(fs::read_to_string(report)?, "earlier");
+    Ok(())
+}
