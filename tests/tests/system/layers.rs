@@ -194,7 +194,7 @@ fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<(
         ("epochd", "sled", "behind a wall"),
         ("epochctl", "openraft", "behind a wall"),
         ("epoch-machine", "tokio", "reaches tokio"),
-        ("imbl", "mio", "reaches mio"),
+        ("siphasher", "mio", "reaches mio"),
         ("epoch-core", "rand", "names rand"),
     ] {
         let mut graph = sound.clone();
