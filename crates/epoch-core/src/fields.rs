@@ -1,5 +1,6 @@
 //! Strict readers for the members of signed JSON objects: exact types and spellings, no rounding.
 
+use std::fmt::Display;
 use std::str::FromStr;
 
 use serde_json::Value;
@@ -91,7 +92,7 @@ pub(crate) fn bytes32(map: &JsonObject, claim: &'static str) -> Result<[u8; 32],
 /// An incarnation or a cluster id.
 pub(crate) fn uuid<T>(map: &JsonObject, claim: &'static str) -> Result<T, FieldError>
 where
-    T: FromStr + ToString,
+    T: FromStr + Display,
 {
     parse_canonical(text(map, claim)?).ok_or(malformed(claim, "a hyphenated lower-case UUID"))
 }
@@ -112,6 +113,6 @@ pub(crate) fn validity(map: &JsonObject) -> Result<Validity, FieldError> {
     })
 }
 
-fn parse_canonical<T: FromStr + ToString>(text: &str) -> Option<T> {
+fn parse_canonical<T: FromStr + Display>(text: &str) -> Option<T> {
     canonical(text.parse().ok()?, text)
 }

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use crate::encoding::sha256;
 use crate::id::{Epoch, IdError};
 use crate::name::Scope;
-use crate::text::canonical;
+use crate::text::{canonical, sized_text};
 
 /// The digest of a set of grants. Each grant is hashed with SHA-256: its scope, a zero byte, and
 /// its epoch in decimal. The first 8 bytes of each hash, read as big-endian numbers, are summed
@@ -34,7 +34,11 @@ impl GrantsDigest {
 }
 
 fn summand(scope: &str, epoch: Epoch) -> u64 {
-    let digest = sha256([scope, &epoch.to_string()].join("\0"));
+    // An epoch has at most 16 digits.
+    let digest = sha256(sized_text(
+        scope.len() + 17,
+        format_args!("{scope}\0{epoch}"),
+    ));
     u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
 

@@ -24,7 +24,12 @@ pub(crate) fn object(bytes: &[u8]) -> Result<JsonObject, String> {
 
 /// Serializes a struct of strings and numbers, which cannot fail. No parser accepts the fallback.
 pub(crate) fn to_text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).unwrap_or_default()
+    // Fits the claims of a usual certificate.
+    let mut text = Vec::with_capacity(640);
+    let written = serde_json::to_writer(&mut text, value).ok();
+    written
+        .and_then(|()| String::from_utf8(text).ok())
+        .unwrap_or_default()
 }
 
 /// An excerpt of the first member name that is not in `allowed`.

@@ -58,6 +58,11 @@ fn checked(what: &'static str, max: usize, text: &str) -> Result<Arc<str>, NameE
             max,
         });
     }
+    // Without an early exit, this loop is vectorised.
+    let is_printable_ascii = |all, byte| all & matches!(byte, b' '..=b'~');
+    if text.bytes().fold(true, is_printable_ascii) {
+        return Ok(Arc::from(text));
+    }
     match text.char_indices().find(|(_, c)| c.is_control()) {
         Some((at, character)) => Err(NameError::ControlCharacter {
             what,

@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding::{BYTES32_FORM, digest, sha256};
 use crate::id::{IdError, OpenId, RequestId, hyphenated};
-use crate::text::canonical;
+use crate::text::{canonical, sized_text};
+
+/// Fits each text that is hashed here.
+const HASHED_BYTES: usize = 112;
 
 /// A session's open id and the log position of its Open call. Because of the position, a delayed
 /// duplicate of that call cannot revive an old session's request ids.
@@ -27,7 +30,10 @@ impl SessionId {
     /// The session's public name.
     #[must_use]
     pub fn hash(&self) -> SessionHash {
-        SessionHash(sha256(format!("epochd session\0{self}")))
+        SessionHash(sha256(sized_text(
+            HASHED_BYTES,
+            format_args!("epochd session\0{self}"),
+        )))
     }
 }
 
@@ -101,7 +107,8 @@ impl GrantHash {
     #[must_use]
     pub fn of(session: &SessionId, request: Option<RequestId>) -> Self {
         let request = request.map_or(0, RequestId::get);
-        Self(sha256(format!("epochd grant\0{session}\0{request}")))
+        let hashed = format_args!("epochd grant\0{session}\0{request}");
+        Self(sha256(sized_text(HASHED_BYTES, hashed)))
     }
 }
 

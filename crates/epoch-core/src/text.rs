@@ -1,6 +1,7 @@
 //! Helpers for reading text input and for formatting errors.
 
 use std::error::Error;
+use std::fmt::{self, Write as _};
 
 /// `bytes` without the UTF-8 byte-order mark that some editors put first.
 #[must_use]
@@ -16,8 +17,16 @@ pub fn trimmed(text: &str) -> &str {
 
 /// Returns `value`, which was parsed from `text`, only if it prints as `text` again. This refuses
 /// other spellings: signs, leading zeros, upper-case digits and trailing input.
-pub(crate) fn canonical<T: ToString>(value: T, text: &str) -> Option<T> {
-    (value.to_string() == text).then_some(value)
+pub(crate) fn canonical<T: fmt::Display>(value: T, text: &str) -> Option<T> {
+    (sized_text(text.len(), format_args!("{value}")) == text).then_some(value)
+}
+
+/// Like `format!`, but allocates only once for a text of up to `capacity` bytes.
+pub(crate) fn sized_text(capacity: usize, parts: fmt::Arguments<'_>) -> String {
+    let mut text = String::with_capacity(capacity);
+    // Writing to a string cannot fail.
+    let _ = text.write_fmt(parts);
+    text
 }
 
 /// An error and its sources on one line. `Display` and JSON log lines show only the outermost
