@@ -79,6 +79,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let json = "#[derive(serde::Serialize, serde::Deserialize)] \
                 #[serde(default, deny_unknown_fields)]";
     let mut builder = tonic_prost_build::configure()
+        .codec_path("crate::codec::SmallBuffers")
         .bytes(".epochd.raft.v1")
         .btree_map(".epochd.v1")
         .type_attribute(".epochd.v1", json)
