@@ -9,17 +9,20 @@ use crate::system::{Cluster, NODES, System};
 use crate::{Settings, fill};
 
 const SCOPES: u64 = 100_000;
+/// Enough that fixed buffers hardly count.
+const MANY_SCOPES: u64 = 1_000_000;
 /// Opening a session for each scope is slow.
 const OWN_SESSIONS_QUICK: u64 = 20_000;
 
 pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
     let mut findings = Findings::default();
     for (name, has_own) in [("own sessions", true), ("shared session", false)] {
-        let default = match has_own && settings.quick {
-            true => OWN_SESSIONS_QUICK,
-            false => SCOPES,
+        let default: &[u64] = match (has_own, settings.quick) {
+            (true, true) => &[OWN_SESSIONS_QUICK],
+            (false, false) => &[SCOPES, MANY_SCOPES],
+            (true, false) | (false, true) => &[SCOPES],
         };
-        for count in settings.held_or(&[default]) {
+        for count in settings.held_or(default) {
             if count == 0 {
                 let note = "memory is measured for each held scope, so 0 scopes were left out";
                 findings.notes.push(note.to_owned());
