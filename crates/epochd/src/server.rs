@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use axum::Router;
-use epoch_machine::WAITS_MAX;
+use axum::http::{Request, Response};
 use epoch_proto::raft::lease_service_server::LeaseServiceServer;
 use epoch_proto::raft::vouch_service_server::VouchServiceServer;
 use tokio::net::TcpListener;
@@ -14,13 +13,16 @@ use tokio::signal::unix::Signal;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::body::Body;
 use tonic::service::Routes;
 
-use crate::api;
-use crate::connections::Connections;
+#[doc(hidden)]
+pub use crate::api::ClientService;
+use crate::api::{AdminService, PeerService};
+use crate::connections::{self, Connections, Http2Limits};
 use crate::metrics::ConnectionMetrics;
-use crate::node::{Cosigner, Node, RenewalServer, WATCHES_MAX};
-use crate::raft::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES};
+use crate::node::{Cosigner, Node, RenewalServer};
+use crate::raft::PEER_MESSAGE_BYTES_MAX;
 use crate::seed::Seed;
 use crate::settings::{Settings, SettingsError};
 use crate::tls::{self, ClientTls, ListenerTls};
@@ -30,38 +32,6 @@ const DRAIN_WITHIN: Duration = Duration::from_secs(4);
 /// How much of that it waits for its elected successor to serve.
 const SUCCESSOR_SERVES_WITHIN: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(5);
-/// The most concurrent calls on one connection. HTTP/2 silently delays calls beyond this, so it
-/// exceeds all long-lived calls together: a cluster's waits and a node's watches. Those have their
-/// own limits, with refusals that name them.
-const STREAMS_MAX: u32 = 1 << 20;
-const _: () = assert!(WAITS_MAX + WATCHES_MAX < STREAMS_MAX as usize);
-/// How much a caller may send on one connection before this node reads it. The HTTP/2 library
-/// closes a connection whose unread small messages take half of this, at 256 bytes each. That is
-/// 8,192 messages here, more than arrive between two reads.
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-
-/// A listener's limits for each connection.
-#[derive(Debug, Clone, Copy)]
-struct Http2Limits {
-    /// Unread bytes of one call; `None` for the HTTP/2 library's 1 MiB.
-    stream_window_bytes: Option<u32>,
-    /// The limit both on calls that were cancelled before this node accepted them (at one time),
-    /// and on calls that broke the rules of HTTP/2 (in total). One more closes the connection, with
-    /// all its calls.
-    reset_streams_max: usize,
-}
-
-/// A client may cancel many calls at once, and with the HTTP/2 library's limit of 20 it would lose
-/// its waits. Without any limit, strangers could fill the memory.
-const CLIENT_LIMITS: Http2Limits = Http2Limits {
-    stream_window_bytes: None,
-    reset_streams_max: 1_024,
-};
-/// A peer forwards the calls of many clients, and their cancellations.
-const PEER_LIMITS: Http2Limits = Http2Limits {
-    stream_window_bytes: Some(PEER_WINDOW_BYTES),
-    reset_streams_max: usize::MAX,
-};
 /// How long a stop waits for connections to end by themselves.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
@@ -134,21 +104,21 @@ impl Server {
         reloadable.extend(tls.reloadable());
         server.spawn(tls::reload_on_change(reloadable, hangup));
         server.serve_peers(peer);
-        let (metrics, clients) = (&server.node.metrics, server.client_router()?);
+        let (metrics, clients) = (&server.node.metrics, server.client_service()?);
         server.serve(
             &metrics.client_connections,
             client,
             tls.clone(),
-            clients,
-            CLIENT_LIMITS,
+            Http2Limits::CLIENT,
+            move |client, request| clients.clone().respond_to(Some(client), request),
         );
-        let operators = api::admin_router(&server.node, !tls.is_plaintext(), server.stop.clone());
+        let operators = AdminService::new(&server.node, !tls.is_plaintext(), server.stop.clone());
         server.serve(
             &metrics.admin_connections,
             admin,
             tls,
-            operators,
-            CLIENT_LIMITS,
+            Http2Limits::CLIENT,
+            move |client, request| operators.clone().respond_to(client, request),
         );
         server.tasks.close();
         Ok(server)
@@ -211,21 +181,19 @@ impl Server {
         let voucher = VouchServiceServer::new(Cosigner(Arc::clone(&self.node)));
         let notes = LeaseServiceServer::new(RenewalServer(Arc::clone(&self.node)))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
-        let routes = Routes::new(self.node.consensus.peer_service())
-            .add_service(voucher)
-            .add_service(notes);
-        let router = api::peer_router(&self.node, routes);
+        let peers = PeerService::new(&self.node, Routes::new(voucher).add_service(notes));
+        let respond = move |peer, request| peers.clone().respond_to(peer, request);
         let tls = self.node.consensus.tls().clone();
         let metrics = &self.node.metrics.peer_connections;
-        self.serve(metrics, listener, tls, router, PEER_LIMITS);
+        self.serve(metrics, listener, tls, Http2Limits::PEER, respond);
     }
 
-    /// The client listener's router. Fuzz targets call it without a connection.
+    /// What the client listener serves. Fuzz targets call it without a connection.
     ///
     /// # Errors
     /// The descriptors for reflection are damaged.
     #[doc(hidden)]
-    pub fn client_router(&self) -> anyhow::Result<Router> {
+    pub fn client_service(&self) -> anyhow::Result<ClientService> {
         let reflection = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(epoch_proto::PUBLIC_DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
@@ -233,40 +201,22 @@ impl Server {
         let (reporter, health) = tonic_health::server::health_reporter();
         self.spawn(report_health(Arc::clone(&self.node), reporter));
         let others = Routes::new(reflection).add_service(health);
-        Ok(api::client_router(&self.node, others))
+        Ok(ClientService::new(&self.node, others))
     }
 
-    fn serve(
+    fn serve<T: ListenerTls, F: Future<Output = Response<Body>> + Send + 'static>(
         &self,
         metrics: &ConnectionMetrics,
         listener: TcpListener,
-        tls: impl ListenerTls,
-        router: Router,
+        tls: T,
         limits: Http2Limits,
+        respond: impl Fn(T::Identity, Request<Body>) -> F + Clone + Send + 'static,
     ) {
-        let stop = self.stop.clone();
         let failed = self.node.metrics.handshakes_failed.clone();
-        let name = metrics.listener;
-        let connections = Connections::new(metrics.clone());
-        let incoming = tls::incoming(listener, tls, connections, failed);
-        self.tasks.spawn(async move {
-            let served = tonic::transport::Server::builder()
-                .accept_http1(true)
-                .max_concurrent_streams(STREAMS_MAX)
-                .initial_stream_window_size(limits.stream_window_bytes)
-                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-                .http2_max_pending_accept_reset_streams(Some(limits.reset_streams_max))
-                .http2_max_local_error_reset_streams(Some(limits.reset_streams_max))
-                .http2_keepalive_interval(Some(Duration::from_secs(10)))
-                .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-                .layer(tower::layer::layer_fn(api::GrpcDeadline))
-                .add_routes(router.into())
-                .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
-                .await;
-            if let Err(error) = served {
-                crate::fatal::stop(&format!("the {name} listener has ended: {error}"));
-            }
-        });
+        let incoming = tls::incoming(listener, tls, Connections::new(metrics.clone()), failed);
+        let (tasks, stop) = (self.tasks.clone(), self.stop.clone());
+        self.tasks
+            .spawn(connections::serve(incoming, limits, respond, tasks, stop));
     }
 
     /// Runs a background task until the node stops.

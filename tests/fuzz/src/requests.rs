@@ -3,21 +3,19 @@
 
 use std::sync::LazyLock;
 
-use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, header};
 use bytes::{BufMut as _, BytesMut};
 use epochd::offline::init::{FirstPorts, InitOptions, on_one_host, write_seeds};
-use epochd::server::Server;
+use epochd::server::{ClientService, Server};
 use epochd::settings::{Settings, Storage, Timing};
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::runtime::{Builder, Runtime};
-use tower::ServiceExt as _;
 
 /// One node of three, without its peers.
 struct LoneNode {
     runtime: Runtime,
-    router: Router,
+    service: ClientService,
     _server: Server,
 }
 
@@ -49,17 +47,17 @@ impl LoneNode {
             allow_plaintext: false,
             collector: None,
         };
-        let (server, router) = runtime.block_on(async {
+        let (server, service) = runtime.block_on(async {
             let server = Server::start(&settings, None).await?;
-            let router = server.client_router()?;
-            anyhow::Ok((server, router))
+            let service = server.client_service()?;
+            anyhow::Ok((server, service))
         })?;
         // The node writes no entries and keeps its files open. Removing the folder now leaves
         // nothing behind when libFuzzer kills the process.
         drop(folder);
         Ok(Self {
             runtime,
-            router,
+            service,
             _server: server,
         })
     }
@@ -67,9 +65,12 @@ impl LoneNode {
     /// The response, with only the part of its body that is ready: a watch never ends.
     fn answer(&self, request: Request<Body>) -> (Response<()>, Vec<u8>) {
         self.runtime.block_on(async {
-            let answered = self.router.clone().oneshot(request).await;
-            let (parts, body) = answered.unwrap_or_else(|never| match never {}).into_parts();
-            let mut frames = body.into_data_stream();
+            let answering = self
+                .service
+                .clone()
+                .respond(request.map(tonic::body::Body::new));
+            let (parts, body) = answering.await.into_parts();
+            let mut frames = Body::new(body).into_data_stream();
             let mut body = Vec::new();
             while let Some(Some(Ok(frame))) = frames.next().now_or_never() {
                 body.extend_from_slice(&frame);

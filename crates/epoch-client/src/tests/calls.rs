@@ -45,6 +45,33 @@ async fn after_a_lost_answer_the_next_node_gets_the_same_request_and_a_refusal_p
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_leaves_a_silent_leader_once_another_node_names_a_new_one() {
+    let [old, follower, new] = nodes();
+    old.script().leader = Some(old.endpoint.clone());
+    follower.script().leader = Some(old.endpoint.clone());
+    old.reply::<AcquireRequest>(&[Serve, Silence]);
+    // The attempt would last as long as the call.
+    let options = Options {
+        attempt_timeout: DEADLINE_DEFAULT,
+        ..SuspendableClock::default().options()
+    };
+    let client = client_with(&[&old, &follower, &new], options);
+    client.acquire(request()).await.unwrap();
+    let election = async {
+        sleep(SECOND * 2).await;
+        assert_eq!(
+            old.count::<AcquireRequest>(),
+            2,
+            "a slow leader is no reason"
+        );
+        follower.script().leader = Some(new.endpoint.clone());
+    };
+    tokio::join!(client.acquire(request()), election).0.unwrap();
+    assert_eq!(new.requests::<AcquireRequest>(), [request()]);
+    assert_eq!(follower.count::<AcquireRequest>(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn transient_refusals_and_a_proxys_errors_are_retried_with_the_same_request() {
     let reasons = [Reason::NoLeader, Reason::NoQuorum, Reason::Overloaded];
     let limits = [Code::ResourceExhausted, Code::Aborted, Code::Unavailable];

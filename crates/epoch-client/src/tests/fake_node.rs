@@ -4,6 +4,7 @@ use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Mutex, MutexGuard};
+use std::task::{Context, Poll};
 
 use epoch_core::GrantsDigest;
 use tokio::io::DuplexStream;
@@ -93,6 +94,33 @@ pub(super) struct FakeNode {
     connections: mpsc::UnboundedSender<io::Result<DuplexStream>>,
 }
 
+/// Answers health checks only with the leader's name.
+#[derive(Debug, Clone)]
+struct FakeHealth(FakeNode);
+
+impl tonic::server::NamedService for FakeHealth {
+    const NAME: &str = "grpc.health.v1.Health";
+}
+
+impl<R> tonic::codegen::Service<R> for FakeHealth {
+    type Response = tonic::codegen::http::Response<tonic::body::Body>;
+    type Error = std::convert::Infallible;
+    type Future = std::future::Ready<Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _request: R) -> Self::Future {
+        let mut answer = Status::unimplemented("");
+        if let Some(leader) = &self.0.script().leader {
+            let name = leader.authority().parse().unwrap();
+            answer.metadata_mut().insert(LEADER_KEY, name);
+        }
+        std::future::ready(Ok(answer.into_http()))
+    }
+}
+
 impl FakeNode {
     /// A node in memory that serves every call until its script says otherwise.
     pub(super) fn start() -> Self {
@@ -128,6 +156,7 @@ impl FakeNode {
             .add_service(RecordServiceServer::new(self.clone()))
             .add_service(ClusterServiceServer::new(self.clone()))
             .add_service(TrustServiceServer::new(self.clone()))
+            .add_service(FakeHealth(self.clone()))
     }
 
     pub(super) fn connect(&self) -> io::Result<DuplexStream> {

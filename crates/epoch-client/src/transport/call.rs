@@ -12,7 +12,7 @@ use super::ClientTransport;
 use super::dialer::Channel;
 use super::endpoint::Endpoint;
 use super::options::DURATION_MAX;
-use super::retry::{AttemptOutcome, backoff, classify, sources};
+use super::retry::{AttemptOutcome, call_pauses, classify, sources};
 use super::tls::{self, Tls};
 use crate::error::{Error, ErrorKind};
 
@@ -59,7 +59,7 @@ impl ClientTransport {
         let wait = wait.min(DURATION_MAX);
         let wait_end = Instant::now() + wait;
         let deadline = wait_end + self.options.deadline;
-        let mut pauses = backoff();
+        let mut pauses = call_pauses();
         let mut attempts = Attempts {
             effect,
             unknown: false,
@@ -67,7 +67,8 @@ impl ClientTransport {
             refusal: None,
         };
         loop {
-            let node = self.pool().pick();
+            let pool = self.pool();
+            let node = pool.pick();
             let now = Instant::now();
             let left = wait_end.saturating_duration_since(now);
             let attempt_end = (now + left + self.options.attempt_timeout).min(deadline);
@@ -75,17 +76,24 @@ impl ClientTransport {
             attempt.set_timeout(attempt_end.saturating_duration_since(now));
             let long = (!wait.is_zero()).then(|| node.long_call_channel());
             let channel = long.as_deref().unwrap_or(&node.channel).clone();
-            match timeout_at(attempt_end, send(channel, attempt)).await {
-                Ok(Ok(response)) => {
-                    self.pool().answered(&node, response.metadata());
+            let answer = tokio::select! {
+                biased;
+                answer = timeout_at(attempt_end, send(channel, attempt)) => Some(answer),
+                // Silence is normal during a wait, so such a call does not ask by itself.
+                () = pool.deposed(&node, wait.is_zero()), if effect != CallEffect::Once => None,
+            };
+            match answer {
+                Some(Ok(Ok(response))) => {
+                    pool.answered(&node, response.metadata());
                     return Ok(response.into_inner());
                 }
-                Ok(Err(status)) => {
-                    let outcome = self.pool().failed(&node, &status);
+                Some(Ok(Err(status))) => {
+                    let outcome = pool.failed(&node, &status);
                     attempts.failed(&node.endpoint, outcome, status)?;
                 }
-                Err(_elapsed) => {
-                    self.pool().unanswered(&node);
+                None => attempts.failed(&node.endpoint, AttemptOutcome::Unknown, timed_out())?,
+                Some(Err(_elapsed)) => {
+                    pool.unanswered(&node);
                     attempts.failed(&node.endpoint, AttemptOutcome::Unknown, timed_out())?;
                 }
             }

@@ -1,9 +1,11 @@
 //! The nodes that a client knows, and which one gets the next attempt.
 
+mod deposed;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -71,6 +73,9 @@ pub(crate) struct NodePool {
     configured: Vec<Arc<RemoteNode>>,
     options: Options,
     route: Mutex<NodeChoice>,
+    leader_moved: Notify,
+    /// Held by the call that asks the nodes for a silent leader's successor.
+    asking: tokio::sync::Mutex<()>,
     /// Closed when the runtime that drives the connections shuts down.
     runtime: oneshot::Sender<()>,
 }
@@ -89,6 +94,10 @@ impl NodeChoice {
         self.leader
             .as_ref()
             .is_some_and(|leader| leader.endpoint == *endpoint)
+    }
+
+    fn has_other_leader(&self, endpoint: &Endpoint) -> bool {
+        self.leader.is_some() && !self.has_leader(endpoint)
     }
 }
 
@@ -116,6 +125,8 @@ impl NodePool {
             configured: endpoints.into_iter().map(node).collect::<Result<_, _>>()?,
             options,
             route: Mutex::default(),
+            leader_moved: Notify::new(),
+            asking: tokio::sync::Mutex::default(),
             runtime: runtime_sentinel(),
         })
     }
@@ -134,6 +145,8 @@ impl NodePool {
                 leader: route.leader.as_ref().and_then(again),
                 avoided: None,
             }),
+            leader_moved: Notify::new(),
+            asking: tokio::sync::Mutex::default(),
             runtime: runtime_sentinel(),
         })
     }
@@ -189,7 +202,10 @@ impl NodePool {
         let known = self.configured.iter().find(|node| node.endpoint == leader);
         let connect = || RemoteNode::new(leader, &self.options);
         match known.cloned().map_or_else(connect, Ok) {
-            Ok(leader) => route.leader = Some(leader),
+            Ok(leader) => {
+                route.leader = Some(leader);
+                self.leader_moved.notify_waiters();
+            }
             Err(error) => tracing::debug!(%error, "the leader's address cannot be used"),
         }
     }

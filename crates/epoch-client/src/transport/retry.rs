@@ -123,19 +123,29 @@ pub(super) fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'st
     std::iter::successors(status.source(), |error| (*error).source())
 }
 
-/// The pauses between the attempts of a call. The caller's deadline ends them.
+/// The pauses between the attempts of a call. The caller's deadline ends them. They grow slowly,
+/// because an election takes under a second and the call should go on soon after it.
+pub(crate) fn call_pauses() -> ExponentialBackoff {
+    endless(PAUSE_MIN, PAUSE_MAX).with_factor(1.05).build()
+}
+
+/// The pauses between the attempts to open a stream.
 pub(crate) fn backoff() -> ExponentialBackoff {
     backoff_between(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// Endless pauses that double from `min` to `max`, with jitter so that clients spread out.
+/// Pauses that double from `min` to `max`.
 pub(crate) fn backoff_between(min: Duration, max: Duration) -> ExponentialBackoff {
+    endless(min, max).build()
+}
+
+/// With jitter, so that clients spread out.
+fn endless(min: Duration, max: Duration) -> ExponentialBuilder {
     ExponentialBuilder::default()
         .with_min_delay(min)
         .with_max_delay(max)
         .with_jitter()
         .without_max_times()
-        .build()
 }
 
 #[cfg(test)]
@@ -178,7 +188,9 @@ mod tests {
 
     #[test]
     fn pauses_are_endless_and_bounded() {
-        let bounded = backoff().take(100).filter(|pause| *pause <= PAUSE_MAX * 2);
-        assert_eq!(bounded.count(), 100);
+        for pauses in [backoff(), call_pauses()] {
+            let bounded = pauses.take(100).filter(|pause| *pause <= PAUSE_MAX * 2);
+            assert_eq!(bounded.count(), 100);
+        }
     }
 }

@@ -19,12 +19,13 @@ const STEP_BYTES: usize = 1 << 20;
 static ZEROS: [u8; STEP_BYTES] = [0; STEP_BYTES];
 
 /// Fills the log's last segment with zeros ahead of its end. Call [`Self::fill`] from a dedicated
-/// thread: again at once while it returns true, otherwise every few milliseconds. The log also works
-/// without it, with slower flushes.
+/// thread, whenever [`Self::wait_until_due`] returns. The log also works without it, with slower
+/// flushes.
 #[derive(Clone, Debug)]
 pub struct ZeroFiller {
     state: Arc<Mutex<FillState>>,
-    step_ended: Arc<Condvar>,
+    /// Signalled when a step has ended or become due, and when the log is dropped.
+    changed: Arc<Condvar>,
     segment_bytes_max: u64,
     log: LogReader,
 }
@@ -66,10 +67,17 @@ impl ZeroFiller {
     pub(super) fn new(state: FillState, segment_bytes_max: u64, log: LogReader) -> Self {
         Self {
             state: Arc::new(Mutex::new(state)),
-            step_ended: Arc::default(),
+            changed: Arc::default(),
             segment_bytes_max,
             log,
         }
+    }
+
+    /// Blocks until there is something to fill. Returns false once the log is dropped.
+    #[must_use]
+    pub fn wait_until_due(&self) -> bool {
+        let is_idle = |state: &mut FillState| state.file.is_some() && self.due(state).is_none();
+        self.wait_while(is_idle).file.is_some()
     }
 
     /// Fills and syncs the next 1 MiB if less than 2 MiB are filled ahead and the segment is not
@@ -108,24 +116,31 @@ impl ZeroFiller {
             })
         });
         state.frames_end = frame.end;
+        if self.due(&state).is_some() {
+            self.changed.notify_all();
+        }
     }
 
     /// Stops filling and waits for a running step, because the folder's next owner may write there.
     pub(super) fn close(&self) {
         self.state().file = None;
+        self.changed.notify_all();
         drop(self.wait_while(|state| state.step.is_some()));
+    }
+
+    /// The range of the next step, if that may begin now.
+    fn due(&self, state: &FillState) -> Option<Range<u64>> {
+        let start = state.zeros_end.max(state.frames_end);
+        let end = self.segment_bytes_max.min(start + STEP_BYTES as u64);
+        let is_due = state.step.is_none() && start - state.frames_end < AHEAD_BYTES && start < end;
+        is_due.then_some(start..end)
     }
 
     fn begin_step(&self) -> Option<(Arc<dyn File>, Range<u64>)> {
         let mut state = self.state();
-        let file = state.file.clone()?;
-        let start = state.zeros_end.max(state.frames_end);
-        let end = self.segment_bytes_max.min(start + STEP_BYTES as u64);
-        if state.step.is_some() || start - state.frames_end >= AHEAD_BYTES || start >= end {
-            return None;
-        }
-        state.step = Some((state.segment, start..end));
-        Some((file, start..end))
+        let (file, range) = (state.file.clone()?, self.due(&state)?);
+        state.step = Some((state.segment, range.clone()));
+        Some((file, range))
     }
 
     fn end_step(&self, is_filled: bool) {
@@ -137,7 +152,7 @@ impl ZeroFiller {
             state.zeros_end = zeros.end;
         }
         drop(state);
-        self.step_ended.notify_all();
+        self.changed.notify_all();
     }
 
     fn state(&self) -> MutexGuard<'_, FillState> {
@@ -145,7 +160,7 @@ impl ZeroFiller {
     }
 
     fn wait_while(&self, blocked: impl Fn(&mut FillState) -> bool) -> MutexGuard<'_, FillState> {
-        let state = self.step_ended.wait_while(self.state(), blocked);
+        let state = self.changed.wait_while(self.state(), blocked);
         state.unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -158,6 +173,24 @@ mod tests {
     use crate::{Log, LogOptions, SimFs};
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_filler_sleeps_until_an_append_needs_it_or_the_log_is_dropped() {
+        let fs = SimFs::new(1).shared();
+        let log = Log::open(fs, Path::new("/log"), LogOptions::default()).unwrap();
+        let filler = log.zero_filler();
+        let fill_all = || while filler.fill().unwrap() {};
+        thread::scope(|scope| {
+            fill_all();
+            let waiting = scope.spawn(|| filler.wait_until_due());
+            filler.reserve(&(512..MIB));
+            assert!(waiting.join().unwrap());
+            fill_all();
+            let waiting = scope.spawn(|| filler.wait_until_due());
+            drop(log);
+            assert!(!waiting.join().unwrap());
+        });
+    }
 
     #[test]
     fn an_append_waits_only_for_a_step_that_overlaps_it() {

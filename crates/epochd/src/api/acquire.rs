@@ -11,7 +11,7 @@ use epoch_proto::v1;
 
 use super::access::AccessTarget;
 use super::{Api, ApiError, Result, certify, parse, position, rpcs, unexpected};
-use crate::node::Attached;
+use crate::node::{Attached, Urgency};
 
 impl Api {
     pub(super) async fn acquire(&self, request: v1::AcquireRequest) -> Result<v1::Grant> {
@@ -28,7 +28,7 @@ impl Api {
         self.admit_in(&session, rpcs::ACQUIRE, AccessTarget::Scope(&scope))?;
         self.node.check_signer_reachable()?;
         if let Some(seen) = &request.seen {
-            self.look_for_rollback(&scope, seen).await?;
+            Box::pin(self.look_for_rollback(&scope, seen)).await?;
         }
         let acquire = Acquire {
             scope: scope.clone(),
@@ -40,20 +40,28 @@ impl Api {
         };
         #[cfg(feature = "planted-bugs")]
         let acquire = crate::drills::planted::retry(acquire, &self.node);
+        // A request that will only join the queue must not hold up the release that it waits for.
+        let will_queue =
+            wait.ms() > 0 && !request.reissue && self.node.state.read().held(&scope).is_some();
+        let urgency = if will_queue {
+            Urgency::WithNext
+        } else {
+            Urgency::Now
+        };
         let grant = loop {
-            match self.propose(acquire.clone()).await? {
+            match self.propose_with(acquire.clone().into(), urgency).await? {
                 Outcome::Granted { grant, .. } if self.claim(&grant) => break grant,
                 // The grant timed out unclaimed and is being released. Propose again to learn the
                 // outcome.
                 Outcome::Granted { .. } => {}
                 Outcome::Waiting => {
                     let wait = self.wait_in_queue(&scope, &session, request_id, &terms, wait);
-                    break wait.await?;
+                    break Box::pin(wait).await?;
                 }
                 other => return Err(unexpected(&other)),
             }
         };
-        self.grant_reply(&grant, &request.audience, signatures)
+        self.grant_reply(&grant, request.session_id, &request.audience, signatures)
             .await
     }
 
@@ -108,16 +116,17 @@ impl Api {
     async fn grant_reply(
         &self,
         grant: &IssuedGrant,
+        session_id: String,
         audience: &[String],
         signatures: usize,
     ) -> Result<v1::Grant> {
         Ok(v1::Grant {
-            scope: grant.scope.to_string(),
+            scope: grant.scope.as_str().to_owned(),
             epoch: grant.epoch.get(),
-            holder: grant.holder.to_string(),
-            session_id: grant.session.to_string(),
+            holder: grant.holder.as_str().to_owned(),
+            session_id,
             certificate: certify::grant(&self.node, grant, audience, signatures).await?,
-            incarnation: self.node.seed.incarnation.to_string(),
+            incarnation: self.node.seed.incarnation.0.into(),
             position: Some(position(grant.position)),
         })
     }
@@ -158,9 +167,14 @@ impl Api {
                 other => return Err(unexpected(&other)),
             }
         };
-        let certified = grants
-            .iter()
-            .map(|grant| self.grant_reply(grant, &request.audience, signatures));
+        let certified = grants.iter().map(|grant| {
+            self.grant_reply(
+                grant,
+                request.session_id.clone(),
+                &request.audience,
+                signatures,
+            )
+        });
         Ok(v1::AcquireManyResponse {
             grants: futures::future::try_join_all(certified).await?,
         })

@@ -1,17 +1,17 @@
 //! Signing certificates, after the grant is applied. The leader signs. Peers sign if the leader's
 //! key is too new, or if the caller wants several signatures.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::{
-    Claims, Fence, GrantHash, KeyId, NodeId, Position, Reason, Scope, Signature, TextKind,
-    Thumbprint, Validity, compose,
+    Claims, Fence, GrantHash, KeyId, NodeId, Position, Reason, Scope, Signature, SigningKey,
+    TextKind, Thumbprint, Validity, compose,
 };
 use epoch_machine::{CERTIFICATE_LIFE_S, IssuedGrant};
 use epoch_proto::raft::CertifyByPeerRequest;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use uuid::Uuid;
 
 use super::{Api, ApiError, Result};
 use crate::node::{Node, verified};
@@ -22,11 +22,14 @@ const SIGN_WITHIN: Duration = Duration::from_secs(3);
 impl Api {
     /// Parses the number of nodes that are to sign a certificate; 0 means 1.
     pub(super) fn signer_count(&self, wanted: u32) -> Result<usize> {
+        if wanted <= 1 {
+            return Ok(1);
+        }
         let state = self.node.state.read();
         let nodes = state
             .bundle()
             .map_or(1, |current| current.bundle().nodes().len());
-        let count = usize::try_from(wanted.max(1)).ok();
+        let count = usize::try_from(wanted).ok();
         count.filter(|count| *count <= nodes).ok_or_else(|| {
             let why = format!("it is {wanted}; {nodes} nodes have signing keys");
             ApiError::field("signatures", why)
@@ -98,10 +101,12 @@ fn claims(node: &Node, scope: &Scope, fence: Fence) -> Result<Claims> {
         ApiError::new(Reason::ClockUntrusted, why)
     })?;
     let issued_at_s = known_ms / 1_000;
+    // `Uuid::now_v7` would ask the kernel for its random bits.
+    let id = uuid::Builder::from_unix_timestamp_millis(known_ms, &rand::random());
     let validity = Validity {
         issued_at_s,
         expires_at_s: issued_at_s.saturating_add(CERTIFICATE_LIFE_S),
-        jti: Uuid::now_v7().to_string(),
+        jti: id.into_uuid().into(),
     };
     Claims::new(node.seed.cluster_id, scope.clone(), fence, validity).map_err(internal)
 }
@@ -116,6 +121,17 @@ async fn sign(node: &Node, claims: &Claims, wanted: usize) -> Result<String> {
     {
         return signer.sign(claims).map_err(internal);
     }
+    Box::pin(sign_with_peers(node, signer, claims, wanted)).await
+}
+
+async fn sign_with_peers(
+    node: &Node,
+    signer: Option<Arc<SigningKey>>,
+    claims: &Claims,
+    wanted: usize,
+) -> Result<String> {
+    // A peer signs only what it has applied.
+    node.consensus.announce_commit().await;
     let payload = claims.to_json();
     let own = signer.map(|key| (key.id(), key.signature(TextKind::Certificate, &payload)));
     let mut parts = Vec::from_iter(own);

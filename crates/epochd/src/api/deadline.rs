@@ -1,60 +1,44 @@
 //! Replying `DEADLINE_EXCEEDED`, as gRPC specifies, when a call's `grpc-timeout` passes.
-//!
-//! tonic's server would reply `CANCELLED`, from a layer outside all of ours. Its timer starts after
-//! the deadline here is set, and it polls the call before it checks that timer. So its wake-up lets
-//! this layer reply first, without a timer of its own.
 
-use std::pin::pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::http::{Request, Response, StatusCode};
-use futures::FutureExt as _;
-use futures::future::{BoxFuture, Either};
-use tokio::time::Instant;
+use axum::http::{HeaderMap, StatusCode};
 use tonic::Status;
-use tonic::body::Body;
-use tower::Service;
 
+use super::dispatch::Response;
 use super::http::is_grpc;
+use super::rpcs::Call;
 
-/// Wraps all routes of a listener.
-#[derive(Debug, Clone)]
-pub(crate) struct GrpcDeadline<S>(pub(crate) S);
+/// How long a caller waits for the head of its reply.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Deadline {
+    within: Option<Duration>,
+    is_grpc: bool,
+}
 
-impl<S> Service<Request<Body>> for GrpcDeadline<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>>,
-    S::Future: Send + 'static,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = Either<S::Future, BoxFuture<'static, Result<S::Response, S::Error>>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.0.poll_ready(cx)
+impl Deadline {
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        let header = headers.get("grpc-timeout");
+        Self {
+            within: header.and_then(|value| timeout(value.to_str().ok()?)),
+            is_grpc: is_grpc(headers),
+        }
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let header = request.headers().get("grpc-timeout");
-        let Some(timeout) = header.and_then(|value| timeout(value.to_str().ok()?)) else {
-            return Either::Left(self.0.call(request));
+    /// Runs the call, and drops it at the deadline.
+    pub(super) async fn limit(self, call: Call) -> Response {
+        let answered = match self.within {
+            None => Ok(call.await),
+            Some(within) => tokio::time::timeout(within, call).await,
         };
-        let deadline = Instant::now() + timeout;
-        let is_grpc = is_grpc(request.headers());
-        let call = self.0.call(request);
-        Either::Right(Box::pin(async move {
-            let mut call = pin!(call);
-            std::future::poll_fn(|cx| match call.poll_unpin(cx) {
-                Poll::Pending if Instant::now() >= deadline => Poll::Ready(Ok(expired(is_grpc))),
-                polled => polled,
-            })
-            .await
-        }))
+        match answered {
+            Ok(Ok(response)) => response,
+            Err(_elapsed) => expired(self.is_grpc),
+        }
     }
 }
 
-fn expired(is_grpc: bool) -> Response<Body> {
+fn expired(is_grpc: bool) -> Response {
     let why = "the call's deadline has passed; the outcome is unknown: retry with the same ids";
     let mut response = Status::deadline_exceeded(why).into_http();
     if !is_grpc {

@@ -62,7 +62,8 @@ impl RemoteLeader<'_> {
         let mut request = self.api.credential.forwarded_with(request);
         request.set_timeout(self.timeout);
         self.api.node.traces.propagate(request.metadata_mut());
-        let reply = R::send(request, self.channel).await;
+        // Boxed, like the other rare paths of a handler: its future is copied for every call.
+        let reply = Box::pin(R::send(request, self.channel)).await;
         Ok(reply.map_err(ApiError::from_leader)?.into_inner())
     }
 

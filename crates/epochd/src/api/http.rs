@@ -1,14 +1,13 @@
-//! The router and middleware of each listener, and the JSON form of the RPCs.
+//! The HTTP routers of the client and admin listeners, and the JSON form of the RPCs.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{FromRequestParts, Path, Query, Request, State};
+use axum::extract::{FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
-use axum::middleware::{self, Next};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use epoch_core::Reason;
@@ -24,85 +23,29 @@ use tonic::service::Routes;
 use super::access::{AccessTarget, Needs};
 use super::body::JsonBody;
 use super::rpcs::{self, Rpc, Unary};
-use super::{Api, ApiError, Credential, Result, ui};
-use crate::connections::{LargeReply, ReplyBody};
+use super::{Api, ApiError, Result, ui};
 use crate::node::Node;
-use crate::tls::{ClientIdentity, PeerName};
-use crate::traces;
-
-/// Carries the leader's client address in every reply.
-const LEADER_HEADER: HeaderName = HeaderName::from_static("epochd-leader");
 
 const METRICS: Rpc = Rpc {
     name: "/metrics",
     needs: Needs::Verb(Verb::Operate),
 };
 
-/// The client listener: JSON, the public gRPC services, and `others`.
-pub(crate) fn client_router(node: &Arc<Node>, others: Routes) -> Router {
-    let api = Api::new(node);
+/// The JSON routes, and the gRPC services in `others`.
+pub(super) fn client_router(node: &Arc<Node>, others: Routes) -> Router {
     rpcs::json_routes()
         .method_not_allowed_fallback(no_such_method)
-        .with_state(api.clone())
-        .merge(rpcs::grpc_routes(&api, others).prepare().into_axum_router())
+        .with_state(Api::new(node))
+        .merge(others.prepare().into_axum_router())
         .fallback(no_such_path)
-        .layer(middleware::from_fn_with_state(api, serve_client))
 }
 
-/// The peer listener: the public gRPC services for forwarded requests, and `others`.
-pub(crate) fn peer_router(node: &Arc<Node>, others: Routes) -> Router {
-    let mut api = Api::new(node);
-    api.forwarded = true;
-    let router = rpcs::grpc_routes(&api, others).prepare().into_axum_router();
-    router.layer(middleware::from_fn_with_state(api, identify_forwarded))
-}
-
-/// The admin listener: metrics and the page. The page's streams end at `stop`.
-pub(crate) fn admin_router(node: &Arc<Node>, is_tls: bool, stop: CancellationToken) -> Router {
+/// Metrics and the page. The page's streams end at `stop`.
+pub(super) fn admin_router(node: &Arc<Node>, is_tls: bool, stop: CancellationToken) -> Router {
     Router::new()
         .route(METRICS.name, axum::routing::get(metrics))
         .merge(ui::router(node.id, is_tls, stop))
         .with_state(Api::new(node))
-        .layer(middleware::from_fn(identify_client))
-}
-
-/// Identifies the client, runs its request, and names the leader in the reply.
-async fn serve_client(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let parent = api.node.traces.parent(request.headers());
-    let mut response = traces::within(parent, identify_client(request, next)).await;
-    if let Some((_, addresses)) = api.node.consensus.leader()
-        && let Ok(leader) = HeaderValue::try_from(addresses.client)
-    {
-        response.headers_mut().insert(LEADER_HEADER, leader);
-    }
-    response
-}
-
-/// Adds the client's credential to the request, and tracks the request until its reply is sent.
-async fn identify_client(mut request: Request, next: Next) -> Response {
-    let client = request.extensions().get::<ClientIdentity>();
-    let uris = client.map(|client| &*client.uris).unwrap_or_default();
-    let credential = Credential::of_client(request.headers(), uris);
-    let in_flight = client.and_then(|client| client.connection.begin_request());
-    let large = LargeReply::default();
-    request.extensions_mut().insert(credential);
-    request.extensions_mut().insert(large.clone());
-    ReplyBody::wrap(in_flight, large, next.run(request).await)
-}
-
-/// Adds the credential that a follower forwarded to the request. Refuses every request of a removed
-/// node, whatever its certificate.
-async fn identify_forwarded(State(api): State<Api>, mut request: Request, next: Next) -> Response {
-    if let Some(PeerName { node, .. }) = request.extensions().get()
-        && api.node.state.read().is_removed(*node)
-    {
-        let why = format!("node {node} was removed from the cluster: leave it off");
-        return Status::permission_denied(why).into_http();
-    }
-    let credential = Credential::of_peer(request.headers());
-    request.extensions_mut().insert(credential);
-    let parent = api.node.traces.parent(request.headers());
-    traces::within(parent, next.run(request)).await
 }
 
 impl FromRequestParts<Self> for Api {

@@ -24,6 +24,7 @@ mod certify;
 mod cluster;
 mod credential;
 mod deadline;
+mod dispatch;
 mod error;
 mod forward;
 mod grants;
@@ -51,12 +52,11 @@ use epoch_machine::{Command, Outcome};
 use epoch_proto::v1;
 
 use self::credential::Credential;
-pub(crate) use self::deadline::GrpcDeadline;
+pub use self::dispatch::ClientService;
+pub(crate) use self::dispatch::{AdminService, PeerService};
 use self::error::ApiError;
-pub(crate) use self::http::{admin_router, client_router, peer_router};
 use crate::connections::{ConnectionHandle, LargeReply};
-use crate::node::Node;
-use crate::tls::ClientIdentity;
+use crate::node::{Node, Urgency};
 
 type Result<T> = std::result::Result<T, ApiError>;
 
@@ -86,16 +86,9 @@ impl Api {
         }
     }
 
-    /// The context of one request, from what the middleware in [`http`] put into its extensions.
+    /// The context of a routed request, which [`dispatch`] has put into its extensions.
     fn for_caller(&self, extensions: &Extensions) -> Self {
-        let client = extensions.get::<ClientIdentity>();
-        Self {
-            node: Arc::clone(&self.node),
-            forwarded: self.forwarded,
-            credential: extensions.get().cloned().unwrap_or_default(),
-            connection: client.map(|client| Arc::clone(&client.connection)),
-            large_reply: extensions.get().cloned().unwrap_or_default(),
-        }
+        extensions.get().unwrap_or(self).clone()
     }
 
     /// Reserves memory for a reply of many rows. Await it before building the reply.
@@ -112,7 +105,11 @@ impl Api {
 
     /// Replicates and applies a command. A refusal by the state machine becomes the error.
     async fn propose(&self, command: impl Into<Command>) -> Result<Outcome> {
-        let proposing = self.node.proposer.propose(command.into());
+        self.propose_with(command.into(), Urgency::Now).await
+    }
+
+    async fn propose_with(&self, command: Command, urgency: Urgency) -> Result<Outcome> {
+        let proposing = self.node.proposer.propose(command, urgency);
         match self.step("commit", proposing).await? {
             Outcome::Refused(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),

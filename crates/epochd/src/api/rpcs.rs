@@ -4,21 +4,29 @@
 //! To add an RPC: declare it in the proto, add a row here, and write its handler as a method of
 //! [`Api`] in the file of its subject.
 
+use std::convert::Infallible;
+
 use axum::Router;
 use axum::routing::{delete, get, post, put};
 use epoch_machine::Verb::{Acquire, Operate, Read, Revoke};
 use epoch_proto::v1::*;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tonic::service::Routes;
+use tonic::codegen::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Streaming};
+use tower::Service as _;
 
 use super::access::Needs::{self, AnyPermission, Nothing, OwnSession, Verb};
-use super::{Api, ReplyStream, Result, http};
+use super::{Api, ReplyStream, Result, dispatch, http};
 
 /// The largest gRPC request: every field fits at its longest, as in JSON.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
+/// A request that is being answered.
+pub(super) type Call = BoxFuture<dispatch::Response, Infallible>;
+/// Starts a call of one gRPC service.
+pub(super) type GrpcService = fn(Api, dispatch::Request) -> Call;
 
 /// What the access check knows of an RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,18 +76,20 @@ macro_rules! rpcs {
             $(type $stream = $reply;)?
 
             async fn $method(&self, request: Request<$request>) -> tonic::Result<Response<$reply>> {
-                let (_metadata, extensions, request) = request.into_parts();
-                let api = self.for_caller(&extensions);
-                let reply = rpcs!(@handle $($stream)? ($handler, &api, request)).await;
-                Ok(Response::new(api.count_refusal(reply)?))
+                let reply = rpcs!(@handle $($stream)? ($handler, self, request.into_inner())).await;
+                Ok(Response::new(self.count_refusal(reply)?))
             }
         )*})*
 
-        /// Adds the public gRPC services. Clients call them, and so do followers that forward.
-        pub(super) fn grpc_routes(api: &Api, routes: Routes) -> Routes {
-            routes$(.add_service(
-                $server_mod::$server::new(api.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
-            ))*
+        /// The public gRPC service of this name. Clients call it, and so do followers that forward.
+        pub(super) fn grpc_service(name: &str) -> Option<GrpcService> {
+            match name {
+                $($server_mod::SERVICE_NAME => Some(|api, request| {
+                    let server = $server_mod::$server::new(api);
+                    server.max_decoding_message_size(MESSAGE_BYTES_MAX).call(request)
+                }),)*
+                _ => None,
+            }
         }
 
         fn rpc_json_routes() -> Router<Api> {

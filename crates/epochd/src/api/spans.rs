@@ -28,7 +28,7 @@ impl Api {
         let Some(context) = self.node.traces.span(rpc.name, SpanKind::Server) else {
             return Either::Left(handler);
         };
-        let handler = handler.with_context(context.clone());
+        let handler = Box::pin(handler).with_context(context.clone());
         Either::Right(handler.inspect(move |reply| {
             let Err(error) = reply else { return };
             let (span, reason) = (context.span(), error.reason.as_str());

@@ -18,7 +18,7 @@ pub(super) const PER_LISTENER_MAX: usize = 128;
 /// A connection that has not read a large reply after this time is closed.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
-/// In the extensions of each request. A handler makes a reservation here before it builds a large
+/// Each request has one. A handler makes a reservation here before it builds a large
 /// reply, and the reservation lasts until the reply is sent.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LargeReply(Arc<OnceLock<Reservation>>);

@@ -1,16 +1,19 @@
-//! Limits on the connections of a listener.
+//! The connections of a listener, and their limits.
 //!
 //! A connection is *unproven* until a call on it has been admitted. Until then it may belong to a
 //! stranger who opens many and sends nothing. So unproven connections are limited in number, and
 //! stay open only while they complete requests. At the limit, a new one evicts the one that has
 //! been idle longest, so that strangers cannot lock out real clients.
 //!
+//! - [`mod@serve`]: HTTP on each connection. [`coalesce`] joins its writes.
 //! - [`table`]: which connections are open, and which to close.
 //! - [`large_reply`]: limits on replies that take much memory.
 //! - [`reply_body`]: holding a request's reservations until its reply is sent.
 
+mod coalesce;
 mod large_reply;
 mod reply_body;
+mod serve;
 mod table;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,8 +26,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::coalesce::Coalescing;
 pub(crate) use self::large_reply::LargeReply;
 pub(crate) use self::reply_body::ReplyBody;
+pub(crate) use self::serve::{Http2Limits, serve};
 use self::table::ConnectionTable;
 use crate::metrics::ConnectionMetrics;
 use crate::quotas::Quota;

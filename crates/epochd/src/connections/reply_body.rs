@@ -3,16 +3,15 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use axum::body::Body;
-use axum::http::StatusCode;
-use axum::response::Response;
+use axum::http::{Response, StatusCode};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{LargeReply, UnprovenRequest};
 
-fn is_denial(reply: &Response) -> bool {
+fn is_denial<B>(reply: &Response<B>) -> bool {
     if let Some(status) = reply.headers().get(Status::GRPC_STATUS) {
         let code = Code::from_bytes(status.as_bytes());
         return matches!(code, Code::PermissionDenied | Code::Unauthenticated);
@@ -41,8 +40,8 @@ impl ReplyBody {
     pub(crate) fn wrap(
         mut request: Option<UnprovenRequest>,
         large: LargeReply,
-        reply: Response,
-    ) -> Response {
+        reply: Response<Body>,
+    ) -> Response<Body> {
         if request.is_none() && !large.is_reserved() {
             return reply;
         }
@@ -65,12 +64,12 @@ impl ReplyBody {
 
 impl http_body::Body for ReplyBody {
     type Data = Bytes;
-    type Error = axum::Error;
+    type Error = Status;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.rest.is_empty() {
             let frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => frame,
@@ -115,7 +114,7 @@ mod tests {
     fn a_large_reply_is_passed_on_in_pieces() {
         let text: Vec<u8> = (0..50_000_u32).map(|at| at.to_le_bytes()[0]).collect();
         let mut reply = ReplyBody {
-            body: Body::from(text.clone()),
+            body: Body::new(axum::body::Body::from(text.clone())),
             rest: Bytes::new(),
             _request: None,
             large: Some(LargeReply::default()),
@@ -149,7 +148,7 @@ mod tests {
         ] {
             let denied = matches!(code, Code::PermissionDenied | Code::Unauthenticated);
             assert_eq!(
-                is_denial(&Status::new(code, "").into_http()),
+                is_denial(&Status::new(code, "").into_http::<()>()),
                 denied,
                 "{code}"
             );

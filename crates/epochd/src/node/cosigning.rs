@@ -20,7 +20,7 @@ use super::{Node, trust};
 const CLOCKS_APART_S_MAX: u64 = 30;
 /// How long a request waits for this node to apply the grant.
 const BEHIND_MAX: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Serves `VouchService` to peers.
 #[derive(Debug, Clone)]

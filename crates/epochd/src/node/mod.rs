@@ -56,7 +56,7 @@ use lock_delays::LockDelays;
 pub(crate) use cosigning::{Cosigner, verified};
 pub(crate) use keys::{Keys, make_first};
 pub(crate) use leases::{Leases, RenewError, Renewal};
-pub(crate) use proposer::{ProposeError, Proposer};
+pub(crate) use proposer::{ProposeError, Proposer, Urgency};
 pub(crate) use queues::{Attached, Queues};
 pub(crate) use rate_limits::Rates;
 pub(crate) use readiness::Unready;

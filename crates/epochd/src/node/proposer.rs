@@ -3,6 +3,8 @@
 //! openraft appends one entry at a time and waits for its flush, so throughput comes from putting
 //! many commands into one entry.
 
+use std::time::Duration;
+
 #[cfg(feature = "planted-bugs")]
 use epoch_lab::planted::Bug;
 use epoch_machine::{
@@ -20,6 +22,17 @@ const QUEUE_MAX: usize = 16_384;
 /// Commands in one batch at most: offsets stay small, and applying one batch stays short.
 const BATCH_COMMANDS_MAX: usize = 4_096;
 
+/// How long commands that are in no hurry wait for one that is.
+const PATIENCE: Duration = Duration::from_millis(1);
+
+/// Whether a command starts a batch. Either way, commands keep their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    Now,
+    /// Its caller will have to wait anyway, and a batch of its own would delay the next command.
+    WithNext,
+}
+
 /// Why a command was not applied, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProposeError {
@@ -36,8 +49,10 @@ pub(crate) enum ProposeError {
 
 type ProposeResult = Result<Outcome, ProposeError>;
 
-/// A command, and the channel to its caller. The caller may be gone; the command still counts.
-pub(crate) type QueuedCommand = (EncodedCommand, oneshot::Sender<ProposeResult>);
+/// The channel to a command's caller. The caller may be gone; the command still counts.
+type Caller = oneshot::Sender<ProposeResult>;
+
+pub(crate) type QueuedCommand = (EncodedCommand, Caller, Urgency);
 
 /// The sending end of the proposer's queue.
 #[derive(Debug, Clone)]
@@ -50,9 +65,9 @@ impl Proposer {
     }
 
     /// Encodes a command, and waits until it is committed and applied.
-    pub(crate) async fn propose(&self, command: Command) -> ProposeResult {
+    pub(crate) async fn propose(&self, command: Command, urgency: Urgency) -> ProposeResult {
         let (caller, outcome) = oneshot::channel();
-        match self.0.try_send(((&command).into(), caller)) {
+        match self.0.try_send(((&command).into(), caller, urgency)) {
             Ok(()) => outcome.await.unwrap_or(Err(ProposeError::Unknown)),
             Err(mpsc::error::TrySendError::Full(_)) => Err(ProposeError::Overloaded),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(ProposeError::NotLeader),
@@ -71,16 +86,13 @@ pub(super) async fn run(
     let mut left = Vec::new();
     loop {
         if left.is_empty() {
-            match queue.recv().await {
-                Some(first) => left.push(first),
-                None => return std::future::pending().await,
-            }
+            left = wait_for_commands(&mut queue).await;
         }
         // During a leader transfer commands queue up. Afterwards their callers learn the new leader.
         consensus.leadership_settled().await;
         let batch = gather(&mut left, &mut queue);
         let Some(leadership) = *serving.borrow() else {
-            for (_, caller) in batch {
+            for (_, caller, _) in batch {
                 drop(caller.send(Err(ProposeError::NotLeader)));
             }
             continue;
@@ -89,6 +101,25 @@ pub(super) async fn run(
         let voided = commit(&consensus, serving.clone(), leadership, batch).await;
         left.splice(0..0, voided);
     }
+}
+
+/// Waits until there is a reason to start a batch, and returns its first commands.
+async fn wait_for_commands(queue: &mut mpsc::Receiver<QueuedCommand>) -> Vec<QueuedCommand> {
+    let Some(first) = queue.recv().await else {
+        return std::future::pending().await;
+    };
+    let mut commands = vec![first];
+    let urgent = async {
+        while matches!(commands.last(), Some((.., Urgency::WithNext)))
+            && let Some(next) = queue.recv().await
+        {
+            commands.push(next);
+        }
+    };
+    let _patience_ended = tokio::time::timeout(PATIENCE, urgent).await;
+    // Calls that arrived at the same time belong in this batch.
+    tokio::task::yield_now().await;
+    commands
 }
 
 /// Takes what fits into one batch from `left`, then from `queue`. The rest stays in `left`.
@@ -122,7 +153,10 @@ async fn commit(
     leadership: Leadership,
     queued: Vec<QueuedCommand>,
 ) -> Vec<QueuedCommand> {
-    let (commands, callers): (Vec<_>, Vec<_>) = queued.into_iter().unzip();
+    let queued = queued
+        .into_iter()
+        .map(|(command, caller, _)| (command, caller));
+    let (commands, callers): (Vec<_>, Vec<_>) = queued.unzip();
     let batch = Batch {
         leadership,
         wall_ms: consensus.liveness().known_ms(),
@@ -141,7 +175,12 @@ async fn commit(
     // A caller for whom there is no outcome gets the error.
     let (outcomes, error) = match written {
         Ok(Ok(outcomes)) => (outcomes, ProposeError::Unknown),
-        Ok(Err(_foreign)) => return batch.commands.into_iter().zip(callers).collect(),
+        Ok(Err(_foreign)) => {
+            let voided = batch.commands.into_iter().zip(callers);
+            return voided
+                .map(|(command, caller)| (command, caller, Urgency::Now))
+                .collect();
+        }
         Err(CommitError::NotLeader) => (Vec::new(), ProposeError::NotLeader),
         Err(CommitError::Unknown) => (Vec::new(), ProposeError::Unknown),
     };
@@ -162,8 +201,8 @@ async fn commit(
 fn answer_early(
     consensus: &Consensus,
     batch: &Batch<EncodedCommand>,
-    mut callers: Vec<oneshot::Sender<ProposeResult>>,
-) -> Vec<oneshot::Sender<ProposeResult>> {
+    mut callers: Vec<Caller>,
+) -> Vec<Caller> {
     let outcomes = planted::foreseen(Bug::GrantBeforeApply, consensus, batch);
     for (caller, outcome) in callers.iter_mut().zip(outcomes) {
         if matches!(outcome, Outcome::Granted { .. }) {
@@ -180,6 +219,29 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn a_command_in_no_hurry_waits_for_the_next_one_but_not_forever() {
+        let (proposer, mut queue) = Proposer::new();
+        let (scope, epoch, by) = (Scope::parse("s").unwrap(), None, None);
+        let command = EncodedCommand::from(&Revoke { scope, epoch, by }.into());
+        let send = |urgency| {
+            let queued = (command.clone(), oneshot::channel().0, urgency);
+            proposer.0.try_send(queued).unwrap();
+        };
+        let later = async {
+            send(Urgency::WithNext);
+            for _ in 0..10 {
+                tokio::task::yield_now().await;
+            }
+            send(Urgency::Now);
+            send(Urgency::WithNext);
+        };
+        let (first, ()) = tokio::join!(wait_for_commands(&mut queue), later);
+        let urgencies: Vec<_> = first.iter().map(|(.., urgency)| *urgency).collect();
+        assert_eq!(urgencies, [Urgency::WithNext, Urgency::Now]);
+        assert_eq!(wait_for_commands(&mut queue).await.len(), 1);
+    }
+
     #[test]
     fn a_batch_stays_within_its_bytes_and_nothing_is_left_out() {
         let (proposer, mut queue) = Proposer::new();
@@ -188,7 +250,7 @@ mod tests {
         for _ in 0..2_000 {
             proposer
                 .0
-                .try_send((command.clone(), oneshot::channel().0))
+                .try_send((command.clone(), oneshot::channel().0, Urgency::Now))
                 .unwrap();
         }
         let mut left = Vec::new();

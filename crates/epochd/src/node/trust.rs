@@ -17,6 +17,7 @@ use futures::stream::FuturesUnordered;
 
 use super::Node;
 use super::cosigning::{own_signature, verified};
+use super::proposer::Urgency;
 use crate::raft::ticks;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -134,7 +135,7 @@ pub(super) async fn propose_offer(node: &Node, offer: KeyOffer) -> Result<()> {
     let command = Command::OfferKey(OfferKey {
         offer: Arc::new(offer),
     });
-    match node.proposer.propose(command).await? {
+    match node.proposer.propose(command, Urgency::Now).await? {
         Outcome::Done { .. } => Ok(()),
         other => bail!("the key offer had the outcome {other:?}"),
     }
@@ -180,7 +181,7 @@ async fn renew_bundle(node: &Arc<Node>, leadership: Leadership) -> Result<()> {
         by: None,
         bundle: Arc::new(bundle),
     });
-    match node.proposer.propose(put).await? {
+    match node.proposer.propose(put, Urgency::Now).await? {
         Outcome::Done { .. } => tracing::info!(node = node.id, sequence, "trust bundle renewed"),
         other => bail!("bundle {sequence} had the outcome {other:?}"),
     }

@@ -140,11 +140,9 @@ impl Clocks {
     pub(crate) fn time(&mut self, now: Reading, voters: &Voters) -> TimeEstimate {
         // During a membership change both voter sets count: take the worse agreement and the lower
         // median.
-        let among = || voters.sets().iter().map(|set| self.among(now, set));
-        let agreement = among().map(|(agreement, _)| agreement).max();
-        let agreement = agreement.unwrap_or(ClockAgreement::Disagrees);
-        let median = among().map(|(_, median)| median).min();
-        let median = median.unwrap_or(now.wall);
+        let among = voters.sets().iter().map(|set| self.among(now, set));
+        let worst = among.reduce(|one, other| (one.0.max(other.0), one.1.min(other.1)));
+        let (agreement, median) = worst.unwrap_or((ClockAgreement::Disagrees, now.wall));
         if agreement == ClockAgreement::Agrees {
             let wall = median.min(now.wall);
             let boot = now.boot;

@@ -1,46 +1,79 @@
-//! Pings the peers, and decides when this node campaigns.
+//! Decides when this node campaigns.
 //!
-//! After a dead leader's lease, openraft waits a random time so that candidates do not collide.
-//! Here voters take turns by id instead, which ends most elections before the shortest such wait.
-//! If that elects nobody, openraft's time-outs follow.
+//! Without a leader, openraft waits a random time so that candidates do not collide. Here voters
+//! take turns by id instead, which ends most elections before the shortest such wait. If that elects
+//! nobody, openraft's time-outs follow.
 
 use std::time::Duration;
 
-use super::{Consensus, ticks};
+use epoch_machine::Leadership;
+
+use super::Consensus;
+use super::leader_transfer::{ASK_INTERVAL, end_leadership};
+use super::liveness::{LEADER_LIVE, Vacancy};
+use super::ping::PING_INTERVAL;
+use super::types::{Vote, leadership};
 use crate::clock;
 
-const PING_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between one voter's campaign and the next one's. An election takes less.
 const TURN: Duration = Duration::from_millis(100);
 
 impl Consensus {
-    /// Pings all members, and lets openraft campaign only while a quorum has no leader. Never
-    /// returns.
-    pub(super) async fn ping_and_campaign(&self) {
-        let mut tick = ticks(PING_INTERVAL);
-        let (mut campaigning, mut tried) = (false, None);
+    /// Campaigns once in each vacancy, when it is this node's turn. After that openraft may, but
+    /// only while a quorum has no leader. Never returns.
+    pub(super) async fn campaign(&self) {
+        let mut tried = None;
         loop {
-            tick.tick().await;
-            let view = self.view_now();
-            self.liveness.set_voters(view.voters);
-            for (peer, member) in view.members {
-                if peer != self.identity.me {
-                    let this = self.clone();
-                    tokio::spawn(async move { this.ping(peer, &member.addresses.peer).await });
+            let (now, vacancy) = (clock::boot(), self.liveness.vacancy());
+            let turn = vacancy.map_or(Duration::ZERO, |vacancy| self.turn(vacancy));
+            let allowed = now >= turn && self.liveness.may_campaign();
+            self.raft.runtime_config().elect(allowed);
+            let is_turn = vacancy != tried && (turn..turn + self.lease).contains(&now);
+            let mut pause = turn.checked_sub(now).unwrap_or(PING_INTERVAL);
+            if is_turn && allowed {
+                tried = vacancy;
+                if let Err(error) = self.raft.trigger().elect().await {
+                    tracing::debug!(%error, "no campaign");
                 }
+            } else if is_turn {
+                // The last pings may be too old to show that the others are ready.
+                self.refresh_statuses();
+                pause = ASK_INTERVAL;
             }
-            let allowed = self.liveness.may_campaign();
-            if allowed != campaigning {
-                campaigning = allowed;
-                tracing::debug!(allowed, "campaigning");
-                self.raft.runtime_config().elect(allowed);
+            if allowed && self.liveness.may_initialize() {
+                self.initialize_if_new().await;
             }
-            if allowed {
-                self.campaign_in_turn(&mut tried).await;
-                if self.liveness.may_initialize() {
-                    self.initialize_if_new().await;
-                }
+            tokio::time::sleep(pause.min(PING_INTERVAL)).await;
+        }
+    }
+
+    /// The boot time at which this node's turn begins.
+    fn turn(&self, vacancy: Vacancy) -> Duration {
+        let first = match vacancy {
+            Vacancy::Start(quiet_until) => quiet_until,
+            Vacancy::Silence(since) if self.dead_leadership().is_some() => since + LEADER_LIVE,
+            // Another voter may have received the leader's last message up to one heartbeat later.
+            Vacancy::Silence(since) => since + self.lease + self.heartbeat,
+        };
+        let before = u32::try_from(self.liveness.lower_candidates()).unwrap_or(u32::MAX);
+        first + TURN.saturating_mul(before)
+    }
+
+    /// The leadership that this node follows, if the leader's process has ended.
+    fn dead_leadership(&self) -> Option<Leadership> {
+        let vote = self.raft.metrics().borrow().vote;
+        let followed = leadership(vote.leader_id());
+        (vote.is_committed() && self.liveness.has_died(followed.node)).then_some(followed)
+    }
+
+    /// Lets `candidate` be elected within the lease of a leader whose process has ended. No promise
+    /// rests on that lease: it only protects a live leader from needless elections.
+    pub(super) async fn end_dead_lease(&self, candidate: &Vote) -> Result<(), String> {
+        match self.dead_leadership() {
+            Some(dead) if dead.term < candidate.leader_id().term && !self.liveness.has_leader() => {
+                end_leadership(&self.raft, dead).await.map(drop)
             }
+            Some(_) | None => Ok(()),
         }
     }
 
@@ -53,25 +86,6 @@ impl Consensus {
             Ok(()) => tracing::info!("cluster initialized"),
             // Another node was first; its entries arrive by replication.
             Err(error) => tracing::debug!(%error, "not initialized here"),
-        }
-    }
-
-    /// Campaigns if the last leader is gone and it is this node's turn. `tried` holds the time of
-    /// that leader's last message, so that there is one such campaign for each leader.
-    async fn campaign_in_turn(&self, tried: &mut Option<Duration>) {
-        let Some(last_leader_message) = self.liveness.last_leader_message() else {
-            return;
-        };
-        let turn = u32::try_from(self.liveness.lower_candidates()).unwrap_or(u32::MAX);
-        // Another voter may have received the leader's last message up to one heartbeat later.
-        let begin = last_leader_message + self.lease + self.heartbeat + TURN.saturating_mul(turn);
-        let now = clock::boot();
-        if *tried == Some(last_leader_message) || now < begin || now > begin + self.lease {
-            return;
-        }
-        *tried = Some(last_leader_message);
-        if let Err(error) = self.raft.trigger().elect().await {
-            tracing::debug!(%error, "no campaign");
         }
     }
 }

@@ -35,7 +35,7 @@ const HOLD_BACK_MAX: Duration = Duration::from_secs(1);
 /// shortest election time-out.
 const CAMPAIGN_WITHIN: Duration = Duration::from_millis(200);
 /// The pause between rounds of asking the peers whether they have a leader.
-const ASK_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why there is no node to transfer the leadership to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -29,9 +29,9 @@ pub(crate) const QUIET: Duration = Duration::from_secs(1);
 /// A leader without a quorum's acknowledgement for this long sends nothing more in that leadership.
 /// Must be well below [`QUIET`].
 pub(crate) const SILENCE_AFTER: Duration = Duration::from_millis(600);
-/// A follower reports a live leader for this long after accepting a message from it. Shorter than
-/// openraft's shortest election time-out, so that it never delays a failover.
-const LEADER_LIVE: Duration = Duration::from_millis(300);
+/// A follower reports a live leader for this long after accepting a message from it. A leader whose
+/// process has ended is replaced after this time.
+pub(super) const LEADER_LIVE: Duration = Duration::from_millis(300);
 /// Callers are directed to a leader for this long after its last accepted message.
 const LEADER_NAMED: Duration = Duration::from_secs(1);
 /// A node that does not know the time defers to one that does for this long before it campaigns. As
@@ -62,6 +62,10 @@ struct LivenessState {
     leading: Option<OwnLeadership>,
     /// When a leader's message was last accepted.
     last_leader_message: Option<Duration>,
+    /// Whether one has ever been.
+    has_followed: bool,
+    /// When the last ping was sent that found a peer's port closed.
+    closed_ports: BTreeMap<NodeId, Duration>,
     /// When this node began to defer to voters that know the time. Matters only while it does not.
     defers_since: Duration,
     /// How long this node leads without knowing the time before it yields. Doubles with each yield,
@@ -87,6 +91,15 @@ struct PeerReport {
     /// Whether it is writing a snapshot or checkpoint.
     saving: bool,
     readable: Readable,
+}
+
+/// A time without a leader that has begun or may be about to, by the boot time that it counts from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Vacancy {
+    /// This process has followed no leader yet. Counts from the end of its quiet second.
+    Start(Duration),
+    /// Counts from the leader's last message.
+    Silence(Duration),
 }
 
 /// Why a peer cannot lead.
@@ -255,6 +268,7 @@ impl Liveness {
         let now = clock::boot();
         let mut inner = self.lock();
         inner.last_leader_message = Some(now);
+        inner.has_followed = true;
         inner.defers_since = now;
     }
 
@@ -263,9 +277,28 @@ impl Liveness {
         self.lock().last_leader_message = None;
     }
 
-    /// When a leader's message was last accepted; `None` if that leader has resigned since.
-    pub(crate) fn last_leader_message(&self) -> Option<Duration> {
-        self.lock().last_leader_message
+    /// `None` if the last leader has resigned, and so named its successor.
+    pub(super) fn vacancy(&self) -> Option<Vacancy> {
+        let inner = self.lock();
+        match inner.has_followed {
+            true => inner.last_leader_message.map(Vacancy::Silence),
+            false => Some(Vacancy::Start(inner.quiet_until)),
+        }
+    }
+
+    /// Records that a ping, sent at this boot time, found the peer's port closed.
+    pub(super) fn record_closed_port(&self, peer: NodeId, sent: Duration) {
+        self.lock().closed_ports.insert(peer, sent);
+    }
+
+    /// Whether the port of `leader` was found closed after the last message of a leader.
+    pub(super) fn has_died(&self, leader: NodeId) -> bool {
+        let inner = self.lock();
+        let times = inner
+            .closed_ports
+            .get(&leader)
+            .zip(inner.last_leader_message);
+        times.is_some_and(|(closed, heard)| *closed > heard)
     }
 
     /// Whether a leader's message was accepted recently.

@@ -39,6 +39,9 @@ pub(crate) struct LogStore {
     jobs: mpsc::Sender<LogJob>,
     reader: LogReader,
     was_new: bool,
+    /// A committed mark that goes to the log with the next job. It is only written with a flush, so
+    /// it is not worth waking the thread for.
+    committed: Option<Bytes>,
     /// The vote and the last log id (or else the purge point) on disk.
     position: watch::Sender<DiskPosition>,
     metrics: Metrics,
@@ -71,6 +74,7 @@ impl LogStore {
             jobs,
             reader,
             was_new,
+            committed: None,
             position: watch::Sender::new(position),
             metrics,
         })
@@ -116,13 +120,15 @@ impl LogStore {
     }
 
     async fn run<T: Send + 'static>(
-        &self,
+        &mut self,
         work: impl FnOnce(&mut Log) -> Result<T, epoch_store::LogWriteError> + Send + 'static,
     ) -> Result<T, AnyError> {
         let (done, result) = oneshot::channel();
+        let committed = self.committed.take();
         let job: LogJob = Box::new(move |log| {
+            let marked = committed.map_or(Ok(()), |committed| log.save_committed(committed));
             // The receiver is gone only if openraft has stopped.
-            drop(done.send(work(log)));
+            drop(done.send(marked.and_then(|()| work(log))));
         });
         self.jobs.send(job).map_err(|_ended| ended())?;
         result
@@ -149,11 +155,11 @@ fn sync_marks(marks: &epoch_store::MarkSyncer) {
 
 /// Keeps zeros ahead of the log's end, so that a flush does not make the file grow.
 fn fill_ahead(filler: &epoch_store::ZeroFiller) {
-    const FILL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
-    loop {
+    const DISK_FULL_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
+    while filler.wait_until_due() {
         match filler.fill() {
             Ok(true) => {}
-            Ok(false) => thread::sleep(FILL_INTERVAL),
+            Ok(false) => thread::sleep(DISK_FULL_PAUSE),
             Err(error) => crate::fatal::stop(&format!("the log cannot be filled ahead: {error}")),
         }
     }
@@ -263,13 +269,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Write, error);
-        let Some(committed) = committed else {
-            return Ok(());
-        };
-        let bytes = encode(&committed).map_err(failed)?;
-        self.run(move |log| log.save_committed(bytes))
-            .await
-            .map_err(failed)
+        if let Some(committed) = committed {
+            self.committed = Some(encode(&committed).map_err(failed)?);
+        }
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {

@@ -8,6 +8,7 @@
 //! 600 ms.
 #![expect(clippy::result_large_err, reason = "openraft's own error types")]
 
+mod append_stream;
 mod apply;
 mod background;
 mod backup;
@@ -61,6 +62,7 @@ use epoch_machine::{
 use epoch_proto::raft::Envelope;
 use tokio::sync::RwLock;
 use tokio::time::{Interval, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
@@ -72,6 +74,7 @@ pub(crate) use identity::NodeIdentity;
 pub(crate) use leader_transfer::{HandOverError, NoSuccessor};
 pub(crate) use liveness::{CannotLead, Liveness, QUIET, SILENCE_AFTER};
 pub(crate) use members::ChangeError;
+pub(crate) use peer_service::PeerServer;
 pub(crate) use replay::{Replay, describe_log_id, describe_vote};
 pub(crate) use restored_folder::{voters_of, write_restored_folder};
 pub(crate) use shared_state::SharedState;
@@ -119,6 +122,8 @@ pub(crate) struct Consensus {
     heartbeat: Duration,
     /// How long voters refuse other candidates after a leader's last message.
     lease: Duration,
+    /// Ends the peers' streams of appends.
+    stopped: CancellationToken,
 }
 
 impl std::fmt::Debug for Consensus {
@@ -179,9 +184,9 @@ impl Consensus {
         }
         let format = self.state.read().format();
         let proposal = Proposal(batch.encode(format).into());
-        let raft = self.raft.clone();
-        let writing = tokio::spawn(async move { raft.client_write(proposal).await });
-        let Ok(Ok(Ok(response))) = tokio::time::timeout(ANSWER_TIMEOUT, writing).await else {
+        // Its first poll hands the proposal to openraft's own task.
+        let writing = self.raft.client_write(proposal);
+        let Ok(Ok(response)) = tokio::time::timeout(ANSWER_TIMEOUT, writing).await else {
             // Even an error from openraft leaves it open. That may come after the entry was
             // truncated here, while it is still in another node's log.
             return Err(CommitError::Unknown);
@@ -202,6 +207,12 @@ impl Consensus {
             // openraft may have confirmed a later leadership of this node.
             && self.leading() == Some(leadership)
             && self.liveness.may_lead(leadership)
+    }
+
+    /// Tells the followers at once what is committed. Otherwise that waits a moment for more entries.
+    pub(crate) async fn announce_commit(&self) {
+        // This fails only when the node stops.
+        drop(self.raft.trigger().heartbeat().await);
     }
 
     /// Ends this node's leadership, without deposing another leader.
@@ -233,6 +244,7 @@ impl Consensus {
     }
 
     pub(crate) async fn stop(&self) {
+        self.stopped.cancel();
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "Raft did not stop cleanly");
         }

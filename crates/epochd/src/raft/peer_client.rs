@@ -17,6 +17,11 @@ use super::peer_link::{AppendRequest, AppendResponse, PeerCallError, PeerLink, l
 use super::types::{LogId, TypeConfig, Vote};
 use crate::addresses::Addresses;
 
+/// How long the news of a commit waits for the next entries, which carry it anyway.
+const NOTICE_AFTER: Duration = Duration::from_millis(3);
+/// The pause before a request for a vote is repeated.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+
 impl RaftNetworkFactory<TypeConfig> for Peers {
     type Network = PeerClient;
 
@@ -24,6 +29,8 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
         PeerClient {
             link: PeerLink::new(self.clone(), target, node.peer.clone()),
             pending: None,
+            accepted: None,
+            notice: None,
             failing: None,
         }
     }
@@ -34,6 +41,10 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 pub(crate) struct PeerClient {
     link: PeerLink,
     pending: Option<PendingAppend>,
+    /// The vote and the last log id of the previous append, if it had entries and was accepted.
+    accepted: Option<(Vote, Option<LogId>)>,
+    /// A heartbeat that is held back. The next append replaces it.
+    notice: Option<AbortOnDropHandle<()>>,
     /// Why the last snapshot was not sent, so that it is logged once.
     failing: Option<String>,
 }
@@ -63,6 +74,32 @@ impl PendingAppend {
 }
 
 impl PeerClient {
+    /// openraft follows each append with an empty one, to announce the commit. Under load that
+    /// would double the calls, and make the next entries wait. So the first empty append after
+    /// accepted entries is held back, and answered with what the peer has just said.
+    ///
+    /// That answer confirms no leadership: [`PeerLink`] records only real acknowledgements, and
+    /// openraft makes a new client for each leadership check.
+    async fn append(&mut self, request: AppendRequest) -> Result<AppendResponse, PeerCallError> {
+        self.notice = None;
+        let (accepted, sent) = (self.accepted.take(), (request.vote, last_log_id(&request)));
+        if !request.entries.is_empty() {
+            let answer = self.append_or_resume(request).await?;
+            self.accepted = answer.is_success().then_some(sent);
+            return Ok(answer);
+        }
+        if accepted != Some(sent) {
+            return self.link.append(request).await;
+        }
+        let link = self.link.clone();
+        self.notice = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::time::sleep(NOTICE_AFTER).await;
+            // If it fails, the next heartbeat has the same news.
+            drop(link.append(request).await);
+        })));
+        Ok(AppendEntriesResponse::Success)
+    }
+
     /// Sends an append with entries, or waits for the pending one that it repeats. If this future
     /// is dropped, the append continues.
     async fn append_or_resume(
@@ -127,12 +164,7 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         request: AppendRequest,
         _option: RPCOption,
     ) -> RpcResult<AppendResponse> {
-        let answer = if request.entries.is_empty() {
-            self.link.append(request).await
-        } else {
-            self.append_or_resume(request).await
-        };
-        answer.map_err(|error| {
+        self.append(request).await.map_err(|error| {
             let why = error_chain(&error);
             self.link
                 .liveness()
@@ -146,7 +178,14 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         request: VoteRequest<NodeId>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<NodeId>> {
-        self.link.request_vote(&request).await.map_err(rpc_error)
+        // After a restart, the two nodes verify each other's processes a ping apart. That must not
+        // cost an election time-out. openraft drops this call after the shortest one.
+        loop {
+            match self.link.request_vote(&request).await {
+                Err(error) if error.is_passing() => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+                answer => return answer.map_err(rpc_error),
+            }
+        }
     }
 
     async fn full_snapshot(

@@ -10,9 +10,10 @@ use epoch_proto::raft::{Envelope, Reply};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
 
+use super::append_stream::AppendStream;
 use super::liveness::{Liveness, QUIET, SILENCE_AFTER};
 use super::network::{PEER_MESSAGE_BYTES_MAX, Peers, Traffic};
 use super::rollback_detection::UntrustedPeer;
@@ -53,6 +54,17 @@ pub(super) enum PeerCallError {
     OwnLoss,
 }
 
+impl PeerCallError {
+    /// Whether the same call may succeed in a moment.
+    pub(super) fn is_passing(&self) -> bool {
+        match self {
+            Self::Status(status) => status.code() == tonic::Code::Unavailable,
+            Self::Refused(why) => matches!(why, UntrustedPeer::Unverified(_)),
+            _ => false,
+        }
+    }
+}
+
 /// The log id that a follower's log reaches once it has accepted the append.
 pub(crate) fn last_log_id(request: &AppendRequest) -> Option<LogId> {
     let last = request.entries.last().map(|entry| entry.log_id);
@@ -75,6 +87,7 @@ pub(super) struct PeerLink {
     pub(super) peers: Peers,
     pub(super) target: NodeId,
     address: String,
+    stream: AppendStream,
 }
 
 impl PeerLink {
@@ -83,6 +96,7 @@ impl PeerLink {
             peers,
             target,
             address,
+            stream: AppendStream::default(),
         }
     }
 
@@ -106,7 +120,7 @@ impl PeerLink {
         )
     }
 
-    async fn call<A: DeserializeOwned, F: Future<Output = Result<Response<Reply>, Status>>>(
+    async fn call<A: DeserializeOwned, F: Future<Output = Result<Reply, Status>>>(
         &self,
         request: &impl Serialize,
         call: impl FnOnce(PeerServiceClient<Channel>, Envelope) -> F,
@@ -119,7 +133,7 @@ impl PeerLink {
             Traffic::Peer
         };
         let reply = call(self.client(traffic)?, self.envelope(body)).await;
-        let reply = reply.map_err(Box::new)?.into_inner();
+        let reply = reply.map_err(Box::new)?;
         Ok((postcard::from_bytes(&reply.body)?, ProcessId(reply.process)))
     }
 
@@ -179,7 +193,13 @@ impl PeerLink {
     async fn append_once(&self, request: &AppendRequest) -> Result<AppendResponse, PeerCallError> {
         let sent = clock::boot();
         let leadership = self.leadership_of(&request.vote)?;
-        let append = |mut client: PeerServiceClient<_>, it| async move { client.append(it).await };
+        let append = |mut client: PeerServiceClient<_>, envelope: Envelope| async move {
+            // Heartbeats have many senders, and bulk data has its own connection.
+            match request.entries.is_empty() || envelope.body.len() > QUICK_BYTES_MAX {
+                true => Ok(Box::pin(client.append(envelope)).await?.into_inner()),
+                false => self.stream.send(client, envelope).await,
+            }
+        };
         let (response, process) = self.call(request, append).await?;
         in_time(sent)?;
         // Before openraft counts it.
@@ -201,7 +221,9 @@ impl PeerLink {
         request: &VoteRequest<NodeId>,
     ) -> Result<VoteResponse<NodeId>, PeerCallError> {
         let sent = clock::boot();
-        let vote = |mut client: PeerServiceClient<_>, it| async move { client.vote(it).await };
+        let vote = |mut client: PeerServiceClient<_>, it| async move {
+            Ok(client.vote(it).await?.into_inner())
+        };
         let (mut response, process): (VoteResponse<NodeId>, _) = self.call(request, vote).await?;
         in_time(sent)?;
         let detector = self.liveness().detector();

@@ -3,14 +3,18 @@
 use std::cmp::Ordering;
 use std::fmt::Display;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use epoch_core::NodeId;
 use epoch_machine::Leadership;
 use epoch_proto::raft::peer_service_server::{PeerService, PeerServiceServer};
 use epoch_proto::raft::{
     Envelope, HandOverRequest, HandOverResponse, PingRequest, PingResponse, Reply, SnapshotChunk,
     SnapshotPart, SnapshotProgress, snapshot_part,
 };
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,10 +31,19 @@ pub(super) type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, S
 type RpcResponse<T> = Result<Response<T>, Status>;
 
 /// Serves `PeerService`.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct PeerServer(Consensus);
 
 impl Consensus {
+    /// A removed node is refused, whatever its certificate.
+    pub(crate) fn check_not_removed(&self, sender: NodeId) -> Result<(), Status> {
+        if self.state.read().is_removed(sender) {
+            let why = format!("node {sender} was removed from the cluster: leave it off");
+            return Err(Status::permission_denied(why));
+        }
+        Ok(())
+    }
+
     /// The service for the peer listener.
     pub(crate) fn peer_service(&self) -> PeerServiceServer<PeerServer> {
         PeerServiceServer::new(PeerServer(self.clone()))
@@ -104,6 +117,20 @@ impl PeerServer {
         }
     }
 
+    /// Runs one append of the connection that `call` came on.
+    async fn take_append(&self, call: &Request<()>, envelope: &Envelope) -> Result<Reply, Status> {
+        let envelope = self.open(call, envelope)?;
+        let mut append: AppendRequest = decode(&envelope.body)?;
+        append.vote = self.admit(envelope, append.vote, last_log_id(&append))?;
+        self.stop_if_contradicted(&append);
+        let response = self.0.raft.append_entries(append).await;
+        let response = response.map_err(raft_status)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.0.liveness.record_leader_message();
+        }
+        self.reply(&response).map(Response::into_inner)
+    }
+
     fn reply(&self, value: &impl Serialize) -> RpcResponse<Reply> {
         Ok(Response::new(Reply {
             body: encode(value)?,
@@ -115,27 +142,42 @@ impl PeerServer {
 #[tonic::async_trait]
 impl PeerService for PeerServer {
     async fn append(&self, request: Request<Envelope>) -> RpcResponse<Reply> {
-        let envelope = self.open(&request, request.get_ref())?;
-        let mut append: AppendRequest = decode(&envelope.body)?;
-        append.vote = self.admit(envelope, append.vote, last_log_id(&append))?;
-        self.stop_if_contradicted(&append);
-        let (raft, liveness) = (self.0.raft.clone(), self.0.liveness.clone());
-        let appending = run(async move {
-            let response = raft.append_entries(append).await.map_err(raft_status)?;
-            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                liveness.record_leader_message();
+        let (this, (call, envelope)) = (self.clone(), split(request));
+        let appending = run(async move { this.take_append(&call, &envelope).await });
+        appending.await.map(Response::new)
+    }
+
+    type AppendStreamStream = BoxStream<'static, Result<Reply, Status>>;
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<Envelope>>,
+    ) -> RpcResponse<Self::AppendStreamStream> {
+        let (call, appends) = split(request);
+        let shared = Arc::new((self.clone(), call));
+        let appends = appends.take_until(self.0.stopped.clone().cancelled_owned());
+        let replies = appends.then(move |envelope| {
+            let shared = Arc::clone(&shared);
+            async move {
+                let ((this, call), envelope) = (&*shared, envelope?);
+                // The listener checks this only when the stream begins.
+                this.0.check_not_removed(envelope.from)?;
+                this.take_append(call, &envelope).await
             }
-            Ok(response)
         });
-        self.reply(&appending.await?)
+        Ok(Response::new(replies.boxed()))
     }
 
     async fn vote(&self, request: Request<Envelope>) -> RpcResponse<Reply> {
         let envelope = self.open(&request, request.get_ref())?;
         let mut vote: VoteRequest<_> = decode(&envelope.body)?;
         vote.vote = self.admit(envelope, vote.vote, None)?;
-        let raft = self.0.raft.clone();
-        self.reply(&run(async move { raft.vote(vote).await.map_err(raft_status) }).await?)
+        let this = self.0.clone();
+        let voting = run(async move {
+            this.end_dead_lease(&vote.vote).await.map_err(raft_status)?;
+            this.raft.vote(vote).await.map_err(raft_status)
+        });
+        self.reply(&voting.await?)
     }
 
     async fn send_snapshot(
@@ -212,6 +254,12 @@ fn contradicts(request: &AppendRequest, applied: &LogId) -> bool {
         Ordering::Equal => id != *applied,
         Ordering::Greater => false,
     })
+}
+
+/// Separates a message from what is known of its connection.
+fn split<T>(request: Request<T>) -> (Request<()>, T) {
+    let (metadata, extensions, message) = request.into_parts();
+    (Request::from_parts(metadata, extensions, ()), message)
 }
 
 /// Runs `work` to completion even if the caller disconnects: a cancelled append would be half done.

@@ -1,7 +1,8 @@
 //! Pings, sent and answered. Every node pings every other one all the time. Pings show who is
 //! reachable and has a leader, compare the clocks, and carry the `gossip`.
 
-use std::error::Error as _;
+use std::error::Error;
+use std::io;
 use std::time::Duration;
 
 use epoch_core::{NodeId, error_chain};
@@ -9,15 +10,38 @@ use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use epoch_proto::raft::{Envelope, Introduction, PingRequest, PingResponse};
 use tonic::Status;
 
-use super::Consensus;
 use super::clocks::ROUND_TRIP_MAX;
 use super::network::Traffic;
 use super::outages::PingFailure;
 use super::peer_service::{internal, raft_status};
 use super::types::{ProcessId, decode, encode};
+use super::{Consensus, ticks};
 use crate::{clock, tls};
 
+pub(super) const PING_INTERVAL: Duration = Duration::from_millis(100);
+
 impl Consensus {
+    /// Pings all members. Never returns.
+    pub(super) async fn ping_peers(&self) {
+        let mut tick = ticks(PING_INTERVAL);
+        loop {
+            tick.tick().await;
+            self.liveness.set_voters(self.view_now().voters);
+            for (peer, member) in self.other_members() {
+                let this = self.clone();
+                tokio::spawn(async move { this.ping(peer, &member.addresses.peer).await });
+            }
+        }
+    }
+
+    /// Asks all members for their status, without waiting for the answers.
+    pub(super) fn refresh_statuses(&self) {
+        for (peer, member) in self.other_members() {
+            let this = self.clone();
+            tokio::spawn(async move { this.ask_status(peer, &member.addresses.peer).await });
+        }
+    }
+
     /// Pings a peer with this node's introduction, and records the answer.
     pub(crate) async fn ping(&self, node: NodeId, address: &str) {
         if let Ok(introduction) = self.peers.gossip.introduction_for(node) {
@@ -51,7 +75,12 @@ impl Consensus {
         let answered = clock::boot();
         let late =
             |_elapsed| PingFailure::Unreachable(format!("no answer within {ROUND_TRIP_MAX:?}"));
-        let answer = answer.map_err(late)?.map_err(failure)?.into_inner();
+        let answer = answer.map_err(late)?.inspect_err(|status| {
+            if is_port_closed(status) {
+                self.liveness.record_closed_port(node, sent);
+            }
+        });
+        let answer = answer.map_err(failure)?.into_inner();
         if answer.node != node {
             let why = format!("it answers as node {}", answer.node);
             return Err(PingFailure::Refused(why));
@@ -108,6 +137,16 @@ impl Consensus {
     }
 }
 
+fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |error| (*error).source())
+}
+
+/// Whether the peer's machine has answered that nothing listens at the address.
+fn is_port_closed(status: &Status) -> bool {
+    let mut errors = sources(status).filter_map(|error| error.downcast_ref::<io::Error>());
+    errors.any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
 fn failure(status: Status) -> PingFailure {
     if status.code() == tonic::Code::PermissionDenied {
         return PingFailure::Refused(status.message().to_owned());
@@ -116,6 +155,6 @@ fn failure(status: Status) -> PingFailure {
         return PingFailure::Refused(why);
     }
     // The errors above the root cause only say "transport error".
-    let root = std::iter::successors(status.source(), |error| (*error).source()).last();
+    let root = sources(&status).last();
     PingFailure::Unreachable(root.map_or_else(|| status.message().to_owned(), ToString::to_string))
 }

@@ -11,6 +11,7 @@ use epoch_store::recovery::{self, RecoverError, Recovered, Recovery, StorePaths}
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use openraft::SnapshotPolicy;
+use tokio_util::sync::CancellationToken;
 
 use super::background::BackgroundWriter;
 use super::folder_owner::{OwnerCheck, OwnerError};
@@ -71,7 +72,7 @@ pub(crate) enum StartError {
 
 impl Consensus {
     /// Recovers the data folder and starts openraft, which does not campaign until
-    /// [`Self::ping_and_campaign`] allows it. `begun` is when this process started.
+    /// [`Self::campaign`] allows it. `begun` is when this process started.
     ///
     /// If no stored state reaches the log, first fetches a peer's snapshot, however long that
     /// takes.
@@ -154,6 +155,7 @@ impl Consensus {
             inbox: SnapshotInbox::default(),
             heartbeat: Duration::from_millis(timing.heartbeat_ms),
             lease: Duration::from_millis(timing.election_max_ms),
+            stopped: CancellationToken::new(),
         };
         consensus.liveness.set_voters(consensus.view_now().voters);
         let retention = Retention {
@@ -175,7 +177,8 @@ impl Consensus {
 
     async fn watch_peers(self, metrics: Metrics) {
         tokio::join!(
-            self.ping_and_campaign(),
+            self.ping_peers(),
+            self.campaign(),
             self.send_heartbeats(),
             self.watch_followers(&metrics),
             self.liveness.detector().persist()

@@ -10,6 +10,7 @@ use futures::FutureExt as _;
 use openraft::EntryPayload;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
+use tower::ServiceExt as _;
 use uuid::Uuid;
 
 use super::identity::NodeIdentity;
@@ -19,7 +20,7 @@ use super::types::{AppliedMeta, DiskPosition, LeaderId, LogEntry, LogId, Process
 use super::{Consensus, EventSink, Liveness, QUIET};
 use crate::addresses::Addresses;
 use crate::clock;
-use crate::connections::Connections;
+use crate::connections::{Connections, Http2Limits, serve};
 use crate::metrics::Metrics;
 use crate::notices::Notices;
 use crate::offline::inspect::copy_folder;
@@ -102,10 +103,13 @@ impl Consensus {
         let connections = Connections::new(metrics.peer_connections);
         let terms = self.tls().clone();
         let incoming = incoming(listener, terms, connections, metrics.handshakes_failed);
-        let serving = tonic::transport::Server::builder()
-            .add_service(self.peer_service())
-            .serve_with_incoming(incoming);
-        tokio::spawn(serving);
+        let raft = self.peer_service();
+        let respond = move |peer: PeerName, mut request: axum::http::Request<_>| {
+            request.extensions_mut().insert(peer);
+            raft.clone().oneshot(request).map(Result::unwrap)
+        };
+        let (tasks, stop) = Default::default();
+        tokio::spawn(serve(incoming, Http2Limits::PEER, respond, tasks, stop));
     }
 
     /// Enters the joint configuration and stays there, as if the leader died halfway.

@@ -6,6 +6,7 @@ use epoch_core::NodeId;
 use epoch_machine::Leadership;
 use openraft::ServerState;
 use openraft::error::Fatal;
+use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 
 use super::Consensus;
@@ -77,7 +78,7 @@ impl Consensus {
     }
 
     pub(crate) fn changes(&self) -> ViewChanges {
-        ViewChanges(self.raft.metrics())
+        ViewChanges(self.raft.server_metrics())
     }
 
     /// This node's own leadership.
@@ -102,8 +103,9 @@ impl Consensus {
     }
 }
 
-/// Signals that the [`ClusterView`] may have changed.
-pub(crate) struct ViewChanges(watch::Receiver<RaftMetrics>);
+/// Signals that the vote, the leader or the members in the [`ClusterView`] may have changed. Entries
+/// do not cause a signal. One may come just before the view shows the change, so also poll.
+pub(crate) struct ViewChanges(watch::Receiver<RaftServerMetrics<NodeId, Addresses>>);
 
 impl ViewChanges {
     /// Returns at once if something has changed since the last call.

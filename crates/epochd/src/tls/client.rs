@@ -17,7 +17,7 @@ use crate::connections::ConnectionHandle;
 /// The certificate, key and client CA in [`FOLDER`], which are used if the settings name none.
 pub(super) const FILES: [&str; 3] = ["server.pem", "server-key.pem", "client-ca.pem"];
 
-/// In the extensions of each request on a client connection.
+/// The caller of a client connection.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientIdentity {
     /// The URIs of the client's verified certificate, if it presented one.

@@ -17,6 +17,9 @@ use tonic::codegen::http::Uri;
 
 use super::peer::PeerTls;
 use super::verify::dial_name;
+use crate::connections::Coalescing;
+
+type PeerStream = TokioIo<Coalescing<TlsStream<TcpStream>>>;
 
 /// For one address, after the DNS lookup.
 const CONNECT_WITHIN: Duration = Duration::from_millis(250);
@@ -35,7 +38,7 @@ impl PeerConnector {
         Self { tls, node }
     }
 
-    async fn connect(self, uri: Uri) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
+    async fn connect(self, uri: Uri) -> io::Result<PeerStream> {
         let no_address = || io::Error::other("the peer's address has no host and port");
         let address = uri.authority().ok_or_else(no_address)?.as_str();
         let stream = connect_tcp(address).await?;
@@ -43,7 +46,7 @@ impl PeerConnector {
         let name = ServerName::try_from(dial_name(self.node)).map_err(io::Error::other)?;
         let connector = TlsConnector::from(self.tls.client_config());
         let stream = timeout(HANDSHAKE_WITHIN, connector.connect(name, stream)).await??;
-        Ok(TokioIo::new(stream))
+        Ok(TokioIo::new(Coalescing::new(stream)))
     }
 }
 
@@ -61,7 +64,7 @@ async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
 }
 
 impl Service<Uri> for PeerConnector {
-    type Response = TokioIo<TlsStream<TcpStream>>;
+    type Response = PeerStream;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 

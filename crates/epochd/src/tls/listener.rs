@@ -1,6 +1,6 @@
 //! Accepting connections, completing their handshakes, and closing those that are evicted.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,7 +22,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
 use tokio_util::sync::WaitForCancellationFutureOwned;
-use tonic::transport::server::{Connected, TcpIncoming};
+use tonic::transport::server::TcpIncoming;
 
 use super::verify::refusal;
 use crate::connections::{ConnectionGuard, ConnectionHandle, Connections};
@@ -40,7 +40,7 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// How a listener secures its connections and identifies their callers.
 pub(crate) trait ListenerTls: Clone + Send + Sync + 'static {
-    /// Goes into the extensions of each request of the connection.
+    /// The caller of a connection.
     type Identity: Clone + Send + Sync + Unpin + 'static;
 
     /// The configuration for new connections; `None` for plaintext.
@@ -60,7 +60,7 @@ pub(crate) fn incoming<T: ListenerTls>(
     tls: T,
     connections: Arc<Connections>,
     failed: Counter,
-) -> impl Stream<Item = io::Result<AcceptedConnection<T::Identity>>> + Send + 'static {
+) -> impl Stream<Item = (AcceptedConnection, T::Identity)> + Send + 'static {
     let (ready, incoming) = mpsc::channel(READY_MAX);
     let acceptor = Acceptor {
         tls,
@@ -70,7 +70,7 @@ pub(crate) fn incoming<T: ListenerTls>(
         ready,
     };
     tokio::spawn(acceptor.run(listener));
-    ReceiverStream::new(incoming).map(Ok)
+    ReceiverStream::new(incoming)
 }
 
 #[derive(Clone)]
@@ -79,7 +79,7 @@ struct Acceptor<T: ListenerTls> {
     connections: Arc<Connections>,
     failed: Counter,
     reported: Arc<Mutex<RecentCauses>>,
-    ready: mpsc::Sender<AcceptedConnection<T::Identity>>,
+    ready: mpsc::Sender<(AcceptedConnection, T::Identity)>,
 }
 
 impl<T: ListenerTls> Acceptor<T> {
@@ -135,7 +135,7 @@ impl<T: ListenerTls> Acceptor<T> {
         &self,
         stream: TcpStream,
         guard: ConnectionGuard,
-    ) -> Result<AcceptedConnection<T::Identity>, String> {
+    ) -> Result<(AcceptedConnection, T::Identity), String> {
         let stream = match self.tls.server_config() {
             None => Either::Left(stream),
             Some(config) => {
@@ -151,13 +151,14 @@ impl<T: ListenerTls> Acceptor<T> {
             Either::Right(tls) => tls.get_ref().1.peer_certificates(),
         };
         let identity = T::identify(chain.and_then(<[_]>::first), &guard.0);
-        Ok(AcceptedConnection {
+        let identity =
+            identity.ok_or("the certificate names no caller that this listener serves")?;
+        let connection = AcceptedConnection {
             stream,
-            identity: identity
-                .ok_or("the certificate names no caller that this listener serves")?,
             closing: Box::pin(guard.0.closing.clone().cancelled_owned()),
             _guard: guard,
-        })
+        };
+        Ok((connection, identity))
     }
 
     /// Logs why a connection was refused, at a rate at which strangers cannot fill the log.
@@ -199,19 +200,17 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// A connection and its caller. Once it must close, reads return end-of-file, and writes no longer
-/// wait.
+/// A connection. Once it must close, reads return end-of-file, and writes no longer wait.
 #[derive(Debug)]
-pub(crate) struct AcceptedConnection<I> {
+pub(crate) struct AcceptedConnection {
     stream: Transport,
-    identity: I,
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
     _guard: ConnectionGuard,
 }
 
 type Transport = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-impl<I> AcceptedConnection<I> {
+impl AcceptedConnection {
     /// Polls a write. A closing connection may still write, but fails instead of waiting: a client
     /// that reads nothing must not keep it open.
     fn write_unless_closing<T>(
@@ -227,15 +226,7 @@ impl<I> AcceptedConnection<I> {
     }
 }
 
-impl<I: Clone + Send + Sync + 'static> Connected for AcceptedConnection<I> {
-    type ConnectInfo = I;
-
-    fn connect_info(&self) -> I {
-        self.identity.clone()
-    }
-}
-
-impl<I: Unpin> AsyncRead for AcceptedConnection<I> {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -249,7 +240,7 @@ impl<I: Unpin> AsyncRead for AcceptedConnection<I> {
     }
 }
 
-impl<I: Unpin> AsyncWrite for AcceptedConnection<I> {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -267,19 +258,6 @@ impl<I: Unpin> AsyncWrite for AcceptedConnection<I> {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.get_mut()
             .write_unless_closing(cx, Transport::poll_shutdown)
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.get_mut()
-            .write_unless_closing(cx, |stream, cx| stream.poll_write_vectored(cx, slices))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
     }
 }
 

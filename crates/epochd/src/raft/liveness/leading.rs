@@ -24,8 +24,8 @@ pub(super) struct OwnLeadership {
 
 impl Liveness {
     /// Whether this node may campaign. Stands in for pre-vote: a quorum, this node included, must
-    /// be reachable and have no leader. Any other campaign would fail, and its higher term would
-    /// depose the leader as soon as the two can talk.
+    /// be reachable, past its quiet second and without a leader. Any other campaign would fail, and
+    /// its higher term would depose the leader as soon as the two can talk.
     ///
     /// A node does not campaign in its quiet second, with a clock that is off, or when it is lost.
     /// If it does not know the time, it could issue no epoch, so it first defers to voters that do.
@@ -37,7 +37,7 @@ impl Liveness {
             && inner.able_voters(&self.detector).any(|it| it.knows_time);
         let is_leaderless = |node| {
             let mut voters = inner.able_voters(&self.detector);
-            voters.any(|voter| voter.node == node && !voter.has_leader)
+            voters.any(|voter| voter.node == node && !voter.has_leader && !voter.quiet)
         };
         now.boot >= inner.quiet_until
             && time.agreement != ClockAgreement::Off
@@ -46,11 +46,17 @@ impl Liveness {
             && inner.is_quorum(is_leaderless)
     }
 
-    /// How many reachable voters have a lower id, and so campaign before this node.
+    /// How many reachable voters have a lower id, and so campaign before this node. A dead
+    /// leader's last answer is still recent, but it does not count.
     pub(crate) fn lower_candidates(&self) -> usize {
         let inner = self.lock();
         let voters = inner.able_voters(&self.detector);
-        voters.filter(|voter| voter.node < inner.me).count()
+        let has_died = |node| {
+            let answered = inner.answers.get(&node).map(|(at, _)| at);
+            inner.closed_ports.get(&node) > answered
+        };
+        let lower = voters.filter(|voter| voter.node < inner.me);
+        lower.filter(|voter| !has_died(voter.node)).count()
     }
 
     /// Whether this node should initialize the cluster's log: no peer has a log, and no peer with a

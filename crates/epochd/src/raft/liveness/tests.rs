@@ -178,6 +178,19 @@ fn a_peer_counts_as_saving_while_it_keeps_reporting_that() {
 }
 
 #[test]
+fn a_leader_has_died_if_its_port_was_closed_after_its_last_message() {
+    let liveness = voter_of_three();
+    let before = clock::boot();
+    liveness.record_leader_message();
+    liveness.record_closed_port(2, before);
+    assert!(!liveness.has_died(2), "it has started since");
+    liveness.record_closed_port(2, clock::boot() + Duration::from_nanos(1));
+    assert!(liveness.has_died(2) && !liveness.has_died(3));
+    liveness.record_resignation();
+    assert!(!liveness.has_died(2) && liveness.vacancy().is_none());
+}
+
+#[test]
 fn a_campaign_needs_a_reachable_quorum_without_a_leader() {
     let liveness = voter_of_three();
     assert!(!liveness.may_campaign());
@@ -185,6 +198,10 @@ fn a_campaign_needs_a_reachable_quorum_without_a_leader() {
     following.has_leader = true;
     liveness.record_answer(following);
     assert!(!liveness.may_campaign(), "there is a leader");
+    let mut quiet = answer(2, true);
+    quiet.quiet = true;
+    liveness.record_answer(quiet);
+    assert!(!liveness.may_campaign(), "it would not vote");
     liveness.record_answer(answer(2, true));
     assert!(liveness.may_campaign());
     liveness.lock().quiet_until = clock::boot() + QUIET;

@@ -144,6 +144,46 @@ async fn an_acknowledgement_is_remembered_when_it_is_counted() {
     assert!(refused.contains("node 2 has lost"), "{refused}");
 }
 
+/// An append of the entry at `index`, which follows the one before.
+fn entry_at(index: u64) -> AppendRequest {
+    let mut append = beat(index.checked_sub(1).map(|before| log_id(1, before)));
+    append.entries.push(blank(1, index));
+    append
+}
+
+#[tokio::test]
+async fn a_commit_that_no_entries_follow_is_announced_and_only_that_answer_is_assumed() {
+    let (one, two) = TestNode::pair().await;
+    let mut peers = one.consensus.peers.clone();
+    let mut client = peers.new_client(two.id, &two.addresses).await;
+    let mut send = async |append| {
+        let option = RPCOption::new(Duration::from_secs(1));
+        client.append_entries(append, option).await
+    };
+    for index in 0..3 {
+        assert!(send(entry_at(index)).await.unwrap().is_success());
+    }
+    let mut notice = beat(Some(log_id(1, 2)));
+    notice.leader_commit = notice.prev_log_id;
+    assert!(send(notice.clone()).await.unwrap().is_success());
+    let mut metrics = two.consensus.raft.metrics();
+    let applied = metrics.wait_for(|now| now.last_applied == notice.leader_commit);
+    applied.await.map(drop).unwrap();
+    two.consensus.stop().await;
+    assert!(send(notice).await.is_err(), "the next one is really sent");
+}
+
+#[tokio::test]
+async fn each_append_on_a_stream_is_checked() {
+    let (one, two) = TestNode::pair().await;
+    let link = one.link_to(&two);
+    assert!(link.append(entry_at(0)).await.unwrap().is_success());
+    let mut foreign = entry_at(1);
+    foreign.vote = Vote::new_committed(1, 3);
+    let refused = epoch_core::error_chain(&link.append(foreign).await.unwrap_err());
+    assert!(refused.contains("the vote is another node's"), "{refused}");
+}
+
 #[tokio::test]
 async fn an_answer_of_an_unverified_process_does_not_count() {
     let (one, _two) = TestNode::pair().await;

@@ -1,0 +1,75 @@
+//! Noticing that the leader was replaced while a call waits for it.
+//!
+//! A leader whose machine has vanished resets no connection. Without asking the other nodes, a call
+//! would wait out its attempt long after they have elected a new one.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tonic::Request;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic_prost::ProstCodec;
+
+use super::{NodePool, RemoteNode};
+use crate::sync::lock;
+
+/// No election ends this soon after the leader's last answer.
+const SUSPECT_AFTER: Duration = Duration::from_millis(400);
+/// The pause between rounds of asking the other nodes.
+const ASK_INTERVAL: Duration = Duration::from_millis(50);
+/// Another node may have vanished too.
+const ASK_WITHIN: Duration = Duration::from_millis(500);
+/// Any answer names the leader. This call needs no permission, and no work from the cluster.
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+
+impl NodePool {
+    /// Returns if `node` is taken for the leader now, and another node is later. With `asks`, the
+    /// other nodes are asked for the leader; otherwise only other calls can find it.
+    pub(crate) async fn deposed(&self, node: &RemoteNode, asks: bool) {
+        if !lock(&self.route).has_leader(&node.endpoint) {
+            return std::future::pending().await;
+        }
+        sleep(SUSPECT_AFTER).await;
+        let replaced = async {
+            loop {
+                let moved = self.leader_moved.notified();
+                if lock(&self.route).has_other_leader(&node.endpoint) {
+                    return;
+                }
+                moved.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = replaced => {}
+            never = self.ask_all_but(node), if asks => match never {},
+        }
+    }
+
+    /// Follows the other nodes' hints. One waiting call asks for all.
+    async fn ask_all_but(&self, silent: &RemoteNode) -> Infallible {
+        let _asking = self.asking.lock().await;
+        loop {
+            let others = self.configured.iter();
+            for node in others.filter(|node| node.endpoint != silent.endpoint) {
+                // Without an answer there is no hint to follow.
+                drop(timeout(ASK_WITHIN, Box::pin(self.ask(node))).await);
+            }
+            sleep(ASK_INTERVAL).await;
+        }
+    }
+
+    async fn ask(&self, node: &RemoteNode) {
+        let mut client = Grpc::new(node.channel.clone());
+        let path = PathAndQuery::from_static(HEALTH_CHECK);
+        let codec = ProstCodec::<(), ()>::default();
+        if client.ready().await.is_ok() {
+            match client.unary(Request::new(()), path, codec).await {
+                Ok(answer) => self.answered(node, answer.metadata()),
+                Err(refusal) => self.answered(node, refusal.metadata()),
+            }
+        }
+    }
+}

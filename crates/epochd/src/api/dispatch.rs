@@ -1,0 +1,172 @@
+//! The first step of every request, on each listener: who calls, and which handler answers.
+//!
+//! gRPC calls of the public API and of Raft go straight to their service. Routers and middleware
+//! would cost more than most handlers.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::{HeaderName, HeaderValue};
+use epoch_proto::raft::peer_service_server::{self, PeerServiceServer};
+use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tower::{Service as _, ServiceExt as _};
+
+use super::deadline::Deadline;
+use super::{Api, Credential, http, rpcs};
+use crate::connections::{LargeReply, ReplyBody};
+use crate::node::Node;
+use crate::raft::PeerServer;
+use crate::tls::{ClientIdentity, PeerName};
+use crate::traces;
+
+/// Carries the leader's client address in every reply.
+const LEADER_HEADER: HeaderName = HeaderName::from_static("epochd-leader");
+
+pub(super) type Request = axum::http::Request<Body>;
+pub(super) type Response = axum::http::Response<Body>;
+
+/// What the client listener serves.
+#[derive(Debug, Clone)]
+pub struct ClientService {
+    node: Arc<Node>,
+    router: Router,
+}
+
+impl ClientService {
+    /// The public API in gRPC and JSON, and `others`.
+    pub(crate) fn new(node: &Arc<Node>, others: Routes) -> Self {
+        Self {
+            node: Arc::clone(node),
+            router: http::client_router(node, others),
+        }
+    }
+
+    /// Answers a request that came over no connection, for fuzz targets.
+    pub async fn respond(self, request: Request) -> Response {
+        self.respond_to(None, request).await
+    }
+
+    /// Answers a client's request, and names the leader in the reply.
+    pub(crate) async fn respond_to(
+        self,
+        client: Option<ClientIdentity>,
+        request: Request,
+    ) -> Response {
+        let Self { node, router } = self;
+        let parent = node.traces.parent(request.headers());
+        let grpc = rpcs::grpc_service(service_name(&request));
+        let answering = answer_client(&node, client, grpc, router, request);
+        let mut response = traces::within(parent, answering).await;
+        if let Some((_, addresses)) = node.consensus.leader()
+            && let Ok(leader) = HeaderValue::try_from(addresses.client)
+        {
+            response.headers_mut().insert(LEADER_HEADER, leader);
+        }
+        response
+    }
+}
+
+/// What the admin listener serves.
+#[derive(Debug, Clone)]
+pub(crate) struct AdminService {
+    node: Arc<Node>,
+    router: Router,
+}
+
+impl AdminService {
+    /// Metrics and the page. The page's streams end at `stop`.
+    pub(crate) fn new(node: &Arc<Node>, is_tls: bool, stop: CancellationToken) -> Self {
+        Self {
+            node: Arc::clone(node),
+            router: http::admin_router(node, is_tls, stop),
+        }
+    }
+
+    pub(crate) async fn respond_to(self, client: ClientIdentity, request: Request) -> Response {
+        answer_client(&self.node, Some(client), None, self.router, request).await
+    }
+}
+
+/// Runs a request with the client's credential, and tracks it until its reply is sent.
+async fn answer_client(
+    node: &Arc<Node>,
+    client: Option<ClientIdentity>,
+    grpc: Option<rpcs::GrpcService>,
+    router: Router,
+    mut request: Request,
+) -> Response {
+    let uris = client.as_ref().map(|client| &*client.uris);
+    let credential = Credential::of_client(request.headers(), uris.unwrap_or_default());
+    let connection = client.map(|client| client.connection);
+    let in_flight = connection.as_ref().and_then(|it| it.begin_request());
+    let large_reply = LargeReply::default();
+    let api = Api {
+        node: Arc::clone(node),
+        forwarded: false,
+        credential,
+        connection,
+        large_reply: large_reply.clone(),
+    };
+    let deadline = Deadline::of(request.headers());
+    let call = match grpc {
+        Some(service) => service(api, request),
+        None => Box::pin(async move {
+            request.extensions_mut().insert(api);
+            let response = router.oneshot(request).await?;
+            Ok::<_, Infallible>(response.map(Body::new))
+        }),
+    };
+    ReplyBody::wrap(in_flight, large_reply, deadline.limit(call).await)
+}
+
+/// What the peer listener serves.
+#[derive(Debug, Clone)]
+pub(crate) struct PeerService {
+    node: Arc<Node>,
+    raft: PeerServiceServer<PeerServer>,
+    others: Routes,
+}
+
+impl PeerService {
+    /// Raft, the public gRPC services for forwarded requests, and `others`.
+    pub(crate) fn new(node: &Arc<Node>, others: Routes) -> Self {
+        Self {
+            node: Arc::clone(node),
+            raft: node.consensus.peer_service(),
+            others: others.prepare(),
+        }
+    }
+
+    pub(crate) async fn respond_to(mut self, peer: PeerName, mut request: Request) -> Response {
+        if let Err(refusal) = self.node.consensus.check_not_removed(peer.node) {
+            return refusal.into_http();
+        }
+        request.extensions_mut().insert(peer);
+        let deadline = Deadline::of(request.headers());
+        let parent = self.node.traces.parent(request.headers());
+        let name = service_name(&request);
+        let call = if name == peer_service_server::SERVICE_NAME {
+            self.raft.call(request)
+        } else if let Some(service) = rpcs::grpc_service(name) {
+            let api = Api {
+                forwarded: true,
+                credential: Credential::of_peer(request.headers()),
+                ..Api::new(&self.node)
+            };
+            service(api, request)
+        } else {
+            Box::pin(self.others.oneshot(request))
+        };
+        traces::within(parent, deadline.limit(call)).await
+    }
+}
+
+/// The service in a gRPC path, `/<service>/<method>`.
+fn service_name(request: &Request) -> &str {
+    let path = request.uri().path().strip_prefix('/');
+    let parts = path.and_then(|path| path.split_once('/'));
+    parts.map_or("", |(service, _method)| service)
+}
