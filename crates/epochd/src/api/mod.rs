@@ -1,6 +1,7 @@
 //! The public API: one set of handlers, served over gRPC and JSON on every node.
 //!
-//! [`rpcs`] lists every RPC and dispatches it to its handler. A handler takes these steps in order:
+//! Every request enters through `dispatch`. [`rpcs`] lists each RPC with its handler. A handler takes
+//! these steps in order:
 //!
 //! 1. [`parse`] the request, so that any node refuses a malformed one, even without a leader;
 //! 2. [`forward`] it, unless this node is the leader or any node may answer;

@@ -62,7 +62,7 @@ struct LivenessState {
     leading: Option<OwnLeadership>,
     /// When a leader's message was last accepted.
     last_leader_message: Option<Duration>,
-    /// Whether one has ever been.
+    /// Whether this process has ever accepted a leader's message.
     has_followed: bool,
     /// When the last ping was sent that found a peer's port closed.
     closed_ports: BTreeMap<NodeId, Duration>,
@@ -93,7 +93,7 @@ struct PeerReport {
     readable: Readable,
 }
 
-/// A time without a leader that has begun or may be about to, by the boot time that it counts from.
+/// The boot time from which this node's election timer counts, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Vacancy {
     /// This process has followed no leader yet. Counts from the end of its quiet second.
@@ -277,7 +277,8 @@ impl Liveness {
         self.lock().last_leader_message = None;
     }
 
-    /// `None` if the last leader has resigned, and so named its successor.
+    /// Where the election timer counts from. `None` if the last leader has resigned, and so named
+    /// its successor.
     pub(super) fn vacancy(&self) -> Option<Vacancy> {
         let inner = self.lock();
         match inner.has_followed {

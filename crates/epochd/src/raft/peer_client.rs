@@ -17,7 +17,7 @@ use super::peer_link::{AppendRequest, AppendResponse, PeerCallError, PeerLink, l
 use super::types::{LogId, TypeConfig, Vote};
 use crate::addresses::Addresses;
 
-/// How long the news of a commit waits for the next entries, which carry it anyway.
+/// How long a new commit index waits for the next entries, which carry it anyway.
 const NOTICE_AFTER: Duration = Duration::from_millis(3);
 /// The pause before a request for a vote is repeated.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
@@ -94,7 +94,7 @@ impl PeerClient {
         let link = self.link.clone();
         self.notice = Some(AbortOnDropHandle::new(tokio::spawn(async move {
             tokio::time::sleep(NOTICE_AFTER).await;
-            // If it fails, the next heartbeat has the same news.
+            // If it fails, the next heartbeat has the same commit index.
             drop(link.append(request).await);
         })));
         Ok(AppendEntriesResponse::Success)
