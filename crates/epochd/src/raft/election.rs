@@ -6,8 +6,6 @@
 
 use std::time::Duration;
 
-use epoch_machine::Leadership;
-
 use super::Consensus;
 use super::leader_transfer::{ASK_INTERVAL, end_leadership};
 use super::liveness::{LEADER_LIVE, Vacancy};
@@ -19,19 +17,18 @@ use crate::clock;
 const TURN: Duration = Duration::from_millis(100);
 
 impl Consensus {
-    /// Campaigns once in each vacancy, when it is this node's turn. After that openraft may, but
-    /// only while a quorum has no leader. Never returns.
+    /// Campaigns once in each vacancy, when it is this node's turn, unless it has voted for another.
+    /// After that openraft may, but only while a quorum has no leader. Never returns.
     pub(super) async fn campaign(&self) {
-        let mut tried = None;
         loop {
             let (now, vacancy) = (clock::boot(), self.liveness.vacancy());
             let turn = vacancy.map_or(Duration::ZERO, |vacancy| self.turn(vacancy));
             let allowed = now >= turn && self.liveness.may_campaign();
             self.raft.runtime_config().elect(allowed);
-            let is_turn = vacancy != tried && (turn..turn + self.lease).contains(&now);
+            let is_turn = self.liveness.has_turn() && (turn..turn + self.lease).contains(&now);
             let mut pause = turn.checked_sub(now).unwrap_or(PING_INTERVAL);
             if is_turn && allowed {
-                tried = vacancy;
+                self.liveness.use_turn();
                 if let Err(error) = self.raft.trigger().elect().await {
                     tracing::debug!(%error, "no campaign");
                 }
@@ -51,7 +48,7 @@ impl Consensus {
     fn turn(&self, vacancy: Vacancy) -> Duration {
         let first = match vacancy {
             Vacancy::Start(quiet_until) => quiet_until,
-            Vacancy::Silence(since) if self.dead_leadership().is_some() => since + LEADER_LIVE,
+            Vacancy::Silence(since) if self.liveness.is_leader_down() => since + LEADER_LIVE,
             // Another voter may have received the leader's last message up to one heartbeat later.
             Vacancy::Silence(since) => since + self.lease + self.heartbeat,
         };
@@ -59,22 +56,16 @@ impl Consensus {
         first + TURN.saturating_mul(before)
     }
 
-    /// The leadership that this node follows, if the leader's process has ended.
-    fn dead_leadership(&self) -> Option<Leadership> {
+    /// Lets `candidate` be elected within the lease of a leader that is down. No promise rests on
+    /// that lease: it only protects a live leader from needless elections.
+    pub(super) async fn end_dead_lease(&self, candidate: &Vote) -> Result<(), String> {
         let vote = self.raft.metrics().borrow().vote;
         let followed = leadership(vote.leader_id());
-        (vote.is_committed() && self.liveness.has_died(followed.node)).then_some(followed)
-    }
-
-    /// Lets `candidate` be elected within the lease of a leader whose process has ended. No promise
-    /// rests on that lease: it only protects a live leader from needless elections.
-    pub(super) async fn end_dead_lease(&self, candidate: &Vote) -> Result<(), String> {
-        match self.dead_leadership() {
-            Some(dead) if dead.term < candidate.leader_id().term && !self.liveness.has_leader() => {
-                end_leadership(&self.raft, dead).await.map(drop)
-            }
-            Some(_) | None => Ok(()),
+        let is_dead = self.liveness.is_leader_down() && !self.liveness.has_leader();
+        if is_dead && vote.is_committed() && followed.term < candidate.leader_id().term {
+            end_leadership(&self.raft, followed).await?;
         }
+        Ok(())
     }
 
     /// Initializes the cluster's log with the seed's voters, unless there is a log.

@@ -29,8 +29,8 @@ pub(crate) const QUIET: Duration = Duration::from_secs(1);
 /// A leader without a quorum's acknowledgement for this long sends nothing more in that leadership.
 /// Must be well below [`QUIET`].
 pub(crate) const SILENCE_AFTER: Duration = Duration::from_millis(600);
-/// A follower reports a live leader for this long after accepting a message from it. A leader whose
-/// process has ended is replaced after this time.
+/// A follower reports a live leader for this long after accepting a message from it. A leader that
+/// is found down is replaced after this time.
 pub(super) const LEADER_LIVE: Duration = Duration::from_millis(300);
 /// Callers are directed to a leader for this long after its last accepted message.
 const LEADER_NAMED: Duration = Duration::from_secs(1);
@@ -62,10 +62,12 @@ struct LivenessState {
     leading: Option<OwnLeadership>,
     /// When a leader's message was last accepted.
     last_leader_message: Option<Duration>,
-    /// Whether this process has ever accepted a leader's message.
-    has_followed: bool,
-    /// When the last ping was sent that found a peer's port closed.
-    closed_ports: BTreeMap<NodeId, Duration>,
+    /// The last leader whose message this process has accepted.
+    followed: Option<NodeId>,
+    /// The last vacancy in which this node campaigned, or voted for another.
+    turn_used: Option<Vacancy>,
+    /// When the last ping was sent that found a peer down.
+    found_down: BTreeMap<NodeId, Duration>,
     /// When this node began to defer to voters that know the time. Matters only while it does not.
     defers_since: Duration,
     /// How long this node leads without knowing the time before it yields. Doubles with each yield,
@@ -264,11 +266,11 @@ impl Liveness {
     }
 
     /// Records that a leader's message was accepted.
-    pub(crate) fn record_leader_message(&self) {
+    pub(crate) fn record_leader_message(&self, leader: NodeId) {
         let now = clock::boot();
         let mut inner = self.lock();
         inner.last_leader_message = Some(now);
-        inner.has_followed = true;
+        inner.followed = Some(leader);
         inner.defers_since = now;
     }
 
@@ -280,26 +282,31 @@ impl Liveness {
     /// Where the election timer counts from. `None` if the last leader has resigned, and so named
     /// its successor.
     pub(super) fn vacancy(&self) -> Option<Vacancy> {
-        let inner = self.lock();
-        match inner.has_followed {
-            true => inner.last_leader_message.map(Vacancy::Silence),
-            false => Some(Vacancy::Start(inner.quiet_until)),
-        }
+        self.lock().vacancy()
     }
 
-    /// Records that a ping, sent at this boot time, found the peer's port closed.
-    pub(super) fn record_closed_port(&self, peer: NodeId, sent: Duration) {
-        self.lock().closed_ports.insert(peer, sent);
+    /// Ends this node's turn in the present vacancy.
+    pub(super) fn use_turn(&self) {
+        let mut inner = self.lock();
+        inner.turn_used = inner.vacancy();
     }
 
-    /// Whether the port of `leader` was found closed after the last message of a leader.
-    pub(super) fn has_died(&self, leader: NodeId) -> bool {
+    /// Whether this node has neither campaigned nor voted in the present vacancy.
+    pub(super) fn has_turn(&self) -> bool {
         let inner = self.lock();
-        let times = inner
-            .closed_ports
-            .get(&leader)
-            .zip(inner.last_leader_message);
-        times.is_some_and(|(closed, heard)| *closed > heard)
+        inner.turn_used != inner.vacancy()
+    }
+
+    /// Records that a ping, sent at this boot time, found the peer down: its port is closed, or it
+    /// is in its quiet second. Either way it does not lead, and will not campaign soon.
+    pub(super) fn record_down(&self, peer: NodeId, sent: Duration) {
+        self.lock().found_down.insert(peer, sent);
+    }
+
+    /// Whether the last leader was found down after its last message.
+    pub(super) fn is_leader_down(&self) -> bool {
+        let inner = self.lock();
+        inner.followed.is_some_and(|leader| inner.is_down(leader))
     }
 
     /// Whether a leader's message was accepted recently.
@@ -320,6 +327,19 @@ impl Liveness {
 }
 
 impl LivenessState {
+    fn vacancy(&self) -> Option<Vacancy> {
+        match self.followed {
+            Some(_) => self.last_leader_message.map(Vacancy::Silence),
+            None => Some(Vacancy::Start(self.quiet_until)),
+        }
+    }
+
+    /// Whether `peer` was found down after the last message of a leader.
+    fn is_down(&self, peer: NodeId) -> bool {
+        let times = self.found_down.get(&peer).zip(self.last_leader_message);
+        times.is_some_and(|(found, heard)| *found > heard)
+    }
+
     fn answer_since(&self, peer: NodeId, since: Duration) -> Option<&PingResponse> {
         let (at, answer) = self.answers.get(&peer)?;
         (*at >= since).then_some(answer)

@@ -123,10 +123,11 @@ impl PeerServer {
         let mut append: AppendRequest = decode(&envelope.body)?;
         append.vote = self.admit(envelope, append.vote, last_log_id(&append))?;
         self.stop_if_contradicted(&append);
+        let leader = append.vote.leader_id().node_id;
         let response = self.0.raft.append_entries(append).await;
         let response = response.map_err(raft_status)?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.0.liveness.record_leader_message();
+            self.0.liveness.record_leader_message(leader);
         }
         self.reply(&response).map(Response::into_inner)
     }
@@ -175,7 +176,12 @@ impl PeerService for PeerServer {
         let this = self.0.clone();
         let voting = run(async move {
             this.end_dead_lease(&vote.vote).await.map_err(raft_status)?;
-            this.raft.vote(vote).await.map_err(raft_status)
+            let response = this.raft.vote(vote).await.map_err(raft_status)?;
+            if response.vote_granted {
+                // Its own campaign would depose the candidate before the first heartbeat arrives.
+                this.liveness.use_turn();
+            }
+            Ok(response)
         });
         self.reply(&voting.await?)
     }

@@ -77,13 +77,16 @@ impl Consensus {
             |_elapsed| PingFailure::Unreachable(format!("no answer within {ROUND_TRIP_MAX:?}"));
         let answer = answer.map_err(late)?.inspect_err(|status| {
             if is_port_closed(status) {
-                self.liveness.record_closed_port(node, sent);
+                self.liveness.record_down(node, sent);
             }
         });
         let answer = answer.map_err(failure)?.into_inner();
         if answer.node != node {
             let why = format!("it answers as node {}", answer.node);
             return Err(PingFailure::Refused(why));
+        }
+        if answer.quiet {
+            self.liveness.record_down(node, sent);
         }
         let wall = Duration::from_millis(answer.wall_ms);
         self.liveness.record_clock(node, wall, sent, answered);

@@ -46,17 +46,13 @@ impl Liveness {
             && inner.is_quorum(is_leaderless)
     }
 
-    /// How many reachable voters have a lower id, and so campaign before this node. A dead
-    /// leader's last answer is still recent, but it does not count.
+    /// How many reachable voters have a lower id, and so campaign before this node. One that is
+    /// down does not count, although its last answer is still recent.
     pub(crate) fn lower_candidates(&self) -> usize {
         let inner = self.lock();
         let voters = inner.able_voters(&self.detector);
-        let has_died = |node| {
-            let answered = inner.answers.get(&node).map(|(at, _)| at);
-            inner.closed_ports.get(&node) > answered
-        };
         let lower = voters.filter(|voter| voter.node < inner.me);
-        lower.filter(|voter| !has_died(voter.node)).count()
+        lower.filter(|voter| !inner.is_down(voter.node)).count()
     }
 
     /// Whether this node should initialize the cluster's log: no peer has a log, and no peer with a

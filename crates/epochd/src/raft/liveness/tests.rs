@@ -50,7 +50,7 @@ fn a_node_without_the_time_defers_its_campaign_to_one_that_knows_it() {
     let liveness = voter_of_three();
     liveness.record_clock_behind(2, Duration::from_secs(1));
     assert_eq!(liveness.known_ms(), None);
-    liveness.record_leader_message();
+    liveness.record_leader_message(2);
     liveness.record_answer(answer(2, true));
     assert!(!liveness.may_campaign());
     liveness.record_answer(answer(2, false));
@@ -58,7 +58,7 @@ fn a_node_without_the_time_defers_its_campaign_to_one_that_knows_it() {
     liveness.record_answer(answer(2, true));
     liveness.lock().defers_since = clock::boot().saturating_sub(DEFER_FOR);
     assert!(liveness.may_campaign(), "the other one cannot win");
-    liveness.record_leader_message();
+    liveness.record_leader_message(2);
     liveness.record_clock_behind(2, Duration::ZERO);
     assert!(liveness.may_campaign(), "it knows the time");
 }
@@ -178,16 +178,40 @@ fn a_peer_counts_as_saving_while_it_keeps_reporting_that() {
 }
 
 #[test]
-fn a_leader_has_died_if_its_port_was_closed_after_its_last_message() {
+fn a_leader_is_down_if_it_was_found_so_after_its_last_message() {
     let liveness = voter_of_three();
     let before = clock::boot();
-    liveness.record_leader_message();
-    liveness.record_closed_port(2, before);
-    assert!(!liveness.has_died(2), "it has started since");
-    liveness.record_closed_port(2, clock::boot() + Duration::from_nanos(1));
-    assert!(liveness.has_died(2) && !liveness.has_died(3));
+    liveness.record_leader_message(2);
+    let after = clock::boot() + Duration::from_nanos(1);
+    liveness.record_down(2, before);
+    liveness.record_down(3, after);
+    assert!(!liveness.is_leader_down(), "it has started since");
+    liveness.record_down(2, after);
+    assert!(liveness.is_leader_down());
     liveness.record_resignation();
-    assert!(!liveness.has_died(2) && liveness.vacancy().is_none());
+    assert!(!liveness.is_leader_down() && liveness.vacancy().is_none());
+}
+
+#[test]
+fn a_node_has_one_turn_in_each_vacancy() {
+    let liveness = voter_of_three();
+    assert!(liveness.has_turn());
+    liveness.use_turn();
+    assert!(!liveness.has_turn());
+    liveness.record_leader_message(2);
+    assert!(liveness.has_turn());
+}
+
+#[test]
+fn a_voter_that_is_down_has_no_turn_to_campaign() {
+    let liveness = new_liveness(3, DiskPosition::default());
+    liveness.set_voters([1, 2, 3].into());
+    liveness.record_leader_message(2);
+    liveness.record_answer(answer(1, true));
+    liveness.record_answer(answer(2, true));
+    assert_eq!(liveness.lower_candidates(), 2);
+    liveness.record_down(2, clock::boot() + Duration::from_nanos(1));
+    assert_eq!(liveness.lower_candidates(), 1);
 }
 
 #[test]
@@ -228,7 +252,7 @@ fn a_peer_could_lead_if_it_answers_knows_the_time_and_has_lost_nothing() {
 #[test]
 fn a_leader_that_has_resigned_is_no_longer_reported() {
     let liveness = voter_of_three();
-    liveness.record_leader_message();
+    liveness.record_leader_message(2);
     assert!(liveness.has_leader() && liveness.may_name_leader());
     liveness.record_resignation();
     assert!(!liveness.has_leader() && !liveness.may_name_leader());
