@@ -93,3 +93,41 @@ impl AppendStream {
         std::mem::replace(&mut state, next)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use axum::http::Uri;
+    use tonic::service::Routes;
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_peer_without_the_stream_is_asked_for_it_once_and_then_gets_single_calls() {
+        let (called, mut calls) = mpsc::unbounded_channel();
+        let old_peer = axum::Router::new().fallback(move |uri: Uri| {
+            let method = uri.path().rsplit('/').next().unwrap().to_owned();
+            let status = match method.as_str() {
+                "Append" => Status::aborted("the peer's answer"),
+                _ => Status::unimplemented(""),
+            };
+            called.send(method).unwrap();
+            std::future::ready(status.into_http::<Body>())
+        });
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = format!("http://{}", incoming.local_addr().unwrap());
+        let server = Server::builder().add_routes(Routes::from(old_peer));
+        tokio::spawn(server.serve_with_incoming(incoming));
+
+        let client = PeerServiceClient::connect(address).await.unwrap();
+        let stream = AppendStream::default();
+        for _ in 0..2 {
+            let answer = stream.send(client.clone(), Envelope::default()).await;
+            assert_eq!(answer.unwrap_err().message(), "the peer's answer");
+        }
+        let calls = Vec::from_iter(std::iter::from_fn(|| calls.try_recv().ok()));
+        assert_eq!(calls, ["AppendStream", "Append", "Append"]);
+    }
+}
