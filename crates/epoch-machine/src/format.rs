@@ -4,8 +4,8 @@
 //! hash and stored files follow that format, so nodes of different versions stay equal until an
 //! operator raises it.
 //!
-//! A format only adds to the previous one: fields or kinds of rows and commands, audit actions and
-//! reasons. So raising it changes no existing byte or hash. A new part is proposed only once the state's
+//! A format only adds to the previous one: fields or kinds of rows and commands, audit actions,
+//! reasons, or higher bounds. So raising it changes no existing byte or hash. A new part is proposed only once the state's
 //! format has it, and its `format` method makes the decoder refuse it in older data.
 //! [`Format::DRILL`] is the worked example.
 
@@ -19,8 +19,10 @@ pub struct Format(pub u8);
 impl Format {
     /// The format of a new cluster.
     pub const FIRST: Self = Self(1);
+    /// It allows more grants: see [`grants_max`](crate::grants_max).
+    pub const SECOND: Self = Self(2);
     /// The highest format that this version reads.
-    pub const NEWEST: Self = Self::FIRST;
+    pub const NEWEST: Self = Self::SECOND;
     /// The next one, for drills only, to show that a cluster can be raised. It adds
     /// [`Limits::drill`](crate::Limits::drill), in commands and in rows.
     pub const DRILL: Self = Self(Self::NEWEST.0 + 1);

@@ -274,7 +274,10 @@ pub enum CommandError {
     #[error("the cluster has reached its limit of sessions")]
     SessionLimit,
     /// Too many grants.
-    #[error("the cluster has reached its limit of grants")]
+    #[error(
+        "the cluster has reached its limit of grants; if it is at format 1, `epochctl version \
+         raise` doubles that"
+    )]
     GrantLimit,
     /// Too many keys.
     #[error(

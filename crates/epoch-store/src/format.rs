@@ -91,7 +91,7 @@ mod tests {
         let unreadable = Unreadable::behind(error).unwrap();
         assert_eq!(unreadable.format, UNREADABLE);
         let said = unreadable.to_string();
-        assert!(said.starts_with("this cluster is at format 3, "), "{said}");
+        assert!(said.starts_with("this cluster is at format 4, "), "{said}");
         assert!(said.ends_with(": use a newer one"), "{said}");
     }
 
@@ -108,18 +108,18 @@ mod tests {
         // The chain starts at a snapshot of the previous format.
         state.track_changes();
         let mut state = raised(state, Format::DRILL);
-        apply_batch(&mut state, 3, &limit(Some(7)));
+        apply_batch(&mut state, 4, &limit(Some(7)));
         let changes = state.take_changes();
         let folder = root.path().join("checkpoint");
         let (mut checkpoint, _) = Checkpoint::open(&folder, &fresh_state()).unwrap();
         let base = Some((&first.meta).into());
-        let saved = checkpoint.save(&state, &meta(3), Some(1), &changes, base, &mut || ());
+        let saved = checkpoint.save(&state, &meta(4), Some(1), &changes, base, &mut || ());
         assert!(matches!(saved.unwrap(), Saved::Begun { .. }));
         let loaded = checkpoint.load(&RealFs, Some(&first)).unwrap().unwrap();
         let (loaded, _) = loaded.unwrap();
         assert_eq!((&loaded, loaded.hash()), (&state, state.hash()));
 
-        let second = snapshots.write(&state, &meta(3), &mut || ()).unwrap().file;
+        let second = snapshots.write(&state, &meta(4), &mut || ()).unwrap().file;
         let (loaded, _) = snapshot::load(&RealFs, &second).unwrap();
         assert_eq!((&loaded, loaded.hash()), (&state, state.hash()));
     }
@@ -137,7 +137,7 @@ mod tests {
         let state = raised(fresh_state(), UNREADABLE);
         // It cannot be read back here, so it is written past the folder's keeper.
         let fs = RealFs::shared();
-        let file = snapshot::write(&fs, &folder, &state, &meta(3), &mut || ());
+        let file = snapshot::write(&fs, &folder, &state, &meta(4), &mut || ());
         let file = file.unwrap().file;
         assert!(snapshots.newest().is_none());
         assert_says_so(&start(&places).unwrap_err());
@@ -161,7 +161,7 @@ mod tests {
         let mut state = raised(fresh, UNREADABLE);
         let changes = state.take_changes();
         let (mut checkpoint, _) = Checkpoint::open(&places.checkpoint, &fresh_state()).unwrap();
-        let saved = checkpoint.save(&state, &meta(3), None, &changes, None, &mut || ());
+        let saved = checkpoint.save(&state, &meta(4), None, &changes, None, &mut || ());
         saved.unwrap();
         drop(checkpoint);
         for _ in 0..2 {

@@ -7,7 +7,7 @@ use epoch_proto::v1;
 pub(crate) use self::status::status;
 use crate::args::Globals;
 use crate::exit::CliResult;
-use crate::output::{note_if_unknown, pairs, table};
+use crate::output::{note, note_if_unknown, pairs, table};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum LeaderCommand {
@@ -38,6 +38,8 @@ impl LeaderCommand {
 pub(crate) enum VersionCommand {
     /// Raise the format by one, once every node can read it (for operators). This cannot be undone:
     /// older versions can never read the cluster's data again.
+    ///
+    /// Format 2 raises the limit of grants from 4 to 8 million.
     Raise,
 }
 
@@ -62,5 +64,11 @@ pub(crate) async fn version(cli: &Globals, command: Option<VersionCommand>) -> C
         &status.nodes,
         &[("NODE", &|node| node.id.to_string()), ("READS", &reads)],
     );
-    cli.printer.result(&status, || format!("{head}\n\n{nodes}"))
+    cli.printer
+        .result(&status, || format!("{head}\n\n{nodes}"))?;
+    let reads_next = |node: &v1::Node| node.formats.is_some_and(|it| it.highest > status.format);
+    if status.nodes.iter().all(reads_next) {
+        note("every node reads a newer format: see `epochctl version raise --help`");
+    }
+    Ok(())
 }

@@ -4,12 +4,14 @@
 //! nodes (snapshots, checkpoints and a log after them) that were stopped while a session waited, a
 //! backup, the root key, an operator's token, a guard's SQLite file, and the cluster's answers then.
 //! The nodes have their own loopback addresses (127.0.19.N), since a cluster keeps its addresses.
+//! Each later sample is the previous one's cluster, raised and written to.
 
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_core::Scope;
 use epoch_guard::sqlite::SqliteGuard;
+use epoch_machine::Format;
 use epoch_tests::cluster::{Cluster, number, text};
 use epoch_tests::report::{Byline, Reports, pinned_guard};
 use serde_json::{Value, json};
@@ -17,8 +19,17 @@ use serde_json::{Value, json};
 const SCOPE: &str = "reports/note";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_folders_the_backup_and_the_fences_of_format_1_open_whole() -> Result<()> {
-    let mut cluster = Cluster::stored("format-1")?;
+async fn the_folders_the_backup_and_the_fences_of_every_format_open_whole() -> Result<()> {
+    // One after the other, because they have the same addresses.
+    for format in 1..=Format::NEWEST.0 {
+        let opened = Box::pin(open_sample(format)).await;
+        opened.with_context(|| format!("format {format}"))?;
+    }
+    Ok(())
+}
+
+async fn open_sample(format: u8) -> Result<()> {
+    let mut cluster = Cluster::stored(&format!("format-{format}"))?;
     let folder = cluster.path().to_path_buf();
     let read = |file| {
         anyhow::Ok(serde_json::from_slice::<Value>(&fs::read(
@@ -42,6 +53,7 @@ async fn the_folders_the_backup_and_the_fences_of_format_1_open_whole() -> Resul
         Value::from(client.scopes("", 100).await?),
         read("list.json")?["scopes"]
     );
+    assert_eq!(client.cluster().await?["format"], format);
     let record = client.get("/v1/record", &[("scope", SCOPE)]).await?.ok()?;
     // "checkpoint 41"
     assert_eq!(record["value"], "Y2hlY2twb2ludCA0MQ");

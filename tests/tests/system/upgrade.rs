@@ -7,11 +7,18 @@ use epoch_tests::load::Load;
 use epoch_tests::{eventually, wait};
 use serde_json::json;
 
-/// Makes a node act as a version that also reads format 2.
+/// Makes a node act as a version that also reads format 3.
 const NEXT_FORMAT: &str = "EPOCHD_NEXT_FORMAT";
-const TOO_OLD: &str = "this cluster is at format 2, this version reads 1 to 1: use a newer one";
+const TOO_OLD: &str = "this cluster is at format 3, this version reads 1 to 2: use a newer one";
 
-/// Writes a command and a row that format 2 extends, and restarts the node as the newer version.
+/// Raises a new cluster to the newest real format. The leader refuses until every node has pinged.
+async fn raise_to_newest(cluster: &Cluster) -> Result<()> {
+    let (client, raise) = (cluster.client(1)?, json!({"format": 2}));
+    eventually!(client.post("/v1/format/raise", &raise).await?.status == 200);
+    Ok(())
+}
+
+/// Writes a command and a row that format 3 extends, and restarts the node as the newer version.
 async fn set_limits_and_restart(cluster: &mut Cluster, id: u64, principal: &str) -> Result<()> {
     let limits = json!({"principal": format!("{principal}-{id}"), "limits": {"sessions": 7}});
     eventually!(
@@ -31,13 +38,21 @@ async fn set_limits_and_restart(cluster: &mut Cluster, id: u64, principal: &str)
 async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result<()> {
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "4096"]).await?;
     let load = Load::start(&cluster, 8, 200).await?;
+    eventually!(
+        cluster
+            .epochctl(&["version"])
+            .await?
+            .stderr
+            .contains("version raise")
+    );
+    raise_to_newest(&cluster).await?;
     for id in cluster.ids() {
         // The last old node must follow a newer leader, to show that it reads its proposals.
         if id == 3 && cluster.leader().await? == id {
             cluster.change_leader(LeaderChange::Transfer).await?;
         }
         let refused = cluster.epochctl(&["version", "raise"]).await?.stderr;
-        let is_named = refused.contains(&format!("node {id} reads 1 to 1"));
+        let is_named = refused.contains(&format!("node {id} reads 1 to 2"));
         ensure!(refused.contains("NOT_READY") && is_named, "{refused}");
         set_limits_and_restart(&mut cluster, id, "before").await?;
     }
@@ -46,13 +61,13 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
         cluster
             .epochctl_ok(&["version", "raise"])
             .await?
-            .contains("format 2")
+            .contains("format 3")
     );
     for client in cluster.clients() {
-        eventually!(client.cluster().await?["format"] == 2);
+        eventually!(client.cluster().await?["format"] == 3);
     }
     set_limits_and_restart(&mut cluster, 1, "after").await?;
-    ensure!(cluster.epochctl_ok(&["version"]).await?.contains("1 to 2"));
+    ensure!(cluster.epochctl_ok(&["version"]).await?.contains("1 to 3"));
     let audit = cluster.client(1)?.get("/v1/audit", &[]).await?.ok()?;
     ensure!(
         array(&audit, "records")?
@@ -85,12 +100,13 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
         cluster.set_environment(id, NEXT_FORMAT, "true")?;
     }
     cluster.start_all().await?;
+    raise_to_newest(&cluster).await?;
     cluster.agreed().await?;
     let [leader, behind, _] = cluster.roles().await?;
     // Paused right after a ping, the node counts as upgraded but misses the raise.
     let raised = wait::until("the format is raised", async || {
         cluster.pause(behind)?;
-        let raise = json!({"format": 2});
+        let raise = json!({"format": 3});
         let raised = cluster
             .client(leader)?
             .post("/v1/format/raise", &raise)
@@ -117,6 +133,6 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
     }
     cluster.set_environment(behind, NEXT_FORMAT, "true")?;
     cluster.start_all().await?;
-    eventually!(cluster.client(behind)?.cluster().await?["format"] == 2);
+    eventually!(cluster.client(behind)?.cluster().await?["format"] == 3);
     cluster.unharmed()
 }

@@ -4,8 +4,8 @@
 use epoch_core::{Epoch, Principal, RequestId, Scope, SessionId};
 
 use crate::{
-    CommandError, GRANTS_MAX, GrantTerms, IssuedGrant, Limits, QUEUE_MAX, SESSIONS_MAX, ScopeRow,
-    SessionKey, SpentAs, State, Usage, Verb, WAITS_MAX, epoch_rule,
+    CommandError, GrantTerms, IssuedGrant, Limits, QUEUE_MAX, SESSIONS_MAX, ScopeRow, SessionKey,
+    SpentAs, State, Usage, Verb, WAITS_MAX, epoch_rule, grants_max,
 };
 
 type Checked = Result<(), CommandError>;
@@ -170,7 +170,7 @@ impl State {
     pub(crate) fn check_room_for_grants(&self, session: SessionKey, more: usize) -> Checked {
         self.check_grant_quota(session, more)?;
         ensure(
-            self.grants_and_delays() + more <= GRANTS_MAX,
+            self.grants_and_delays() + more <= grants_max(self.format()),
             CommandError::GrantLimit,
         )
     }

@@ -46,7 +46,7 @@ mod tests {
     fn the_stored_form_never_changes() {
         let command = RaiseFormat {
             by: Some(principal("root")),
-            to: Format::DRILL,
+            to: Format::SECOND,
         };
         assert_command(command, "220bca01080a04726f6f741002");
     }

@@ -62,7 +62,7 @@ mod tests {
         AnyRow::Format(
             (),
             FormatRow {
-                format: Format::DRILL,
+                format: Format::SECOND,
             },
         )
     }

@@ -163,6 +163,6 @@ pub(crate) mod tests {
             "060361",
             "a39721c19200b387e0b71bc227f9e795",
         );
-        AnyRow::decode(&row.encode(), Format::FIRST).unwrap_err();
+        AnyRow::decode(&row.encode(), Format::NEWEST).unwrap_err();
     }
 }

@@ -7,13 +7,21 @@ use epoch_core::{Epoch, RequestId, Scope};
 
 use crate::map::OrdSet;
 use crate::{
-    DecodeError, GrantTerms, Leadership, LoadError, Loader, LockDelay, RowHasher, RowKind,
+    DecodeError, Format, GrantTerms, Leadership, LoadError, Loader, LockDelay, RowHasher, RowKind,
     SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
 };
 
 /// Most current grants, at about 250 bytes each. Scopes in their lock delay count too, because each
 /// keeps a place for its next holder.
-pub const GRANTS_MAX: usize = if cfg!(test) { TEST_BOUND } else { 4_000_000 };
+#[must_use]
+pub fn grants_max(format: Format) -> usize {
+    let first = if cfg!(test) { TEST_BOUND } else { 4_000_000 };
+    if format < Format::SECOND {
+        first
+    } else {
+        2 * first
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ScopeRow {
@@ -290,7 +298,7 @@ impl State {
         self.rows.scopes.get(scope).map(|row| row.epoch)
     }
 
-    /// What [`GRANTS_MAX`] counts.
+    /// What [`grants_max`] counts.
     pub(crate) fn grants_and_delays(&self) -> usize {
         let index = &self.rows.scopes.index;
         index.grants.len() + index.delayed.len()

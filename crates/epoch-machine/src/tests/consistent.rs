@@ -7,7 +7,7 @@ use epoch_core::Principal;
 use super::{CheckResult, named};
 use crate::{AnyRow, Loader, SessionKey, SessionTotals, State, StateHeader, Tables, Usage};
 use crate::{
-    GRANTS_MAX, INTENTS_KEPT, QUEUE_MAX, RECORD_BYTES_MAX, SESSIONS_MAX, SPENT_IDS_KEPT, WAITS_MAX,
+    INTENTS_KEPT, QUEUE_MAX, RECORD_BYTES_MAX, SESSIONS_MAX, SPENT_IDS_KEPT, WAITS_MAX, grants_max,
 };
 
 /// Rebuilds the state from its rows, with all of the loader's checks, and compares.
@@ -82,7 +82,7 @@ fn totals(state: &State) -> CheckResult {
 fn bounds(state: &State) -> CheckResult {
     let (counts, audit) = (state.counts(), state.rows.audit.keys());
     let within = counts.sessions <= SESSIONS_MAX
-        && state.grants_and_delays() <= GRANTS_MAX
+        && state.grants_and_delays() <= grants_max(state.format())
         && counts.waits <= WAITS_MAX
         && counts.record_bytes <= RECORD_BYTES_MAX
         && state

@@ -76,7 +76,7 @@ impl Api {
         });
         let cannot: Vec<_> = cannot.collect();
         let why = format!(
-            "not every node can read format {format}: {}; upgrade those nodes first",
+            "not every node can read format {format}: {}; start or upgrade those nodes first",
             cannot.join(", ")
         );
         Err(ApiError::new(Reason::NotReady, why))
