@@ -6,8 +6,9 @@ mod grants;
 pub use self::checks::RequestStatus;
 use epoch_core::{Epoch, Principal, Scope};
 
+use crate::map::PREFETCH_KEYS;
 use crate::{
-    Applied, AuditAction, Batch, CommandError, CommandResult, Entry, ForeignLeadership,
+    Applied, AuditAction, Batch, Command, CommandError, CommandResult, Entry, ForeignLeadership,
     GrantOrigin, Outcome, REMOVED_KEPT_MS, State, StateEvent, epoch_rule,
 };
 
@@ -39,9 +40,13 @@ pub fn apply(state: &mut State, entry: Entry, batch: &Batch) -> Result<Applied, 
     };
     cx.check_clock();
     let mut outcomes = Vec::with_capacity(batch.commands.len());
-    for (offset, command) in (0..).zip(&batch.commands) {
-        cx.offset = offset;
-        outcomes.push(command.apply(&mut cx).unwrap_or_else(Outcome::Refused));
+    for commands in batch.commands.chunks(PREFETCH_KEYS) {
+        let scopes = Vec::from_iter(commands.iter().flat_map(Command::scopes));
+        cx.state.rows.scopes.prefetch(&scopes);
+        for command in commands {
+            outcomes.push(command.apply(&mut cx).unwrap_or_else(Outcome::Refused));
+            cx.offset += 1;
+        }
     }
     let events = cx.events;
     Ok(Applied { outcomes, events })

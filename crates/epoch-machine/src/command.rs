@@ -2,6 +2,8 @@
 //!
 //! [`Command`]: crate::Command
 
+use epoch_core::Scope;
+
 use crate::{Applying, CommandResult, Format};
 
 /// One kind of command. Its stored form is its [`Stored`](crate::Stored) implementation.
@@ -12,6 +14,11 @@ pub(crate) trait CommandKind {
     /// The lowest format whose batches can hold this command.
     fn format(&self) -> Format {
         Format::FIRST
+    }
+
+    /// The scopes whose rows are worth prefetching. It only affects speed.
+    fn scopes(&self) -> &[Scope] {
+        &[]
     }
 }
 
@@ -38,6 +45,10 @@ macro_rules! commands {
         impl Command {
             pub(crate) fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
                 match self { $(Self::$kind(command) => command.apply(cx),)* }
+            }
+
+            pub(crate) fn scopes(&self) -> &[epoch_core::Scope] {
+                match self { $(Self::$kind(command) => command.scopes(),)* }
             }
 
             pub(crate) fn format(&self) -> Format {

@@ -6,7 +6,7 @@ use std::ops::Deref;
 
 use epoch_core::ClusterId;
 
-use crate::map::{MapKey, OrdMap, OrdSet};
+use crate::map::{MapKey, OrdMap};
 use crate::{DecodeError, Format, LoadError, Loader, RowHasher, State};
 
 /// Largest stored row, in bytes. The tests of the large kinds (record, bundle, statement) check it.
@@ -85,9 +85,13 @@ pub(crate) struct Table<R: RowKind> {
     cluster_id: ClusterId,
     /// The sum of the rows' hashes, modulo 2^128.
     pub(crate) sum: u128,
-    /// The keys of the rows that changed; `None` while changes are not tracked.
-    pub(crate) changed: Option<OrdSet<R::Key>>,
+    /// `None` while changes are not tracked.
+    pub(crate) changed: Option<ChangedKeys<R::Key>>,
 }
+
+/// The keys of the rows that changed, and for each whether its row is new. A row that came and went
+/// is left out, so short grants cost a checkpoint nothing.
+pub(crate) type ChangedKeys<K> = OrdMap<K, bool>;
 
 impl<R: RowKind> Deref for Table<R> {
     type Target = OrdMap<R::Key, R>;
@@ -159,10 +163,15 @@ impl<R: RowKind> Table<R> {
     /// Brings the hash and the record of changes up to date.
     fn account(&mut self, key: &R::Key, old: Option<&R>, new: Option<&R>) {
         let hash = |row: &R| RowHasher::digest(self.cluster_id, |hasher| row.hash(key, hasher));
-        let (old, new) = (old.map_or(0, hash), new.map_or(0, hash));
-        self.sum = self.sum.wrapping_sub(old).wrapping_add(new);
+        self.sum = self.sum.wrapping_sub(old.map_or(0, hash));
+        self.sum = self.sum.wrapping_add(new.map_or(0, hash));
         if let Some(changed) = &mut self.changed {
-            changed.insert(key.clone());
+            // The first change decides whether the row is new. Most are first, and take one lookup.
+            match changed.insert(key.clone(), old.is_none()) {
+                Some(true) if new.is_none() => changed.remove(key),
+                Some(is_new) if is_new != old.is_none() => changed.insert(key.clone(), is_new),
+                Some(_) | None => None,
+            };
         }
     }
 }
@@ -192,7 +201,7 @@ macro_rules! tables {
 
         /// The keys of the rows that have changed. See [`State::track_changes`].
         #[derive(Debug, Clone, Default)]
-        pub struct Changes { $($table: map::OrdSet<<$row as RowKind>::Key>,)* }
+        pub struct Changes { $($table: table::ChangedKeys<<$row as RowKind>::Key>,)* }
 
         impl Changes {
             /// How many rows have changed.
@@ -203,7 +212,11 @@ macro_rules! tables {
 
             /// Adds the changes of another period, such as those of a checkpoint that failed.
             pub fn merge(&mut self, other: Self) {
-                $(self.$table.insert_all(&other.$table);)*
+                $(for (key, is_new) in other.$table.iter() {
+                    if !self.$table.contains_key(key) {
+                        self.$table.insert(key.clone(), *is_new);
+                    }
+                })*
             }
         }
 
@@ -221,7 +234,7 @@ macro_rules! tables {
             }
 
             pub(crate) fn track_changes(&mut self) {
-                $(self.$table.changed = Some(map::OrdSet::default());)*
+                $(self.$table.changed = Some(table::ChangedKeys::default());)*
             }
 
             pub(crate) fn take_changes(&mut self) -> Changes {
@@ -236,7 +249,7 @@ macro_rules! tables {
 
             pub(crate) fn changed(&self, changes: &Changes) -> impl Iterator<Item = RowChange> {
                 std::iter::empty()
-                $(.chain(changes.$table.iter().map(|key| match self.$table.get(key) {
+                $(.chain(self.$table.get_each(changes.$table.keys()).map(|(key, row)| match row {
                     Some(row) => RowChange::Put(AnyRow::$kind(key.clone(), row.clone()).encode()),
                     None => RowChange::Removed($row::key_bytes(key)),
                 })))*

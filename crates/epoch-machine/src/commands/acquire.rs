@@ -27,6 +27,10 @@ pub struct Acquire {
 stored_struct!(Acquire as Acquire { scope, session, request_id, terms, wait as wait_ms, reissue });
 
 impl CommandKind for Acquire {
+    fn scopes(&self) -> &[Scope] {
+        std::slice::from_ref(&self.scope)
+    }
+
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
         let (key, request_id) = (SessionKey::from(&self.session), self.request_id);
         cx.state.check_may_acquire(&self.session, &self.scope)?;

@@ -23,6 +23,10 @@ pub struct AcquireMany {
 stored_struct!(AcquireMany as AcquireMany { scopes, session, request_id, terms });
 
 impl CommandKind for AcquireMany {
+    fn scopes(&self) -> &[Scope] {
+        &self.scopes.0
+    }
+
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
         let key = SessionKey::from(&self.session);
         self.scopes

@@ -20,6 +20,10 @@ pub struct Release {
 stored_struct!(Release as Release { scope, session, epoch });
 
 impl CommandKind for Release {
+    fn scopes(&self) -> &[Scope] {
+        std::slice::from_ref(&self.scope)
+    }
+
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
         let grant = match cx
             .state

@@ -38,6 +38,31 @@ impl<K: MapKey, V: Clone> Node<K, V> {
         }
     }
 
+    /// Descends for all keys together, level by level. The loops that miss the cache are short and
+    /// do not branch on what they read, so the processor runs ahead into the next key's miss.
+    pub(super) fn prefetch(&self, keys: &[&K]) {
+        keys.iter().for_each(|key| K::Search::touch_key(key));
+        let mut paths = Vec::from_iter(keys.iter().map(|key| (*key, self)));
+        while !paths.is_empty() {
+            for (_, node) in &paths {
+                match node {
+                    Self::Leaf(leaf) => leaf.touch(),
+                    Self::Branch(branch) => branch.touch(),
+                }
+            }
+            paths.retain_mut(|(key, node)| match node {
+                Self::Leaf(leaf) => {
+                    K::Search::touch_entries(&leaf.entries);
+                    false
+                }
+                Self::Branch(branch) => {
+                    let child = branch.floor(key).and_then(|at| branch.entries.get(at));
+                    child.map(|(_, child)| *node = child).is_some()
+                }
+            });
+        }
+    }
+
     pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         match self {
             Self::Leaf(leaf) => {
@@ -234,12 +259,30 @@ impl<K: MapKey, T> Sorted<K, T> {
         let search = K::Search::of(&entries);
         Self { entries, search }
     }
+
+    fn touch(&self) {
+        std::hint::black_box(self.entries.len());
+        self.search.touch();
+    }
+
+    /// Cloning or dropping a name is an atomic step, so the cache misses would come one by one.
+    fn touch_keys(&self) {
+        for (key, _) in &self.entries {
+            K::Search::touch_key(key);
+        }
+    }
+}
+
+impl<K: MapKey, T> Drop for Sorted<K, T> {
+    fn drop(&mut self) {
+        self.touch_keys();
+    }
 }
 
 /// A node is cloned in order to be changed, so the clone has room for that.
 impl<K: MapKey, T: Clone> Clone for Sorted<K, T> {
     fn clone(&self) -> Self {
-        K::Search::prefetch(&self.entries);
+        self.touch_keys();
         let mut entries = Vec::with_capacity((self.entries.len() + 1).next_multiple_of(GROWTH));
         entries.extend_from_slice(&self.entries);
         let search = self.search.clone();
@@ -292,7 +335,7 @@ impl<K: MapKey, T: Clone> Sorted<K, T> {
     fn append(&mut self, upper: Arc<Self>) {
         let mut entries = std::mem::take(&mut self.entries);
         entries.reserve_exact(upper.entries.len());
-        entries.extend(Arc::unwrap_or_clone(upper).entries);
+        entries.append(&mut Arc::unwrap_or_clone(upper).entries);
         *self = Self::new(entries);
     }
 }

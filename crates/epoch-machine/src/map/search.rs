@@ -2,6 +2,7 @@
 //! other, not to comparisons.
 
 use std::cmp::Ordering;
+use std::hint::black_box;
 
 use epoch_core::Scope;
 
@@ -23,8 +24,14 @@ pub(crate) trait Search<K>: Clone {
 
     fn removed(&mut self, _at: usize) {}
 
-    /// The entries are about to be cloned.
-    fn prefetch<T>(_entries: &[(K, T)]) {}
+    /// Reads each cache line of `self`, only to bring it into the cache.
+    fn touch(&self) {}
+
+    /// The same for what a key points to.
+    fn touch_key(_key: &K) {}
+
+    /// The same for the entries, without what they point to.
+    fn touch_entries<T>(_entries: &[(K, T)]) {}
 }
 
 /// Compares the keys themselves.
@@ -127,11 +134,19 @@ impl Search<Scope> for ByHeads {
         self.heads[ENTRIES_MAX - 1] = u32::MAX;
     }
 
-    /// Cloning a name is an atomic step, so its cache misses would come one after the other.
-    fn prefetch<T>(entries: &[(Scope, T)]) {
-        for (scope, _) in entries {
-            std::hint::black_box(name(scope).first().copied());
-        }
+    fn touch(&self) {
+        let heads = self.heads.iter().step_by(16).chain(self.heads.last());
+        black_box((self.prefix_len, self.prefix[0]));
+        black_box(heads.fold(0, |all, head| all ^ head));
+    }
+
+    fn touch_key(scope: &Scope) {
+        black_box(name(scope).first().copied());
+    }
+
+    fn touch_entries<T>(entries: &[(Scope, T)]) {
+        let lengths = entries.iter().map(|(scope, _)| name(scope).len());
+        black_box(lengths.fold(0, |all, len| all ^ len));
     }
 }
 

@@ -40,6 +40,17 @@ fn only_the_rows_that_change_are_recorded_and_only_on_request() {
     assert_eq!(changed(&mut machine), "-session -scope -spent");
 }
 
+#[test]
+fn a_row_that_came_and_went_is_not_recorded() {
+    let mut machine = TestMachine::new();
+    machine.state.track_changes();
+    let session = machine.open(1);
+    machine.acquire("a", session, 1);
+    machine.wall_ms += 1;
+    machine.close(session);
+    assert_eq!(changed(&mut machine), "");
+}
+
 /// Random runs are too short for a session to forget an id.
 #[test]
 fn a_session_that_forgets_an_id_is_hashed_and_recorded() {

@@ -81,8 +81,9 @@ pub(super) fn changes_the_state_on_a_refusal(step: &mut Mutation<'_>) {
 
 pub(super) fn leaves_an_ended_grant_in_the_index(step: &mut Mutation<'_>) {
     step.apply();
-    let ended = &step.before.rows.scopes.index.grants;
-    step.state.rows.scopes.index.grants.insert_all(ended);
+    for grant in step.before.rows.scopes.index.grants.iter() {
+        step.state.rows.scopes.index.grants.insert(grant.clone());
+    }
 }
 
 pub(super) fn keeps_the_old_digest_after_a_transfer(step: &mut Mutation<'_>) {
