@@ -214,8 +214,8 @@ pub(super) fn check_session_owner(
     caller: Option<&Principal>,
     session: &SessionId,
 ) -> Result<()> {
-    match state.session(session) {
-        Some(session) if caller.is_some() && session.principal.as_ref() != caller => {
+    match caller.and_then(|_| state.session(session)) {
+        Some(session) if session.principal.as_ref() != caller => {
             Err(CommandError::SessionExpired.into())
         }
         Some(_) | None => Ok(()),

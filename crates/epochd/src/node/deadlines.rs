@@ -49,9 +49,10 @@ impl<K: Ord + Clone> Deadlines<K> {
 
     /// Sets the key's deadline, replacing any earlier one.
     pub(crate) fn set(&mut self, key: K, at: Duration) {
-        self.remove(&key);
         let ending = false;
-        self.all.insert(key.clone(), KeyDeadline { at, ending });
+        if let Some(old) = self.all.insert(key.clone(), KeyDeadline { at, ending }) {
+            self.due.remove(&(old.at, key.clone()));
+        }
         self.due.insert((at, key));
     }
 
