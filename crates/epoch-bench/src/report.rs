@@ -51,9 +51,10 @@ impl Row {
         }
     }
 
-    /// The system whose worst repetition is better than the other's best.
+    /// The system whose worst repetition is better than the other's best. One repetition
+    /// shows no spread, so it has no winner.
     fn winner(&self) -> Option<&'static str> {
-        let etcd = self.etcd.as_ref()?;
+        let etcd = self.etcd.as_ref().filter(|it| it.values.len() > 1)?;
         let overlap = self.epochd.min <= etcd.max && etcd.min <= self.epochd.max;
         let winner = if self.advantage()? > 1.0 {
             "epochd"

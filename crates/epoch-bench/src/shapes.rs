@@ -102,7 +102,8 @@ impl Shape {
         self.runs_on_etcd() && !matches!(self, Self::AcquireRelease | Self::Watch)
     }
 
-    pub(crate) fn runs_on_etcd(self) -> bool {
+    /// Whether etcd has a counterpart.
+    pub fn runs_on_etcd(self) -> bool {
         !matches!(
             self,
             Self::Verify | Self::Guard | Self::Growth | Self::Steady

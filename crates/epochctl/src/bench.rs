@@ -1,5 +1,7 @@
 //! `bench`: turns the flags into the bench's settings, runs it, and stores and prints the report.
 
+mod counts;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +13,7 @@ use epoch_bench::{Bench, Report, Settings, Shape};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
+use self::counts::Counts;
 use crate::args::{self, Globals};
 use crate::exit::{CliError, CliResult};
 use crate::local_run::{create_folder, find_program, unwritable};
@@ -32,11 +35,12 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     quick: bool,
     /// Numbers of clients, waiters or watchers, such as 1,64. Default: each shape's own.
-    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = value_parser!(u16).range(1..=4096))]
-    clients: Vec<u16>,
-    /// Numbers of held scopes for restart, memory and growth. Default: each shape's own.
-    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = value_parser!(u64).range(..=100_000_000))]
-    held: Vec<u64>,
+    #[arg(long, value_name = "N", value_parser = |text: &str| Counts::parse(text, 1_usize..=4_096))]
+    clients: Vec<Counts<usize>>,
+    /// Numbers of held scopes for restart, memory and growth, such as 100k,1M. Default: each
+    /// shape's own.
+    #[arg(long, value_name = "N", value_parser = |text: &str| Counts::parse(text, 0_u64..=100_000_000))]
+    held: Vec<Counts<u64>>,
     /// How long each measurement lasts, after its warm-up; for steady, each of its ten periods.
     /// Default: each shape's own.
     #[arg(long, value_parser = duration)]
@@ -89,14 +93,15 @@ fn data_folder(given: Option<PathBuf>) -> CliResult<PathBuf> {
 
 impl BenchArgs {
     fn settings(self) -> CliResult<Settings> {
-        let wants_etcd = self.against.is_some() || self.etcd.is_some();
+        let is_compared = self.shapes.is_empty() || self.shapes.iter().any(|it| it.runs_on_etcd());
+        let wants_etcd = is_compared && (self.against.is_some() || self.etcd.is_some());
         let etcd = wants_etcd.then(|| find_program("etcd", self.etcd));
         let arguments = std::env::args_os().skip(1);
         Ok(Settings {
             shapes: self.shapes,
             quick: self.quick,
-            clients: self.clients.into_iter().map(usize::from).collect(),
-            held: self.held,
+            clients: self.clients.into_iter().flat_map(|it| it.0).collect(),
+            held: self.held.into_iter().flat_map(|it| it.0).collect(),
             duration: self.duration,
             repetitions: self.repetitions,
             threads: self.threads.map(usize::from),
@@ -165,8 +170,12 @@ fn store(report: &Report, folder: &Path) -> CliResult {
 fn text(report: &Report) -> String {
     let mut parts = Vec::new();
     for table in report.tables() {
-        let header = table.header.iter().map(|it| it.to_uppercase()).collect();
-        let rows = aligned(std::iter::once(header).chain(table.rows));
+        let header = table.header.iter().map(|name| {
+            // A unit keeps its case: µs would look like ms.
+            let (words, unit) = name.split_at(name.find('(').unwrap_or(name.len()));
+            words.to_uppercase() + unit
+        });
+        let rows = aligned(std::iter::once(header.collect()).chain(table.rows));
         parts.push(format!("{}\n{rows}", table.title));
     }
     let facts = report.setup.facts().into_iter();

@@ -45,7 +45,8 @@ pub(crate) fn create_folder(kind: &str, given: Option<PathBuf>) -> CliResult<Pat
     let folder = given.unwrap_or_else(|| format!("{kind}-{}", time.replace([':', '-'], "")).into());
     fs::create_dir_all(&folder).map_err(unwritable(&folder))?;
     tempfile::tempfile_in(&folder).map_err(unwritable(&folder))?;
-    if folder.join("report.html").exists() {
+    let reports = ["report.html", "report.json"];
+    if reports.iter().any(|name| folder.join(name).exists()) {
         let message = format!("{} has the report of an earlier run", folder.display());
         return Err(CliError::usage(
             message,

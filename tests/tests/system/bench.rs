@@ -135,7 +135,7 @@ async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
         "verify: first use: time",
         "guard: SQLite, guarded: time",
         "guard: PostgreSQL, guarded: time",
-        "growth: 1,000 scopes: rate over the first level's",
+        "growth: 1,000 scopes: relative rate",
         "steady: 1s: follower 2",
     ];
     check_figures(&folders.report()?, &["epochd"], &expected)?;
@@ -195,6 +195,7 @@ async fn mistakes_are_named_before_anything_starts() -> Result<()> {
         ("aquire", "acquire"),
         ("--against consul", "etcd"),
         ("--clients 1,0", "--clients"),
+        ("--held 0,100,000", "100k,1M"),
         ("--duration 2h", "at most 1h"),
         ("--data-dir /nowhere", "--data-dir"),
         ("--etcd /nowhere", "no file /nowhere"),

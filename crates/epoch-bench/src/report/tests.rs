@@ -30,6 +30,7 @@ fn the_first_table_divides_the_medians_and_names_a_winner_only_without_overlap()
     assert_eq!(verdict(Figure::P99, &high, &low), "2.73 etcd");
     assert_eq!(verdict(Figure::P99, &low, &high), "0.37 epochd");
     assert_eq!(verdict(Figure::RATE, &high, &[9.0, 21.0]), "2.00 unclear");
+    assert_eq!(verdict(Figure::RATE, &[30.0], &[10.0]), "3.00 unclear");
 }
 
 #[test]

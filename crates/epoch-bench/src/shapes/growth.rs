@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result};
 use epoch_core::Reason;
 use epoch_drill::clock;
 use epoch_drill::local::procfs;
+use futures::future::try_join_all;
 use tokio::task::JoinSet;
 
 use self::saves::Saves;
@@ -23,14 +24,16 @@ use crate::system::{Cluster, Connection as _, NODES, System as _};
 use crate::{Settings, fill, machine, scopes};
 
 const LEVELS: [u64; 4] = [0, 100_000, 1_000_000, 5_000_000];
+/// The first format that allows the highest level.
+const FORMAT: u32 = 2;
 const CLIENTS: usize = 256;
 /// A generous estimate for one node, to leave out a level that would exhaust the machine.
 const SCOPE_MEMORY_BYTES: u64 = 700;
 /// As long as the client library waits for a backup.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
-const RELATIVE_RATE: Figure = Figure::new("rate over the first level's", "", Better::Higher);
-const RELATIVE_P99: Figure = Figure::cost("p99 over the first level's", "");
+const RELATIVE_RATE: Figure = Figure::new("relative rate", "", Better::Higher);
+const RELATIVE_P99: Figure = Figure::cost("relative p99", "");
 const SNAPSHOT_SHARE: Figure =
     Figure::new("leader writes a snapshot", "% of time", Better::Neither);
 const SNAPSHOTS: Figure = Figure::new("snapshots finished", "", Better::Neither);
@@ -39,6 +42,7 @@ const LEADER_MEMORY: Figure = Figure::cost("leader's memory", "MiB");
 
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let mut cluster = Cluster::<Epochd>::start(settings).await?;
+    allow_more_grants(&cluster).await?;
     let clients = settings.most_clients_or(CLIENTS);
     let (mut findings, mut held, mut first_level) = (Findings::default(), 0, None);
     for level in settings.held_or(&LEVELS) {
@@ -58,6 +62,7 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
             findings.notes.push(note);
         }
         if held > before || !is_full {
+            store_fill(&cluster).await?;
             cluster.settle().await?;
             let windows = repeat(&mut cluster, settings, clients, &case, &mut findings).await?;
             let median = |of: fn(&Window) -> f64| Summary::of(windows.iter().map(of).collect());
@@ -75,6 +80,19 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     Ok(findings)
 }
 
+/// Raises the cluster to [`FORMAT`], unless this epochd is too old for it.
+async fn allow_more_grants(cluster: &Cluster<Epochd>) -> Result<()> {
+    let mut leader = EpochdConnection::over(cluster.channel(cluster.leader).await?);
+    match leader.raise_format(FORMAT).await {
+        Err(error) if is_refusal(&error, Reason::NotReady) => Ok(()),
+        raised => raised,
+    }
+}
+
+fn is_refusal(error: &anyhow::Error, reason: Reason) -> bool {
+    error.downcast_ref().and_then(epoch_proto::reason_of) == Some(reason)
+}
+
 /// Fills the cluster up to `level`. Returns true if it stopped at epochd's limit of grants instead.
 async fn grow(
     cluster: &Cluster<Epochd>,
@@ -87,15 +105,22 @@ async fn grow(
     for _ in 0..clients {
         connection.acquire(&reserve, scopes::fresh()).await?;
     }
-    let is_limit = |error: &anyhow::Error| {
-        error.downcast_ref().and_then(epoch_proto::reason_of) == Some(Reason::GrantLimit)
-    };
     let is_full = match fill::shared_session(cluster, level - *held, held).await {
-        Err(error) if is_limit(&error) => true,
+        Err(error) if is_refusal(&error, Reason::GrantLimit) => true,
         filled => filled.map(|()| false)?,
     };
     connection.close(&reserve).await?;
     Ok(is_full)
+}
+
+/// Makes every node write a snapshot. Otherwise the fill's checkpoints would count as the load's.
+async fn store_fill(cluster: &Cluster<Epochd>) -> Result<()> {
+    let written = try_join_all((0..NODES).map(async |node| {
+        let node = EpochdConnection::over(cluster.channel(node).await?);
+        node.snapshot().await
+    }));
+    let written = tokio::time::timeout(SNAPSHOT_TIMEOUT, written).await;
+    written.context("a snapshot does not end")?.map(drop)
 }
 
 async fn repeat(
@@ -134,7 +159,7 @@ async fn repeat(
             (CHECKPOINTS, f64::from(saves.checkpoints)),
             (LEADER_MEMORY, (memory >> 20) as f64),
         ];
-        findings.add(case, window.speed().into_iter().chain(others));
+        findings.add(case, window.figures().chain(others));
         windows.push(window);
     }
     cluster.finish(load).await?;

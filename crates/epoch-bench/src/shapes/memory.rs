@@ -1,6 +1,6 @@
 //! How much a node's resident memory grows for each held scope: the mean of the three nodes.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use epoch_drill::local::procfs;
 
 use crate::figure::{Figure, Findings};
@@ -9,20 +9,21 @@ use crate::system::{Cluster, NODES, System};
 use crate::{Settings, fill};
 
 const SCOPES: u64 = 100_000;
-/// Enough that fixed buffers hardly count.
-const MANY_SCOPES: u64 = 1_000_000;
 /// Opening a session for each scope is slow.
 const OWN_SESSIONS_QUICK: u64 = 20_000;
 
 pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
+    ensure!(
+        settings.held_or(&[SCOPES]) != [0],
+        "it is measured for each held scope, so --held needs a number above 0"
+    );
     let mut findings = Findings::default();
     for (name, has_own) in [("own sessions", true), ("shared session", false)] {
-        let default: &[u64] = match (has_own, settings.quick) {
-            (true, true) => &[OWN_SESSIONS_QUICK],
-            (false, false) => &[SCOPES, MANY_SCOPES],
-            (true, false) | (false, true) => &[SCOPES],
+        let default = match has_own && settings.quick {
+            true => OWN_SESSIONS_QUICK,
+            false => SCOPES,
         };
-        for count in settings.held_or(default) {
+        for count in settings.held_or(&[default]) {
             if count == 0 {
                 let note = "memory is measured for each held scope, so 0 scopes were left out";
                 findings.notes.push(note.to_owned());

@@ -18,8 +18,6 @@ const CLIENTS: usize = 256;
 const PERIODS: u32 = 10;
 /// Of the highest rate.
 const SHARE: f64 = 0.8;
-/// The highest rate is measured over one period, but no longer than this.
-const HIGHEST_RATE_WINDOW_MAX: Duration = Duration::from_secs(10);
 
 /// Each node's memory and disk, in the order of [`Cluster::roles`].
 const NODE_FIGURES: [[Figure; 2]; 3] = [
@@ -45,8 +43,9 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     );
     let gauges = cluster.gauges()?;
     let mut load = acquire::start(&cluster, clients, Then::Release).await?;
-    let window = period.min(HIGHEST_RATE_WINDOW_MAX);
-    load.window(&gauges, window / 5).await?;
+    // A new cluster is faster than it will stay: it remembers few request ids, and writes no snapshot.
+    let window = period / 2;
+    load.window(&gauges, window).await?;
     let highest = load.window(&gauges, window).await?.rate;
     cluster.finish(load).await?;
 
@@ -55,11 +54,13 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let note = format!("steady was paced at {pace} operations a second; unpaced it reached {of}");
     findings.notes.push(note);
     let mut load = start_paced(&cluster, clients, SHARE * highest).await?;
-    load.window(&gauges, window / 5).await?;
+    load.window(&gauges, settings.warm_up()).await?;
     for number in 1..=PERIODS {
         let window = load.window(&gauges, period).await?;
         let case = humantime::format_duration(period * number).to_string();
-        findings.add(&case, window.speed());
+        // The generator's work is always the same, so its cost shows the machine's speed.
+        let generator = window.figures().filter(|it| it.0 == Figure::GENERATOR_CPU);
+        findings.add(&case, window.speed().into_iter().chain(generator));
         for (node, [memory, disk]) in cluster.roles().into_iter().zip(NODE_FIGURES) {
             let resident = procfs::resident_bytes(cluster.nodes.pid(node)?)?;
             let stored = folder::bytes(&cluster.nodes.0.folder(id(node)))?;

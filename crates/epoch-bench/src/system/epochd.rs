@@ -23,6 +23,7 @@ const ACQUIRE_MANY: &str = "/epochd.v1.EpochService/AcquireMany";
 const RELEASE: &str = "/epochd.v1.EpochService/Release";
 const WATCH: &str = "/epochd.v1.EpochService/Watch";
 const STATUS: &str = "/epochd.v1.ClusterService/Status";
+const RAISE_FORMAT: &str = "/epochd.v1.ClusterService/RaiseFormat";
 const BACKUP: &str = "/epochd.v1.ClusterService/Backup";
 
 pub(crate) struct Epochd(pub(crate) LocalCluster);
@@ -108,6 +109,12 @@ impl EpochdConnection {
         let session_id = session.id();
         let answer: v1::CloseResponse = self.0.call(CLOSE, v1::CloseRequest { session_id }).await?;
         ensure!(answer.closed, "a session has ended by itself");
+        Ok(())
+    }
+
+    pub(crate) async fn raise_format(&mut self, format: u32) -> Result<()> {
+        let request = v1::RaiseFormatRequest { format };
+        let _: v1::RaiseFormatResponse = self.0.call(RAISE_FORMAT, request).await?;
         Ok(())
     }
 
