@@ -57,8 +57,9 @@ impl Shape {
         Self::Memory,
         Self::Verify,
         Self::Guard,
-        Self::Growth,
         Self::Steady,
+        // Last, because it writes and deletes gigabytes, after which a disk may stall.
+        Self::Growth,
     ];
 
     /// Its name on the command line and in reports.
