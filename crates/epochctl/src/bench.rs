@@ -25,7 +25,7 @@ const DURATION_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchArgs {
-    /// What to measure. Default: all shapes, which takes about 25 minutes beside etcd.
+    /// What to measure. Default: all shapes, which takes about half an hour beside etcd.
     #[arg(value_name = "SHAPE", value_delimiter = ',', value_parser = shape(), ignore_case = true)]
     shapes: Vec<Shape>,
     /// Run the same shapes on another system too.
