@@ -5,9 +5,9 @@
 //! operator raises it.
 //!
 //! A format only adds to the previous one: fields or kinds of rows and commands, audit actions,
-//! reasons, or higher bounds. So raising it changes no existing byte or hash. A new part is proposed only once the state's
-//! format has it, and its `format` method makes the decoder refuse it in older data.
-//! [`Format::DRILL`] is the worked example.
+//! reasons, or higher bounds. So raising it changes no existing byte or hash. A new part is proposed
+//! only once the state's format has it, and its `format` method makes the decoder refuse it in older
+//! data. [`Format::DRILL`] is the worked example.
 
 use std::error::Error;
 use std::fmt;

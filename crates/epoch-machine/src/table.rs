@@ -90,7 +90,7 @@ pub(crate) struct Table<R: RowKind> {
 }
 
 /// The keys of the rows that changed, and for each whether its row is new. A row that came and went
-/// is left out, so short grants cost a checkpoint nothing.
+/// is left out, because a checkpoint has never held it.
 pub(crate) type ChangedKeys<K> = OrdMap<K, bool>;
 
 impl<R: RowKind> Deref for Table<R> {
