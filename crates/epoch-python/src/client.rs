@@ -84,12 +84,13 @@ impl NativeClient {
         let endpoints: Result<Vec<Endpoint>, _> = endpoints.collect();
         let endpoints = endpoints.map_err(ErrorDetail::usage)?;
         let pin = settings.pin.as_deref().map(str::parse).transpose();
-        let _in_runtime = runtime.handle.enter();
+        let running = runtime.0.get()?;
+        let _in_runtime = running.runtime.enter();
         Ok(Self(PerProcess::new(Arc::new(SharedNativeClient {
             client: epoch_client::Client::connect(endpoints, settings.options()?)?,
             holder: Holder::parse(&settings.holder).map_err(ErrorDetail::usage)?,
-            mailbox: Arc::clone(&runtime.mailbox),
-            runtime: runtime.handle.clone(),
+            mailbox: Arc::clone(&running.mailbox),
+            runtime: running.runtime.handle().clone(),
             pin: pin.map_err(ErrorDetail::usage)?,
             verifier: Mutex::new(None),
         }))))
@@ -133,6 +134,21 @@ impl NativeClient {
             shared
                 .mailbox
                 .post(ticket, fresh.map_err(ErrorDetail::from));
+        });
+        Ok(())
+    }
+
+    /// Answers with a certificate for a guard's challenge, which the lease does not keep.
+    fn answer(
+        &self,
+        lease: &NativeLease,
+        challenge: String,
+        ticket: Ticket,
+    ) -> Result<(), ErrorDetail> {
+        let (shared, grant) = (Arc::clone(self.0.get()?), lease.grant()?.clone());
+        self.0.get()?.runtime.spawn(async move {
+            let answer = grant.answer(&challenge).await.map_err(ErrorDetail::from);
+            shared.mailbox.post(ticket, answer);
         });
         Ok(())
     }

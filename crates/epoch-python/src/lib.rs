@@ -15,6 +15,7 @@ mod error;
 mod lease;
 mod per_process;
 mod runtime;
+mod signal_socket;
 
 use std::collections::BTreeMap;
 
@@ -56,6 +57,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<client::NativeClient>()?;
     module.add_class::<lease::NativeLease>()?;
     module.add_class::<runtime::NativeRuntime>()?;
+    module.add_class::<runtime::Tripwire>()?;
     module.add_function(wrap_pyfunction!(parse_duration, module)?)?;
     module.add_function(wrap_pyfunction!(check_scope, module)?)?;
     module.add_function(wrap_pyfunction!(check_intent, module)?)?;

@@ -4,11 +4,15 @@ use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::mem;
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use pyo3::prelude::*;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::sleep;
 
 use crate::error::ErrorDetail;
+use crate::per_process::PerProcess;
+use crate::signal_socket;
 
 /// Python's number for a result that it waits for.
 pub(crate) type Ticket = u64;
@@ -41,41 +45,77 @@ impl Mailbox {
     }
 }
 
-/// One for each process. It is never shut down: its thread ends with the process.
+/// One for each process. A forked child neither uses it nor closes its descriptors.
 #[pyclass(frozen, module = "epochd._native", name = "Runtime")]
 #[derive(Debug)]
-pub(crate) struct NativeRuntime {
-    pub(crate) handle: Handle,
+pub(crate) struct NativeRuntime(pub(crate) PerProcess<Running>);
+
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) runtime: Runtime,
     pub(crate) mailbox: Arc<Mailbox>,
-    /// Readable when there is something to collect.
-    #[pyo3(get)]
-    bell: RawFd,
+    bell: PipeReader,
 }
 
 #[pymethods]
 impl NativeRuntime {
     #[new]
     fn new() -> io::Result<Self> {
-        let (reader, bell): (PipeReader, _) = io::pipe()?;
+        signal_socket::secure()?;
+        let (reader, bell) = io::pipe()?;
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("epochd")
             .enable_all()
             .build()?;
-        let made = Self {
-            handle: runtime.handle().clone(),
-            mailbox: Arc::new(Mailbox {
-                results: Mutex::default(),
-                bell,
-            }),
-            bell: reader.as_raw_fd(),
-        };
-        // A drop would join the thread, which a forked child does not have.
-        mem::forget((runtime, reader));
-        Ok(made)
+        let results = Mutex::default();
+        Ok(Self(PerProcess::new(Running {
+            runtime,
+            mailbox: Arc::new(Mailbox { results, bell }),
+            bell: reader,
+        })))
     }
 
-    fn collect(&self) -> Vec<CallResult> {
-        mem::take(&mut self.mailbox.results())
+    /// Readable when there is something to collect.
+    #[getter]
+    fn bell(&self) -> Result<RawFd, ErrorDetail> {
+        Ok(self.0.get()?.bell.as_raw_fd())
+    }
+
+    fn collect(&self) -> Result<Vec<CallResult>, ErrorDetail> {
+        Ok(mem::take(&mut self.0.get()?.mailbox.results()))
+    }
+
+    /// Answers the ticket after a delay. Without one, tickets are answered in the calls' order.
+    fn post(&self, ticket: Ticket, delay_ms: u64) -> Result<(), ErrorDetail> {
+        let running = self.0.get()?;
+        let mailbox = Arc::clone(&running.mailbox);
+        if delay_ms == 0 {
+            mailbox.post(ticket, Ok(String::new()));
+        } else {
+            running.runtime.spawn(async move {
+                sleep(Duration::from_millis(delay_ms)).await;
+                mailbox.post(ticket, Ok(String::new()));
+            });
+        }
+        Ok(())
+    }
+
+    fn tripwire(&self, ticket: Ticket) -> Result<Tripwire, ErrorDetail> {
+        let mailbox = Arc::clone(&self.0.get()?.mailbox);
+        Ok(Tripwire(PerProcess::new((mailbox, ticket))))
+    }
+}
+
+/// Answers its ticket when Python frees it. Unlike `__del__`, no signal can interrupt that.
+#[pyclass(frozen, weakref, module = "epochd._native")]
+#[derive(Debug)]
+pub(crate) struct Tripwire(PerProcess<(Arc<Mailbox>, Ticket)>);
+
+impl Drop for Tripwire {
+    fn drop(&mut self) {
+        if let Ok((mailbox, ticket)) = self.0.get() {
+            mailbox.post(*ticket, Ok(String::new()));
+        }
     }
 }

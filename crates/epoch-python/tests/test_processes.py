@@ -105,3 +105,34 @@ def test_one_process_holds_many_grants(workers: Workers, scope: str) -> None:
     worker.send_line()
     assert worker.wait() == (0, "")
     assert held_under(scope) == 0
+
+
+@pytest.mark.parametrize(("style", "count"), [("signals", 30), ("blocking", 40), ("asyncio", 40)])
+def test_ctrl_c_at_any_moment_leaves_the_scope_free_and_the_client_working(
+    workers: Workers, scope: str, style: str, count: int
+) -> None:
+    worker = workers.start("interrupts.py", style, scope, str(1000 if IS_LONG else count))
+    interrupts = int(worker.read_line())
+    print(interrupts)
+    assert interrupts > count / 2
+    assert worker.wait() == (0, "")
+
+
+@pytest.mark.parametrize("patched", ["before the import", "after use", "before a fork"])
+def test_greenlets_wait_and_hold_without_blocking_each_other(
+    workers: Workers, scope: str, patched: str
+) -> None:
+    worker = workers.start("greenlets.py", patched, scope, "200" if IS_LONG else "10")
+    assert worker.read_line() == "done"
+    assert worker.wait() == (0, "")
+    assert held_under(scope) == 0
+
+
+@pytest.mark.parametrize("how", ["once", "twice", "multiprocessing", "no sockets", "crowded"])
+def test_a_child_that_closes_all_descriptors_keeps_its_own_sockets_to_itself(
+    workers: Workers, scope: str, how: str
+) -> None:
+    worker = workers.start("daemonises.py", how, scope)
+    expected = "before opening so many files" if how == "crowded" else "granted"
+    assert worker.read_line().endswith(expected)
+    assert worker.wait() == (0, "")

@@ -1,63 +1,102 @@
-"""Turns the native runtime's answers into futures, which threads and tasks can both wait for."""
+"""The results thread, which turns the native runtime's answers into replies.
+
+Architecture invariant: only this thread changes which sessions are open. Python runs signal
+handlers in the main thread, so Ctrl-C never leaves a step half done here. Other threads hand it
+work in one native call, and share no lock with it.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import itertools
+import logging
 import os
+import posix
 import sys
-import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 
 from . import _native
-from ._errors import from_json
+from ._errors import Error, from_json
+from ._reply import Reply
+from ._threads import is_in_hub, os_thread_id, start_os_thread
+
+log = logging.getLogger("epochd")
+
+#: The results thread's id under "id", once it runs.
+_thread: dict[str, int] = {}
+#: This process's one instance under "own". `setdefault` decides a race without a lock.
+_calls: dict[str, Calls] = {}
 
 
 class Calls:
     """The native runtime of this process, and the calls that it has not answered yet."""
 
     def __init__(self) -> None:
-        self.runtime = _native.Runtime()
+        try:
+            self.runtime = _native.Runtime()
+        except OSError as error:
+            raise Error(f"the client cannot start: {error}") from error
+        #: Whether the interpreter's exit has released all scopes.
+        self.is_exiting = False
         self._tickets = itertools.count()
-        self._futures: dict[int, Future[str]] = {}
-        self._thread = threading.Thread(target=self._deliver, name="epochd-results", daemon=True)
-        self._thread.start()
+        self._replies: dict[int, Reply] = {}
 
-    def expect(self) -> tuple[int, Future[str]]:
-        """A ticket for the native module, and the future of its answer."""
-        future: Future[str] = Future()
-        # A waiter that is cancelled must not cancel the future for the others.
-        future.set_running_or_notify_cancel()
-        ticket = next(self._tickets)
-        self._futures[ticket] = future
-        return ticket, future
+    def expect(self) -> tuple[int, Reply]:
+        """A ticket for the native module, and the reply to it."""
+        ticket, reply = next(self._tickets), Reply()
+        self._replies[ticket] = reply
+        return ticket, reply
 
-    def can_wait(self) -> bool:
-        """False where no answer could arrive: the garbage collector can end a block anywhere."""
-        return not sys.is_finalizing() and threading.current_thread() is not self._thread
+    def post(self, step: Callable[[], None], delay_ms: int = 0) -> None:
+        """Runs `step` in the results thread. Steps without a delay run in order."""
+        self.runtime.post(self._ticket_for(step), delay_ms)
 
-    def _deliver(self) -> None:
-        while os.read(self.runtime.bell, 64):
+    def tripwire(self, step: Callable[[], None]) -> _native.Tripwire:
+        """An object that posts `step` when it is freed."""
+        return self.runtime.tripwire(self._ticket_for(step))
+
+    def _ticket_for(self, step: Callable[[], None]) -> int:
+        ticket, reply = self.expect()
+        reply.then(step)
+        return ticket
+
+    def _run(self) -> None:
+        own = os_thread_id()
+        if _thread.setdefault("id", own) != own:
+            return
+        # Not `os.read`, which gevent may patch.
+        while posix.read(self.runtime.bell, 64):
             for ticket, succeeded, text in self.runtime.collect():
-                if succeeded:
-                    self._futures.pop(ticket).set_result(text)
-                else:
-                    self._futures.pop(ticket).set_exception(from_json(text))
-
-
-_calls: Calls | None = None
-_starting = threading.Lock()
+                self._replies.pop(ticket).settle(text if succeeded else from_json(text))
 
 
 def calls() -> Calls:
     """Starts the runtime when this process first needs it."""
-    global _calls
-    with _starting:
-        if _calls is None:
-            _calls = Calls()
-        return _calls
+    own = _calls.get("own") or _calls.setdefault("own", Calls())
+    if not _thread:
+        # Of several, all but one end at once.
+        start_os_thread(own._run)
+    return own
+
+
+def has_started() -> bool:
+    return bool(_calls)
+
+
+def can_wait() -> bool:
+    """False where no reply could arrive: the garbage collector can end a block anywhere."""
+    return not (sys.is_finalizing() or is_in_hub() or os_thread_id() == _thread.get("id"))
+
+
+def warn(message: str, *values: object) -> None:
+    """Logs for the results thread, which must not wait for a handler or for its lock."""
+    if calls().is_exiting:
+        log.warning(message, *values)
+    else:
+        with contextlib.suppress(RuntimeError):
+            start_os_thread(log.warning, message, *values)
 
 
 def when_done(future: Future[str], callback: Callable[[], None]) -> None:
@@ -84,8 +123,8 @@ def awaitable(future: Future[str]) -> asyncio.Future[None]:
 
 
 def _forget_parent() -> None:
-    global _calls, _starting
-    _calls, _starting = None, threading.Lock()
+    _calls.clear()
+    _thread.clear()
 
 
 os.register_at_fork(after_in_child=_forget_parent)

@@ -83,6 +83,7 @@ class Client:
         metadata: str = "",
         audience: str | Iterable[str] = (),
         signatures: int = 1,
+        barriers: Iterable[object] = (),
     ) -> Hold:
         """Holds `scope` for a `with` or `async with` block, which gets the `Grant`.
 
@@ -90,7 +91,11 @@ class Client:
         then raises `ScopeHeld`. With a `stall_limit`, the grant is kept only while
         `Grant.progress` is called at least that often. `lock_delay` keeps the scope from everyone
         for so long after this worker has died. `metadata` is shown with the grant. `audience` and
-        `signatures` are for guards that demand them of a certificate.
+        `signatures` are for guards that demand them of a certificate. The block is entered only
+        after a barrier has committed in each database of `barriers`.
+
+        If a transaction that the block admitted is open at its end, the scope stays held until
+        that transaction ends. Meanwhile the same thread or task gets the same grant again.
         """
         arguments = GrantArguments(
             scope=_settings.scope(scope),
@@ -102,10 +107,13 @@ class Client:
             audience=_settings.texts("audience", audience),
             signatures=_settings.whole("signatures", signatures, 1, _SIGNATURES_MAX),
         )
-        return Hold(lambda: Lease(self._open_cluster(), arguments))
+        return Hold(lambda: Lease(self._open_cluster(), arguments), _targets(barriers))
 
     def close(self) -> None:
-        """Releases every scope of this client. Blocks that still run lose their grant."""
+        """Releases every scope of this client, as if its block had ended.
+
+        Blocks that still run lose their grant.
+        """
         release(self._close())
 
     async def aclose(self) -> None:
@@ -136,6 +144,17 @@ class Client:
         _connected.discard(self)
         _entered.set(tuple(client for client in _entered.get() if client is not self))
         return [] if cluster is None else leases_of(cluster)
+
+
+def _targets(barriers: object) -> list[object]:
+    # A SQLAlchemy Session is iterable too, over its objects: it would count as no barrier at all.
+    is_one = isinstance(barriers, (str, bytes)) or hasattr(barriers, "execute")
+    if is_one or not isinstance(barriers, Iterable):
+        raise UsageError(
+            f"barriers is a {type(barriers).__name__}; give a list of connections, as in "
+            "barriers=[db]"
+        )
+    return list(barriers)
 
 
 @functools.cache

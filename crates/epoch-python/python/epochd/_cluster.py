@@ -33,6 +33,10 @@ class Cluster:
             self._made = self._make()
         return self._made[1]
 
+    def is_like(self, other: Cluster) -> bool:
+        """Whether both connect to the same cluster as the same holder."""
+        return self._settings == other._settings
+
     def fetch_chain(self) -> Future[str]:
         """The trust bundles as JSON. The native client verifies with their keys from then on."""
         ticket, chain = calls().expect()

@@ -2,29 +2,39 @@
 
 from __future__ import annotations
 
-import asyncio
-import sys
+import functools
+import weakref
+from collections.abc import Coroutine, Sequence
 from contextvars import ContextVar
 from types import TracebackType
-from typing import Any, Callable
+from typing import Any, Callable, TypeVar, cast
 
-from ._calls import awaitable, when_done
-from ._errors import UsageError
+from ._barriers import raise_barriers, raise_barriers_async
+from ._calls import awaitable
+from ._canceller import Canceller
+from ._drivers import is_disconnect
+from ._errors import GrantLost, UsageError
 from ._grant import Grant
-from ._lease import RELEASE_SECONDS, Lease, release, release_async
+from ._lease import Lease, release, release_async
+from ._session import RELEASE_SECONDS
 
-#: The grants of the blocks that the caller is in, the innermost first.
-_current: ContextVar[tuple[Grant, ...]] = ContextVar("epochd.grants", default=())
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+#: The blocks that the caller is in, the innermost first. An interrupt can leave one behind here,
+#: so nothing in it may own a lease.
+_current: ContextVar[tuple[tuple[Lease, weakref.ref[Grant]], ...]] = ContextVar(
+    "epochd.grants", default=()
+)
 
 
 def current_grant(scope: str | None = None) -> Grant:
     """The grant of the innermost `grant()` block or `@fenced` function, or the one for `scope`.
 
-    Tasks and `asyncio.to_thread` inherit it. A plain thread does not.
+    Tasks and `asyncio.to_thread` inherit it. A plain thread or greenlet does not.
     """
-    for grant in _current.get():
-        if scope in (None, grant.scope):
-            return grant
+    for lease, grant in _current.get():
+        if scope in (None, lease.arguments.scope) and not lease.is_abandoned:
+            return grant() or Grant(lease)
     wanted = "grant" if scope is None else f"grant of {scope!r}"
     raise UsageError(
         f"no {wanted} is held here; call this inside `with client.grant(...)` or a @fenced "
@@ -32,24 +42,54 @@ def current_grant(scope: str | None = None) -> Grant:
     )
 
 
+class _Exit:
+    """An exit method whose bound form stands for the `with` statement.
+
+    Ctrl-C can arrive before the first line of `__exit__`, so no code in it can promise a release.
+    But the statement looks the method up before it enters, holds the only reference to the result,
+    and drops that however it ends. A traceback keeps the `Hold` alive, but not this object.
+    """
+
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self._method = method
+
+    def __get__(self, hold: Hold | None, _: object = None) -> Callable[..., Any]:
+        if hold is None:
+            return self._method
+        bound = functools.partial(self._method, hold)
+        hold._statement = weakref.ref(bound)
+        return bound
+
+
+def _marks_statement(method: Method) -> Method:
+    return cast(Method, _Exit(method))
+
+
 class Hold:
     """What `Client.grant` returns. `with` or `async with` acquires and releases the scope."""
 
-    def __init__(self, new_lease: Callable[[], Lease]) -> None:
+    def __init__(self, new_lease: Callable[[], Lease], barriers: Sequence[object] = ()) -> None:
         self._new_lease = new_lease
+        self._barriers = barriers
         self._lease: Lease | None = None
         self._grant: Grant | None = None
+        self._statement: Callable[[], object] = lambda: None
 
     def __enter__(self) -> Grant:
         lease = self._begin()
         try:
             lease.start()
-            lease.require_granted()
-            return self._enter(lease)
+            grant = self._take_grant(lease)
+            if barriers := self._missing_barriers(lease):
+                raise_barriers(grant, barriers)
+                lease.barriers.extend(barriers)
+            _set_current(lease, grant)
+            return grant
         except BaseException:
-            release([lease], RELEASE_SECONDS)
+            release([self._leave()], RELEASE_SECONDS)
             raise
 
+    @_marks_statement
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -59,61 +99,102 @@ class Hold:
         lease = self._leave()
         if lease.is_inherited:
             return
-        loss = lease.loss()
+        loss = _end(lease, error)
         release([lease], _release_timeout(error))
-        if loss is not None and error is None:
-            raise loss
+        _raise_loss(lease, loss, error)
 
     async def __aenter__(self) -> Grant:
         lease = self._begin()
+        self._canceller = Canceller(lease)
         try:
             lease.start()
             await awaitable(lease.granted)
-            lease.require_granted()
-            self._canceller = _Canceller(lease)
-            return self._enter(lease)
+            grant = self._take_grant(lease)
+            if barriers := self._missing_barriers(lease):
+                await raise_barriers_async(grant, barriers)
+                lease.barriers.extend(barriers)
+            _set_current(lease, grant)
+            self._canceller.start()
+            return grant
         except GeneratorExit:
             lease.end()
             raise
-        except BaseException:
-            await release_async([lease], RELEASE_SECONDS)
+        except BaseException as error:
+            self._canceller.stop(error)
+            await release_async([self._leave()], RELEASE_SECONDS)
             raise
 
-    async def __aexit__(
+    @_marks_statement
+    def __aexit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
-    ) -> None:
+    ) -> Coroutine[Any, Any, None]:
+        # The statement drops this method before it awaits the result, so the lease ends here.
         lease = self._leave()
         if lease.is_inherited:
-            return
+            return _nothing()
         was_cancelled_by_loss = self._canceller.stop(error)
-        loss = lease.loss()
+        loss = _end(lease, error)
         if isinstance(error, GeneratorExit):
             # A coroutine that is being closed must not suspend.
-            lease.end()
-            return
-        await release_async([lease], _release_timeout(error))
-        if loss is not None and (error is None or was_cancelled_by_loss):
-            raise loss
+            return _nothing()
+
+        async def finish() -> None:
+            await release_async([lease], _release_timeout(error))
+            _raise_loss(lease, loss, None if was_cancelled_by_loss else error)
+
+        return finish()
 
     def _begin(self) -> Lease:
         if self._lease is not None:
             raise UsageError("this grant() was entered before; call client.grant() for each block")
         self._lease = self._new_lease()
+        # No variable holds the statement or the tripwire: a traceback would keep them alive.
+        vars(self._statement() or self)["_tripwire"] = self._lease.tripwire()
         return self._lease
 
-    def _enter(self, lease: Lease) -> Grant:
+    def _take_grant(self, lease: Lease) -> Grant:
+        lease.require_granted()
         self._grant = Grant(lease)
-        _current.set((self._grant, *_current.get()))
+        # Without a statement, as in an ExitStack, the lease lasts while either object does.
+        vars(self._grant)["_tripwire"] = vars(self).get("_tripwire")
         return self._grant
+
+    def _missing_barriers(self, lease: Lease) -> list[object]:
+        """A block that takes a grant over must not wait for its own transaction's locks."""
+        return [new for new in self._barriers if all(new is not old for old in lease.barriers)]
 
     def _leave(self) -> Lease:
         assert self._lease is not None
         # Not ContextVar.reset, which fails where a framework leaves the block in another task.
-        _current.set(tuple(grant for grant in _current.get() if grant is not self._grant))
+        _current.set(tuple(block for block in _current.get() if block[0] is not self._lease))
         return self._lease
+
+
+def _set_current(lease: Lease, grant: Grant) -> None:
+    outer = [block for block in _current.get() if not block[0].is_abandoned]
+    _current.set(((lease, weakref.ref(grant)), *outer))
+
+
+def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
+    """Ends the lease, and returns the loss that the block had suffered."""
+    loss = lease.loss()
+    if loss is None and error is not None and is_disconnect(error):
+        # The database may have learned of a successor before this worker has.
+        lease.doubt()
+    lease.end()
+    return loss
+
+
+def _raise_loss(lease: Lease, loss: GrantLost | None, error: BaseException | None) -> None:
+    """The block's own error comes first, unless the guard caused it by ending the connection."""
+    if error is None:
+        if loss is not None:
+            raise loss
+    elif is_disconnect(error) and (loss := lease.real_loss()) is not None:
+        raise loss from error
 
 
 def _release_timeout(error: BaseException | None) -> float | None:
@@ -121,32 +202,5 @@ def _release_timeout(error: BaseException | None) -> float | None:
     return None if error is None or isinstance(error, Exception) else RELEASE_SECONDS
 
 
-class _Canceller:
-    """Cancels the current task when a lease is lost, and tells that from other cancellations."""
-
-    def __init__(self, lease: Lease) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        self._task: asyncio.Task[Any] | None = task
-        self._has_cancelled = False
-        self._message = f"the grant of {lease.arguments.scope!r} is lost"
-        if sys.version_info >= (3, 11):
-            self._earlier = task.cancelling()
-        when_done(lease.lost, self._cancel)
-
-    def _cancel(self) -> None:
-        if self._task is not None:
-            self._has_cancelled = self._task.cancel(self._message)
-
-    def stop(self, error: BaseException | None) -> bool:
-        """Returns whether `error` is this cancellation and nobody else's."""
-        task, self._task = self._task, None
-        if task is None or not self._has_cancelled:
-            return False
-        if sys.version_info >= (3, 11):
-            return task.uncancel() <= self._earlier and isinstance(error, asyncio.CancelledError)
-        # Older tasks do not count cancellations. The first one of the chain tells whose it was.
-        first = None
-        while isinstance(error, asyncio.CancelledError):
-            first, error = error, error.__context__
-        return first is not None and first.args == (self._message,)
+async def _nothing() -> None:
+    pass

@@ -1,71 +1,78 @@
-"""One grant, from its acquire until it is lost or released."""
+"""One block's share of a session, from its acquire until the block ends."""
 
 from __future__ import annotations
 
 import asyncio
-import atexit
-import concurrent.futures
-import logging
+import functools
 import os
 import threading
+import time
+import weakref
 from collections.abc import Iterable
 from concurrent.futures import Future
+from typing import Callable
 
 from . import _native
-from ._calls import awaitable, calls
+from ._calls import awaitable, calls, can_wait
+from ._calls import log as log
 from ._cluster import Cluster
-from ._errors import GrantLost, ScopeHeld, UsageError, translated
+from ._errors import Error, GrantLost, ScopeHeld, UsageError, translated
+from ._reply import Reply
+from ._session import RELEASE_SECONDS, Session, sessions_of, when_closed
 from ._settings import Duration, GrantArguments, seconds
+from ._threads import Caller, caller
 
-#: How long an interrupt or the interpreter's exit waits for scopes to be released, in seconds.
-#: A scope that is not released by then is freed when its TTL ends.
-RELEASE_SECONDS = 3.0
-
-log = logging.getLogger("epochd")
-
-#: The leases of this process whose session may still be open, by the future of its close.
-_open: dict[Future[str], Lease] = {}
-_is_exiting = False
-#: Held while a lease begins, so that the exit either sees it or prevents it.
-_starting = threading.RLock()
+#: The leases of this process that have started, and that are not released or kept yet.
+_started: set[Lease] = set()
 
 
 class Lease:
-    """A native lease with the futures of its three events."""
+    """What a block and its grant see of a session.
+
+    It ends with `end`, or when the object that `tripwire` returned is freed. The results thread
+    runs `_begin`, `_leave` and what they call.
+    """
+
+    _session: Session
+    _tripwire: weakref.ref[_native.Tripwire]
 
     def __init__(self, cluster: Cluster, arguments: GrantArguments) -> None:
         self.cluster = cluster
         self.arguments = arguments
-        self._native = _native.Lease()
-        self.is_over = threading.Event()
-        self._process_id = os.getpid()
-        self._cause: GrantLost | None = None
-        self._is_ended = False
         #: Whether a database was already given the chance to import this grant's key.
         self.has_offered_keys = False
-        granted, self.granted = calls().expect()
-        lost, self.lost = calls().expect()
-        closed, self.closed = calls().expect()
-        self._tickets = (granted, lost, closed)
+        self.granted = Reply()
+        #: The cluster has taken the grant, or the lease has ended.
+        self.lost = Reply()
+        #: As `lost`, or a guard has refused the grant.
+        self.over = Reply()
+        #: The scope is free, or is kept for a transaction.
+        self.released = Reply()
+        self._process_id = os.getpid()
+        self._is_ended = self._is_in_doubt = self._has_left = self._was_kept = False
+        self._has_session = False
+
+    def tripwire(self) -> _native.Tripwire:
+        """Call it before `start`, and store the result in the lease's owner only."""
+        tripwire = calls().tripwire(self._leave)
+        self._tripwire = weakref.ref(tripwire)
+        return tripwire
 
     def start(self) -> None:
-        with _starting:
-            if _is_exiting and threading.current_thread().daemon:
-                # Nobody would release this scope. It ends the thread without a traceback.
-                raise SystemExit
-            # First, so that nobody waits for the close of a lease that never began.
-            with translated():
-                self.cluster.native.hold(self._native, self.arguments, self._tickets)
-            _open[self.closed] = self
-        # No callback refers to the lease: a cycle would keep a closed client's connections open.
-        is_over = self.is_over
-        self.lost.add_done_callback(lambda _: is_over.set())
-        self.closed.add_done_callback(_forget)
+        # An exit handler may still take scopes. Nobody would release those of a daemon thread.
+        is_exit_handler = calls().is_exiting and not threading.current_thread().daemon
+        _started.add(self)
+        calls().post(functools.partial(self._begin, caller(), is_exit_handler))
 
     @property
     def is_inherited(self) -> bool:
         """Whether this is a forked child's copy, which must leave the parent's grant alone."""
         return self._process_id != os.getpid()
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the block is gone without a call of `end`."""
+        return self._tripwire() is None and not self._is_ended
 
     def require_granted(self) -> None:
         """Waits for the scope, and raises if it was not granted."""
@@ -81,44 +88,63 @@ class Lease:
                 held.detail,
             ) from None
         except UsageError:
-            if _is_exiting:
+            if calls().is_exiting:
                 # It ends a daemon thread without a traceback.
                 raise SystemExit from None
             raise
 
+    @property
+    def barriers(self) -> list[object]:
+        """The barriers that have committed under this epoch, also in an earlier block."""
+        return self._session.barriers
+
     def rank(self) -> tuple[str, int]:
         """The incarnation and the epoch."""
         with translated():
-            return self._native.rank()
+            return self._session.native.rank()
 
     def certificate(self) -> str:
         with translated():
-            return self._native.certificate()
+            return self._session.native.certificate()
 
     def certify(self) -> Future[str]:
+        return self._session.certify()
+
+    def answer(self, challenge: str) -> Future[str]:
+        """A certificate that answers a guard's challenge. A superseded answer loses the grant."""
         ticket, certificate = calls().expect()
         with translated():
-            self.cluster.native.certify(self._native, ticket)
+            self.cluster.native.answer(self._session.native, challenge, ticket)
         return certificate
 
     def progress(self) -> None:
         with translated():
-            self._native.progress()
+            self._session.native.progress()
+
+    def keep_for(self, is_open: Callable[[], bool]) -> None:
+        """Keeps the scope after the block's end, for as long as this transaction is open.
+
+        The results thread calls `is_open`, so it must not block.
+        """
+        self._session.transactions.add(is_open)
 
     def loss(self) -> GrantLost | None:
-        """Why the grant is lost. A guard's refusal counts most, since it says what to save."""
-        try:
-            with translated():
-                self._native.check()
-        except GrantLost as lost:
-            if not self._is_ended:
-                return self._cause or lost
-        if self._cause is None and self._is_ended:
+        """Why the grant is lost for the block. Its release counts as a loss."""
+        loss = self._session.loss()
+        if loss is None and (self._is_ended or self.is_abandoned or self._session.is_ended):
             return GrantLost(
                 f"the grant of {self.arguments.scope!r} was released when its block ended or its "
                 "client was closed; take a new grant"
             )
-        return self._cause
+        return loss
+
+    def real_loss(self) -> GrantLost | None:
+        """As `loss`, but a release does not count."""
+        return self._session.loss()
+
+    def loss_while_kept(self) -> GrantLost | None:
+        """Why the grant was lost after the block's end, while it was kept for a transaction."""
+        return self.real_loss() if self._was_kept and not self.is_inherited else None
 
     def check(self) -> None:
         loss = self.loss()
@@ -126,19 +152,83 @@ class Lease:
             raise loss
 
     def lose(self, cause: GrantLost) -> None:
-        self._cause = self._cause or cause
-        self.is_over.set()
+        self._session.cause = self._session.cause or cause
+        self.over.settle()
+
+    def doubt(self) -> None:
+        """Has the end first ask the cluster whether the grant is current, for `real_loss`."""
+        self._is_in_doubt = True
 
     def end(self) -> None:
-        self._is_ended = True
+        self._is_ended = not self.is_abandoned
         if not self.is_inherited:
-            self._native.end()
+            calls().post(self._leave)
 
+    def _begin(self, caller: Caller, is_exit_handler: bool) -> None:
+        """Takes the caller's kept session over, else acquires after this process's releases."""
+        sessions = sessions_of(self.arguments.scope)
+        for session in sessions:
+            session.review()
+            is_callers = session.caller == caller and session.cluster.is_like(self.cluster)
+            if is_callers and session.kept_since is not None and not self._has_left:
+                self._take_over(session)
+                return
+        turn = Reply()
+        turn.then(functools.partial(self._acquire, caller, is_exit_handler))
+        when_closed([session for session in sessions if session.is_ended], turn.settle)
+        if not turn.done():
+            calls().post(turn.settle, int(RELEASE_SECONDS * 1000))
 
-def _forget(closed: Future[str]) -> None:
-    scope, error = _open.pop(closed).arguments.scope, closed.exception()
-    if error is not None:
-        log.warning("%r was not released, and is freed when its TTL ends: %s", scope, error)
+    def _take_over(self, session: Session) -> None:
+        kept, wanted = session.arguments, self.arguments
+        if (set(kept.audience), kept.signatures) == (set(wanted.audience), wanted.signatures):
+            session.resume()
+            self._use(session)
+            return
+        message = (
+            f"{kept.scope!r} is still held for your open transaction, with audience="
+            f"{kept.audience} and signatures={kept.signatures}; give the same, or commit first"
+        )
+        self.granted.settle(UsageError(message))
+
+    def _acquire(self, caller: Caller, is_exit_handler: bool) -> None:
+        try:
+            if self._has_left or (calls().is_exiting and not is_exit_handler):
+                raise UsageError("the client was closed during the wait")
+            self._use(Session(self.cluster, self.arguments, caller))
+        except Error as error:
+            self.granted.settle(error)
+
+    def _use(self, session: Session) -> None:
+        self._session, self._has_session = session, True
+        session.granted.then(lambda: self.granted.settle(session.granted.exception() or ""))
+        session.lost.then(self._announce_loss)
+
+    def _announce_loss(self) -> None:
+        self.over.settle()
+        self.lost.settle()
+
+    def _leave(self) -> None:
+        if self._has_left:
+            return
+        self._has_left = True
+        self._announce_loss()
+        if not self._has_session:
+            self._finish()
+        elif self._is_in_doubt:
+            self._session.certify().then(self._leave_session)
+        else:
+            self._leave_session()
+
+    def _leave_session(self) -> None:
+        self._session.lost.forget(self._announce_loss)
+        self._session.leave()
+        self._was_kept = not self._session.is_ended
+        when_closed([] if self._was_kept else [self._session], self._finish)
+
+    def _finish(self) -> None:
+        _started.discard(self)
+        self.released.settle()
 
 
 class Lost:
@@ -153,7 +243,7 @@ class Lost:
     def wait(self, timeout: Duration | None = None) -> bool:
         """Blocks until the grant is lost, at most for `timeout`. Returns whether it is."""
         limit = None if timeout is None else seconds("timeout", timeout)
-        return self.is_set() or self._lease.is_over.wait(limit) or self.is_set()
+        return self.is_set() or self._lease.over.wait(limit) or self.is_set()
 
     def __bool__(self) -> bool:
         return self.is_set()
@@ -163,41 +253,29 @@ class Lost:
 
 
 def leases_of(cluster: Cluster) -> list[Lease]:
-    return [lease for lease in _open.copy().values() if lease.cluster is cluster]
+    return [lease for lease in _started.copy() if lease.cluster is cluster]
 
 
 def release(leases: Iterable[Lease], timeout: float | None = None) -> None:
-    """Ends the leases and waits until the cluster has freed their scopes."""
-    closes = []
-    for lease in leases:
-        lease.end()
-        closes.append(lease.closed)
-    if closes and calls().can_wait():
-        concurrent.futures.wait(closes, timeout)
+    """Ends the leases, and waits until each scope is free or is kept for a transaction."""
+    started = time.monotonic()
+    for released in _end(leases):
+        if can_wait():
+            released.wait(None if timeout is None else started + timeout - time.monotonic())
 
 
 async def release_async(leases: Iterable[Lease], timeout: float | None = None) -> None:
     """As `release`. If it is cancelled, the scopes are still freed in the background."""
-    closes = []
-    for lease in leases:
+    releases = [awaitable(released) for released in _end(leases)]
+    if releases:
+        await asyncio.wait(releases, timeout=timeout)
+
+
+def _end(leases: Iterable[Lease]) -> list[Reply]:
+    own = [lease for lease in leases if not lease.is_inherited]
+    for lease in own:
         lease.end()
-        closes.append(awaitable(lease.closed))
-    if closes:
-        await asyncio.wait(closes, timeout=timeout)
+    return [lease.released for lease in own]
 
 
-@atexit.register
-def _release_all() -> None:
-    global _is_exiting
-    with _starting:
-        _is_exiting = True
-    release(_open.copy().values(), RELEASE_SECONDS)
-
-
-def _after_fork() -> None:
-    global _starting
-    _open.clear()
-    _starting = threading.RLock()
-
-
-os.register_at_fork(after_in_child=_after_fork)
+os.register_at_fork(after_in_child=_started.clear)

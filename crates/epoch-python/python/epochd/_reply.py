@@ -1,0 +1,84 @@
+"""A future that Ctrl-C cannot break."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import math
+import time
+import traceback
+from concurrent.futures import Future
+from typing import Callable
+
+from ._threads import alarm
+
+#: A signal that arrives just before a thread sleeps does not wake it, and is handled this late.
+_SLEEP_SECONDS_MAX = 0.5
+
+
+class Reply(Future[str]):
+    """A result that threads, greenlets and tasks can all wait for. It cannot be cancelled.
+
+    An interrupt can leave the lock of a plain `Future` held, and the results thread would then
+    block for good. So no method here takes that lock. The price: a callback may run twice.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._outcome: str | BaseException | None = None
+        self._callbacks: set[Callable[[], object]] = set()
+
+    def settle(self, outcome: str | BaseException = "") -> None:
+        """The first outcome counts."""
+        if self._outcome is None:
+            self._outcome = outcome
+        for callback in self._callbacks.copy():
+            try:
+                callback()
+            except Exception:
+                # Neither the other waiters nor the results thread may suffer from it.
+                traceback.print_exc()
+        self._callbacks.clear()
+
+    def then(self, callback: Callable[[], object]) -> None:
+        """Calls `callback` in the thread that settles this reply, or now if it is settled."""
+        self._callbacks.add(callback)
+        if self.done():
+            self.forget(callback)
+            callback()
+
+    def forget(self, callback: Callable[[], object]) -> None:
+        self._callbacks.discard(callback)
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Blocks this thread or greenlet. Returns whether the reply is settled."""
+        if self.done():
+            return True
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        sleep, wake = alarm()
+        try:
+            self.then(wake)
+            while not self.done() and (left := deadline - time.monotonic()) > 0:
+                sleep(min(left, _SLEEP_SECONDS_MAX))
+        finally:
+            self.forget(wake)
+        return self.done()
+
+    def cancel(self) -> bool:
+        return False
+
+    def done(self) -> bool:
+        return self._outcome is not None
+
+    def add_done_callback(self, fn: Callable[[Future[str]], object]) -> None:
+        self.then(lambda: fn(self))
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        if not self.wait(timeout):
+            raise concurrent.futures.TimeoutError
+        return self._outcome if isinstance(self._outcome, BaseException) else None
+
+    def result(self, timeout: float | None = None) -> str:
+        error = self.exception(timeout)
+        if error is not None:
+            raise error
+        return str(self._outcome)

@@ -1,0 +1,173 @@
+"""One grant in the cluster, which outlasts its block while an admitted transaction is open."""
+
+from __future__ import annotations
+
+import atexit
+import functools
+import os
+import time
+from typing import Callable
+
+from . import _native
+from ._calls import calls, has_started, warn
+from ._cluster import Cluster
+from ._errors import GrantLost, translated
+from ._reply import Reply
+from ._settings import GrantArguments
+from ._threads import Caller
+from ._transactions import Transactions
+
+#: How long an interrupt or the interpreter's exit waits for scopes to be released, in seconds.
+#: A scope that is not released by then is freed when its TTL ends.
+RELEASE_SECONDS = 3.0
+#: Drivers report no commit, so a kept session polls. The pause doubles from the first to the last.
+_POLL_MS_FIRST, _POLL_MS_LAST = 2, 50
+#: A transaction that outlasts its block for so long was probably forgotten.
+_KEPT_WARNING_SECONDS = 60
+
+#: The sessions of this process that are not closed yet, by scope.
+_open: dict[str, set[Session]] = {}
+
+
+class Session:
+    """A native lease. It serves a block, is kept after one, or has ended.
+
+    Only the results thread makes one, or calls `resume`, `leave`, `review` and `end`.
+    """
+
+    def __init__(self, cluster: Cluster, arguments: GrantArguments, caller: Caller) -> None:
+        self.cluster = cluster
+        self.arguments = arguments
+        #: The thread, greenlet or task that may take the session over while it is kept.
+        self.caller = caller
+        self.transactions = Transactions()
+        #: The barriers that have committed under this grant.
+        self.barriers: list[object] = []
+        #: A loss that the cluster did not report, such as a guard's refusal.
+        self.cause: GrantLost | None = None
+        self.kept_since: float | None = None
+        self.is_ended = False
+        self._loss_at_end: GrantLost | None = None
+        self.native = _native.Lease()
+        granted, self.granted = calls().expect()
+        lost, self.lost = calls().expect()
+        closed, self.closed = calls().expect()
+        with translated():
+            cluster.native.hold(self.native, arguments, (granted, lost, closed))
+        _open.setdefault(arguments.scope, set()).add(self)
+        self.closed.then(self._forget)
+
+    def loss(self) -> GrantLost | None:
+        """Why the grant was lost before its release. `cause` comes first: it says the most."""
+        try:
+            with translated():
+                self.native.check()
+        except GrantLost as lost:
+            if not self.is_ended:
+                return self.cause or lost
+        return self.cause or self._loss_at_end
+
+    def certify(self) -> Reply:
+        ticket, certificate = calls().expect()
+        with translated():
+            self.cluster.native.certify(self.native, ticket)
+        return certificate
+
+    def resume(self) -> None:
+        """Another block takes the kept session over."""
+        self.kept_since = None
+        self.native.progress()
+
+    def leave(self) -> None:
+        """The block has ended. The next holder must not read before its writes are committed."""
+        if self.is_ended or calls().is_exiting or not self.transactions.any_open() or self.loss():
+            self.end()
+        else:
+            self.kept_since = time.monotonic()
+            self._poll_later(_POLL_MS_FIRST, has_warned=False)
+
+    def review(self) -> None:
+        """Ends a kept session that is lost, or whose transactions have ended."""
+        if self.kept_since is None:
+            return
+        loss = self.loss()
+        if loss is not None:
+            warn("%r was lost before its transaction ended: %s", self.arguments.scope, loss)
+        if loss is not None or not self.transactions.any_open():
+            self.end()
+
+    def end(self) -> None:
+        """Cancels the wait, or releases the grant."""
+        if self.granted.done() and self.granted.exception() is None:
+            self._loss_at_end = self.loss()
+        self.is_ended, self.kept_since = True, None
+        self.transactions, self.barriers = Transactions(), []
+        self.native.end()
+
+    def _poll_later(self, pause_ms: int, has_warned: bool) -> None:
+        since = self.kept_since
+
+        def poll() -> None:
+            self.review()
+            if since is None or self.kept_since != since:
+                return
+            is_long = time.monotonic() - since > _KEPT_WARNING_SECONDS
+            if is_long and not has_warned:
+                warn(
+                    "%r is still held %d s after its block ended, because a transaction that it "
+                    "admitted is open; commit that transaction or roll it back",
+                    self.arguments.scope,
+                    _KEPT_WARNING_SECONDS,
+                )
+            self._poll_later(min(pause_ms * 2, _POLL_MS_LAST), is_long)
+
+        calls().post(poll, pause_ms)
+
+    def _forget(self) -> None:
+        scope, error = self.arguments.scope, self.closed.exception()
+        _open[scope].remove(self)
+        if not _open[scope]:
+            del _open[scope]
+        if error is not None:
+            warn("%r was not released, and is freed when its TTL ends: %s", scope, error)
+
+
+def sessions_of(scope: str) -> list[Session]:
+    return list(_open.get(scope, ()))
+
+
+def when_closed(sessions: list[Session], step: Callable[[], None]) -> None:
+    """Runs `step` once all of the sessions are closed."""
+    remaining = set(sessions)
+
+    def count(session: Session) -> None:
+        remaining.remove(session)
+        if not remaining:
+            step()
+
+    for session in sessions:
+        session.closed.then(functools.partial(count, session))
+    if not sessions:
+        step()
+
+
+@atexit.register
+def _release_all() -> None:
+    released = Reply()
+
+    def end_all() -> None:
+        sessions = [session for same_scope in _open.values() for session in same_scope]
+        for session in sessions:
+            if session.kept_since is not None:
+                # A later exit handler might still commit.
+                session.cause = GrantLost(f"{session.arguments.scope!r} was released at exit")
+            session.end()
+        when_closed(sessions, released.settle)
+
+    if has_started():
+        calls().is_exiting = True
+        calls().post(end_all)
+        released.wait(RELEASE_SECONDS)
+
+
+os.register_at_fork(after_in_child=_open.clear)

@@ -1,0 +1,75 @@
+"""Threads and waiting, with and without gevent. Only this module knows about gevent.
+
+gevent may patch the standard library after this package is imported, so each call looks again.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import contextlib
+import sys
+import threading
+import weakref
+from importlib import import_module
+from typing import Any, Callable
+
+#: A weak reference: a task that nobody can resume must be freed, and its lease with it.
+Caller = Callable[[], object]
+
+
+def _gevent() -> Any:
+    """The gevent package if it has patched this process, else None."""
+    # Another thread may be in the middle of importing it.
+    gevent = sys.modules.get("gevent")
+    is_patched = getattr(getattr(gevent, "monkey", None), "is_anything_patched", None)
+    return gevent if is_patched is not None and is_patched() else None
+
+
+def _unpatched(name: str) -> Any:
+    gevent = _gevent()
+    return gevent.monkey.get_original("_thread", name) if gevent else getattr(_thread, name)
+
+
+def start_os_thread(function: Callable[..., None], *arguments: object) -> None:
+    """Starts a daemon thread that is never a greenlet. Unlike `Thread.start`, it takes no lock."""
+    _unpatched("start_new_thread")(function, arguments)
+
+
+def os_thread_id() -> int:
+    return int(_unpatched("get_ident")())
+
+
+def caller() -> Caller:
+    """The running task, else the greenlet, else the thread."""
+    with contextlib.suppress(RuntimeError):
+        task = asyncio.current_task()
+        if task is not None:
+            return weakref.ref(task)
+    gevent = _gevent()
+    return weakref.ref(gevent.getcurrent() if gevent else threading.current_thread())
+
+
+def is_in_hub() -> bool:
+    """Whether this is gevent's event loop itself, which must not wait."""
+    gevent = _gevent()
+    return gevent is not None and isinstance(gevent.getcurrent(), gevent.hub.Hub)
+
+
+def alarm() -> tuple[Callable[[float], object], Callable[[], object]]:
+    """A function that sleeps for at most so many seconds, and one that wakes it from any thread.
+
+    The pair serves one wait, so an interrupt cannot leave a lock held that anyone else needs.
+    """
+    gevent = _gevent()
+    if gevent is not None:
+        event, loop = import_module("gevent.event").Event(), gevent.get_hub().loop
+        return event.wait, lambda: loop.run_callback_threadsafe(event.set)
+    lock = _thread.allocate_lock()
+    lock.acquire()
+
+    def wake() -> None:
+        with contextlib.suppress(RuntimeError):
+            lock.release()
+
+    return lambda seconds: lock.acquire(timeout=seconds), wake
