@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import sqlite3
 import uuid
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import psycopg
 import pytest
+from databases import POOLED, POSTGRES, SQLITE, Database
 from support import Workers
 
 import epochd
@@ -63,6 +66,34 @@ def database_url(admin: psycopg.Connection[Any]) -> str:
 def pooler_url(database_url: str) -> str:
     """The same through PgBouncer in transaction mode."""
     return _given("EPOCHD_TEST_POOLER_URL")
+
+
+@pytest.fixture(params=[*POSTGRES, *(f"{driver} pgbouncer" for driver in POOLED), *SQLITE])
+def database(request: pytest.FixtureRequest) -> Iterator[Database]:
+    """Each driver in turn, on a database with the tables `report` and `note`."""
+    driver, _, pooled = request.param.partition(" ")
+    if driver in POSTGRES:
+        url = request.getfixturevalue("pooler_url" if pooled else "database_url")
+        admin = request.getfixturevalue("admin")
+        yield Database(driver, url, lambda sql: admin.execute(sql).fetchall())
+        return
+    file = request.getfixturevalue("tmp_path") / "test.db"
+    with closing(sqlite3.connect(file)) as reader:
+        reader.executescript("""
+            PRAGMA synchronous = OFF;
+            CREATE TABLE report (id text PRIMARY KEY, body text);
+            CREATE TABLE note (id text, body text)
+        """)
+        epochd.sqlite.install(reader)
+        yield Database(driver, str(file), lambda sql: reader.execute(sql).fetchall())
+
+
+@pytest.fixture
+def empty_url(admin: psycopg.Connection[Any]) -> str:
+    """The superuser in a new database without a guard."""
+    name = f"empty_{uuid.uuid4().hex}"
+    admin.execute(f"CREATE DATABASE {name}".encode())
+    return f"{_given('EPOCHD_TEST_ADMIN_URL').rpartition('/')[0]}/{name}"
 
 
 @pytest.fixture

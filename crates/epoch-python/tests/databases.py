@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import inspect
+import os
 import sqlite3
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, nullcontext
 from dataclasses import dataclass
 from typing import Any, Callable
 
 import asyncpg
+import django
 import psycopg
+import psycopg2.extras
 import sqlalchemy
+from django.conf import settings
+from django.db import connection, connections, transaction
+from django.db.utils import ConnectionHandler
 from psycopg.rows import dict_row
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
@@ -22,22 +28,33 @@ POSTGRES = [
     "psycopg-autocommit",
     "psycopg-pipeline",
     "psycopg-async",
+    "psycopg2",
     "asyncpg",
     "asyncpg-pool",
+    "django",
     "sqlalchemy-psycopg2-connection",
     "sqlalchemy-psycopg-session",
+    "sqlalchemy-pg8000-binds",
     "sqlalchemy-asyncpg-connection",
     "sqlalchemy-asyncpg-session",
 ]
 #: A pooler affects only how statements are prepared, which is one setting of each base driver.
-POOLED = ["psycopg", "asyncpg"]
+POOLED = ["psycopg", "psycopg2", "asyncpg"]
 POOLED += ["psycopg-async", "sqlalchemy-psycopg-session"] if IS_LONG else []
 SQLITE = [
     "sqlite3",
+    "django-sqlite",
     "sqlalchemy-pysqlite-connection",
     "sqlalchemy-pysqlite-session",
     "sqlalchemy-aiosqlite-session",
 ]
+
+settings.configure()
+django.setup()
+# The tests run blocking drivers in an event loop, too.
+os.environ["DJANGO_ALLOW_ASYNC_UNSAFE"] = "1"
+#: What a session with `binds` finds its engine by.
+BOUND = sqlalchemy.Table("bound", sqlalchemy.MetaData())
 
 
 async def done(result: Any) -> Any:
@@ -101,6 +118,21 @@ class Database:
         begin = connection.transaction
         return Connected(connection, begin, begin, connection.execute)
 
+    async def _psycopg2(self, stack: AsyncExitStack) -> Connected:
+        opened = psycopg2.connect(self.location, cursor_factory=psycopg2.extras.RealDictCursor)
+        stack.enter_context(closing(opened))
+        # It has no nested blocks.
+        return Connected(opened, lambda: opened, nullcontext, lambda sql: _run(opened, sql))
+
+    async def _django(self, stack: AsyncExitStack) -> Connected:
+        named = {"ENGINE": "django.db.backends.sqlite3", "NAME": self.location}
+        handler = ConnectionHandler(
+            {"default": named if self.is_sqlite else django_database(self.location)}
+        )
+        connections["default"] = stack.enter_context(closing(handler["default"]))
+        begin = transaction.atomic
+        return Connected(connection, begin, begin, lambda sql: _run(connection, sql))
+
     async def _asyncpg(self, stack: AsyncExitStack) -> Connected:
         connection: Any
         if "pool" in self.driver:
@@ -123,13 +155,15 @@ class Database:
         engine = create(url, connect_args={"prepare_threshold": None} if dbapi == "psycopg" else {})
         stack.push_async_callback(lambda: done(engine.dispose()))
         session: Any = AsyncSession if is_async else Session
-        opened = session(engine) if kind == "session" else engine.connect()
+        bound = {"binds": {BOUND: engine}} if kind == "binds" else {"bind": engine}
+        opened = engine.connect() if kind == "connection" else session(**bound)
+        options = {"bind_arguments": {"clause": BOUND}} if kind == "binds" else {}
         connection = await stack.enter_async_context(entered(opened))
         return Connected(
             connection,
             connection.begin,
             connection.begin_nested,
-            lambda sql: connection.execute(sqlalchemy.text(sql)),
+            lambda sql: connection.execute(sqlalchemy.text(sql), **options),
         )
 
     async def _sqlite3(self, stack: AsyncExitStack) -> Connected:
@@ -137,3 +171,24 @@ class Database:
         connection.row_factory = lambda _, row: {"row": row}
         # sqlite3 has no nested blocks: an inner one ends the whole transaction.
         return Connected(connection, lambda: connection, lambda: connection, connection.execute)
+
+
+def django_database(url: str) -> dict[str, Any]:
+    """An entry of the setting DATABASES."""
+    parts = sqlalchemy.make_url(url)
+    server = {"HOST": parts.host, "PORT": parts.port, "USER": parts.username}
+    return {"ENGINE": "django.db.backends.postgresql", "NAME": parts.database, **server}
+
+
+def engine_of(url: str, **options: Any) -> sqlalchemy.Engine:
+    url = url.replace("postgresql:", "postgresql+psycopg:")
+    return sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool, **options)
+
+
+def insert(table: str, report_id: str, body: str) -> str:
+    return f"INSERT INTO {table} VALUES ('{report_id}', '{body}')"
+
+
+def _run(opened: Any, sql: str) -> None:
+    with opened.cursor() as cursor:
+        cursor.execute(sql)

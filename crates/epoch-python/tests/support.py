@@ -68,10 +68,11 @@ def former_grant(client: epochd.Client, scope: str) -> epochd.Grant:
 class Worker:
     """A Python process that is steered by lines."""
 
-    def __init__(self, program: str, *arguments: str) -> None:
-        command = [sys.executable, "-u", str(TESTS / "programs" / program), *arguments]
+    def __init__(self, program: str, *arguments: str, python: str | None = None) -> None:
+        """Another `python` uses the package that it has installed."""
+        command = [python or sys.executable, "-u", str(TESTS / "programs" / program), *arguments]
         pipe = subprocess.PIPE
-        paths = filter(None, [os.environ.get("PYTHONPATH"), str(EXAMPLES)])
+        paths = filter(None, [None if python else os.environ.get("PYTHONPATH"), str(EXAMPLES)])
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
         self.process = subprocess.Popen(
             command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, env=environment
@@ -98,8 +99,8 @@ class Workers:
     def __init__(self) -> None:
         self._started: list[Worker] = []
 
-    def start(self, program: str, *arguments: str) -> Worker:
-        self._started.append(Worker(program, *arguments))
+    def start(self, program: str, *arguments: str, python: str | None = None) -> Worker:
+        self._started.append(Worker(program, *arguments, python=python))
         return self._started[-1]
 
     def kill(self) -> None:

@@ -2,38 +2,13 @@
 
 from __future__ import annotations
 
-import sqlite3
-from collections.abc import Iterator
-from contextlib import closing, nullcontext
+from contextlib import AbstractContextManager, nullcontext
 
 import pytest
-from databases import POOLED, POSTGRES, SQLITE, Database, done, entered
+from databases import Database, done, entered, insert
 from support import former_grant, in_event_loop
 
 import epochd
-
-
-@pytest.fixture(params=[*POSTGRES, *(f"{driver} pgbouncer" for driver in POOLED), *SQLITE])
-def database(request: pytest.FixtureRequest) -> Iterator[Database]:
-    driver, _, pooled = request.param.partition(" ")
-    if driver in POSTGRES:
-        url = request.getfixturevalue("pooler_url" if pooled else "database_url")
-        admin = request.getfixturevalue("admin")
-        yield Database(driver, url, lambda sql: admin.execute(sql).fetchall())
-        return
-    file = request.getfixturevalue("tmp_path") / "test.db"
-    with closing(sqlite3.connect(file)) as reader:
-        reader.executescript("""
-            PRAGMA synchronous = OFF;
-            CREATE TABLE report (id text PRIMARY KEY, body text);
-            CREATE TABLE note (id text, body text)
-        """)
-        epochd.sqlite.install(reader)
-        yield Database(driver, str(file), lambda sql: reader.execute(sql).fetchall())
-
-
-def insert(table: str, report_id: str, body: str) -> str:
-    return f"INSERT INTO {table} VALUES ('{report_id}', '{body}')"
 
 
 @in_event_loop
@@ -95,23 +70,33 @@ async def test_a_late_write_in_nested_blocks_is_refused_and_recorded(
     ]
 
 
+def commit_fails(database: Database) -> AbstractContextManager[object]:
+    if database.driver == "sqlite3":
+        # Without foreign keys, nothing can make its commit fail.
+        return nullcontext()
+    is_by_key = database.driver == "django-sqlite"
+    return pytest.raises(Exception, match="FOREIGN KEY" if is_by_key else "guard refused this")
+
+
 @in_event_loop
-async def test_catching_a_refusal_does_not_let_earlier_work_commit(
+async def test_the_commit_after_a_caught_refusal_raises_and_stores_nothing(
     client: epochd.Client, database: Database, scope: str, report_id: str
 ) -> None:
     async with database.connect() as db, client.grant(scope) as g:
-        async with entered(db.begin()):
-            await done(db.execute(insert("note", report_id, "in the same block")))
-            with pytest.raises(epochd.RevisionMismatch):
-                await done(g.admit(db.connection, expected_revision=7))
-        # After a rollback to a savepoint the caller expects the commit to work, so it must fail.
-        commit_fails = pytest.raises(Exception, match="guard refused this transaction")
-        with nullcontext() if database.is_sqlite else commit_fails:
+        with commit_fails(database):
+            async with entered(db.begin()):
+                await done(db.execute(insert("note", report_id, "in the same block")))
+                with pytest.raises(epochd.RevisionMismatch):
+                    await done(g.admit(db.connection, expected_revision=7))
+        with commit_fails(database):
             async with entered(db.begin()):
                 await done(db.execute(insert("note", report_id, "in the outer block")))
                 with pytest.raises(epochd.RevisionMismatch):
                     async with entered(db.nest()):
                         await done(g.admit(db.connection, expected_revision=7))
+        # The next transaction commits, and stores nothing of those.
+        async with entered(g.transaction(db.connection)):
+            pass
     assert database.bodies("note", report_id) == []
     assert [reason for _, reason, _, _ in database.refusals(scope)] == ["REVISION_MISMATCH"] * 2
 
@@ -143,7 +128,8 @@ class TestDecisions:
             db.execute(insert("note", report_id, "earlier"))
             with pytest.raises(epochd.GrantLost) as lost:
                 old.admit(db.connection)
-            db.connection.commit()
+            with commit_fails(database):
+                db.connection.commit()
         assert not isinstance(lost.value, epochd.Refused)
         assert (database.bodies("note", report_id), database.fence(scope)) == ([], [])
 
@@ -167,16 +153,3 @@ class TestDecisions:
                 with failing, g.transaction(db.connection, intent="a"):
                     g.finish(db.connection, intent, outcome)
         assert database.fence(scope) == []
-
-    @in_event_loop
-    async def test_a_barrier_in_a_transaction_waits_for_its_commit(
-        self, client: epochd.Client, database: Database, scope: str, report_id: str
-    ) -> None:
-        async with database.connect() as db, client.grant(scope) as g:
-            db.execute(insert("note", report_id, "earlier"))
-            with pytest.raises(epochd.UsageError, match="in a transaction already"):
-                g.transaction(db.connection).__enter__()
-            g.advance(db.connection)
-            assert database.fence(scope) == []
-            db.connection.commit()
-        assert database.fence(scope) == [(g.epoch, 0)]

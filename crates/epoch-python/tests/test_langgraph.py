@@ -19,6 +19,7 @@ from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import empty_checkpoint
 from langgraph.checkpoint.postgres import PostgresSaver
 from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
+from psycopg.rows import dict_row
 from savers import KINDS, SaverWorker, config_of, rows, tables, team, tips
 from support import IS_LONG, PATIENCE, in_event_loop, revoke, until
 
@@ -256,3 +257,14 @@ def test_langgraph_is_an_optional_extra() -> None:
     program = f"{uninstall}; import epochd; import epochd.langgraph"
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "extra [langgraph]" in ran.stderr.splitlines()[-1]
+
+
+def test_a_read_inside_the_callers_transaction_raises_the_fence_with_it(
+    client: epochd.Client, url: str, thread: str
+) -> None:
+    fence = "SELECT epoch FROM epoch_guard.fences WHERE scope = %s"
+    with psycopg.connect(url, autocommit=True, row_factory=dict_row) as db:
+        saver = FencedSaver(db)
+        with client.grant(saver.scope_of(thread)) as g, db.transaction():
+            assert saver.get_tuple(config_of(thread)) is None
+        assert db.execute(fence, [g.scope]).fetchall() == [{"epoch": g.epoch}]

@@ -33,9 +33,12 @@ def test_a_report_is_signed_once_and_retracted(
         await report_worker.retract(connection, report_id)
         await connection.close()
 
-    with psycopg.connect(database_url, autocommit=True) as db:
+    def research() -> str:
+        return str(db.execute("SELECT 'text'").fetchall()[0][0])
+
+    with psycopg.connect(database_url) as db:
         read = "SELECT body FROM report WHERE id = %s"
-        report_worker.write_or_save(client, db, report_id, lambda: "text")
+        report_worker.write_or_save(client, db, report_id, research)
         for _ in range(2):
             with client.grant(scope) as g:
                 assert report_worker.sign(g, db, report_id, "me") == b"signed"

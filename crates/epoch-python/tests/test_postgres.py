@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import os
+import traceback
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import asyncpg
 import psycopg
 import pytest
 import sqlalchemy
+from databases import BOUND, POSTGRES, Database, done, engine_of, entered
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, scoped_session, sessionmaker
 from support import TESTS, former_grant, in_event_loop, revoke, until
 
 import epochd
+from epochd._drivers import is_disconnect
 
 STEPS = sorted((TESTS.parents[1] / "epoch-guard/sql/postgres").iterdir())
 
@@ -26,11 +31,6 @@ class Report(Base):
     __tablename__ = "report"
     id = mapped_column(sqlalchemy.Text, primary_key=True)
     body = mapped_column(sqlalchemy.Text)
-
-
-def engine_of(url: str, **options: Any) -> sqlalchemy.Engine:
-    url = url.replace("postgresql:", "postgresql+psycopg:")
-    return sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool, **options)
 
 
 def test_a_guard_in_another_schema_says_what_it_lacks_and_is_given_its_bundles(
@@ -88,11 +88,15 @@ def test_a_session_is_admitted_before_it_flushes(
         session.add(Report(id=report_id, body="new"))
         g.admit(session)
         session.commit()
+    committed: list[object] = []
+    sqlalchemy.event.listen(session(), "after_commit", committed.append)
     session.get_one(Report, report_id).body = "late"
     with pytest.raises(epochd.Superseded):
         old.admit(session)
-    with pytest.raises(sqlalchemy.exc.DBAPIError, match="aborted"):
+    session.expire_all()
+    with pytest.raises(sqlalchemy.exc.DBAPIError, match="guard refused this transaction"):
         session.commit()
+    assert committed == []
     session.rollback()
     assert session.get_one(Report, report_id).body == "new"
     session.remove()
@@ -103,11 +107,10 @@ def test_a_refusal_is_recorded_at_any_isolation_level_and_under_a_named_savepoin
 ) -> None:
     with client.grant(scope) as g, psycopg.connect(database_url) as db:
         db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
-        with pytest.raises(psycopg.errors.InFailedSqlTransaction), db.transaction():
+        with pytest.raises(psycopg.Error, match="guard refused this transaction"), db.transaction():
             db.execute("INSERT INTO note VALUES (%s, 'earlier')", [report_id])
-            with pytest.raises(epochd.RevisionMismatch) as refused, db.transaction("mine"):
+            with pytest.raises(epochd.RevisionMismatch) as refused, db.transaction("My own"):
                 g.admit(db, expected_revision=7)
-            db.execute("SELECT 1")
         assert refused.value.recorded
         assert db.execute("SHOW transaction_isolation").fetchall() == [("serializable",)]
         assert db.execute("SELECT FROM note WHERE id = %s", [report_id]).fetchall() == []
@@ -137,3 +140,73 @@ async def test_a_loss_does_not_break_off_the_recording_of_a_refusal(
         await task
     kept = admin.execute("SELECT reason FROM epoch_guard.refusals WHERE scope = %s", [scope])
     assert kept.fetchall() == [("REVISION_MISMATCH",)]
+
+
+def test_a_session_with_several_engines_is_admitted_by_its_connection(
+    client: epochd.Client, database_url: str, scope: str, report_id: str
+) -> None:
+    binds: Any = {Report: engine_of(database_url), BOUND: engine_of(database_url)}
+    with client.grant(scope) as g, Session(binds=binds) as session:
+        with pytest.raises(epochd.UsageError, match="2 engines.*bind_arguments"):
+            g.admit(session)
+        connection = session.connection(bind_arguments={"mapper": Report})
+        # Only the session may end that transaction.
+        with pytest.raises(epochd.UsageError, match="in a transaction already"):
+            g.advance(connection)
+        g.admit(connection)
+        session.add(Report(id=report_id, body="bound"))
+        session.commit()
+        assert session.get_one(Report, report_id).body == "bound"
+
+
+def test_a_guard_of_step_6_still_admits_and_refuses(
+    client: epochd.Client, empty_url: str, scope: str
+) -> None:
+    old = former_grant(client, scope)
+    with psycopg.connect(empty_url, autocommit=True) as db, client.grant(scope) as g:
+        for step in STEPS[:6]:
+            db.execute(step.read_bytes())
+        db.execute("SELECT epoch_guard.pin(%s)", [os.environ["EPOCHD_TEST_PIN"]])
+        with g.transaction(db) as admission:
+            assert admission.revision == 1
+        with pytest.raises(epochd.Superseded) as refused:
+            old.advance(db)
+    assert refused.value.recorded
+
+
+@pytest.mark.parametrize("database", POSTGRES, indirect=True)
+@in_event_loop
+async def test_no_error_shows_the_certificate_or_logs_it(
+    client: epochd.Client, admin: psycopg.Connection[Any], database: Database, scope: str
+) -> None:
+    async def fails(kind: type[Exception], first: str, **arguments: Any) -> None:
+        with pytest.raises(kind) as failure:
+            async with entered(db.begin()):
+                with suppress(Exception):
+                    await done(db.execute(first))
+                await done(g.admit(db.connection, **arguments))
+        texts.extend(traceback.format_exception(failure.type, failure.value, failure.tb))
+
+    texts: list[str] = []
+    async with database.connect() as db, client.grant(scope) as g:
+        await fails(epochd.RevisionMismatch, "SELECT 1", expected_revision=7)
+        await fails(Exception, "SELECT 1 / 0")
+        await fails(Exception, "SET TRANSACTION READ ONLY")
+        # SQLAlchemy shortens long parameters, and leaves their end.
+        signature = g.certificate[-40:]
+    log = Path(os.environ["EPOCHD_TEST_POSTGRES_LOG"]).read_text()
+    assert scope in log
+    assert [text for text in (*texts, *log.splitlines()) if signature in text] == []
+
+
+@pytest.mark.parametrize("database", POSTGRES, indirect=True)
+@in_event_loop
+async def test_a_terminated_session_is_told_from_other_errors(database: Database) -> None:
+    async def error_of(sql: str) -> Exception:
+        with pytest.raises(Exception) as failure:  # noqa: B017 - each driver has its own
+            async with database.connect() as db, entered(db.begin()):
+                await done(db.execute(sql))
+        return failure.value
+
+    assert not is_disconnect(await error_of("SELECT 1 / 0"))
+    assert is_disconnect(await error_of("SELECT pg_terminate_backend(pg_backend_pid())"))

@@ -1,7 +1,7 @@
 """Hold a scope of an epochd cluster, and have the database refuse a late write.
 
 with epochd.connect() as client, client.grant("reports/x", wait=30) as g:
-    with g.transaction(connection):
+    with g.transaction(connection):  # admits first: read and write inside it
         connection.execute("UPDATE report SET body = 'final' WHERE id = 'x'")
 """
 
@@ -27,6 +27,7 @@ from ._fenced import fenced
 from ._grant import Grant
 from ._hold import Hold, current_grant
 from ._lease import Lost
+from ._template import scope
 from ._write import Admission
 
 __version__ = _native.VERSION
@@ -54,5 +55,6 @@ __all__ = [
     "connect",
     "current_grant",
     "fenced",
+    "scope",
     "sqlite",
 ]

@@ -45,7 +45,7 @@ class Denied(Error):
 
 
 class NotReady(Error):
-    """The database's guard is not installed, not pinned, of another version, or needs a reseed."""
+    """The database's guard is not installed, not pinned, too old, or closed to this role."""
 
 
 class GrantLost(Error, RuntimeError):

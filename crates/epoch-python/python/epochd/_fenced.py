@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
-import re
-import string
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from typing import Any, Callable, TypeVar, cast
 
 from ._client import Client, ambient_client
 from ._errors import UsageError
 from ._hold import Hold
 from ._settings import Duration
+from ._template import Template
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+
+#: The code of the functions that @contextmanager and @asynccontextmanager return.
+_MANAGER_CODE = tuple(
+    decorator(cast(Any, print)).__code__
+    for decorator in (contextlib.contextmanager, contextlib.asynccontextmanager)
+)
+_MANAGERS = (contextlib.AbstractContextManager, contextlib.AbstractAsyncContextManager)
 
 
 def fenced(
@@ -28,25 +35,29 @@ def fenced(
     metadata: str = "",
     audience: str | Iterable[str] = (),
     signatures: int = 1,
+    barriers: Sequence[object] = (),
 ) -> Callable[[Function], Function]:
     """Runs each call of a function or coroutine function inside `client.grant(scope, ...)`.
 
-    `scope` is a format string over the function's parameters, such as `"reports/{id}"`. The
-    function finds its grant with `current_grant()`. Without a `client`, it uses that of the
-    enclosing `with connect()`, else the only open one, else `connect()` with its defaults.
+    `scope` is a template over the function's parameters, such as `"reports/{id}"`: see
+    `epochd.scope`. The function finds its grant with `current_grant()`, and should admit before it
+    reads. Without a `client`, it uses that of the enclosing `with connect()`, else the only open
+    one, else `connect()` with its defaults.
     """
     if not isinstance(scope, str):
         raise UsageError('@fenced needs a scope, as in @fenced("reports/{id}")')
 
+    template = Template(scope)
+
     def decorate(function: Function) -> Function:
         signature = inspect.signature(function)
-        _check(scope, function, signature)
+        _check(template, function, signature)
 
         def hold(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Hold:
             arguments = signature.bind(*args, **kwargs)
             arguments.apply_defaults()
             return (client or ambient_client()).grant(
-                scope.format_map(arguments.arguments),
+                template.fill(arguments.arguments),
                 wait=wait,
                 ttl=ttl,
                 stall_limit=stall_limit,
@@ -54,12 +65,14 @@ def fenced(
                 metadata=metadata,
                 audience=audience,
                 signatures=signatures,
+                barriers=barriers,
             )
 
         @functools.wraps(function)
         async def awaited(*args: Any, **kwargs: Any) -> Any:
             async with hold(args, kwargs):
-                return await function(*args, **kwargs)
+                result = await function(*args, **kwargs)
+            return _finished(function, result)
 
         @functools.wraps(function)
         def called(*args: Any, **kwargs: Any) -> Any:
@@ -71,29 +84,52 @@ def fenced(
                     f"{_name(function)} returned a coroutine, which would run after the grant has "
                     "ended; put @fenced directly on the `async def`"
                 )
-            return result
+            return _finished(function, result)
 
         return cast(Function, awaited if inspect.iscoroutinefunction(function) else called)
 
     return decorate
 
 
-def _check(scope: str, function: Callable[..., Any], signature: inspect.Signature) -> None:
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise UsageError(
-            f"{_name(function)} is a generator, whose body would run after the grant has ended; "
-            "use `with client.grant(...)` around the loop that consumes it"
-        )
-    try:
-        fields = [field for _, field, _, _ in string.Formatter().parse(scope) if field is not None]
-    except ValueError as error:
-        raise UsageError(f"the scope {scope!r} is not a format string: {error}") from None
-    for field in fields:
-        if re.split(r"[.\[]", field)[0] not in signature.parameters:
+def _check(template: Template, function: Callable[..., Any], signature: inspect.Signature) -> None:
+    if _is_generator(function) or _makes_manager(inspect.unwrap(function, stop=_makes_manager)):
+        raise _runs_later(function)
+    for name in template.names:
+        if name not in signature.parameters:
             raise UsageError(
-                f"the scope {scope!r} names {{{field}}}, which is no parameter of "
+                f"the scope {template.text!r} names {{{name}}}, which is no parameter of "
                 f"{_name(function)}; its parameters are: {', '.join(signature.parameters)}"
             )
+
+
+def _finished(function: Callable[..., Any], result: Any) -> Any:
+    """Only its result shows whether a wrapper has run its generator, or has left that for later."""
+    if _is_generator(inspect.unwrap(function)):
+        is_pending = isinstance(result, (Iterator, AsyncIterator, *_MANAGERS))
+    else:
+        generator: Any = getattr(result, "gen", result) if isinstance(result, _MANAGERS) else result
+        is_generator = inspect.isgenerator(generator) or inspect.isasyncgen(generator)
+        # An expression over rows that were read is an ordinary result.
+        is_pending = is_generator and getattr(generator, "__name__", "") != "<genexpr>"
+    if is_pending:
+        raise _runs_later(function)
+    return result
+
+
+def _is_generator(function: Callable[..., Any]) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+
+def _makes_manager(function: Callable[..., Any]) -> bool:
+    return getattr(function, "__code__", None) in _MANAGER_CODE
+
+
+def _runs_later(function: Callable[..., Any]) -> UsageError:
+    return UsageError(
+        f"{_name(function)} is or wraps a generator, whose body would run after the grant has "
+        "ended; remove @fenced, and use `with client.grant(...)` around the loop that consumes it, "
+        "or around the `yield` of a context manager"
+    )
 
 
 def _name(function: Callable[..., Any]) -> str:

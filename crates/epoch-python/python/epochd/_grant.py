@@ -17,8 +17,8 @@ from ._write import Admission, Write, as_bytes, intent_id
 class Grant:
     """A scope that this worker holds, as `with client.grant(...)` gives it.
 
-    The methods that take a connection accept psycopg 3, SQLAlchemy, asyncpg and sqlite3. With an
-    async connection, await them.
+    The methods that take a connection accept psycopg 3, psycopg2, asyncpg, sqlite3, Django and
+    SQLAlchemy. With an async connection, await them.
     """
 
     def __init__(self, lease: Lease) -> None:
@@ -79,14 +79,17 @@ class Grant:
         expected_revision: int | None = None,
         scope: str | None = None,
     ) -> Any:
-        """Has the guard admit a write in the caller's transaction. Call it before the write.
+        """Has the guard admit a write in the caller's transaction. Admit before you read.
+
+        What the transaction reads after this call, no other holder changes until it ends. The scope
+        is kept until then, also if the grant's block ends first.
 
         `intent` names the action, so that a retry is a replay and no second effect. `payload` is
         what the action writes; only its hash is sent. `expected_revision` is the revision that the
         change is based on. `scope` is the resource's own, if the caller derives it from the data.
 
         A refusal raises a subclass of `Refused`, and a lost grant `GrantLost`. The whole
-        transaction is then undone, savepoints included, and the caller must roll it back.
+        transaction is then undone, savepoints included. Roll it back: its commit raises.
         """
         write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
         guard = self._guard(connection)
@@ -125,7 +128,9 @@ class Grant:
     ) -> Any:
         """A block that begins a transaction, calls `admit`, and commits or rolls back at its end.
 
-        It is the only way to change a protected table in SQLite.
+        Read inside the block what the write depends on. If an earlier read made the driver begin a
+        transaction, the block takes that over. It is the only way to change a protected table in
+        SQLite.
         """
         write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
         guard = self._guard(connection)
@@ -153,11 +158,16 @@ class Grant:
     def advance(self, connection: object) -> Any:
         """The barrier: raises the fence without a write, so that no earlier holder writes again.
 
-        If a transaction is open, it takes effect with that commit. Otherwise it commits by itself.
+        When it returns, the barrier is committed. If a read made the driver begin a transaction, it
+        commits that first. In any other transaction it raises `UsageError`, and changes nothing.
         Returns whether the fence rose.
         """
         guard = self._guard(connection)
         return guard.driver.call(guard.advance())
+
+    def _advance_for_read(self, connection: object) -> Any:
+        guard = self._guard(connection)
+        return guard.driver.call(guard.advance_for_read())
 
     def __repr__(self) -> str:
         return f"<epochd.Grant of {self.scope!r} at epoch {self.epoch}>"

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 
 from ._drivers import Driver
 from ._errors import Error, GrantLost, Refused, UsageError
 from ._lease import Lease, log
 from ._write import Admission, Write
+
+#: What the commit of a refused transaction says.
+REFUSED = "the epochd guard refused this transaction, and all of it was rolled back"
 
 
 class Guard(ABC):
@@ -23,17 +26,21 @@ class Guard(ABC):
     async def admit(self, write: Write) -> Admission:
         await self._require_transaction()
         async with self._all_or_nothing(write):
-            return await self._admit(write)
+            admission = await self._admit(write)
+            # A successor that got the scope before the commit could read what is about to change.
+            if (is_open := await self.driver.watch()) is not None:
+                self.lease.keep_for(is_open)
+                await self.driver.veto_commit(self.lease.loss_while_kept)
+        return admission
 
     @asynccontextmanager
     async def transaction(self, write: Write) -> AsyncIterator[Admission]:
-        if not await self.driver.can_begin():
-            raise UsageError(
-                "the connection is in a transaction already; commit or roll it back first, or "
-                "call admit() in it"
-            )
-        await self._before_transaction()
-        async with self.driver.transaction():
+        if await self.driver.can_begin():
+            await self._before_transaction()
+            block = self.driver.transaction()
+        else:
+            block = await self._take_over("commit or roll it back first, or call admit() in it")
+        async with block:
             yield await self.admit(write)
 
     async def finish(self, intent: str, outcome: bytes) -> None:
@@ -45,11 +52,35 @@ class Guard(ABC):
             raise
 
     async def advance(self) -> bool:
-        if await self.driver.in_transaction():
-            async with self._all_or_nothing(None):
-                return await self._advance()
+        """Returns only when the barrier is committed."""
+        next_step = (
+            "a barrier must commit by itself, so commit or roll back first, raise it on another "
+            "connection, or call admit() in this transaction before you read"
+        )
+        if not await self.driver.can_begin():
+            # Its snapshot may be older than the fence, so the barrier gets a new transaction.
+            async with await self._take_over(next_step):
+                pass
+        if self.driver.is_joined():
+            raise UsageError(f"the session's connection is in a transaction already; {next_step}")
         async with self.driver.transaction(), self._all_or_nothing(None):
             return await self._advance()
+
+    async def advance_for_read(self) -> bool:
+        """For a read on this connection: in an open transaction, the fence's lock protects it."""
+        if not await self.driver.in_transaction():
+            return await self.advance()
+        async with self._all_or_nothing(None):
+            return await self._advance()
+
+    async def _take_over(self, next_step: str) -> AbstractAsyncContextManager[object]:
+        """The block that ends the open transaction, if only a read has begun it."""
+        if not await self.driver.is_implicit() or await self._has_written():
+            raise UsageError(
+                "the connection is in a transaction already, which you began, or which has changes "
+                f"or was refused; {next_step}"
+            )
+        return self.driver.take_over()
 
     async def _renew_certificate(self) -> None:
         """For a certificate whose key was retired. If that fails, the guard refuses the old one."""
@@ -93,8 +124,11 @@ class Guard(ABC):
         """Rolls the whole transaction back, and records a refusal in a transaction of its own.
 
         The driver's blocks still expect their transaction and savepoints, so it gets empty ones to
-        roll back. No failure here may hide the caller's error.
+        roll back. A caller that catches the error and commits would believe that its earlier work
+        is stored, so that commit fails. No failure here may hide the caller's error.
         """
+        if self.driver.spare_test_transaction():
+            return
         try:
             savepoints = await self.driver.savepoints()
             await self._roll_back()
@@ -105,7 +139,10 @@ class Guard(ABC):
                 except Exception as failure:
                     log.warning("the refusal was not recorded: %s", failure)
                     await self._roll_back()
-            await self._restore_savepoints(savepoints)
+            # Before the savepoints, so that a rollback to one of them does not undo it.
+            await self._fail_at_commit()
+            for name in savepoints:
+                await self.driver.run(f"SAVEPOINT {name}")
         except Exception as failure:
             log.warning("the connection failed during the rollback: %s", failure)
 
@@ -127,5 +164,9 @@ class Guard(ABC):
         """Records the refusal, commits, and begins the next transaction."""
 
     @abstractmethod
-    async def _restore_savepoints(self, savepoints: list[str]) -> None:
-        """Makes the empty transaction look to the driver like the one that was rolled back."""
+    async def _fail_at_commit(self) -> None:
+        """Makes the commit of the empty transaction raise."""
+
+    @abstractmethod
+    async def _has_written(self) -> bool:
+        """Whether the open transaction may have changed something, or was refused."""

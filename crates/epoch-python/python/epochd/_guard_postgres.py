@@ -3,30 +3,45 @@
 from __future__ import annotations
 
 import json
+import weakref
 from contextlib import suppress
 from typing import Any
 
-from . import _native
-from ._drivers import Row
-from ._errors import Error, NotReady, Refused, from_json
-from ._guard import Guard
+from ._cluster import Cluster
+from ._drivers import Row, diagnose
+from ._errors import Error, GrantLost, NotReady, Refused, Unavailable, from_json
+from ._guard import REFUSED, Guard
 from ._write import Admission, Write
 
-_ADMIT = """admit(CAST(:certificate AS text), CAST(:scope AS text), intent => CAST(:intent AS text),
+#: The guard's step that these calls need. What later steps add is used only where it is installed.
+_VERSION = 6
+#: An import, a fresh certificate, and three answers: a challenge can change before it is answered.
+_REMEDIES_MAX = 5
+
+_CERTIFICATE = "CAST(:certificate AS text)"
+_ADMIT = f"""admit({_CERTIFICATE}, CAST(:scope AS text), intent => CAST(:intent AS text),
     expected_revision => CAST(:revision AS bigint), payload_sha256 => CAST(:digest AS bytea))"""
-_ADVANCE = "advance(CAST(:certificate AS text), CAST(:scope AS text))"
-_NEEDS_BUNDLES = "needs_bundles(CAST(:certificate AS text))"
+_ADVANCE = f"advance({_CERTIFICATE}, CAST(:scope AS text))"
+_NEEDS_BUNDLES = f"needs_bundles({_CERTIFICATE})"
+_CHALLENGE = f"challenge({_CERTIFICATE}, CAST(:scope AS text))"
 _FINISH = "finish(CAST(:scope AS text), CAST(:intent AS text), CAST(:outcome AS bytea))"
 # JSON goes as text, whatever codec the caller has set for jsonb.
 _IMPORT = "import_bundles(CAST(CAST(:chain AS text) AS jsonb))"
-_RECORD = "record_refusal(CAST(CAST(:detail AS text) AS jsonb), CAST(:certificate AS text))"
+_RECORD = f"record_refusal(CAST(CAST(:detail AS text) AS jsonb), {_CERTIFICATE})"
 
-_REFUSED = "the epochd guard refused this transaction, and all of it was rolled back"
-_FAIL = f"DO $$ BEGIN RAISE EXCEPTION '{_REFUSED}'; END $$"
-# COMMIT runs the query of a held cursor, and this one fails with the text in its message.
+_HAS_FUNCTION = "SELECT pg_catalog.to_regprocedure(CAST(:name AS text)) IS NOT NULL"
+_SET_CERTIFICATE = f"SELECT pg_catalog.set_config('epochd.certificate', {_CERTIFICATE}, true) = ''"
+_CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
+#: libpq's PQTRANS_INERROR.
+_TRANSACTION_FAILED = 3
+
+# The COMMIT of a failed transaction reports no error. But that of a live one runs the query of a
+# held cursor, and this one fails with the text in its message.
 _FAIL_AT_COMMIT = (
-    f"DECLARE epochd_refused CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('{_REFUSED}')"
+    f"DECLARE epochd_refused CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('{REFUSED}')"
 )
+_HAS_WRITTEN = """SELECT pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL
+    OR EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'epochd_refused')"""
 
 #: What PostgreSQL's own errors mean for a call to the guard, by SQLSTATE.
 _NOT_INSTALLED = "the guard is not installed in schema {schema}; run `epochctl guard install`"
@@ -36,10 +51,23 @@ _CAUSES = {
     "42501": "this role may not use the guard; allow it with `epochctl guard install --writer`",
 }
 
+#: The clients that have met a guard with the function `challenge`.
+_challenged: weakref.WeakSet[Cluster] = weakref.WeakSet()
+
+
+class _Secret(str):
+    """SQLAlchemy shows the repr of each parameter in its errors and its log."""
+
+    def __repr__(self) -> str:
+        return "<certificate>"
+
 
 class PostgresGuard(Guard):
     #: The trust bundles, if this call has imported them.
     _chain: str | None = None
+    _has_renewed = False
+    #: Why the cluster did not answer the guard's challenge.
+    _unanswered: Error | None = None
 
     async def _admit(self, write: Write) -> Admission:
         replayed, revision, outcome = await self._present(
@@ -65,7 +93,7 @@ class PostgresGuard(Guard):
         # `admit` meets the same error, and knows what to do about it.
         with suppress(Error):
             async with self.driver.transaction():
-                row = await self._call(_NEEDS_BUNDLES, certificate=self.certificate)
+                row = await self._call(_NEEDS_BUNDLES)
                 if row is not None and row[0]:
                     await self._import_bundles()
 
@@ -75,34 +103,101 @@ class PostgresGuard(Guard):
         self._chain = chain
 
     async def _present(self, function: str, **values: Any) -> Row:
-        """Calls a function that takes the certificate: in one round trip, if its key is known."""
-        is_known = f"AND NOT {self.lease.cluster.schema}.{_NEEDS_BUNDLES}"
-        row = await self._call(function, is_known, certificate=self.certificate, **values)
-        if row is None:
-            await self._import_bundles()
-            row = await self._call(function, is_known, certificate=self.certificate, **values)
-        if row is None:
-            await self._renew_certificate()
-            row = await self._call(function, certificate=self.certificate, **values)
+        """Calls a function that takes the certificate: in one round trip, if the guard is ready.
+
+        A refusal would abort the caller's transaction. So while a remedy is left, the function runs
+        only if the guard knows the certificate's key and has no challenge for it.
+        """
+        schema = self.lease.cluster.schema
+        challenge = f"{schema}.{_CHALLENGE}" if await self._has_challenges() else "NULL"
+        needs_bundles = f"{schema}.{_NEEDS_BUNDLES}"
+        is_ready = f"AND NOT {needs_bundles} AND {challenge} IS NULL"
+        for _ in range(_REMEDIES_MAX):
+            if (row := await self._call(function, is_ready, **values)) is not None:
+                return row
+            needs = await self._query(f"SELECT {needs_bundles}, {challenge}", values)
+            assert needs is not None
+            if not await self._remedy(*needs):
+                break
+        # Also for a grant that is lost: the guard's refusal is what gets recorded.
+        row = await self._call(function, **values)
+        if isinstance(self._unanswered, GrantLost):
+            raise self._unanswered
         assert row is not None
         return row
 
+    async def _remedy(self, needs_bundles: bool, challenge: str | None) -> bool:
+        """Returns whether another try may help."""
+        if challenge is not None and self._unanswered is None:
+            try:
+                self.certificate = await self.driver.result(self.lease.answer(challenge))
+            except Error as error:
+                self._unanswered = error
+                return needs_bundles and not error.retryable
+        elif needs_bundles and self._chain is None:
+            await self._import_bundles()
+        elif needs_bundles and not self._has_renewed:
+            self._has_renewed = True
+            await self._renew_certificate()
+        elif needs_bundles or challenge is not None:
+            return False
+        return True
+
+    async def _has_challenges(self) -> bool:
+        cluster = self.lease.cluster
+        if cluster not in _challenged:
+            name = f"{cluster.schema}.challenge(text, text)"
+            if await self._query(_HAS_FUNCTION, {"name": name}) == (True,):
+                _challenged.add(cluster)
+        return cluster in _challenged
+
     async def _call(self, function: str, condition: str = "", **values: Any) -> Row | None:
         schema = self.lease.cluster.schema
-        version = f"{schema}.require_version({_native.POSTGRES_VERSION})"
+        version = f"{schema}.require_version({_VERSION})"
+        sql = f"SELECT * FROM {schema}.{function} WHERE {version} {condition}"
+        return await self._query(sql, values)
+
+    async def _query(self, sql: str, values: dict[str, Any]) -> Row | None:
         try:
-            return await self.driver.row(
-                f"SELECT * FROM {schema}.{function} WHERE {version} {condition}", values
-            )
+            if _CERTIFICATE in sql and await self._set_certificate():
+                sql = sql.replace(_CERTIFICATE, _CERTIFICATE_AS_SET)
+            values = {**values, "certificate": _Secret(self.certificate)}
+            used = {name: value for name, value in values.items() if f"(:{name} " in sql}
+            return await self.driver.row(sql, used)
         except Exception as error:
-            state, detail = _diagnose(error)
+            state, detail = diagnose(error)
             if state.startswith("ZE") and detail:
-                # The driver's error adds nothing, and may show the certificate.
-                raise from_json(detail) from None
+                # The driver's error adds nothing.
+                raise self._explained(from_json(detail)) from None
             if state in _CAUSES:
-                message = _CAUSES[state].format(schema=schema)
+                # This database may have an older guard than the last one.
+                _challenged.discard(self.lease.cluster)
+                message = _CAUSES[state].format(schema=self.lease.cluster.schema)
                 raise NotReady(message, {"reason": "NOT_READY"}) from error
             raise
+
+    async def _set_certificate(self) -> bool:
+        """The server logs the text of a statement that fails. So if the driver would write the
+        certificate into that text, it goes ahead in a statement that does not fail."""
+        connection = await self.driver.interpolator()
+        if connection is None:
+            return False
+        if connection.info.transaction_status != _TRANSACTION_FAILED:
+            await self.driver.run(_SET_CERTIFICATE, {"certificate": _Secret(self.certificate)})
+        return True
+
+    def _explained(self, error: Error) -> Error:
+        """An open challenge is no fault of the database: the cause is why it has no answer."""
+        if isinstance(error, GrantLost) or not error.detail.get("challenge"):
+            return error
+        if self._unanswered is not None and not self._unanswered.retryable:
+            return self._unanswered
+        cause = self._unanswered or "its challenge kept changing"
+        return Unavailable(
+            "the database was restarted, restored or promoted, and needs the cluster's word that "
+            f"this grant is current: {cause}; roll back, and try the transaction again",
+            error.detail,
+        )
 
     async def _roll_back(self) -> None:
         # With AND CHAIN the driver never sees the connection outside of a transaction.
@@ -113,28 +208,11 @@ class PostgresGuard(Guard):
         if self._chain is not None:
             # The import was rolled back too.
             await self._call(_IMPORT, chain=self._chain)
-        await self._call(_RECORD, detail=json.dumps(refusal.detail), certificate=self.certificate)
+        await self._call(_RECORD, detail=json.dumps(refusal.detail))
         await self.driver.run("COMMIT AND CHAIN")
 
-    async def _restore_savepoints(self, savepoints: list[str]) -> None:
-        """The transaction stays failed, as after any SQL error.
+    async def _fail_at_commit(self) -> None:
+        await self.driver.run(_FAIL_AT_COMMIT)
 
-        A rollback to a savepoint mends that, and the caller would believe that its earlier work
-        is still there. So the commit fails too.
-        """
-        if savepoints:
-            await self.driver.run(_FAIL_AT_COMMIT)
-        for name in savepoints:
-            await self.driver.run(f"SAVEPOINT {name}")
-        with suppress(Exception):
-            await self.driver.run(_FAIL)
-
-
-def _diagnose(error: BaseException) -> tuple[str, str | None]:
-    """The SQLSTATE and the DETAIL of a driver's error, also of one that SQLAlchemy has wrapped."""
-    while error.__cause__ is not None and type(error).__module__.startswith("sqlalchemy"):
-        error = error.__cause__
-    diagnostics = getattr(error, "diag", None)
-    if diagnostics is not None:
-        return diagnostics.sqlstate or "", diagnostics.message_detail
-    return getattr(error, "sqlstate", None) or "", getattr(error, "detail", None)
+    async def _has_written(self) -> bool:
+        return await self.driver.row(_HAS_WRITTEN) != (False,)

@@ -10,7 +10,7 @@ from typing import Any
 from . import _native
 from ._drivers import Driver, Row
 from ._errors import CertificateInvalid, NotReady, Refused, UsageError, from_json, translated
-from ._guard import Guard
+from ._guard import REFUSED, Guard
 from ._write import Admission, Write
 
 SQL = _native.SQLITE_STATEMENTS
@@ -22,6 +22,11 @@ _HAS_PROTECTED_TABLE = r"""SELECT 1 FROM main.sqlite_schema
     WHERE type = 'trigger' AND name LIKE 'epoch\_protect\_%' ESCAPE '\'"""
 _FINISH = """UPDATE main.epoch_intent SET outcome = :outcome
     WHERE scope = :scope AND intent = :intent AND epoch = :epoch AND length(outcome) = 0"""
+_FAIL_AT_COMMIT = (
+    """CREATE TEMP TABLE epochd_refused (id INTEGER PRIMARY KEY,
+        parent REFERENCES epochd_refused DEFERRABLE INITIALLY DEFERRED)""",
+    "INSERT INTO temp.epochd_refused VALUES (1, 0)",
+)
 _FENCE_COLUMNS = [
     "incarnation",
     "epoch",
@@ -228,9 +233,16 @@ class SqliteGuard(Guard):
         await self.driver.run("COMMIT")
         await self.driver.run("BEGIN")
 
-    async def _restore_savepoints(self, savepoints: list[str]) -> None:
-        for name in savepoints:
-            await self.driver.run(f"SAVEPOINT {name}")
+    async def _fail_at_commit(self) -> None:
+        """By SQLAlchemy's hook, or by a deferred foreign key, which Django has SQLite check."""
+        await self.driver.veto_commit(lambda: Refused(REFUSED))
+        if await self.driver.row("PRAGMA foreign_keys") == (1,):
+            for statement in _FAIL_AT_COMMIT:
+                await self.driver.run(statement)
+
+    async def _has_written(self) -> bool:
+        # sqlite3 begins a transaction only for a write.
+        return await self.driver.sqlite_is_in_transaction()
 
 
 def _fence(row: Row | None) -> Any:

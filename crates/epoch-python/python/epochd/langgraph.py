@@ -162,7 +162,7 @@ class FencedSaver(PostgresSaver):
     def _barrier(self, config: RunnableConfig | None) -> None:
         if config and (grant := self._scopes.grant_of(_thread(config))):
             with self._connection() as db:
-                grant.advance(db)
+                grant._advance_for_read(db)
 
     @contextmanager
     def _admitted(self, threads: Sequence[str], first: str = "") -> Iterator[Connection[DictRow]]:
@@ -304,7 +304,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
     async def _barrier(self, config: RunnableConfig | None) -> None:
         if config and (grant := self._scopes.grant_of(_thread(config))):
             async with self._connection() as db:
-                await grant.advance(db)
+                await grant._advance_for_read(db)
 
     @asynccontextmanager
     async def _admitted(

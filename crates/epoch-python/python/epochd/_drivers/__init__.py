@@ -7,12 +7,22 @@ from typing import Protocol
 
 from .._errors import UsageError
 from .base import Driver, Row
+from .errors import diagnose, is_disconnect
 
-__all__ = ["AsyncConnection", "Connection", "Driver", "Row", "driver_for"]
+__all__ = [
+    "AsyncConnection",
+    "Connection",
+    "Driver",
+    "Row",
+    "diagnose",
+    "driver_for",
+    "is_disconnect",
+    "kinds_of",
+]
 
 
 class Connection(Protocol):
-    """A connection of psycopg or sqlite3, or a SQLAlchemy Connection or Session."""
+    """A connection of psycopg, psycopg2, sqlite3, Django or SQLAlchemy, or a Session."""
 
     def close(self) -> None: ...
 
@@ -23,8 +33,13 @@ class AsyncConnection(Protocol):
     def close(self) -> Awaitable[None]: ...
 
 
+def kinds_of(value: object) -> set[tuple[str, str]]:
+    """The package and the name of each class that `value` is an instance of."""
+    return {(kind.__module__.split(".")[0], kind.__name__) for kind in type(value).__mro__}
+
+
 def driver_for(connection: object) -> Driver:
-    kinds = {(kind.__module__.split(".")[0], kind.__name__) for kind in type(connection).__mro__}
+    kinds = kinds_of(connection)
     if kinds & {("psycopg", "Connection"), ("psycopg", "AsyncConnection")}:
         from .psycopg import Psycopg
 
@@ -33,6 +48,14 @@ def driver_for(connection: object) -> Driver:
         from .asyncpg import Asyncpg
 
         return Asyncpg(connection)
+    if ("psycopg2", "connection") in kinds:
+        from .psycopg2 import Psycopg2
+
+        return Psycopg2(connection)
+    if kinds & {("django", "BaseDatabaseWrapper"), ("django", "ConnectionProxy")}:
+        from .django import Django
+
+        return Django(connection)
     if ("sqlite3", "Connection") in kinds:
         from .sqlite3 import Sqlite3
 
@@ -47,6 +70,6 @@ def driver_for(connection: object) -> Driver:
     kind = type(connection)
     raise UsageError(
         f"{kind.__module__}.{kind.__qualname__} is not a connection that epochd knows; give one of "
-        "psycopg 3, asyncpg or sqlite3, or a SQLAlchemy Connection or Session: not a pool, an "
-        "engine or a cursor"
+        "psycopg 3, psycopg2, asyncpg, sqlite3 or Django, or a SQLAlchemy Connection or Session: "
+        "not a pool, an engine or a cursor"
     )

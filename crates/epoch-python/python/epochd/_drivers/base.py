@@ -9,16 +9,21 @@ from __future__ import annotations
 import asyncio
 import re
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, Generic, TypeVar
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from typing import Any, Generic, Optional, TypeVar
 
 from .._calls import awaitable
 
 T = TypeVar("T")
 Row = tuple[Any, ...]
 Values = Mapping[str, Any]
+#: Whether one particular transaction has not ended yet. Any thread may call it. It does no I/O, and
+#: does not keep a connection alive that the caller has dropped.
+IsOpen = Callable[[], bool]
+#: The error that a commit must raise, if any.
+Veto = Callable[[], Optional[Exception]]
 
 #: How the guards' statements name a value.
 PLACEHOLDER = re.compile(r":([a-z]+)")
@@ -49,6 +54,34 @@ class Driver(ABC):
     @abstractmethod
     def transaction(self) -> AbstractAsyncContextManager[object]:
         """Begins a transaction, and commits it or rolls it back."""
+
+    @abstractmethod
+    async def watch(self) -> IsOpen | None:
+        """Watches the open transaction. None if nothing needs to wait for its end."""
+
+    async def is_implicit(self) -> bool:
+        """Whether the driver began the open transaction by itself, and holds no changes back."""
+        return False
+
+    def take_over(self) -> AbstractAsyncContextManager[object]:
+        """Commits an implicit transaction at the block's end, or rolls it back."""
+        return self._ended(self._owner().commit, self._owner().rollback)
+
+    def is_joined(self) -> bool:
+        """Whether the driver's commits stay inside somebody else's transaction."""
+        return False
+
+    async def veto_commit(self, veto: Veto) -> None:
+        """Asks `veto` before the open transaction commits, if the driver has a hook for that."""
+        return
+
+    def spare_test_transaction(self) -> bool:
+        """Inside a test framework's transaction, marks only the caller's block for rollback."""
+        return False
+
+    async def interpolator(self) -> Any:
+        """The psycopg connection, if it writes values into the text of statements."""
+        return None
 
     async def can_begin(self) -> bool:
         """Whether `transaction` would be the outermost one."""
@@ -88,6 +121,23 @@ class Driver(ABC):
             await asyncio.shield(task)
         except asyncio.CancelledError:
             await task
+            raise
+
+    def _owner(self) -> Any:
+        """What has the methods commit() and rollback()."""
+        raise NotImplementedError
+
+    @asynccontextmanager
+    async def _ended(
+        self, commit: Callable[[], Any], rollback: Callable[[], Any]
+    ) -> AsyncIterator[None]:
+        try:
+            yield
+            await self._done(commit())
+        except BaseException:
+            # A connection that is lost has rolled back, and the first error says why.
+            with suppress(Exception):
+                await self._done(rollback())
             raise
 
     async def _done(self, result: Any) -> Any:

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
 import psycopg
+import psycopg.sql
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
+from psycopg.transaction import BaseTransaction
 
-from .base import PLACEHOLDER, Driver, Row, Values
+from .base import PLACEHOLDER, Driver, IsOpen, Row, Values
+
+# A closed connection has no status; its next statement says so.
+_NO_TRANSACTION = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
 
 
 class Psycopg(Driver):
@@ -23,7 +30,7 @@ class Psycopg(Driver):
         kind: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
         async with self._entered(kind(self._connection, row_factory=tuple_row)) as cursor:
             async with self._synced():
-                query = PLACEHOLDER.sub(r"%(\1)s", sql)
+                query = PLACEHOLDER.sub(r"%(\1)s", sql) if values else sql
                 # Behind a pooler, a prepared statement may be on another server connection.
                 await self._done(cursor.execute(query, values, prepare=False))
             row: Row | None = await self._done(cursor.fetchone()) if cursor.description else None
@@ -36,8 +43,10 @@ class Psycopg(Driver):
     async def in_transaction(self) -> bool:
         async with self._synced():
             status = self._connection.info.transaction_status
-        # A closed connection has neither status; its next statement says so.
-        return status not in (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
+        return status not in _NO_TRANSACTION
+
+    async def is_implicit(self) -> bool:
+        return not self._connection.autocommit and not self._connection._num_transactions
 
     async def autocommits(self) -> bool:
         is_open = not self._connection.closed
@@ -47,10 +56,25 @@ class Psycopg(Driver):
         return self._entered(self._connection.transaction())
 
     async def savepoints(self) -> list[str]:
-        # psycopg names a savepoint by its depth, and has no public way to ask for that. For a
-        # savepoint that is missing here it logs a warning, and the transaction stays failed.
-        depth = getattr(self._connection, "_num_transactions", 0)
-        return [f"_pg3_{level}" for level in range(1, depth + 1)]
+        # A block whose savepoint is gone leaves the transaction failed, and its COMMIT silent. Only
+        # the block knows the name, and the connection keeps no list of blocks: they are looked up.
+        depth = self._connection._num_transactions
+        found = gc.get_referrers(self._connection) if depth else []
+        blocks = [vars(block) if isinstance(block, BaseTransaction) else block for block in found]
+        levels = [
+            (block["_stack_index"], block["_savepoint_name"])
+            for block in blocks
+            if type(block) is dict and block.get("_savepoint_name")
+        ]
+        names = [name for level, name in sorted(levels) if 0 <= level < depth]
+        return [psycopg.sql.Identifier(name).as_string(self._connection) for name in names]
+
+    async def watch(self) -> IsOpen:
+        watch = getattr(self._connection.wait, "__self__", None)
+        return watch if isinstance(watch, _Watch) else _Watch(self._connection)
+
+    def _owner(self) -> Any:
+        return self._connection
 
     @asynccontextmanager
     async def _synced(self) -> AsyncIterator[None]:
@@ -60,3 +84,39 @@ class Psycopg(Driver):
         else:
             async with self._entered(self._connection.pipeline()):
                 yield
+
+
+class _Watch:
+    """Stands in for the connection's `wait`, which ends every exchange, until the transaction ends.
+
+    psycopg has no hook for a commit, and its status cannot tell one transaction from the next.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = weakref.ref(connection)
+        self._has_ended = False
+        is_async = isinstance(connection, psycopg.AsyncConnection)
+        connection.wait = self._wait_async if is_async else self._wait
+
+    def __call__(self) -> bool:
+        connection = self._connection()
+        return not self._has_ended and connection is not None and not connection.closed
+
+    def _wait(self, *args: Any, **kwargs: Any) -> Any:
+        connection: Any = self._connection()
+        try:
+            return type(connection).wait(connection, *args, **kwargs)
+        finally:
+            self._note(connection)
+
+    async def _wait_async(self, *args: Any, **kwargs: Any) -> Any:
+        connection: Any = self._connection()
+        try:
+            return await type(connection).wait(connection, *args, **kwargs)
+        finally:
+            self._note(connection)
+
+    def _note(self, connection: Any) -> None:
+        if connection.pgconn.transaction_status in _NO_TRANSACTION:
+            self._has_ended = True
+            vars(connection).pop("wait", None)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -9,8 +11,12 @@ from typing import Any
 import sqlalchemy
 
 from .._errors import UsageError
-from .base import Driver, Row, Values
+from .base import Driver, IsOpen, Row, Values, Veto
 from .sqlite3 import sqlite_autocommits
+
+#: The vetoes of each open transaction, and the connections whose commits ask for them.
+_vetoes: weakref.WeakKeyDictionary[Any, set[Veto]] = weakref.WeakKeyDictionary()
+_listening: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
 class SqlAlchemy(Driver):
@@ -19,7 +25,11 @@ class SqlAlchemy(Driver):
         self._given = given() if callable(given) else given
         self.is_async = hasattr(self._given, "run_sync")
         self._is_session = hasattr(self._given, "get_bind")
-        dialect = (self._given.get_bind() if self._is_session else self._given).dialect.name
+        names = ("sync_session", "sync_connection")
+        #: The blocking session or connection behind an async one. It is only looked at.
+        self._blocking = getattr(self._given, names[not self._is_session], self._given)
+        self._bind = _bind_of(self._blocking) if self._is_session else self._blocking
+        dialect = self._bind.dialect.name
         if dialect not in ("postgresql", "sqlite"):
             raise UsageError(f"there is no guard for {dialect}; use PostgreSQL or SQLite")
         self.is_sqlite = dialect == "sqlite"
@@ -33,6 +43,44 @@ class SqlAlchemy(Driver):
 
     async def in_transaction(self) -> bool:
         return bool(self._given.in_transaction())
+
+    async def is_implicit(self) -> bool:
+        if self._blocking.in_nested_transaction():
+            return False
+        if not self._is_session:
+            # A connection does not record who began. But a caller or a session that did so holds
+            # the transaction, beside the connection and this call.
+            return sys.getrefcount(self._blocking._transaction) <= 2
+        session, transaction = self._blocking, self._blocking.get_transaction()
+        engines = {connection.engine for connection, *_ in transaction._connections.values()}
+        has_changes = session.new or session.dirty or session.deleted
+        is_automatic = transaction.origin.name == "AUTOBEGIN"
+        return is_automatic and not has_changes and engines <= {self._bind.engine}
+
+    def is_joined(self) -> bool:
+        return isinstance(self._bind, sqlalchemy.Connection) and self._bind.in_transaction()
+
+    async def interpolator(self) -> Any:
+        name = self._bind.dialect.driver
+        if not name.startswith("psycopg"):
+            return None
+        connection = (await self._pooled()).driver_connection
+        binds = name == "psycopg" and connection.cursor_factory.__name__ in (
+            "Cursor",
+            "AsyncCursor",
+        )
+        return None if binds else connection
+
+    async def watch(self) -> IsOpen:
+        alive = weakref.ref((await self._blocking_connection()).get_transaction())
+        return lambda: getattr(alive(), "is_active", False)
+
+    async def veto_commit(self, veto: Veto) -> None:
+        connection = await self._blocking_connection()
+        _vetoes.setdefault(connection.get_transaction(), set()).add(veto)
+        if connection not in _listening:
+            _listening.add(connection)
+            sqlalchemy.event.listen(connection, "commit", _ask_vetoes)
 
     async def sqlite_is_in_transaction(self) -> bool:
         return bool((await self._pooled()).driver_connection.in_transaction)
@@ -69,6 +117,9 @@ class SqlAlchemy(Driver):
         if self._is_session:
             await self._done(self._given.flush())
 
+    def _owner(self) -> Any:
+        return self._given
+
     async def _execute(self, sql: str, values: Values | None) -> Any:
         connection = await self._connection()
         if self.is_sqlite:
@@ -77,7 +128,9 @@ class SqlAlchemy(Driver):
 
     async def _connection(self) -> Any:
         """Not the session itself, which would flush its changes before they are admitted."""
-        return await self._done(self._given.connection()) if self._is_session else self._given
+        if not self._is_session:
+            return self._given
+        return await self._done(self._given.connection(bind_arguments={"bind": self._bind}))
 
     async def _blocking_connection(self) -> Any:
         connection = await self._connection()
@@ -85,3 +138,28 @@ class SqlAlchemy(Driver):
 
     async def _pooled(self) -> Any:
         return (await self._blocking_connection()).connection
+
+
+def _bind_of(session: Any) -> Any:
+    """The session's default engine or connection, else the only one among its `binds`."""
+    try:
+        return session.get_bind()
+    except sqlalchemy.exc.UnboundExecutionError:
+        # The attribute is public from SQLAlchemy 2.1.
+        binds = set(
+            (getattr(session, "_Session__binds", None) or vars(session).get("binds", {})).values()
+        )
+    if len(binds) != 1:
+        raise UsageError(
+            f"the session has {len(binds)} engines and no default one; give the connection of the "
+            'table that you write: session.connection(bind_arguments={"mapper": YourModel})'
+        )
+    return binds.pop()
+
+
+def _ask_vetoes(connection: Any) -> None:
+    for veto in _vetoes.get(connection.get_transaction(), ()):
+        if (error := veto()) is not None:
+            # After a failed commit SQLAlchemy sends no ROLLBACK, so a later commit would store it.
+            connection.dialect.do_rollback(connection.connection)
+            raise error

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import functools
 import sqlite3
+import sys
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from typing import Any
 
-from .base import Driver, Row, Values
+from .base import Driver, IsOpen, Row, Values
 
 
 class Sqlite3(Driver):
@@ -52,12 +55,48 @@ class Sqlite3(Driver):
             await self._end("ROLLBACK")
             raise
 
+    async def watch(self) -> IsOpen | None:
+        if self._autocommit is False:
+            # Reads are in the transaction too, so SQLite itself refuses a write after a stale one.
+            return None
+        return _watches.setdefault(id(self._connection), _Watch(self._connection))
+
     async def _end(self, statement: str) -> None:
         # Not commit() and rollback(), which do nothing with autocommit=True.
         if self._connection.in_transaction:
             await self.run(statement)
         if self._autocommit is False:
             await self.run("BEGIN")
+
+
+class _Watch:
+    """A connection has no weak references. It counts as dropped when only its watch holds it."""
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._connection = connection
+
+    def __call__(self) -> bool:
+        try:
+            return self._connection.in_transaction and self.references() > _references_if_dropped()
+        except sqlite3.ProgrammingError:
+            # It is closed.
+            return False
+
+    def references(self) -> int:
+        return sys.getrefcount(self._connection)
+
+
+#: One watch for each connection, by its id.
+_watches: weakref.WeakValueDictionary[int, _Watch] = weakref.WeakValueDictionary()
+
+
+@functools.cache
+def _references_if_dropped() -> int:
+    """Some versions of Python let a connection refer to itself."""
+    watch = _Watch(sqlite3.connect(":memory:"))
+    references = watch.references()
+    watch._connection.close()
+    return references
 
 
 def sqlite_autocommits(connection: Any) -> bool:

@@ -1,0 +1,55 @@
+"""The barriers of `client.grant(scope, barriers=[...])`."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Sequence
+from typing import Any
+
+from ._drivers import driver_for, kinds_of
+from ._errors import UsageError
+from ._grant import Grant
+
+#: What lends connections, and the method whose context manager does so.
+_LENDERS = {
+    ("sqlalchemy", "Engine"): "connect",
+    ("psycopg_pool", "ConnectionPool"): "connection",
+}
+_ASYNC_LENDERS = {
+    ("sqlalchemy", "AsyncEngine"): "connect",
+    ("psycopg_pool", "AsyncConnectionPool"): "connection",
+    ("asyncpg", "Pool"): "acquire",
+}
+
+
+def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
+    """Returns when the barrier is committed in each target: a connection, an engine or a pool."""
+    for target in targets:
+        if lend := _lender(target, _LENDERS):
+            with lend() as connection:
+                grant.advance(connection)
+        elif _lender(target, _ASYNC_LENDERS) or driver_for(target).is_async:
+            raise UsageError(
+                f"the barrier's {type(target).__name__} is async; use `async with` for the grant"
+            )
+        else:
+            blocking: Any = target
+            grant.advance(blocking)
+
+
+async def raise_barriers_async(grant: Grant, targets: Sequence[Any]) -> None:
+    """As `raise_barriers`. A blocking connection may be bound to its thread, so it blocks here."""
+    for target in targets:
+        if lend := _lender(target, _ASYNC_LENDERS):
+            async with lend() as connection:
+                await grant.advance(connection)
+        elif _lender(target, _LENDERS):
+            await asyncio.to_thread(raise_barriers, grant, [target])
+        elif inspect.isawaitable(raised := grant.advance(target)):
+            await raised
+
+
+def _lender(target: object, methods: dict[tuple[str, str], str]) -> Any:
+    found = kinds_of(target) & methods.keys()
+    return getattr(target, methods[found.pop()]) if found else None

@@ -1,0 +1,96 @@
+"""Django's connections, on PostgreSQL and SQLite.
+
+Statements run on the driver's own connection, so that Django's query log never has a certificate.
+"""
+
+from __future__ import annotations
+
+import weakref
+from contextlib import AbstractAsyncContextManager
+from typing import Any
+
+from django.db import transaction
+
+from .._errors import UsageError
+from . import driver_for
+from .base import Driver, IsOpen, Row, Values
+
+
+class Django(Driver):
+    def __init__(self, given: Any) -> None:
+        # `django.db.connection` is a proxy for the calling thread's connection.
+        self._connection = given._connections[given._alias] if "_alias" in vars(given) else given
+        vendor = self._connection.vendor
+        if vendor not in ("postgresql", "sqlite"):
+            raise UsageError(f"there is no guard for {vendor}; use PostgreSQL or SQLite")
+        self.is_sqlite = vendor == "sqlite"
+
+    async def row(self, sql: str, values: Values | None = None) -> Row | None:
+        self._connection.validate_no_broken_transaction()
+        with self._connection.wrap_database_errors:
+            return await self._raw().row(sql, values)
+
+    async def run(self, sql: str, values: Values | None = None) -> int:
+        self._connection.validate_no_broken_transaction()
+        with self._connection.wrap_database_errors:
+            return await self._raw().run(sql, values)
+
+    async def interpolator(self) -> Any:
+        return await self._raw().interpolator()
+
+    async def in_transaction(self) -> bool:
+        """The blocks that TestCase puts around a test do not count, as for a durable block."""
+        if self._connection.in_atomic_block:
+            return len(self._connection.atomic_blocks) > self._test_blocks()
+        return await self._raw().in_transaction()
+
+    async def sqlite_is_in_transaction(self) -> bool:
+        return await self._raw().sqlite_is_in_transaction()
+
+    async def is_implicit(self) -> bool:
+        return self._is_manual()
+
+    async def autocommits(self) -> bool:
+        return bool(self._connection.get_autocommit())
+
+    def transaction(self) -> AbstractAsyncContextManager[object]:
+        if self._is_manual():
+            # Without autocommit, atomic() makes only a savepoint.
+            return self.take_over()
+        return self._entered(transaction.atomic(self._connection.alias, durable=True))
+
+    async def savepoints(self) -> list[str]:
+        return [name for name in self._connection.savepoint_ids if name is not None]
+
+    def spare_test_transaction(self) -> bool:
+        if self._test_blocks():
+            self._connection.set_rollback(True)
+        return bool(self._test_blocks())
+
+    async def watch(self) -> IsOpen | None:
+        tests = self._test_blocks()
+        if not tests:
+            return await self._raw().watch()
+        # A test never commits. The application's outermost block stands in for its transaction.
+        alive, savepoints = weakref.ref(self._connection), self._connection.savepoint_ids[:tests]
+
+        def is_open() -> bool:
+            connection = alive()
+            return connection is not None and connection.savepoint_ids[:tests] == savepoints
+
+        return is_open if await self.in_transaction() else None
+
+    def _owner(self) -> Any:
+        return self._connection
+
+    def _is_manual(self) -> bool:
+        return not self._connection.in_atomic_block and not self._connection.get_autocommit()
+
+    def _test_blocks(self) -> int:
+        return sum(block._from_testcase for block in self._connection.atomic_blocks)
+
+    def _raw(self) -> Driver:
+        self._connection.validate_thread_sharing()
+        self._connection.close_if_health_check_failed()
+        self._connection.ensure_connection()
+        return driver_for(self._connection.connection)

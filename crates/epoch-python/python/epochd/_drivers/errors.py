@@ -1,0 +1,49 @@
+"""Reads the errors of all PostgreSQL drivers, without importing any."""
+
+from __future__ import annotations
+
+#: The server ended the session: it was terminated, it crashed, or a time-out ran out.
+_SESSION_ENDED = ("57P01", "57P02", "57P05", "25P03", "25P04")
+_CONNECTION_EXCEPTION_CLASS = "08"
+#: What drivers say of a lost connection where they have no SQLSTATE for it.
+_LOST = (
+    "already closed",
+    "connection is closed",
+    "connection is lost",
+    "network error",
+    "server closed the connection",
+)
+
+
+def diagnose(error: BaseException) -> tuple[str, str | None]:
+    """The SQLSTATE and the DETAIL of a driver's error, also if Django or SQLAlchemy wrapped it."""
+    error = _unwrapped(error)
+    if _package(error) == "pg8000" and error.args and isinstance(error.args[0], dict):
+        return error.args[0].get("C", ""), error.args[0].get("D")
+    diagnostics = getattr(error, "diag", None)
+    if diagnostics is not None:
+        return diagnostics.sqlstate or "", diagnostics.message_detail
+    return getattr(error, "sqlstate", None) or "", getattr(error, "detail", None)
+
+
+def is_disconnect(error: BaseException) -> bool:
+    """Whether the connection to PostgreSQL was lost, or the server terminated its session."""
+    if _package(error) == "sqlalchemy" and getattr(error, "connection_invalidated", False):
+        return True
+    error = _unwrapped(error)
+    if _package(error) not in ("psycopg", "psycopg2", "asyncpg", "pg8000"):
+        return False
+    if state := diagnose(error)[0]:
+        return state in _SESSION_ENDED or state.startswith(_CONNECTION_EXCEPTION_CLASS)
+    # libpq's own failures, whose words depend on its version and the locale.
+    return type(error).__name__ == "OperationalError" or any(s in str(error) for s in _LOST)
+
+
+def _unwrapped(error: BaseException) -> BaseException:
+    while error.__cause__ is not None and _package(error) in ("django", "sqlalchemy"):
+        error = error.__cause__
+    return error
+
+
+def _package(error: BaseException) -> str:
+    return type(error).__module__.split(".")[0]

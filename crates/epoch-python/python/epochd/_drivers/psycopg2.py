@@ -1,0 +1,104 @@
+"""psycopg2."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+import psycopg2
+from psycopg2 import extensions
+
+from .base import PLACEHOLDER, Driver, IsOpen, Row, Values
+
+_NO_TRANSACTION = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN)
+
+
+class Psycopg2(Driver):
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+
+    async def row(self, sql: str, values: Values | None = None) -> Row | None:
+        # A plain cursor, whatever factory the caller has set.
+        with extensions.cursor(self._connection) as cursor:
+            cursor.execute(PLACEHOLDER.sub(r"%(\1)s", sql), values)
+            return cursor.fetchone() if cursor.description else None
+
+    async def run(self, sql: str, values: Values | None = None) -> int:
+        await self.row(sql, values)
+        return 0
+
+    async def interpolator(self) -> Any:
+        return self._connection
+
+    async def in_transaction(self) -> bool:
+        return self._connection.info.transaction_status not in _NO_TRANSACTION
+
+    async def is_implicit(self) -> bool:
+        return not self._connection.autocommit
+
+    async def autocommits(self) -> bool:
+        is_open = not self._connection.closed
+        return is_open and self._connection.autocommit and not await self.in_transaction()
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        if not self._connection.autocommit:
+            async with self.take_over():
+                yield
+            return
+        # In autocommit mode, commit() and rollback() do nothing.
+        await self.run("BEGIN")
+        async with self._ended(lambda: self._execute("COMMIT"), lambda: self._execute("ROLLBACK")):
+            yield
+
+    def _execute(self, statement: str) -> None:
+        with extensions.cursor(self._connection) as cursor:
+            cursor.execute(statement)
+
+    def _owner(self) -> Any:
+        return self._connection
+
+    async def watch(self) -> IsOpen:
+        return _Watch(self._connection)
+
+
+class _Watch:
+    """psycopg2 counts commits and rollbacks, but shows that only by invalidating named cursors."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = weakref.ref(connection)
+        if not connection.autocommit:
+            # A cursor holds its connection, so only the connection may hold the cursor. This dict
+            # is the one place that it has for that; psycopg2 looks up only numbers in it.
+            connection.binary_types[self._key] = extensions.cursor(connection, "epochd_watch")
+
+    def __call__(self) -> bool:
+        connection = self._connection()
+        if connection is None or connection.closed:
+            return False
+        cursor = connection.binary_types.get(self._key)
+        is_same = cursor is None or _is_valid(cursor)
+        status = connection.info.transaction_status
+        # The count rises before COMMIT is sent, so a statement in flight may be that COMMIT.
+        is_in_flight = status == extensions.TRANSACTION_STATUS_ACTIVE
+        return is_in_flight or (is_same and status not in _NO_TRANSACTION)
+
+    def __del__(self) -> None:
+        if (connection := self._connection()) is not None:
+            connection.binary_types.pop(self._key, None)
+
+    @property
+    def _key(self) -> str:
+        return f"epochd {id(self)}"
+
+
+def _is_valid(cursor: Any) -> bool:
+    """Sends nothing: execute() checks the cursor first, and then the type of its argument."""
+    with suppress(psycopg2.Error):
+        try:
+            cursor.execute(1)
+        except TypeError:
+            return True
+    return False

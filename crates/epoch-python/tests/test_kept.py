@@ -1,0 +1,107 @@
+"""A scope is kept until the transaction that was admitted under it has ended."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, nullcontext
+from typing import Any
+
+import psycopg
+import pytest
+import sqlalchemy
+from databases import Database, done, engine_of, entered, insert
+from sqlalchemy.orm import Session
+from support import epochctl, holder_of, in_event_loop, revoke, until
+
+import epochd
+
+
+@in_event_loop
+async def test_the_scope_is_kept_for_the_admitted_transaction_and_for_no_later_one(
+    client: epochd.Client, database: Database, scope: str, report_id: str
+) -> None:
+    async with database.connect() as db:
+        async with entered(db.begin()):
+            async with client.grant(scope) as g:
+                await done(g.admit(db.connection))
+            assert holder_of(scope) == "tester"
+            await done(db.execute(insert("report", report_id, "after the block")))
+        async with AsyncExitStack() as block:
+            g = await block.enter_async_context(client.grant(scope, wait=30))
+            async with entered(db.begin()):
+                await done(g.admit(db.connection))
+            # SQLite cannot tell one transaction from the next, and Django's block begins one.
+            async with entered(nullcontext() if database.driver == "django-sqlite" else db.begin()):
+                await done(db.execute("SELECT 1"))
+                await block.aclose()
+                assert holder_of(scope) is None
+    assert database.bodies("report", report_id) == ["after the block"]
+
+
+@pytest.mark.parametrize(
+    "database", ["sqlalchemy-psycopg-session", "django", "psycopg"], indirect=True
+)
+def test_two_workers_that_commit_after_the_function_lose_no_increment(
+    client: epochd.Client, database: Database, scope: str, report_id: str
+) -> None:
+    @epochd.fenced("reports/{id}", wait=30, client=client)
+    def increment(db: Any, id: str) -> None:
+        count = int(database.bodies("report", id)[0])
+        epochd.current_grant().admit(db.connection)
+        db.execute(f"UPDATE report SET body = '{count + 1}' WHERE id = '{id}'")
+
+    async def work() -> None:
+        async with database.connect() as db:
+            for _ in range(10):
+                with db.begin():
+                    increment(db, report_id)
+                    # More work before the commit.
+                    epochctl("get", scope)
+
+    with client.grant(scope) as g, psycopg.connect(database.location) as first:
+        g.admit(first)
+        first.execute("INSERT INTO report VALUES (%s, '0')", [report_id])
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(asyncio.run, [work(), work()]))
+    assert database.bodies("report", report_id) == ["20"]
+
+
+@pytest.mark.parametrize("database", ["psycopg", "psycopg2", "sqlite3"], indirect=True)
+def test_a_connection_that_is_dropped_frees_the_fence_and_the_scope(
+    client: epochd.Client, database: Database, scope: str
+) -> None:
+    connect = __import__(database.driver).connect
+    db = connect(database.location)
+    with client.grant(scope) as g:
+        g.admit(db)
+    assert holder_of(scope) == "tester"
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", ResourceWarning)
+        del db
+        until(lambda: gc.collect() >= 0 and holder_of(scope) is None)
+    assert database.fence(scope) == []
+
+
+def test_a_session_does_not_commit_if_the_scope_was_lost_while_it_was_kept(
+    client: epochd.Client,
+    admin: psycopg.Connection[Any],
+    database_url: str,
+    scope: str,
+    report_id: str,
+) -> None:
+    with engine_of(database_url).connect() as connection:
+        with Session(connection) as session:
+            with client.grant(scope) as g:
+                g.admit(session)
+                session.execute(sqlalchemy.text(insert("report", report_id, "lost")))
+            revoke(g)
+            until(g._lease.loss_while_kept)
+            with pytest.raises(epochd.GrantLost):
+                session.commit()
+        connection.rollback()
+        connection.execute(sqlalchemy.text("SELECT 1"))
+        connection.commit()
+    assert admin.execute("SELECT FROM report WHERE id = %s", [report_id]).fetchall() == []

@@ -1,0 +1,41 @@
+"""A Django application whose table is protected: its model, a task, and its admin."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import epochd
+from django.contrib import admin
+from django.db import connection, models
+
+client = epochd.connect()  # opens no connection yet, so it can be made before a fork
+
+
+class Report(models.Model):
+    body: models.TextField[str, str] = models.TextField(default="")
+
+    class Meta:
+        app_label = "reports"
+
+
+@epochd.fenced("reports/{id}", wait=30, client=client)
+def append(id: int, line: str) -> None:
+    with epochd.current_grant().transaction(connection):  # admit first, then read
+        report = Report.objects.get(pk=id)
+        report.body += line
+        report.save()
+
+
+def create(body: str) -> Report:
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT nextval(pg_get_serial_sequence('reports_report', 'id'))")
+        (id,) = cursor.fetchone()
+    with client.grant(epochd.scope("reports/{id}", id=id)) as g, g.transaction(connection):
+        return Report.objects.create(pk=id, body=body)
+
+
+class ReportAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
+    def save_model(self, request: Any, obj: Report, form: Any, change: bool) -> None:
+        with client.grant(epochd.scope("reports/{id}", id=obj.pk), wait=5) as g:
+            g.admit(connection)  # the admin has begun a transaction
+            obj.save(update_fields=form.changed_data)
