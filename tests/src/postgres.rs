@@ -1,7 +1,7 @@
 //! A real PostgreSQL server and PgBouncer, each on a free port with a temporary folder.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use epoch_drill::local::postgres::Daemon;
@@ -42,23 +42,27 @@ impl Postgres {
         Ok(Self { server })
     }
 
-    /// Starts a standby of this server, and promotes it.
+    /// Starts a standby of this server.
     ///
     /// # Errors
-    /// The copy or the promotion fails.
-    pub async fn promoted_copy(&self) -> Result<Self> {
+    /// The copy fails.
+    pub async fn standby(&self) -> Result<Self> {
         let url = self.url("test", "postgres");
         let copy = ["-d", &url, "--checkpoint=fast", "--write-recovery-conf"];
         let server = Daemon::postgres_from("pg_basebackup", &copy, Some(HOST)).await?;
-        let standby = Self { server };
-        standby.sql("postgres", "SELECT pg_promote()").await?;
-        Ok(standby)
+        Ok(Self { server })
     }
 
     /// The connection URL.
     #[must_use]
     pub fn url(&self, user: &str, database: &str) -> String {
         url(&self.server, user, database)
+    }
+
+    /// The server's log.
+    #[must_use]
+    pub fn log(&self) -> PathBuf {
+        self.server.path().join("log")
     }
 
     /// Its port on 127.0.0.1.

@@ -4,6 +4,7 @@ mod database;
 mod install;
 mod reseed;
 mod status;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -22,15 +23,18 @@ pub(crate) enum GuardCommand {
     /// Print the guard's SQL, for psql or for your own migration tool.
     Sql(SqlArgs),
     /// Install or upgrade the guard, and import the cluster's trust bundles. Safe to run again.
-    Install(install::InstallArgs),
-    /// Show the guard, its tables and its problems. Exits with 1 if it refuses all writes.
-    /// It does not ask the cluster.
+    Install(Box<install::InstallArgs>),
+    /// Show the guard, its tables and its problems. Exits with 1 if it refuses all writes, or
+    /// a table has lost its triggers. It does not ask the cluster.
     Status(DatabaseArgs),
     /// List the refusals that writers have recorded, newest first.
     Refusals(RefusalsArgs),
+    /// List the transactions that wrote without a certificate, and why; newest first.
+    Overrides(OverridesArgs),
     /// Raise a scope's fence without a write: the barrier.
     Advance(AdvanceArgs),
-    /// After the database was restored: refuse every grant that has ended, and accept writes again.
+    /// Tell the guard which grants are current, so that none has to answer a challenge after a
+    /// restore or a failover. Every grant that has ended is refused.
     Reseed(reseed::ReseedArgs),
 }
 
@@ -41,6 +45,7 @@ impl GuardCommand {
             Self::Install(args) => return status::status(cli, args.run(cli).await?).await,
             Self::Status(database) => return status::status(cli, database.open(cli).await?).await,
             Self::Refusals(args) => args.run(cli).await?,
+            Self::Overrides(args) => args.run(cli).await?,
             Self::Advance(args) => args.run(cli).await?,
             Self::Reseed(args) => args.run(cli).await?,
         }
@@ -121,6 +126,37 @@ impl RefusalsArgs {
 }
 
 #[derive(Debug, clap::Args)]
+pub(crate) struct OverridesArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// The most overrides to list.
+    #[arg(long, default_value_t = 50, value_name = "NUMBER")]
+    limit: u32,
+}
+
+impl OverridesArgs {
+    async fn run(self, cli: &Globals) -> CliResult {
+        let mut connection = self.database.open(cli).await?;
+        connection.begin_as_owner().await?;
+        let sql = "SELECT jsonb_agg(latest) FROM (
+            SELECT epoch_guard.to_ms(at) AS at_ms, role, reason FROM epoch_guard.overrides
+            ORDER BY at DESC LIMIT $1::bigint) latest";
+        let found = connection.json(sql, &[&self.limit.to_string()]).await?;
+        let found = Vec::from_iter(items(&found).cloned());
+        let at = |row: &Value| times::rfc3339(row["at_ms"].as_u64().unwrap_or_default());
+        let text = table(
+            &found,
+            &[
+                ("AT", &at),
+                ("ROLE", &|row| cell(&row["role"])),
+                ("REASON", &|row| cell(&row["reason"])),
+            ],
+        );
+        cli.printer.result(&json!({ "overrides": found }), || text)
+    }
+}
+
+#[derive(Debug, clap::Args)]
 pub(crate) struct AdvanceArgs {
     #[command(flatten)]
     database: DatabaseArgs,
@@ -148,6 +184,11 @@ impl AdvanceArgs {
         let rows = names.map(|name| [name.to_owned(), cell(&receipt[name])]);
         cli.printer.result(&receipt, || aligned(rows))
     }
+}
+
+/// The members of a JSON array; none for any other value.
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 /// A JSON value for a table.

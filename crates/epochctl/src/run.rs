@@ -131,6 +131,7 @@ impl RunArgs {
         let exit = tokio::select! {
             exit = supervise(&mut group, grant, signals, &mut others, grace) => exit,
             never = folder.keep_current(grant) => match never {},
+            never = Box::pin(folder::refresh_certificate(grant)) => match never {},
         };
         // A loss outranks the exit code: the command's last work may have come after it.
         match grant.loss() {

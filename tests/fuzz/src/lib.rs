@@ -25,10 +25,11 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 12] = [
+pub const TARGETS: [(&str, FuzzTarget); 13] = [
     ("batch", stored::batch),
     ("bundle", signed::bundle),
     ("certificate", signed::certificate),
+    ("database_url", stored::database_url),
     ("grpc", requests::grpc),
     ("http", requests::http),
     ("key_offer", signed::key_offer),

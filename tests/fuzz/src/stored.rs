@@ -1,6 +1,7 @@
-//! Inputs from files and from the log: keys, stored trust and commands.
+//! Inputs from files and from the log: keys, stored trust, settings and commands.
 
 use epoch_core::{KeySet, RootKey, Trust};
+use epoch_guard::postgres::split_hosts;
 use epoch_machine::{Batch, Format};
 use epoch_store::readable;
 
@@ -35,6 +36,18 @@ pub(crate) fn key_set(input: &[u8]) -> bool {
     };
     let again = KeySet::from_jwks(keys.to_jwks().to_string().as_bytes());
     assert_eq!(again.as_ref(), Ok(&keys));
+    true
+}
+
+/// A PostgreSQL URL that may name several hosts.
+pub(crate) fn database_url(input: &[u8]) -> bool {
+    let Ok(Ok(urls)) = str::from_utf8(input).map(|url| split_hosts(url, "", "")) else {
+        return false;
+    };
+    assert!(!urls.is_empty());
+    for url in urls {
+        assert_eq!(split_hosts(&url, "", "").map(|again| again.len()), Ok(1));
+    }
     true
 }
 

@@ -1,6 +1,8 @@
 //! The PostgreSQL guard's SQL and `epochctl guard`. Its decisions are in `conformance`.
 
 mod command_line;
+mod migrations;
+mod patience;
 mod protect;
 mod restore;
 mod trust;

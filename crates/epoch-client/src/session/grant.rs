@@ -218,6 +218,22 @@ impl Grant {
         self.call(call).await
     }
 
+    /// Gets a certificate that answers a guard's challenge: its only audience is the challenge. The
+    /// cluster signs only a current grant, so it proves that the grant outlived the event that
+    /// caused the challenge. It does not replace [`certificate`](Self::certificate).
+    ///
+    /// # Errors
+    /// As [`certify`](Self::certify).
+    pub async fn answer(&self, challenge: &str) -> Result<String, Error> {
+        let session = self.session();
+        let request = v1::CertifyRequest {
+            audience: vec![challenge.to_owned()],
+            ..self.shared().certify_request(session.id().to_string())
+        };
+        let response = self.call(session.client().certify(request)).await?;
+        Ok(response.certificate)
+    }
+
     /// Releases the scope; the grant is lost here at once. Returns whether it was still held. May
     /// be called again after an error.
     ///

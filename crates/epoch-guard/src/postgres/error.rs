@@ -59,6 +59,14 @@ pub enum GuardError {
         "an earlier statement failed and aborted the transaction; nothing was changed; return that statement's error, or put it in a savepoint"
     )]
     TransactionAborted,
+    /// The database sent a challenge, and the cluster gave no answer. Nothing was changed.
+    #[error(
+        "the database may have lost fences, and the cluster did not confirm the grant; if the grant is lost, stop and save your work"
+    )]
+    Unanswered {
+        /// The error of the call to the cluster.
+        source: Box<dyn Error + Send + Sync>,
+    },
     /// The driver or the server failed. If the step is `commit`, the outcome is unknown.
     #[error("PostgreSQL could not {step}; correct the cause and try again with the same intent id")]
     Postgres {
@@ -117,7 +125,7 @@ impl GuardError {
         match self {
             Self::Refused { refusal, .. } => refusal.reason,
             Self::Conflict { .. } => Reason::Overloaded,
-            Self::NotInstalled { .. } => Reason::NotReady,
+            Self::NotInstalled { .. } | Self::Unanswered { .. } => Reason::NotReady,
             Self::NotAllowed { .. } => Reason::PermissionDenied,
             Self::TransactionEnded | Self::TransactionAborted | Self::Postgres { .. } => {
                 Reason::Internal

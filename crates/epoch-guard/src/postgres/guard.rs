@@ -13,6 +13,9 @@ use super::refusal::SqlRefusal;
 use super::request::{Admitted, Write};
 use super::schema::Schema;
 
+/// A challenge changes only if the database meets another event before the answer arrives.
+const ANSWERS_MAX: usize = 3;
+
 /// The guard in one schema. It holds no connection and no state.
 #[derive(Debug, Clone, Default)]
 pub struct PostgresGuard {
@@ -66,6 +69,56 @@ impl PostgresGuard {
         write: &Write<'_>,
         business: impl AsyncFnOnce(&mut C::Transaction<'_>) -> Result<Vec<u8>, E>,
     ) -> Result<Admitted, WriteError<E>> {
+        self.write_once(connection, write, &mut Some(business))
+            .await
+    }
+
+    /// As [`write`](Self::write), and it goes on by itself after a failover or a restore of the
+    /// database. It passes the database's challenge to `answer`, and presents the certificate that
+    /// comes back. With `epoch-client`, that is `async |challenge| grant.answer(challenge).await`.
+    ///
+    /// # Errors
+    /// As [`write`](Self::write), or [`GuardError::Unanswered`].
+    pub async fn write_answering<C: Connection, E: Error + 'static, A>(
+        &self,
+        connection: &mut C,
+        write: &Write<'_>,
+        answer: impl AsyncFn(&str) -> Result<String, A>,
+        business: impl AsyncFnOnce(&mut C::Transaction<'_>) -> Result<Vec<u8>, E>,
+    ) -> Result<Admitted, WriteError<E>>
+    where
+        A: Into<Box<dyn Error + Send + Sync>>,
+    {
+        let mut business = Some(business);
+        let mut result = self.write_once(connection, write, &mut business).await;
+        for _ in 0..ANSWERS_MAX {
+            let (Err(WriteError::Guard(error)), Some(_)) = (&result, &business) else {
+                break;
+            };
+            let Some(challenge) = error.refusal().and_then(|it| it.challenge.clone()) else {
+                break;
+            };
+            let certificate = answer(&challenge).await.map_err(|error| {
+                let source = error.into();
+                GuardError::Unanswered { source }
+            })?;
+            let certificate = Some(certificate.as_str());
+            let write = Write {
+                certificate,
+                ..*write
+            };
+            result = self.write_once(connection, &write, &mut business).await;
+        }
+        result
+    }
+
+    /// One transaction. It takes `business` only if the write is admitted.
+    async fn write_once<C: Connection, E: Error + 'static>(
+        &self,
+        connection: &mut C,
+        write: &Write<'_>,
+        business: &mut Option<impl AsyncFnOnce(&mut C::Transaction<'_>) -> Result<Vec<u8>, E>>,
+    ) -> Result<Admitted, WriteError<E>> {
         let mut transaction = call::begin(connection, self.isolation).await?;
         let result = self.attempt(&mut transaction, write, business).await;
         match call::end(transaction, result).await {
@@ -81,12 +134,12 @@ impl PostgresGuard {
         &self,
         transaction: &mut T,
         write: &Write<'_>,
-        business: impl AsyncFnOnce(&mut T) -> Result<Vec<u8>, E>,
+        business: &mut Option<impl AsyncFnOnce(&mut T) -> Result<Vec<u8>, E>>,
     ) -> Result<Admitted, WriteError<E>> {
         let (mut admitted, id) = self.admission(transaction, write).await?;
-        if admitted.replayed {
+        let Some(business) = business.take_if(|_| !admitted.replayed) else {
             return Ok(admitted);
-        }
+        };
         let outcome = business(transaction).await.map_err(|error| {
             GuardError::find(&error).map_or(WriteError::Business(error), WriteError::Guard)
         })?;

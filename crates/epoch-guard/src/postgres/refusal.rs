@@ -51,6 +51,9 @@ pub struct SqlRefusal {
     /// Whether importing the cluster's newest bundles may help.
     #[serde(default)]
     pub needs_bundles: bool,
+    /// Set if the database may have lost fences, and the grant must prove that it is still held.
+    /// The answer is a certificate of the grant whose only audience is this text.
+    pub challenge: Option<String>,
     /// The error's `DETAIL` as it came: one JSON object.
     #[serde(skip)]
     pub detail: String,

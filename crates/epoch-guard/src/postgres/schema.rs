@@ -8,8 +8,21 @@ const DEFAULT_SCHEMA: &str = "epoch_guard";
 /// PostgreSQL cuts longer names.
 const NAME_BYTES_MAX: usize = 63;
 
-/// The last step. Clients pass it to the SQL function `require_version`.
-pub const VERSION: i32 = 6;
+/// The last step.
+pub const VERSION: i32 = 12;
+/// The step that writers need. They pass it to the SQL function `require_version`.
+pub(super) const WRITERS_VERSION: i32 = 6;
+
+/// Step 1 fills two columns from functions that managed services refuse. Step 8 makes them
+/// needless, but step 1 has to get through first. So it is sent with this statement wrapped.
+const FIRST_CONFIG: &str = "INSERT INTO epoch_guard.config DEFAULT VALUES;";
+const FIRST_CONFIG_ANYWHERE: &str = "DO $$
+BEGIN
+    INSERT INTO epoch_guard.config DEFAULT VALUES;
+EXCEPTION WHEN OTHERS THEN
+    -- A managed service refuses pg_control_system() or pg_current_wal_lsn().
+    INSERT INTO epoch_guard.config (database_id, timeline) VALUES (0, '');
+END $$;";
 
 macro_rules! steps {
     ($($version:literal $name:literal,)*) => {
@@ -29,6 +42,12 @@ pub const STEPS: &[Step] = steps![
     4 "004_admit.sql",
     5 "005_protect.sql",
     6 "006_operate.sql",
+    7 "007_privileges.sql",
+    8 "008_challenge.sql",
+    9 "009_patience.sql",
+    10 "010_admit.sql",
+    11 "011_protect.sql",
+    12 "012_operate.sql",
 ];
 
 /// One migration file.
@@ -45,7 +64,7 @@ impl Step {
     /// The step as one transaction, from `BEGIN` to `COMMIT`.
     #[must_use]
     pub fn sql(&self, schema: &Schema) -> String {
-        schema.apply(self.file)
+        schema.apply(&self.file.replace(FIRST_CONFIG, FIRST_CONFIG_ANYWHERE))
     }
 
     /// The same without `BEGIN` and `COMMIT`, for a caller that has begun a transaction.
@@ -128,11 +147,21 @@ mod tests {
         for (version, step) in (1..).zip(STEPS) {
             assert_eq!(step.version, version);
             let statements = step.statements(&Schema::default());
-            let removed = step.file.len() - statements.len();
+            let removed = step.sql(&Schema::default()).len() - statements.len();
             assert_eq!(removed, "BEGIN;\nCOMMIT;\n".len(), "{}", step.name);
             assert!(statements.contains(&format!("migration VALUES ({version}, ")));
             assert!(statements.ends_with("CALL epoch_guard.set_privileges();\n"));
         }
+    }
+
+    #[test]
+    fn the_released_steps_never_change() {
+        let released: String = STEPS[..6].iter().map(|step| step.file).collect();
+        let digest = epoch_core::PayloadDigest::of(released.as_bytes()).0;
+        assert_eq!(
+            digest.map(|byte| format!("{byte:02x}")).concat(),
+            "a6bb9200c4c0ccadd35886dc984a2d182137ddd5ad73be5ffabef9c097da0ddf"
+        );
     }
 
     #[test]

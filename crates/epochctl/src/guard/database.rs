@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use epoch_core::{Reason, error_chain, trimmed};
-use epoch_guard::postgres::{GuardError, PostgresGuard, Schema, SqlRefusal, VERSION};
+use epoch_guard::postgres::{GuardError, PostgresGuard, Schema, SqlRefusal, VERSION, split_hosts};
 use serde_json::Value;
 use sqlx::postgres::{PgConnectOptions, PgRow};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _};
@@ -14,7 +14,7 @@ use crate::exit::{CliError, CliResult, UNAVAILABLE};
 #[derive(Debug, clap::Args)]
 pub(crate) struct DatabaseArgs {
     /// postgresql://USER@HOST:PORT/DATABASE. As with psql, PGPASSWORD, ~/.pgpass and the other PG
-    /// variables supply what it leaves out.
+    /// variables supply what it leaves out. Of several hosts (HOST:PORT,HOST:PORT), the primary is used.
     // Not parsed by clap, which would repeat a malformed URL with its password.
     #[arg(long, value_name = "URL")]
     #[arg(env = "EPOCHCTL_DATABASE", hide_env_values = true)]
@@ -27,35 +27,71 @@ pub(crate) struct DatabaseArgs {
 /// Its queries are written for the schema `epoch_guard`, and rewritten for the configured one.
 pub(super) struct GuardConnection {
     pub(super) driver: PgConnection,
+    is_standby: bool,
     schema: Schema,
     /// How long to wait for a lock.
-    deadline: Duration,
+    pub(super) deadline: Duration,
 }
 
 impl DatabaseArgs {
+    /// Of several hosts, it takes the first that accepts writes. They share the deadline.
     pub(super) async fn open(&self, cli: &Globals) -> CliResult<GuardConnection> {
-        let (options, deadline) = (options(&self.database)?, cli.deadline);
-        let address = match options.get_socket() {
-            Some(folder) => folder.display().to_string(),
-            None => format!("{}:{}", options.get_host(), options.get_port()),
-        };
-        let unreachable = |why: &str| {
-            let message = format!("cannot connect to PostgreSQL at {address}: {why}");
-            CliError::unavailable(message, "check --database, and that the server runs")
-        };
-        let connected = tokio::time::timeout(deadline, PgConnection::connect_with(&options)).await;
-        match connected.map_err(|_elapsed| unreachable("no answer within --deadline"))? {
-            Ok(driver) => Ok(GuardConnection {
-                driver,
-                schema: self.schema.clone(),
-                deadline,
-            }),
-            Err(sqlx::Error::Database(refused)) => Err(CliError::local(
-                format!("PostgreSQL at {address} refuses: {}", refused.message()),
-                "check the role, password and database in --database",
-            )),
-            Err(error) => Err(unreachable(&error.to_string())),
+        let hosts = options(&self.database)?;
+        let limit = cli.deadline / u32::try_from(hosts.len()).unwrap_or(u32::MAX);
+        let mut failures = Vec::new();
+        for options in &hosts {
+            match connect(options, limit).await {
+                Ok((_, true)) if hosts.len() > 1 => failures.push(CliError::unavailable(
+                    format!("PostgreSQL at {} is a standby", address(options)),
+                    "add the primary to --database, or wait for the failover to end",
+                )),
+                Ok((driver, is_standby)) => {
+                    return Ok(GuardConnection {
+                        driver,
+                        is_standby,
+                        schema: self.schema.clone(),
+                        deadline: cli.deadline,
+                    });
+                }
+                Err(error) => failures.push(error),
+            }
         }
+        let message = Vec::from_iter(failures.iter().map(|it| it.message.as_str())).join("; ");
+        // A refusal says more than a host that is down.
+        let first = failures.into_iter().min_by_key(|it| it.code == UNAVAILABLE);
+        let first = first.unwrap_or_else(|| CliError::usage("", "give a host in --database"));
+        Err(CliError { message, ..first })
+    }
+}
+
+fn address(options: &PgConnectOptions) -> String {
+    match options.get_socket() {
+        Some(folder) => folder.display().to_string(),
+        None => format!("{}:{}", options.get_host(), options.get_port()),
+    }
+}
+
+/// Also returns whether the server is a standby.
+async fn connect(options: &PgConnectOptions, limit: Duration) -> CliResult<(PgConnection, bool)> {
+    let address = address(options);
+    let unreachable = |why: &str| {
+        let message = format!("cannot connect to PostgreSQL at {address}: {why}");
+        CliError::unavailable(message, "check --database, and that the server runs")
+    };
+    let connecting = async {
+        let mut driver = PgConnection::connect_with(options).await?;
+        let asked = sqlx::raw_sql("SELECT 1 WHERE pg_is_in_recovery()");
+        let is_standby = !asked.fetch_all(&mut driver).await?.is_empty();
+        Ok((driver, is_standby))
+    };
+    let connected = tokio::time::timeout(limit, connecting).await;
+    match connected.map_err(|_elapsed| unreachable("no answer within --deadline"))? {
+        Ok(connected) => Ok(connected),
+        Err(sqlx::Error::Database(refused)) => Err(CliError::local(
+            format!("PostgreSQL at {address} refuses: {}", refused.message()),
+            "check the role, password and database in --database",
+        )),
+        Err(error) => Err(unreachable(&error.to_string())),
     }
 }
 
@@ -67,6 +103,10 @@ impl GuardConnection {
     /// READ COMMITTED whatever the default, so that a statement after a wait sees the commits
     /// that it waited for.
     pub(super) async fn begin(&mut self) -> CliResult {
+        if self.is_standby {
+            let next_step = "connect to the primary, or name all hosts in --database";
+            return Err(CliError::local("this server is a standby", next_step));
+        }
         let ms = i32::try_from(self.deadline.as_millis()).map_or(i32::MAX, |ms| ms.max(1));
         let begin = format!("BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {ms}");
         self.script(begin).await
@@ -134,7 +174,7 @@ impl GuardConnection {
 }
 
 /// Also takes SQLAlchemy's `postgresql+driver://`. No message repeats the URL: it may hold a password.
-fn options(url: &str) -> CliResult<PgConnectOptions> {
+fn options(url: &str) -> CliResult<Vec<PgConnectOptions>> {
     let malformed = |why: &str| {
         CliError::usage(
             format!("--database {why}"),
@@ -147,11 +187,14 @@ fn options(url: &str) -> CliResult<PgConnectOptions> {
     if !["postgres", "postgresql"].contains(&scheme.as_str()) {
         return Err(malformed("is not a PostgreSQL URL"));
     }
-    match url.parse::<PgConnectOptions>() {
+    let parse = |url: String| match url.parse::<PgConnectOptions>() {
         // PgBouncer refuses startup parameters that it does not know.
         Ok(options) => Ok(options.extra_float_digits(None)),
         Err(error) => Err(malformed(&format!("cannot be read ({error})"))),
-    }
+    };
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    let urls = split_hosts(url, &variable("PGHOST"), &variable("PGPORT"));
+    urls.map_err(malformed)?.into_iter().map(parse).collect()
 }
 
 fn sql_error(error: sqlx::Error) -> CliError {
@@ -167,7 +210,7 @@ fn sql_error(error: sqlx::Error) -> CliError {
         Some("42501") => "connect as the guard's owner, or as a member of that role",
         Some("55P03") => "end the open transaction that holds it (see pg_stat_activity), and retry",
         Some("22P05") => "give a --prefix that leaves out scopes which this encoding cannot hold",
-        Some("55000" | "25006") => "connect to the primary, not to a standby",
+        Some("25006") => "connect to a database that accepts writes",
         _ => hint.and_then(|e| e.hint()).unwrap_or("nothing was changed"),
     };
     CliError::local(

@@ -4,9 +4,11 @@ use epoch_core::Pin;
 use epoch_guard::postgres::STEPS;
 
 use super::database::{DatabaseArgs, GuardConnection};
+use super::{cell, items, upgrade};
 use crate::args::Globals;
 use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
+use crate::output::note;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct InstallArgs {
@@ -28,6 +30,10 @@ pub(crate) struct InstallArgs {
     /// Roles that may admit writes. They are added to those that already may.
     #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
     writer: Vec<String>,
+    /// Roles for people and migrations, which may write without a certificate after
+    /// `SELECT epoch_guard.override('REASON')`. They are added to those that already may.
+    #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
+    maintainer: Vec<String>,
     /// Change a setting, as in signatures=2. `guard status` lists them.
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
     set: Vec<(String, String)>,
@@ -43,6 +49,7 @@ impl InstallArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult<GuardConnection> {
         let mut connection = self.database.open(cli).await?;
         install(cli, &mut connection, &self).await?;
+        upgrade::finish(&mut connection).await?;
         Ok(connection)
     }
 }
@@ -65,6 +72,10 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
             0
         }
     };
+    let revoked = match installed {
+        0 => Vec::new(),
+        _ => excess_privileges(connection).await?,
+    };
     for step in STEPS.iter().filter(|s| i64::from(s.version) > installed) {
         let statements = step.statements(&args.database.schema);
         connection.script(statements).await?;
@@ -79,16 +90,39 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
         connection.call(sql, &[&pin, &replace]).await?;
     }
     import(connection, &chain).await?;
-    for writer in args.writer.iter().filter(|role| !role.trim().is_empty()) {
-        let role = role(connection, writer, "LOGIN").await?;
-        let sql = "SELECT epoch_guard.allow($1::regrole)";
-        connection.call(sql, &[&role]).await?;
+    for (names, sql) in [
+        (&args.writer, "SELECT epoch_guard.allow($1::regrole)"),
+        (
+            &args.maintainer,
+            "SELECT epoch_guard.allow_override($1::regrole)",
+        ),
+    ] {
+        for name in names.iter().filter(|role| !role.trim().is_empty()) {
+            let role = role(connection, name, "LOGIN").await?;
+            connection.call(sql, &[&role]).await?;
+        }
     }
     for (name, value) in &args.set {
         let sql = "SELECT epoch_guard.configure($1, $2)";
         connection.call(sql, &[name, value]).await?;
     }
-    connection.commit().await
+    connection.commit().await?;
+    for privileges in revoked {
+        note(format!(
+            "revoked {privileges}: a role with that could change the guard's tables"
+        ));
+    }
+    Ok(())
+}
+
+/// What `set_privileges` is about to take away, one text for each role.
+async fn excess_privileges(connection: &mut GuardConnection) -> CliResult<Vec<String>> {
+    // Before step 7, the view also lists harmless privileges, which that step leaves alone.
+    let sql = "SELECT jsonb_agg(line) FROM (
+        SELECT string_agg(DISTINCT privilege, ', ') || ' from ' || grantee AS line
+        FROM epoch_guard.excess_privileges WHERE privilege NOT IN ('SELECT', 'EXECUTE')
+        GROUP BY grantee) lines";
+    Ok(items(&connection.json(sql, &[]).await?).map(cell).collect())
 }
 
 /// Before the first step, creates the schema for the owner, who may not be allowed to.

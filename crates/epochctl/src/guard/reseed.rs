@@ -20,7 +20,8 @@ const MARKER: &str = "epochd-reseed";
 pub(crate) struct ReseedArgs {
     #[command(flatten)]
     database: DatabaseArgs,
-    /// What all of this database's scopes begin with. Current grants of other scopes are refused.
+    /// What all of this database's scopes begin with. Current grants of other scopes must answer a
+    /// challenge.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
 }
@@ -38,16 +39,18 @@ impl ReseedArgs {
             ..v1::RevokeRequest::default()
         };
         // Get the floor before the list: a grant made in between is above the floor.
-        let epoch = client.revoke(marker).await?.epoch;
+        let revoked = client.revoke(marker).await?;
+        let epoch = revoked.epoch;
         let listed = scope::list(client, prefix, "", PagingArgs::default()).await?;
         let held = listed.scopes.iter().filter(|state| state.held);
         let grants = Vec::from_iter(held.map(|it| json!({"scope": it.scope, "epoch": it.epoch})));
         let count = grants.len();
 
-        let sql =
-            "SELECT epoch_guard.reseed((bundle ->> 'incarnation')::uuid, $1::bigint, $2::jsonb)
-        FROM epoch_guard.config";
-        let arguments = [&*epoch.to_string(), &Value::Array(grants).to_string()];
+        let sql = "SELECT epoch_guard.reseed((bundle ->> 'incarnation')::uuid, $1::bigint,
+            $2::jsonb, (epoch_guard.unverified($3) #>> '{fence,index}')::bigint)
+            FROM epoch_guard.config";
+        let grants = Value::Array(grants).to_string();
+        let arguments = [&*epoch.to_string(), &grants, &revoked.certificate];
         connection.call(sql, &arguments).await?;
         connection.commit().await?;
         let text = pairs(&[("reseeded at epoch", &epoch), ("current grants", &count)]);

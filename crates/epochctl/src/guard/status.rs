@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use serde_json::Value;
 
-use super::cell;
 use super::database::GuardConnection;
+use super::{cell, items};
 use crate::args::Globals;
 use crate::exit::CliResult;
 use crate::output::aligned;
@@ -29,10 +29,12 @@ fn status_text(status: &Value) -> String {
         ("bundle", format!("{bundle}, until {expires}")),
         field("fences"),
         field("refusals"),
+        field("overrides"),
     ];
     let setting = |(name, value): (&String, &Value)| format!("{name}={}", cell(value));
     rows.extend(members("settings").map(|member| ("setting", setting(member))));
     rows.extend(items(&status["writers"]).map(|role| ("writer", cell(role))));
+    rows.extend(items(&status["maintainers"]).map(|role| ("maintainer", cell(role))));
     let table = |(name, template): (&String, &Value)| format!("{name}: {}", cell(template));
     rows.extend(members("tables").map(|member| ("protects", table(member))));
     rows.extend(items(&status["problems"]).map(|problem| {
@@ -44,8 +46,4 @@ fn status_text(status: &Value) -> String {
         (level, format!("{problem}; {next_step}"))
     }));
     aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }

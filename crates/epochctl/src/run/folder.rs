@@ -19,6 +19,10 @@ use crate::output::note;
 /// How often the files are updated: once for each renewal of the shortest lease.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How often the certificate is replaced. A database that has failed over accepts only one that was
+/// issued since, and the command cannot ask for it: it does not know the session's id.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(15);
+
 /// The file that `run` keeps locked.
 const LOCK: &str = "lock";
 
@@ -122,6 +126,15 @@ impl RunFolder {
                 () = grant.lost(), if !is_lost => {}
             }
         }
+    }
+}
+
+/// Gives the grant a fresh certificate from time to time, which `keep_current` then writes.
+pub(super) async fn refresh_certificate(grant: &Grant) -> Infallible {
+    loop {
+        sleep(CERTIFICATE_INTERVAL).await;
+        // After a failure the old one stays valid, and a loss is the supervisor's business.
+        drop(grant.certify().await);
     }
 }
 

@@ -36,6 +36,18 @@ pub(crate) fn all() -> Vec<Seed> {
     all.extend(statements());
     all.extend(proofs());
     all.extend(files());
+    all.extend([
+        seed(
+            "database_url",
+            "valid-hosts",
+            "postgresql://u:p@a:1,[::1]:2/db?sslmode=require",
+        ),
+        seed(
+            "database_url",
+            "refused-ports",
+            "postgresql:///db?host=a,b,c&port=1,2",
+        ),
+    ]);
     all.extend(batches());
     all.extend(requests::all());
     all

@@ -1,6 +1,7 @@
 //! `epochctl guard`, against a real cluster.
 
 use anyhow::{Result, ensure};
+use epoch_guard::postgres::VERSION;
 use epoch_tests::cluster::text;
 use epoch_tests::ports::Ports;
 use epoch_tests::postgres::Postgres;
@@ -95,6 +96,23 @@ async fn barriers_refusals_and_warnings_work_through_pgbouncer() -> Result<()> {
 }
 
 #[tokio::test]
+async fn of_several_hosts_the_primary_is_used() -> Result<()> {
+    let (mut shell, primary) = installed().await?;
+    let (standby, unused) = (primary.standby().await?, Ports::claim()?);
+    let status = async |ports: &[u16]| {
+        let hosts = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}")));
+        let url = format!("postgresql://test@{}/db", hosts.join(","));
+        shell.run(["guard", "status", "--database", &url]).await
+    };
+    let ports = [unused.client(), standby.port(), primary.port()];
+    status(&ports).await?.exits(0, &[])?;
+    let neither = status(&ports[..2]).await?;
+    neither.exits(6, &["cannot connect", "is a standby"])?;
+    status(&ports[1..2]).await?.exits(1, &["primary"])?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
 async fn printed_steps_are_upgraded_in_any_schema_and_mistakes_are_named() -> Result<()> {
     let (mut shell, postgres) = tokio::try_join!(Shell::with_nodes(1), Postgres::start())?;
     let (url, pin) = (postgres.url("test", "postgres"), shell.cluster.pin()?);
@@ -134,8 +152,8 @@ async fn printed_steps_are_upgraded_in_any_schema_and_mistakes_are_named() -> Re
     .await?;
 
     // Steps of a later version: one that old clients can ignore, and one that they cannot.
-    for (step, code) in [("7, false", 0), ("8, true", 6)] {
-        let later = format!(r#"INSERT INTO "user".migration VALUES ({step})"#);
+    for (step, code) in [("1, false", 0), ("2, true", 6)] {
+        let later = format!(r#"INSERT INTO "user".migration VALUES ({VERSION} + {step})"#);
         postgres.sql("postgres", &later).await?;
         guard("status", code, &[]).await?;
     }

@@ -6,12 +6,12 @@ use epoch_tests::postgres::Postgres;
 
 use super::{certificate, first_bundle, guarded, now_s};
 
-const NOT_ADMITTED: &str = "ZE007";
+pub(super) const NOT_ADMITTED: &str = "ZE007";
 const DENIED: &str = "42501";
 
 /// Runs each statement as `user` in a transaction of its own, after `before`. Each has to fail with
 /// its SQLSTATE, or succeed if that is empty.
-async fn expect(
+pub(super) async fn expect(
     postgres: &Postgres,
     user: &str,
     before: &str,
@@ -31,7 +31,7 @@ async fn expect(
     Ok(())
 }
 
-fn admit(scope: &str) -> String {
+pub(super) fn admit(scope: &str) -> String {
     let certificate = certificate(scope, 1);
     format!("SELECT epoch_guard.admit('{certificate}', $s${scope}$s$)")
 }

@@ -1,13 +1,21 @@
-//! A database that may have lost fences refuses until it is reseeded.
+//! A database that may have lost fences takes only grants that are known to be current.
+//! `test_unattended.py` in the Python package has real workers, and every kind of copy.
 
-use anyhow::Result;
+use std::convert::Infallible;
+
+use anyhow::{Context as _, Result};
 use epoch_core::Reason;
+use epoch_guard::postgres::{GuardError, PostgresGuard, Write, WriteError};
 use epoch_tests::command_line::run;
 use epoch_tests::postgres::program;
+use serde_json::json;
 use tokio::process::Command;
+use tokio_postgres::Client;
 
 use super::command_line::{grant, installed};
-use super::{admit, certificate, connect, first_bundle, guarded, now_s};
+use super::{
+    INCARNATION, admit, certificate, claims, connect, first_bundle, guarded, now_s, signed,
+};
 
 #[tokio::test]
 async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write() -> Result<()> {
@@ -30,25 +38,22 @@ async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write(
         dump.stdout
     );
     postgres.sql("db", &restore).await?;
-    // As if this transaction had got the id of one that was admitted before the dump.
-    let same_id = "BEGIN; UPDATE epoch_guard.fence SET admitted_by = pg_current_xact_id();
+    // As if the next transaction got the id of one that was admitted before the dump.
+    let same_id = "UPDATE epoch_guard.fence SET admitted_by = (pg_current_xact_id()::text::int + 1)::text::xid8;
         INSERT INTO report VALUES (2)";
-    postgres.sql("db", same_id).await?;
-    postgres
-        .psql("restored", same_id)
-        .await?
-        .exits(3, &["ZE007"])?;
+    let opened = postgres.psql("restored", same_id).await?;
+    opened.exits(3, &["ZE007"])?;
 
     let url = postgres.url("test", "restored");
     let app = connect(&postgres.url("app", "restored")).await?;
     assert_eq!(admit(&app, &kept, "r/2").await?, Some(Reason::NotReady));
     let status = shell.run(["guard", "status", "--database", &url]).await?;
-    assert_eq!(status.code, Some(1));
-    assert!(status.stdout.contains("must be reseeded"), "{status:?}");
+    assert!(status.stdout.contains("may lack fences"), "{status:?}");
 
     let reseeded = shell.json(["guard", "reseed", "--database", &url]).await?;
     assert_eq!(reseeded["current_grants"], 2);
-    shell.json(["guard", "status", "--database", &url]).await?;
+    let status = shell.json(["guard", "status", "--database", &url]).await?;
+    assert_eq!(status["problems"], json!([]));
     let superseded = Some(Reason::EpochSuperseded);
     assert_eq!(admit(&app, &replaced, "r/1").await?, superseded);
     assert_eq!(admit(&app, &ended, "r/3").await?, superseded);
@@ -61,19 +66,96 @@ async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write(
     shell.cluster.unharmed()
 }
 
+/// A certificate of the grant that answers the challenge.
+fn answer(scope: &str, epoch: u64, challenge: &str) -> String {
+    let mut claims = claims(scope, epoch);
+    claims["aud"] = json!([challenge]);
+    signed(&[1], "epoch+jwt", &claims)
+}
+
+async fn challenge(client: &Client, certificate: &str, scope: &str) -> Result<Option<String>> {
+    let sql = "SELECT epoch_guard.challenge($1, $2)";
+    Ok(client.query_one(sql, &[&certificate, &scope]).await?.get(0))
+}
+
 #[tokio::test]
-async fn a_promoted_standby_refuses_unless_failovers_are_trusted() -> Result<()> {
+async fn a_promoted_standby_takes_only_an_answer_to_its_own_challenge() -> Result<()> {
     let primary = guarded(&first_bundle(now_s())).await?;
     let app = connect(&primary.url("app", "db")).await?;
     let (old, current) = (certificate("a", 1), certificate("a", 2));
-    assert_eq!(admit(&app, &current, "a").await?, None);
+    let earlier = challenge(&app, &old, "a").await?.context("a new server")?;
+    let earlier = answer("a", 1, &earlier);
+    assert_eq!(admit(&app, &earlier, "a").await?, None);
 
-    let promoted = primary.promoted_copy().await?;
-    let app = connect(&promoted.url("app", "db")).await?;
-    assert_eq!(admit(&app, &current, "a").await?, Some(Reason::NotReady));
-    let trust = "SELECT epoch_guard.configure('trust_failover', 'on')";
-    promoted.sql("db", trust).await?;
-    assert_eq!(admit(&app, &current, "a").await?, None);
+    let standby = primary.standby().await?;
+    let mut app = connect(&standby.url("app", "db")).await?;
+    assert_eq!(challenge(&app, &old, "a").await?, None);
+    standby.sql("db", "SELECT pg_promote()").await?;
+    let not_ready = Some(Reason::NotReady);
+    for certificate in [
+        &old,
+        &earlier,
+        &current,
+        &answer("a", 1, "epochd-challenge:"),
+    ] {
+        assert_eq!(admit(&app, certificate, "a").await?, not_ready);
+    }
+
+    let (guard, scope) = (PostgresGuard::default(), "a".parse()?);
+    let write = Write {
+        scope: &scope,
+        certificate: Some(&current),
+        intent: None,
+        expected_revision: None,
+    };
+    let mut write = async |is_held: bool| {
+        let answer = async |it: &str| is_held.then(|| answer("a", 2, it)).ok_or("lost");
+        let written = guard.write_answering(&mut app, &write, answer, async |_| {
+            Ok::<_, Infallible>(Vec::new())
+        });
+        written.await
+    };
+    let lost = write(false).await;
+    assert!(matches!(
+        lost,
+        Err(WriteError::Guard(GuardError::Unanswered { .. }))
+    ));
+    assert_eq!(write(true).await?.revision, 2);
+    // The proof is the grant's, whichever certificate comes.
+    assert_eq!(write(false).await?.revision, 3);
     assert_eq!(admit(&app, &old, "a").await?, Some(Reason::EpochSuperseded));
+
+    let other = certificate("b", 1);
+    assert_eq!(admit(&app, &other, "b").await?, not_ready);
+    let trust = "SELECT epoch_guard.configure('trust_failover', 'on')";
+    standby.sql("db", trust).await?;
+    assert_eq!(admit(&app, &other, "b").await?, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_reseed_tells_old_grants_from_new_ones_while_the_clusters_time_is_ahead() -> Result<()> {
+    let postgres = guarded(&first_bundle(now_s())).await?;
+    let app = connect(&postgres.url("app", "db")).await?;
+    // The cluster's time stands still there, so every scope's epochs begin at the same number.
+    let first = ((now_s() + 1_800) * 1_000) << 10;
+    let reseed = format!("SELECT epoch_guard.reseed('{INCARNATION}', {first} + 1, '[]'");
+    let without_index = postgres.psql("db", &format!("{reseed})")).await?;
+    without_index.exits(3, &["time is ahead"])?;
+    postgres.sql("db", &format!("{reseed}, 500)")).await?;
+
+    let ended = Some(Reason::EpochSuperseded);
+    for (scope, epoch, index, expected) in [
+        ("ended", first + 1, 499, ended),
+        ("ended after many handovers", first + 5_000, 500, ended),
+        ("new", first + 1, 501, None),
+        ("ended before a rollback", first - 1_024, 900, ended),
+        ("new after a rollback", first + (3_600_000 << 10), 400, None),
+    ] {
+        let mut claims = claims(scope, epoch);
+        claims["fence"]["index"] = json!(index);
+        let certificate = signed(&[1], "epoch+jwt", &claims);
+        assert_eq!(admit(&app, &certificate, scope).await?, expected, "{scope}");
+    }
     Ok(())
 }

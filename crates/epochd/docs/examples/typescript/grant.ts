@@ -54,12 +54,13 @@ export class Grant {
 
   /** The certificate. It is renewed once half of its life is over, or if `renew` is set. */
   async certificate(renew = false): Promise<string> {
-    if (renew || Date.now() > this.#renewAt) {
-      const body = () => ({ scope: this.scope, epoch: this.epoch, session_id: this.#session });
-      const fresh = await this.cluster.call<{ certificate: string }>('POST', '/v1/certify', { body });
-      this.#keep(fresh.certificate);
-    }
+    if (renew || Date.now() > this.#renewAt) this.#keep(await this.#certify([]));
     return this.#certificate;
+  }
+
+  /** The certificate that answers a database's challenge. Only a current grant gets one. */
+  answer(challenge: string): Promise<string> {
+    return this.#certify([challenge]);
   }
 
   /** Closes the session. If that fails it returns false, and the scope is free after the TTL. */
@@ -67,6 +68,12 @@ export class Grant {
     this.#end(new EpochError('RELEASED', 'this grant was released; acquire the scope again'));
     const closing = this.cluster.call('DELETE', `/v1/sessions/${this.#session}`, { retryMs: TRY_MS });
     return closing.then(() => true, () => false);
+  }
+
+  async #certify(audience: string[]): Promise<string> {
+    const body = () => ({ scope: this.scope, epoch: this.epoch, session_id: this.#session, audience });
+    const fresh = await this.cluster.call<{ certificate: string }>('POST', '/v1/certify', { body });
+    return fresh.certificate;
   }
 
   #keep(certificate: string): void {

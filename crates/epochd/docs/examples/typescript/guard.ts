@@ -5,7 +5,7 @@ import pg from 'pg';
 import { type Cluster, EpochError } from './cluster.js';
 import type { Grant } from './grant.js';
 
-const KNOWN = 'WHERE epoch_guard.require_version(6)';
+const KNOWN = 'WHERE epoch_guard.require_version(12)';
 
 export interface Write {
   /** Names the write. If the name was committed before, the write is skipped: a replay. */
@@ -60,6 +60,12 @@ async function transaction<T>(
       certificate = await grant.certificate(true); // Its key may have been retired.
       await db.query('SELECT epoch_guard.import_bundles($1)', [await fetchChain(grant.cluster)]);
     }
+    // After a failover or a restore, the database asks for proof that the grant is still held.
+    const { rows } = await db.query<{ challenge: string | null }>(
+      'SELECT epoch_guard.challenge($1, $2)', [certificate, grant.scope]);
+    const challenge = rows[0]?.challenge;
+    // Without an answer the old certificate is presented, and the database gives the refusal.
+    if (challenge) certificate = await grant.answer(challenge).catch(() => certificate);
     await db.query('BEGIN');
     const result = await work(db, certificate);
     const { command } = await db.query('COMMIT');

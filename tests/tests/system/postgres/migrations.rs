@@ -1,0 +1,133 @@
+//! Scope templates that would be ambiguous, dropped columns, and writes without a certificate.
+
+use anyhow::Result;
+
+use super::command_line::installed;
+use super::protect::{NOT_ADMITTED, admit, expect};
+use super::{first_bundle, guarded, now_s};
+
+const INVALID: &str = "ZE009";
+const NOT_READY: &str = "ZE008";
+
+#[tokio::test]
+async fn no_two_rows_share_a_scope_and_no_key_has_two() -> Result<()> {
+    let postgres = guarded(&first_bundle(now_s())).await?;
+    let tables = "CREATE EXTENSION citext; CREATE DOMAIN mail AS citext; CREATE DOMAIN login AS mail;
+        CREATE TABLE t (tenant text, id text, n int, u uuid, x numeric, price numeric(9, 2),
+            loose citext, login login);
+        CREATE TABLE dashes (LIKE t); CREATE TABLE numbers (LIKE t);
+        SELECT epoch_guard.protect('t', 't/{tenant}/{id}'), epoch_guard.protect('dashes', '{n}-{tenant}--{id}'),
+            epoch_guard.protect('numbers', '{x}/{price}')";
+    postgres.sql("db", tables).await?;
+    let scopes = ["t/acme/eu/1", "-1-a---b", "1.5/2.50"].map(admit).join(";");
+    let cases = [
+        ("INSERT INTO t VALUES ('acme', 'eu/1')", ""),
+        ("INSERT INTO t VALUES ('acme/eu', '1')", INVALID),
+        ("INSERT INTO dashes VALUES ('a', '-b', -1)", ""),
+        ("INSERT INTO dashes VALUES ('a-', 'b', -1)", INVALID),
+        ("INSERT INTO numbers (x, price) VALUES (1.5, 2.5)", ""),
+        ("INSERT INTO numbers (x, price) VALUES (1.50, 2.5)", INVALID),
+        ("SELECT epoch_guard.protect('t', '{u}{id}')", ""),
+        ("SELECT epoch_guard.protect('t', '{n}{id}')", INVALID),
+        ("SELECT epoch_guard.protect('t', '{loose}')", INVALID),
+        ("SELECT epoch_guard.protect('t', '{login}')", INVALID),
+    ];
+    expect(&postgres, "test", &scopes, &cases).await?;
+
+    // Only a server that was built with ICU has such collations.
+    let collation = "CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        ALTER TABLE t ADD name text COLLATE loose";
+    if postgres.psql("db", collation).await?.code == Some(0) {
+        let refused = postgres.psql("db", "SELECT epoch_guard.protect('t', '{name}')");
+        refused
+            .await?
+            .exits(3, &[INVALID, "collation public.loose"])?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_dropped_column_stops_writes_until_the_owner_decides() -> Result<()> {
+    let (mut shell, postgres) = installed().await?;
+    let status = format!("guard status --database {}", postgres.url("test", "db"));
+    let migration = "ALTER TABLE report ADD body text; ALTER TABLE report DROP id CASCADE";
+    postgres.sql("db", migration).await?;
+    let cases = [
+        ("INSERT INTO report VALUES ('x')", NOT_READY),
+        ("UPDATE report SET body = 'x'", NOT_READY),
+        ("DELETE FROM report", NOT_READY),
+        (
+            "ALTER TABLE report ADD id int; DELETE FROM report",
+            NOT_READY,
+        ),
+        (
+            "SELECT epoch_guard.unprotect('report'); DELETE FROM report",
+            "",
+        ),
+    ];
+    expect(&postgres, "test", "", &cases).await?;
+    assert_eq!(shell.run(&*status).await?.code, Some(1));
+
+    let again = "SELECT epoch_guard.protect('report', 'r/{body}')";
+    postgres.sql("db", again).await?;
+    let cases = [("INSERT INTO report VALUES ('x')", NOT_ADMITTED)];
+    expect(&postgres, "test", "", &cases).await?;
+    shell.json(&*status).await?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_maintainer_writes_in_one_transaction_with_a_recorded_reason() -> Result<()> {
+    let (mut shell, postgres) = installed().await?;
+    let setup = "CREATE ROLE person LOGIN; GRANT ALL ON report TO person, app";
+    postgres.sql("db", setup).await?;
+    let database = format!("--database {}", postgres.url("test", "db"));
+    let status = shell.json(format!("guard install {database} --maintainer person"));
+    assert_eq!(status.await?["maintainers"][0], "person");
+    let certificate = super::command_line::grant(&shell, "r/1").await?;
+    let app = super::connect(&postgres.url("app", "db")).await?;
+    assert_eq!(super::admit(&app, &certificate, "r/1").await?, None);
+
+    let (reason, insert) = (
+        "SELECT epoch_guard.override('ticket 7')",
+        "INSERT INTO report VALUES (1), (1), (2)",
+    );
+    let person = super::connect(&postgres.url("person", "db")).await?;
+    let change = format!("BEGIN; {reason}; {insert}");
+    person.batch_execute(&change).await?;
+    // Meanwhile, others read, and stay fenced.
+    let cases = [
+        ("TABLE report", ""),
+        (reason, NOT_ADMITTED),
+        ("INSERT INTO report VALUES (3)", NOT_ADMITTED),
+    ];
+    expect(&postgres, "app", "", &cases).await?;
+    person.batch_execute("COMMIT").await?;
+
+    let cases = [
+        (insert, NOT_ADMITTED),
+        (&format!("{reason}; TRUNCATE report"), ""),
+        (
+            &format!("SAVEPOINT s; {reason}; ROLLBACK TO s; {insert}"),
+            NOT_ADMITTED,
+        ),
+        ("SELECT epoch_guard.override(' ')", INVALID),
+    ];
+    expect(&postgres, "person", "", &cases).await?;
+    // A holder that has read before the change notices it.
+    let revision = postgres.sql("db", "SELECT revision FROM epoch_guard.fences");
+    assert_eq!(revision.await?, "2\n");
+    let listed = shell.json(format!("guard overrides {database}")).await?;
+    let [only] = listed["overrides"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice)
+    else {
+        anyhow::bail!("{listed}");
+    };
+    assert_eq!([&only["role"], &only["reason"]], ["person", "ticket 7"]);
+
+    let revoke = "SELECT epoch_guard.allow_override('person', false)";
+    postgres.sql("db", revoke).await?;
+    expect(&postgres, "person", "", &[(reason, NOT_ADMITTED)]).await?;
+    shell.cluster.unharmed()
+}

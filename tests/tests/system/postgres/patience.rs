@@ -1,0 +1,180 @@
+//! A successor ends the stalled transactions of a superseded holder, and no others.
+
+use anyhow::{Result, ensure};
+use epoch_tests::postgres::Postgres;
+use epoch_tests::wait;
+use tokio_postgres::Client;
+
+use super::{certificate, connect, first_bundle, guarded, now_s};
+
+const LOCK_TIMEOUT: &str = "55P03";
+
+struct Database(Postgres);
+
+impl Database {
+    async fn new() -> Result<Self> {
+        let postgres = guarded(&first_bundle(now_s())).await?;
+        let setup = "SELECT epoch_guard.configure('patience', '50 ms');
+            CREATE ROLE other LOGIN; CREATE ROLE member LOGIN IN ROLE app;
+            SELECT epoch_guard.allow('other');
+            CREATE TABLE note (body text); GRANT ALL ON note TO app";
+        postgres.sql("db", setup).await?;
+        Ok(Self(postgres))
+    }
+
+    /// A connection whose transaction is still open after `sql`.
+    async fn open(&self, user: &str, sql: &str) -> Result<Client> {
+        let client = connect(&self.0.url(user, "db")).await?;
+        client.batch_execute(&format!("BEGIN; {sql}")).await?;
+        Ok(client)
+    }
+
+    /// Runs and commits `sql`. Returns the SQLSTATE of its error; empty without one.
+    async fn commit(&self, user: &str, sql: &str) -> Result<String> {
+        let client = connect(&self.0.url(user, "db")).await?;
+        let error = client.batch_execute(sql).await.err();
+        let code = error
+            .as_ref()
+            .map(|it| it.code().map_or("?", |it| it.code()));
+        Ok(code.unwrap_or_default().to_owned())
+    }
+
+    async fn until_waiting(&self, event: &str) -> Result<()> {
+        let sql = format!("SELECT 1 FROM pg_stat_activity WHERE state = 'active' AND {event}");
+        wait::until(event, async || {
+            ensure!(!self.0.sql("db", &sql).await?.is_empty());
+            Ok(())
+        })
+        .await
+    }
+}
+
+fn admit(scope: &str, epoch: u64) -> String {
+    let certificate = certificate(scope, epoch);
+    format!("SELECT epoch_guard.admit('{certificate}', '{scope}');")
+}
+
+async fn is_ended(stalled: &Client) -> bool {
+    stalled.batch_execute("COMMIT").await.is_err()
+}
+
+#[tokio::test]
+async fn a_successor_ends_a_stalled_holder_wherever_it_stalls() -> Result<()> {
+    let db = Database::new().await?;
+    // Its fence is not committed yet.
+    let stalled = db.open("app", &admit("a", 1)).await?;
+    assert_eq!(db.commit("app", &admit("a", 2)).await?, "");
+    assert!(is_ended(&stalled).await);
+
+    // Its raise is not committed yet, and the successor commits only a barrier.
+    let stalled = db.open("app", &admit("a", 3)).await?;
+    let barrier = admit("a", 4).replace(".admit", ".advance");
+    assert_eq!(db.commit("app", &barrier).await?, "");
+    assert!(is_ended(&stalled).await);
+
+    // Its certificate is known, it admitted in a savepoint, and a second connection queues behind.
+    let known = admit("a", 5);
+    assert_eq!(db.commit("app", &known).await?, "");
+    let in_savepoint = format!("SAVEPOINT s; {known} RELEASE s");
+    let stalled = db.open("app", &in_savepoint).await?;
+    let successor = async {
+        db.until_waiting("wait_event_type = 'Lock'").await?;
+        db.commit("app", &admit("a", 6)).await
+    };
+    let (queued, successor) = tokio::join!(db.open("app", &known), successor);
+    assert_eq!(successor?, "");
+    assert!(is_ended(&stalled).await);
+    if let Ok(queued) = queued {
+        assert!(is_ended(&queued).await);
+    }
+
+    // Its backend is active, so no idle time-out applies.
+    let stalled = db.open("app", &admit("a", 7)).await?;
+    let copy = stalled.copy_in::<_, &[u8]>("COPY note FROM STDIN").await?;
+    db.until_waiting("wait_event = 'ClientRead'").await?;
+    assert_eq!(db.commit("app", &admit("a", 8)).await?, "");
+    drop(copy);
+    assert!(is_ended(&stalled).await);
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_other_transaction_is_ended() -> Result<()> {
+    let db = Database::new().await?;
+    let waiter = |sql: String| format!("SET lock_timeout = '400ms'; {sql}");
+    assert_eq!(db.commit("app", &admit("a", 2)).await?, "");
+    let bystander = db.open("app", &admit("b", 1)).await?;
+    let forged = admit("a", 9).replacen("',", "A',", 1);
+    for (user, open, waiting, code) in [
+        // A higher epoch, with a lower one in another scope.
+        (
+            "app",
+            admit("c", 1) + &admit("a", 9),
+            admit("a", 5),
+            LOCK_TIMEOUT,
+        ),
+        (
+            "app",
+            admit("a", 2) + &admit("a", 9),
+            admit("a", 5),
+            LOCK_TIMEOUT,
+        ),
+        ("app", admit("a", 5), admit("a", 5), LOCK_TIMEOUT),
+        ("app", admit("a", 2), admit("a", 1), LOCK_TIMEOUT),
+        ("app", admit("a", 2), forged, "ZE004"),
+        ("app", "SELECT 1".to_owned(), admit("d", 9), ""),
+        (
+            "test",
+            "SELECT FROM epoch_guard.fence FOR UPDATE".to_owned(),
+            admit("a", 5),
+            LOCK_TIMEOUT,
+        ),
+    ] {
+        let other = db.open(user, &open).await?;
+        // A superuser could end any connection.
+        assert_eq!(db.commit("test", &waiter(waiting)).await?, code, "{open}");
+        other.batch_execute("ROLLBACK").await?;
+    }
+    assert!(!is_ended(&bystander).await);
+    Ok(())
+}
+
+#[tokio::test]
+async fn roles_and_the_callers_time_outs_do_not_block_a_successor() -> Result<()> {
+    let db = Database::new().await?;
+    let as_app = |epoch| format!("SET ROLE app; {}", admit("a", epoch));
+    let stalled = db.open("member", &as_app(1)).await?;
+    assert_eq!(db.commit("member", &as_app(2)).await?, "");
+    assert!(is_ended(&stalled).await);
+
+    let stalled = db.open("other", &admit("a", 3)).await?;
+    let successor = format!("SET lock_timeout = '1s'; {}", admit("a", 4));
+    assert_eq!(db.commit("app", &successor).await?, LOCK_TIMEOUT);
+    let problems = db.0.sql("db", "SELECT epoch_guard.problems()").await?;
+    assert!(problems.contains("GRANT pg_signal_backend TO guard_owner"));
+    // The grant is older than this patience, which the successor's time-out would never reach.
+    let mend =
+        "GRANT pg_signal_backend TO guard_owner; SELECT epoch_guard.configure('patience', '1h')";
+    db.0.sql("db", mend).await?;
+    assert_eq!(db.commit("app", &successor).await?, "");
+    assert!(is_ended(&stalled).await);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_admission_changes_no_setting_but_makes_a_raise_durable() -> Result<()> {
+    let db = Database::new().await?;
+    let many = (0..70).map(|scope| admit(&scope.to_string(), 1));
+    let script = format!(
+        "SET synchronous_commit = off; SET lock_timeout = '1min'; BEGIN; {}
+        SELECT current_setting('lock_timeout'), current_setting('synchronous_commit'), count(*)
+        FROM pg_locks WHERE locktype = 'advisory'",
+        many.collect::<String>()
+    );
+    let rows = db.0.sql("db", &script).await?;
+    let last = rows.lines().last().unwrap_or_default();
+    let (settings, taken) = last.rsplit_once('|').unwrap_or_default();
+    assert_eq!(settings, "1min|local");
+    assert!(taken.parse::<u32>()? <= 128, "{taken}");
+    Ok(())
+}
