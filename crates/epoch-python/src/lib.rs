@@ -15,7 +15,6 @@ mod error;
 mod lease;
 mod per_process;
 mod runtime;
-mod signal_socket;
 
 use std::collections::BTreeMap;
 
@@ -64,7 +63,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(quoted_schema, module)?)?;
     module.add("Failed", module.py().get_type::<error::Failed>())?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
-    module.add("POSTGRES_VERSION", postgres::VERSION)?;
 
     let statements: BTreeMap<_, _> = sqlite_format::STATEMENTS.iter().copied().collect();
     module.add("SQLITE_STATEMENTS", statements)?;

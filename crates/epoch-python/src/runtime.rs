@@ -12,7 +12,6 @@ use tokio::time::sleep;
 
 use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
-use crate::signal_socket;
 
 /// Python's number for a result that it waits for.
 pub(crate) type Ticket = u64;
@@ -61,7 +60,6 @@ pub(crate) struct Running {
 impl NativeRuntime {
     #[new]
     fn new() -> io::Result<Self> {
-        signal_socket::secure()?;
         let (reader, bell) = io::pipe()?;
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)

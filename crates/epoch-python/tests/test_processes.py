@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 from pathlib import Path
 from typing import Any
@@ -128,11 +129,14 @@ def test_greenlets_wait_and_hold_without_blocking_each_other(
     assert held_under(scope) == 0
 
 
+@pytest.mark.skipif(
+    "EPOCHD_PYTHON" not in os.environ,
+    reason="needs the wheel: the workspace's build gives tokio the programs' features",
+)
 @pytest.mark.parametrize("how", ["once", "twice", "multiprocessing", "no sockets", "crowded"])
 def test_a_child_that_closes_all_descriptors_keeps_its_own_sockets_to_itself(
     workers: Workers, scope: str, how: str
 ) -> None:
     worker = workers.start("daemonises.py", how, scope)
-    expected = "before opening so many files" if how == "crowded" else "granted"
-    assert worker.read_line().endswith(expected)
+    assert worker.read_line() == "granted"
     assert worker.wait() == (0, "")

@@ -9,7 +9,6 @@ from ._settings import GrantArguments, Settings
 _Fence: TypeAlias = tuple[str, int, int, int, int, int, int, str | None, str | None]
 
 VERSION: str
-POSTGRES_VERSION: int
 SQLITE_VERSION: int
 SQLITE_STATEMENTS: dict[str, str]
 INTENT_AGE_MS_MAX: int

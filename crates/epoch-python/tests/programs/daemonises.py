@@ -32,11 +32,8 @@ def daemon(pairs: int) -> None:
             end.send(b"own")
     inherited.clear()
     gc.collect()
-    try:
-        use("daemon")
-        print("granted")
-    except epochd.Error as error:
-        print(error)
+    use("daemon")
+    print("granted")
     for pair in sockets:
         assert [end.recv(64, socket.MSG_DONTWAIT) for end in pair] == [b"own", b"own"]
 
