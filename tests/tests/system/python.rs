@@ -17,13 +17,14 @@ use epoch_core::{Intent, PayloadDigest, Reason};
 use epoch_guard::sqlite::{SqliteGuard, SqliteSettings, Write, WriteError};
 use epoch_tests::binaries::{binary, installed};
 use epoch_tests::cluster::Cluster;
-use epoch_tests::command_line::run_epochctl;
-use epoch_tests::postgres::Postgres;
+use epoch_tests::command_line::{run, run_epochctl};
+use epoch_tests::postgres::{Postgres, program};
 use rusqlite::Connection;
 use tempfile::TempDir;
 use tokio::process::Command;
 
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epoch-python");
+const UNATTENDED: &str = "tests/test_unattended.py";
 
 /// An interpreter that can import `epochd`, and that finds a cluster as `epochctl` does.
 struct Python {
@@ -48,6 +49,7 @@ impl Python {
         command
             .env("PYTHONPATH", folder.path())
             .env("EPOCHCTL_BIN", binary("epochctl")?)
+            .env("EPOCHD_TEST_POSTGRES_BIN", program(""))
             .env("EPOCHCTL_ENDPOINTS", cluster.endpoints())
             .stdin(Stdio::null())
             .kill_on_drop(true);
@@ -96,9 +98,38 @@ async fn the_package_passes_its_suite() -> Result<()> {
         .env("EPOCHD_TEST_PIN", pin)
         .env("EPOCHD_TEST_ADMIN_URL", postgres.url("test", "python"))
         .env("EPOCHD_TEST_POOLER_URL", pooler.url("app", "python"))
+        .env("EPOCHD_TEST_POSTGRES_LOG", postgres.log())
         .env("DATABASE_URL", postgres.url("app", "python"));
-    python.run(&["-m", "pytest", "-q", "-m", "not tls"]).await?;
+    let suite = [
+        "-m", "pytest", "-q", "-m", "not tls", "--ignore", UNATTENDED,
+    ];
+    python.run(&suite).await?;
     cluster.unharmed()
+}
+
+/// These tests start, copy and stop PostgreSQL servers of their own.
+#[tokio::test]
+async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Result<()> {
+    let cluster = Cluster::start_with(&["--heartbeat-ms", "200", "--election-ms", "1000"]);
+    let mut cluster = cluster.await?;
+    let mut python = Python::of(&cluster)?;
+    let pin = cluster.pin()?.to_string();
+    python.command.env("EPOCHD_TEST_PIN", pin);
+    python.run(&["-m", "pytest", "-q", UNATTENDED]).await?;
+    cluster.unharmed()
+}
+
+/// With them, a child that closes its descriptors after a fork has tokio read its own sockets.
+#[tokio::test]
+async fn the_wheel_is_built_without_tokios_signals() -> Result<()> {
+    let mut tree = Command::new(env!("CARGO"));
+    tree.args(["tree", "--frozen", "--edges=normal", "--format={p} {f}"]);
+    let tree = run(tree.arg("--prefix=none").current_dir(PACKAGE)).await?;
+    tree.exits(0, &[])?;
+    let tokio = tree.stdout.lines().find(|it| it.starts_with("tokio v"));
+    let tokio = tokio.context("the package does not use tokio")?;
+    ensure!(!tokio.contains("signal"), "{tokio}");
+    Ok(())
 }
 
 #[tokio::test]

@@ -1,0 +1,22 @@
+"""Waits for a line in the middle of a COPY, with the fence locked."""
+
+import sys
+
+import psycopg
+
+import epochd
+
+url, scope = sys.argv[1:]
+try:
+    with (
+        epochd.connect(ttl=1) as client,
+        client.grant(scope) as g,
+        psycopg.connect(url) as db,
+        g.transaction(db),
+        db.cursor().copy("COPY entry (id) FROM STDIN") as copy,
+    ):
+        copy.write_row([scope.removeprefix("reports/")])
+        print("copying")
+        input()
+except epochd.GrantLost:
+    print("lost")

@@ -1,0 +1,306 @@
+"""Nobody is called at night: failovers, restores, paused workers, backups and upgrades."""
+
+from __future__ import annotations
+
+import gzip
+import os
+import random
+import re
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import psycopg
+import pytest
+from servers import PROTECT, TABLE, Server, Servers
+from support import IS_LONG, PATIENCE, TESTS, Workers, epochctl, former_grant, holder_of, until
+
+import epochd
+
+STEPS = sorted((TESTS.parents[1] / "epoch-guard/sql/postgres").iterdir())
+SAMPLE = TESTS.parents[2] / "tests/samples/guard-6.sql.gz"
+COPIES = ["standby", "base_backup", "dump", "logical_replica"]
+
+
+@pytest.fixture
+def servers() -> Iterator[Servers]:
+    made = Servers()
+    yield made
+    made.close()
+
+
+def write(server: Server, certificate: str, scope: str) -> Any:
+    """A write in plain SQL. Returns the refusal's diagnostics, or None."""
+    with psycopg.connect(server.url("app")) as db:
+        try:
+            db.execute("SELECT epoch_guard.admit(%s, %s)", (certificate, scope))
+            db.execute("INSERT INTO entry (id) VALUES (%s)", [scope.removeprefix("reports/")])
+        except psycopg.Error as error:
+            return error.diag
+    return None
+
+
+def acquire(scope: str) -> dict[str, Any]:
+    session = epochctl("session", "open", "--holder=plain", "--ttl=10m")["session_id"]
+    grant: dict[str, Any] = epochctl("acquire", scope, "--session", session)
+    return grant
+
+
+def certify(grant: dict[str, Any], *arguments: str) -> str:
+    named = [grant["scope"], f"--epoch={grant['epoch']}", "--session", grant["session_id"]]
+    return str(epochctl("certify", *named, *arguments)["certificate"])
+
+
+@pytest.mark.parametrize("kind", COPIES)
+def test_holders_go_on_and_replaced_workers_are_refused(
+    servers: Servers, workers: Workers, report_id: str, kind: str
+) -> None:
+    def has_written(report: str, after: int = 0) -> list[Any]:
+        rows = (
+            f"id = '{report}' AND server = '{primary.name}' AND epoch > {after} AND body = 'held'"
+        )
+        return primary.sql(f"SELECT 1 FROM entry WHERE {rows} LIMIT 1")
+
+    primary = servers.guarded()
+    url = servers.take_over(None, primary)
+    reports = [f"{report_id}-{number}" for number in range(16 if IS_LONG else 2)]
+    for report in reports:
+        workers.start("keeps_writing.py", url, report)
+    until(lambda: all(map(has_written, reports)))
+
+    slowest = 0.0
+    for _ in range(20 if IS_LONG and kind == "standby" else 1):
+        copy = getattr(servers, kind)(primary)
+        # The copy never learns that half of the workers were replaced.
+        revoked = {it: epochctl("revoke", f"reports/{it}")["epoch"] for it in reports[::2]}
+        until(lambda: all(has_written(*item) for item in revoked.items()))  # noqa: B023
+        servers.take_over(primary, copy)
+        primary = copy
+        assert "may lack fences" in primary.problems()
+        until(lambda: all(map(has_written, reports)))
+        assert primary.sql("SELECT * FROM entry WHERE body = 'late'") == []
+        waits = f"SELECT max(seconds) FROM entry WHERE server = '{primary.name}'"
+        slowest = max(slowest, primary.sql(waits)[0][0])
+    print(f"{kind}: the slowest holder wrote {slowest:.2f} s after it reached the new primary")
+
+
+def test_plain_sql_goes_on_after_a_restart_and_is_told_how_after_a_crash(
+    servers: Servers, scope: str
+) -> None:
+    server = servers.guarded()
+    grant = acquire(scope)
+    assert write(server, grant["certificate"], scope) is None
+    for _ in range(2):
+        assert write(server.stop().start(), grant["certificate"], scope) is None
+    assert server.problems() == ""
+
+    refusal = write(server.stop("immediate").start(), grant["certificate"], scope)
+    assert refusal.sqlstate == "ZE008"
+    (audience,) = re.findall("(--audience) ([^`]+)", refusal.message_hint)
+    assert write(server, certify(grant, *audience), scope) is None
+    assert write(server, grant["certificate"], scope) is None
+    assert write(server.stop().start(), grant["certificate"], scope) is None
+
+
+def test_a_certificate_issued_after_the_event_needs_no_answer(servers: Servers, scope: str) -> None:
+    # Here the timeline is known, so the guard can tell that the crash came before the start.
+    server = servers.guarded("--set=skew=0", managed=False)
+    grant = acquire(scope)
+    server.stop("immediate").start()
+    fresh = certify(grant)
+    # This is what makes the clients of step 6 fetch one.
+    needs = "SELECT epoch_guard.needs_bundles('{}')"
+    assert server.sql(needs.format(grant["certificate"]), "app") == [(True,)]
+    assert server.sql(needs.format(fresh), "app") == [(False,)]
+    assert write(server, grant["certificate"], scope).sqlstate == "ZE008"
+    assert write(server, fresh, scope) is None
+
+
+def test_a_command_under_run_goes_on_after_a_failover(servers: Servers, scope: str) -> None:
+    primary = servers.guarded("--set=skew=0")
+    url = servers.take_over(None, primary)
+    psql = os.path.join(os.environ["EPOCHD_TEST_POSTGRES_BIN"], "psql")
+    admit = f"SELECT epoch_guard.admit('$(cat $EPOCH_CERT_FILE)', '{scope}')"
+    script = f'echo; read _; until "{psql}" {url} -qc "{admit}"; do sleep 0.5; done'
+    command = [os.environ["EPOCHCTL_BIN"], "run", scope, "--holder=job", "--ttl=1m", "--"]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        [*command, "sh", "-c", script], stdin=pipe, stdout=pipe, stderr=pipe
+    ) as run:
+        try:
+            assert run.stdout is not None and run.stdout.readline()
+            servers.take_over(primary, servers.standby(primary))
+            errors = run.communicate(b"\n", PATIENCE)[1]
+        finally:
+            run.terminate()
+    assert (run.returncode, b"must prove" in errors) == (0, True)
+
+
+def test_a_new_guard_over_old_rows_accepts_no_ended_grant(
+    servers: Servers, client: epochd.Client, scope: str
+) -> None:
+    source = servers.guarded()
+    ended = former_grant(client, scope).certificate
+    assert write(source, ended, scope) is None
+    plain = servers.empty()
+    plain.sql(f"{TABLE}; INSERT INTO entry (id) VALUES ('old')")
+    plain.install()
+    plain.sql(PROTECT)
+    for copy in (plain, servers.logical_replica(source, protect_first=True)):
+        assert write(copy, ended, scope).sqlstate == "ZE008"
+    assert write(plain, former_grant(client, scope).certificate, scope) is None
+
+
+def test_a_successor_of_a_paused_langgraph_worker_goes_on(
+    servers: Servers, workers: Workers, report_id: str
+) -> None:
+    saver = pytest.importorskip("epochd.langgraph", exc_type=ImportError).FencedSaver
+    ttl, patience, pauses = (2, 3.0, 100) if IS_LONG else (1, 0.2, 4)
+    server = servers.guarded(f"--set=patience={patience}s")
+    with saver.from_conn_string(server.url()) as owner:
+        owner.setup()
+        owner.protect()
+    server.sql("GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app")
+
+    def pause_holders(thread: str) -> float:
+        def saved_after(epoch: int) -> bool:
+            latest = (
+                "SELECT (metadata -> 'epoch')::bigint > %s FROM checkpoints WHERE thread_id = %s"
+            )
+            order = "ORDER BY checkpoint_ns DESC, checkpoint_id DESC LIMIT 1"
+            return db.execute(f"{latest} {order}", (epoch, thread)).fetchone() == (True,)
+
+        for _ in range(2):
+            workers.start("keeps_saving.py", server.url("app"), thread, str(ttl))
+        moments, slowest = random.Random(thread[-1]), 0.0
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            until(lambda: saved_after(0))
+            for _ in range(pauses):
+                until(
+                    lambda: state.update(epochctl("get", f"threads/{thread}")) or state["waiting"]
+                )
+                time.sleep(moments.uniform(0, 0.05))
+                os.kill(int(state["holder"]), signal.SIGSTOP)
+                paused = time.monotonic()
+                until(lambda: saved_after(state["epoch"]))
+                slowest = max(slowest, time.monotonic() - paused)
+                os.kill(int(state["holder"]), signal.SIGCONT)
+        return slowest
+
+    state: dict[str, Any] = {}
+    slowest = max(pause_holders(f"{report_id}-{number}") for number in range(2 if IS_LONG else 1))
+    ended = (server.folder / "log").read_text().count("a superseded holder that kept")
+    print(f"the slowest successor saved after {slowest:.2f} s; {ended} transactions were ended")
+
+
+def test_a_worker_paused_inside_copy_is_ended_and_learns_that_it_lost(
+    servers: Servers, workers: Workers, client: epochd.Client, scope: str
+) -> None:
+    server = servers.guarded("--set=patience=100ms")
+    paused = workers.start("pauses_in_copy.py", server.url("app"), scope)
+    assert paused.read_line() == "copying"
+    paused.process.send_signal(signal.SIGSTOP)
+    with psycopg.connect(server.url("app")) as db, client.grant(scope, wait=60, barriers=[db]):
+        assert holder_of(scope) == "tester"
+        paused.process.send_signal(signal.SIGCONT)
+        paused.send_line()
+        assert paused.read_line() == "lost"
+    assert server.sql("TABLE entry") == []
+
+
+def test_backups_keep_working_and_their_grants_stay(servers: Servers) -> None:
+    server = servers.guarded()
+    server.sql("CREATE ROLE granted LOGIN; CREATE ROLE everything LOGIN", "test")
+    for kind in ("TABLES", "SEQUENCES"):
+        server.sql(f"GRANT SELECT ON ALL {kind} IN SCHEMA epoch_guard, public TO granted")
+    server.guard("install")
+    assert server.problems() == ""
+    server.run("pg_dump", "-f", "dump", server.url("granted"))
+
+    # PostgreSQL 14 added these roles.
+    if server.sql("SELECT 1 FROM pg_roles WHERE rolname = 'pg_read_all_data'"):
+        server.sql("GRANT pg_read_all_data, pg_write_all_data TO everything", "test")
+        server.run("pg_dump", "-f", "dump", server.url("everything"))
+        tables = "SELECT tablename FROM pg_tables WHERE schemaname = 'epoch_guard'"
+        for (table,) in server.sql(tables):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                server.sql(f"DELETE FROM epoch_guard.{table}", "everything")
+
+
+def test_a_stored_guard_of_step_6_upgrades_whole(servers: Servers) -> None:
+    server = servers.empty(managed=False)
+    (server.folder / "sample.sql").write_bytes(gzip.decompress(SAMPLE.read_bytes()))
+    server.run("psql", "-qvON_ERROR_STOP=1", "-f", "sample.sql", server.url("test"))
+    tables = [f"TABLE epoch_guard.{name}" for name in ("fence", "intent", "refusal", "config")]
+    stored = [server.sql(table, "test") for table in tables]
+    assert stored[0] and stored[1]
+    for step in STEPS[6:]:
+        server.sql(step.read_text(), "test")
+    assert [server.sql(table, "test") for table in tables] == stored
+    # A dump is a copy, whichever step it was made at.
+    assert "may lack fences" in str(server.sql("SELECT epoch_guard.problems()", "test"))
+
+
+def test_a_guard_of_step_6_upgrades_under_load(
+    servers: Servers, workers: Workers, report_id: str
+) -> None:
+    """With EPOCHD_RELEASE_PYTHON, an interpreter with the last release's wheel writes too."""
+
+    def keep_writing(number: int) -> None:
+        report = f"{report_id}-{number}"
+        grant = acquire(f"reports/{report}")
+        # As the package of step 6 calls it, and as plain SQL does: they lock in different orders.
+        known = "WHERE epoch_guard.require_version(6) AND NOT epoch_guard.needs_bundles(%(c)s)"
+        admit = f"SELECT * FROM epoch_guard.admit(%(c)s, %(s)s, %(i)s) {known * (number % 2)}"
+        with psycopg.connect(server.url("app")) as db:
+            db.isolation_level = psycopg.IsolationLevel(2 + number % 3)
+            while not stop.is_set():
+                intent = os.urandom(8).hex() if number % 4 > 1 else None
+                db.execute(admit, {"c": grant["certificate"], "s": grant["scope"], "i": intent})
+                db.execute("INSERT INTO entry (id) VALUES (%s)", [report])
+                db.commit()
+
+    def all_write() -> None:
+        last = server.sql("SELECT coalesce(max(number), 0) FROM entry")[0][0]
+        writing = f"SELECT count(DISTINCT id) FROM entry WHERE number > {last}"
+        until(lambda: any(it.done() for it in plain) or server.sql(writing) == [(count,)])
+
+    server = servers.empty(managed=False)
+    steps = "".join(step.read_text() for step in STEPS[:6])
+    chain = subprocess.check_output([os.environ["EPOCHCTL_BIN"], "key", "bundle"], text=True)
+    server.sql(f"""CREATE SCHEMA epoch_guard AUTHORIZATION owner; SET ROLE owner; {steps}
+        SELECT epoch_guard.pin('{os.environ["EPOCHD_TEST_PIN"]}'), epoch_guard.allow('app');
+        SELECT epoch_guard.import_bundles('{chain}'); RESET ROLE; {TABLE}; {PROTECT}""")
+
+    pythons = [None, *[os.environ.get("EPOCHD_RELEASE_PYTHON")] * 2]
+    packages = [
+        workers.start(
+            "keeps_writing.py", server.url("app"), f"{report_id}-p{number}", python=python
+        )
+        for number, python in enumerate(pythons)
+    ]
+    stop, count = threading.Event(), 6 + len(packages)
+    with ThreadPoolExecutor(6) as pool:
+        plain = [pool.submit(keep_writing, number) for number in range(6)]
+        try:
+            all_write()
+            status = server.guard("install", "--deadline=60s")
+            all_write()
+        finally:
+            stop.set()
+        for writer in plain:
+            writer.result()
+    assert (status["version"], status["problems"]) == (len(STEPS), [])
+    assert "ERROR" not in (server.folder / "log").read_text()
+    revisions = server.sql(
+        "SELECT sum(revision) - (SELECT count(*) FROM entry) FROM epoch_guard.fences"
+    )
+    assert revisions == [(0,)]
+
+    count, plain = len(packages), []
+    server.stop().start()
+    all_write()
