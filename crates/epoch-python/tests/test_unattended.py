@@ -140,19 +140,31 @@ def test_a_command_under_run_goes_on_after_a_failover(servers: Servers, scope: s
     assert (run.returncode, b"must prove" in errors) == (0, True)
 
 
-def test_a_new_guard_over_old_rows_accepts_no_ended_grant(
-    servers: Servers, client: epochd.Client, scope: str
+@pytest.mark.parametrize("how", ["before the guard", "unprotected", "override", "subscription"])
+def test_a_new_guard_with_another_databases_rows_accepts_no_ended_grant(
+    servers: Servers, client: epochd.Client, scope: str, how: str
 ) -> None:
-    source = servers.guarded()
+    rows = "INSERT INTO entry (id) VALUES ('old')"
+    if how == "subscription":
+        source = servers.guarded()
+        source.sql(f"SELECT epoch_guard.override('load'); {rows}")
+        copy = servers.logical_replica(source, protect_first=True)
+        copy.guard("install", "--set=skew=0")
+    elif how == "before the guard":
+        copy = servers.empty()
+        copy.sql(f"{TABLE}; {rows}")
+    else:
+        copy = servers.guarded("--set=skew=0")
+        opens = "unprotect('entry')" if how == "unprotected" else "override('load')"
+        copy.sql(f"SELECT epoch_guard.{opens}; {rows}; {PROTECT}")
+    # The other database is still in use.
     ended = former_grant(client, scope).certificate
-    assert write(source, ended, scope) is None
-    plain = servers.empty()
-    plain.sql(f"{TABLE}; INSERT INTO entry (id) VALUES ('old')")
-    plain.install()
-    plain.sql(PROTECT)
-    for copy in (plain, servers.logical_replica(source, protect_first=True)):
-        assert write(copy, ended, scope).sqlstate == "ZE008"
-    assert write(plain, former_grant(client, scope).certificate, scope) is None
+    if how == "before the guard":
+        copy.install()
+        copy.sql(PROTECT)
+    assert write(copy, ended, scope).sqlstate == "ZE008"
+    with psycopg.connect(copy.url("app")) as db, client.grant(scope, barriers=[db]) as g:
+        assert write(copy, g.certificate, scope) is None
 
 
 def test_a_successor_of_a_paused_langgraph_worker_goes_on(

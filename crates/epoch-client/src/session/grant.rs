@@ -218,7 +218,7 @@ impl Grant {
         self.call(call).await
     }
 
-    /// Gets a certificate that answers a guard's challenge: its only audience is the challenge. The
+    /// Gets a certificate that answers a guard's challenge, by naming it as a further audience. The
     /// cluster signs only a current grant, so it proves that the grant outlived the event that
     /// caused the challenge. It does not replace [`certificate`](Self::certificate).
     ///
@@ -226,10 +226,8 @@ impl Grant {
     /// As [`certify`](Self::certify).
     pub async fn answer(&self, challenge: &str) -> Result<String, Error> {
         let session = self.session();
-        let request = v1::CertifyRequest {
-            audience: vec![challenge.to_owned()],
-            ..self.shared().certify_request(session.id().to_string())
-        };
+        let mut request = self.shared().certify_request(session.id().to_string());
+        request.audience.push(challenge.to_owned());
         let response = self.call(session.client().certify(request)).await?;
         Ok(response.certificate)
     }

@@ -9,9 +9,9 @@ CREATE OR REPLACE FUNCTION epoch_guard.intended_for(object name) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
         WHEN object IN ('refuse', 'shown', 'require_version', 'protect', 'unprotect', 'scope_sql',
-            'table_tree', 'require_admission', 'refuse_change', 'scope_column', 'scope_part',
-            'scope_number', 'is_exempt', 'note_subscribed', 'protect_again', 'override',
-            'check_statement') THEN 'everyone'
+            'table_tree', 'require_admission', 'refuse_change', 'check_statement', 'drop_triggers',
+            'protect_again', 'scope_column', 'scope_part', 'scope_number', 'is_exempt', 'override',
+            'note_subscribed', 'note_load') THEN 'everyone'
         WHEN object IN ('admit', 'finish', 'advance', 'record_refusal', 'import_bundles',
             'needs_bundles', 'fences', 'refusals', 'challenge', 'admit_known', 'try_admit',
             'try_advance', 'keep_refusal', 'end_stalled', 'terminate') THEN 'writers'

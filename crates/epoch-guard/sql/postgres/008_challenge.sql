@@ -44,7 +44,8 @@ CREATE TABLE epoch_guard.lineage (copy_id bigint NOT NULL, timeline text);
 
 -- Sequences, because a refusal rolls its transaction back, and the cutoff must stay.
 -- The cutoff after a dump, a copy or logical replication; the one after a crash, a base backup or a
--- promotion, which trust_failover ignores; and the start_id() for which both are up to date.
+-- promotion, which trust_failover ignores; and the start_id() for which both are up to date, or 0
+-- after expect_cutoff().
 CREATE SEQUENCE epoch_guard.copy_cutoff MINVALUE 0;
 CREATE SEQUENCE epoch_guard.recovery_cutoff MINVALUE 0;
 CREATE SEQUENCE epoch_guard.checked_start MINVALUE -9223372036854775808;
@@ -79,32 +80,46 @@ LANGUAGE sql AS $$
     FROM epoch_guard.last_reseed
 $$;
 
--- Whether something has happened since the server's last clean stop, and has no cutoff yet.
-CREATE FUNCTION epoch_guard.needs_cutoff() RETURNS boolean LANGUAGE plpgsql AS $$
+-- Rows have come from another database, whose fences this one lacks. That database may still be in
+-- use, so the next writer here sets the cutoff.
+CREATE FUNCTION epoch_guard.expect_cutoff() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    IF (SELECT last_value FROM epoch_guard.checked_start) = epoch_guard.start_id() THEN
-        RETURN false;
+    PERFORM setval('epoch_guard.checked_start', 0) FROM epoch_guard.checked_start WHERE last_value <> 0;
+END $$;
+
+-- The sequence whose cutoff the next writer has to raise; NULL if nothing has happened.
+CREATE FUNCTION epoch_guard.cutoff_due() RETURNS regclass LANGUAGE plpgsql AS $$
+DECLARE
+    checked CONSTANT bigint := (SELECT last_value FROM epoch_guard.checked_start);
+BEGIN
+    IF checked = epoch_guard.start_id() OR checked <> 0
+        AND EXISTS (SELECT FROM epoch_guard.witness WHERE copy_id = epoch_guard.copy_id()) THEN
+        RETURN NULL;
+    ELSIF checked <> 0 AND epoch_guard.copy_id() IN (SELECT copy_id FROM epoch_guard.lineage) THEN
+        RETURN 'epoch_guard.recovery_cutoff';
     END IF;
-    RETURN NOT EXISTS (SELECT FROM epoch_guard.witness WHERE copy_id = epoch_guard.copy_id());
+    RETURN 'epoch_guard.copy_cutoff';
 END $$;
 
 -- The cutoff; 0 if there is none. The first call after an event sets it.
 CREATE FUNCTION epoch_guard.cutoff(config epoch_guard.config) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
-    timelines text[];
+    checked CONSTANT bigint := (SELECT last_value FROM epoch_guard.checked_start);
+    due regclass;
+    ms bigint := epoch_guard.to_ms(clock_timestamp() + config.skew);
 BEGIN
-    IF (SELECT last_value FROM epoch_guard.checked_start) <> epoch_guard.start_id() THEN
-        IF epoch_guard.needs_cutoff() THEN
-            SELECT array_agg(timeline) INTO timelines FROM epoch_guard.lineage
-            WHERE copy_id = epoch_guard.copy_id();
-            PERFORM epoch_guard.raise_cutoff(
-                CASE WHEN timelines IS NULL THEN 'epoch_guard.copy_cutoff'::regclass
-                    ELSE 'epoch_guard.recovery_cutoff' END,
-                -- Without a promotion, the fences were lost before the server started.
-                epoch_guard.to_ms(config.skew + CASE
-                    WHEN epoch_guard.timeline_if_known() = ANY (timelines)
-                    THEN pg_postmaster_start_time() ELSE clock_timestamp() END));
+    IF checked <> epoch_guard.start_id() THEN
+        due := epoch_guard.cutoff_due();
+        IF checked = 0 THEN
+            -- While rows keep coming, it moves in steps, so that a challenge can be answered.
+            ms := ms / 5000 * 5000 + 5000;
+            due := CASE WHEN ms <> epoch_guard.last_cutoff(true) THEN due END;
+        ELSIF (epoch_guard.copy_id(), epoch_guard.timeline_if_known())
+            IN (SELECT * FROM epoch_guard.lineage) THEN
+            -- Without a promotion, the fences were lost before the server started.
+            ms := epoch_guard.to_ms(pg_postmaster_start_time() + config.skew);
         END IF;
+        PERFORM epoch_guard.raise_cutoff(due, ms) WHERE due IS NOT NULL;
         PERFORM setval('epoch_guard.checked_start', epoch_guard.start_id());
     END IF;
     RETURN epoch_guard.last_cutoff(config.trust_failover);
@@ -136,10 +151,9 @@ EXCEPTION WHEN data_exception OR statement_too_complex THEN
     RETURN NULL;
 END $$;
 
--- The challenge that a certificate answers, which is its only audience.
+-- The challenge that a certificate answers, which is one of its audiences.
 CREATE FUNCTION epoch_guard.answer_in(payload jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
-    SELECT CASE WHEN payload #>> '{aud,0}' LIKE 'epochd-challenge:%' AND payload #> '{aud,1}' IS NULL
-        THEN payload #>> '{aud,0}' END
+    SELECT jsonb_path_query_first(payload, '$.aud[*] ? (@ starts with "epochd-challenge:")') #>> '{}'
 $$;
 
 -- `iat` has whole seconds. The cluster's `jti` is a UUID of version 7, which has the millisecond.
@@ -199,7 +213,7 @@ BEGIN
 END $$;
 
 -- The challenge that a client should answer before it presents this certificate, or NULL. The
--- answer is a certificate of the same grant whose only audience is the challenge.
+-- answer is a certificate of the same grant that has the challenge as a further audience.
 -- STABLE, so that it runs before admit() if it is in the WHERE of that call.
 -- jit: with enable_seqscan off, the scan of a sequence seems costly enough to be compiled.
 CREATE FUNCTION epoch_guard.challenge(certificate text, scope text) RETURNS text
@@ -254,32 +268,37 @@ BEGIN
     RETURN epoch_guard.standing(payload, config, cutoff) = 'unproven';
 END $$;
 
+-- A new guard has no fences. If rows were written before it, the grants that have ended by now must
+-- not pass.
+CREATE PROCEDURE epoch_guard.begin_anew() LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.leave_witness(), setval('epoch_guard.checked_start', epoch_guard.start_id());
+    SELECT epoch_guard.raise_cutoff('epoch_guard.copy_cutoff', epoch_guard.to_ms(clock_timestamp()))
+    WHERE EXISTS (
+        -- Lower oids are the system's.
+        SELECT FROM pg_class
+        WHERE CASE WHEN relkind = 'r' AND oid >= 16384 AND relnamespace <> 'epoch_guard'::regnamespace
+            THEN pg_relation_size(oid) > 0 END);
+    SELECT epoch_guard.expect_cutoff() WHERE EXISTS (SELECT FROM pg_subscription_rel);
+$$;
+
 DO $$
 DECLARE
     config epoch_guard.config;
-    is_whole boolean;
 BEGIN
     SELECT * INTO config FROM epoch_guard.config;
-    IF config.root IS NOT NULL THEN
-        -- An upgrade.
-        BEGIN
-            is_whole := epoch_guard.is_seeded(config.database_id, config.timeline, config.trust_failover);
-        EXCEPTION WHEN OTHERS THEN
-            is_whole := false;
-        END;
-    ELSE
-        -- A new guard has no fences. If rows were written before it, it refuses the grants that have
-        -- ended by now. On a logical replica rows go on coming, so the first writer sets the cutoff.
-        is_whole := NOT EXISTS (SELECT FROM pg_catalog.pg_subscription_rel);
-        PERFORM epoch_guard.raise_cutoff('epoch_guard.copy_cutoff', epoch_guard.to_ms(clock_timestamp()))
-        WHERE EXISTS (
-            SELECT FROM pg_catalog.pg_class
-            WHERE CASE WHEN relkind = 'r' AND oid >= 16384 AND relnamespace <> 'epoch_guard'::regnamespace
-                THEN pg_catalog.pg_relation_size(oid) > 0 END);
+    IF config.root IS NULL THEN
+        CALL epoch_guard.begin_anew();
+        RETURN;
     END IF;
-    IF is_whole THEN
-        PERFORM epoch_guard.leave_witness(), setval('epoch_guard.checked_start', epoch_guard.start_id());
-    END IF;
+    BEGIN
+        IF epoch_guard.is_seeded(config.database_id, config.timeline, config.trust_failover) THEN
+            PERFORM epoch_guard.leave_witness(),
+                setval('epoch_guard.checked_start', epoch_guard.start_id());
+        END IF;
+    EXCEPTION WHEN OTHERS THEN
+        -- A managed service does not tell. The first writer sets a cutoff, as in a copy.
+        NULL;
+    END;
 END $$;
 
 CALL epoch_guard.allow_added('challenge', 'needs_bundles');

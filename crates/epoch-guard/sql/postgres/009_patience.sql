@@ -20,13 +20,32 @@ CREATE FUNCTION epoch_guard.mark(value bytea) RETURNS bigint LANGUAGE sql IMMUTA
         'epoch_guard.fence'::pg_catalog.regclass::bigint)
 $$;
 
--- All transactions share one table of locks, so one that admits very many scopes announces only the
--- first ones. The setting's length counts them. Returns whether this mark was taken.
+-- A transaction's further marks. The setting lists its latest ones. All transactions share one table
+-- of locks, so after each 64 marks it looks there, and stops announcing once that is half full.
+CREATE FUNCTION epoch_guard.announce_another(mark bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    marks text[] := string_to_array(current_setting('epochd.marks'), ' ');
+BEGIN
+    IF marks = '{full}' OR mark::text = ANY (marks) THEN
+        RETURN false;
+    ELSIF cardinality(marks) >= 64 THEN
+        IF 2 * (SELECT count(*) FROM pg_locks) > current_setting('max_connections')::bigint
+            * current_setting('max_locks_per_transaction')::bigint THEN
+            RETURN set_config('epochd.marks', 'full', true) IS NULL;
+        END IF;
+        marks := '{}';
+    END IF;
+    PERFORM set_config('epochd.marks', array_to_string(marks || mark::text, ' '), true);
+    RETURN pg_try_advisory_xact_lock_shared(mark);
+END $$;
+
+-- Takes the mark until the transaction ends. Returns whether it did.
 CREATE FUNCTION epoch_guard.announce(mark bigint) RETURNS boolean LANGUAGE sql AS $$
-    SELECT pg_catalog.length(pg_catalog.set_config('epochd.marks',
-            pg_catalog.left(pg_catalog.concat(pg_catalog.current_setting('epochd.marks', true), '.'), 129),
-            true)) OPERATOR(pg_catalog.<) 129
-        AND pg_catalog.pg_try_advisory_xact_lock_shared(mark)
+    SELECT CASE WHEN pg_catalog.current_setting('epochd.marks', true) OPERATOR(pg_catalog.<>) ''
+        THEN epoch_guard.announce_another(mark)
+        ELSE pg_catalog.set_config('epochd.marks', mark::pg_catalog.text, true) IS NOT NULL
+            AND pg_catalog.pg_try_advisory_xact_lock_shared(mark) END
 $$;
 
 -- The transactions that have presented only lower epochs of this scope. Each has announced either
@@ -104,7 +123,9 @@ BEGIN
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             inserted := NULL;
-            stalled := coalesce(stalled, epoch_guard.superseded(first.scope, first.epoch));
+            -- Only those that were there for the whole wait, and have presented no higher epoch since.
+            stalled := ARRAY(SELECT it FROM unnest(epoch_guard.superseded(first.scope, first.epoch)) it
+                WHERE stalled IS NULL OR it = ANY (stalled));
         END;
     END LOOP;
     -- After a shortened wait, the patience counts from the successor's grant.

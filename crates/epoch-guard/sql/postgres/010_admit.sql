@@ -37,9 +37,9 @@ BEGIN
         PERFORM epoch_guard.refuse('NOT_READY', 'reseed',
             format('this database may lack fences (a restore, copy, crash, failover or new guard), '
                 || 'so the grant of epoch %s must prove that it is still held', claims.epoch),
-            format('present once the certificate from `epochctl certify SCOPE --epoch %s --audience %s`, '
-                || 'or retry with one that was issued after %s, which `epochctl run` puts into '
-                || 'EPOCH_CERT_FILE; if the cluster gives none, stop and save your work',
+            format('present once the certificate from `epochctl certify SCOPE --epoch %s --audience %s` '
+                || '(beside the grant''s own audience), or retry with one issued after %s, which '
+                || '`epochctl run` puts into EPOCH_CERT_FILE; if the cluster gives none, stop and save your work',
                 claims.epoch, challenge, date_trunc('second', to_timestamp(cutoff / 1000.0 + 1))),
             facts || jsonb_build_object('challenge', challenge));
     END IF;
@@ -77,8 +77,10 @@ BEGIN
     PERFORM epoch_guard.require_name('scope', scope, 512);
     facts := jsonb_build_object('operation', operation, 'scope', scope, 'intent', intent);
     payload := epoch_guard.unverified(certificate);
-    -- An answer names this database by its challenge. standing() checks that.
-    config.audience := coalesce(epoch_guard.answer_in(payload), config.audience);
+    -- The challenge in an answer does not count as an audience. standing() checks it.
+    IF config.audience IS NULL AND payload #> '{aud,1}' IS NULL THEN
+        config.audience := epoch_guard.answer_in(payload);
+    END IF;
     BEGIN
         claims := epoch_guard.verify(certificate, config);
     EXCEPTION WHEN SQLSTATE 'ZE000' THEN
@@ -246,7 +248,8 @@ RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET enable_seqscan = off AS $$
 #variable_conflict use_variable
 DECLARE
     hash CONSTANT pg_catalog.bytea := pg_catalog.sha256(pg_catalog.convert_to(certificate, 'UTF8'));
-    is_announced CONSTANT boolean := epoch_guard.announce(epoch_guard.mark(hash));
+    mark CONSTANT bigint := epoch_guard.mark(hash);
+    is_announced CONSTANT boolean := epoch_guard.announce(mark);
     revision bigint;
     until pg_catalog.timestamptz;
 BEGIN

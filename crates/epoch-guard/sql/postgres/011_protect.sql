@@ -23,9 +23,21 @@ RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO epoch_guard.maintainer SELECT pg_get_userbyid($1) WHERE allowed;
 $$;
 
--- Lets this transaction change protected rows without a certificate.
-CREATE FUNCTION epoch_guard.override(reason text) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+-- Rows that get into an unused guard's tables without an admission may be a restore.
+CREATE FUNCTION epoch_guard.note_load() RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.expect_cutoff() WHERE NOT EXISTS (SELECT FROM epoch_guard.fence)
+$$;
+
+CREATE FUNCTION epoch_guard.note_subscribed(target regclass) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.expect_cutoff() FROM pg_subscription_rel WHERE srrelid = target
+$$;
+
+-- Lets this transaction change protected rows without a certificate. With `pause_writers`, it waits
+-- for every admitted transaction, and keeps new ones out until it ends.
+CREATE FUNCTION epoch_guard.override(reason text, pause_writers boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = 500 AS $$
 BEGIN
     -- Here current_user is the guard's owner.
     IF NOT EXISTS (
@@ -40,18 +52,48 @@ BEGIN
             'the reason is empty, or longer than 4,096 characters', 'say why the rows are changed');
     END IF;
     INSERT INTO epoch_guard.overridden (reason) VALUES (reason) ON CONFLICT DO NOTHING;
+    PERFORM epoch_guard.note_load();
+    -- Writers queue behind each try. Between two, a stalled holder's successor can go on.
+    WHILE pause_writers LOOP
+        BEGIN
+            LOCK epoch_guard.fence IN EXCLUSIVE MODE;
+            EXIT;
+        EXCEPTION WHEN lock_not_available THEN
+            PERFORM pg_sleep(0.5);
+        END;
+    END LOOP;
 END $$;
 
--- Rows that come by logical replication were admitted by another database, whose fences this one
--- lacks. The cutoff moves in steps of five seconds, so that a challenge can still be answered.
-CREATE FUNCTION epoch_guard.note_subscribed(target regclass) RETURNS void
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT epoch_guard.raise_cutoff('epoch_guard.copy_cutoff', due)
-    FROM epoch_guard.config,
-        LATERAL (SELECT epoch_guard.to_ms(clock_timestamp() + skew) / 5000 * 5000 + 5000) c (due)
-    WHERE due > epoch_guard.last_cutoff(true)
-        AND EXISTS (SELECT FROM pg_subscription_rel WHERE target IS NULL OR srrelid = target)
-$$;
+-- An override is a write like any other: it waits for the holder's transaction, and moves the
+-- revision on. A scope without a fence gets one below every grant.
+--
+-- It has locked a row by now, and a holder locks the fence first. So it gives way as soon as anyone
+-- waits for it, before PostgreSQL can pick the holder as the victim of a deadlock.
+CREATE FUNCTION epoch_guard.override_scope(scope text) RETURNS void
+LANGUAGE plpgsql SET lock_timeout = 200 AS $$
+#variable_conflict use_variable
+BEGIN
+    LOOP
+        BEGIN
+            INSERT INTO epoch_guard.fence AS f (scope, admitted_by, revision, verified_under,
+                verified_until, verified, incarnation, epoch, raised_at, origin)
+            VALUES (scope, pg_current_xact_id(), 1, 0, clock_timestamp(), '{}',
+                '00000000-0000-7000-8000-000000000000', 1, clock_timestamp(), 'override')
+            ON CONFLICT ON CONSTRAINT fence_pkey DO UPDATE
+            SET revision = f.revision + 1, admitted_by = excluded.admitted_by;
+            RETURN;
+        EXCEPTION WHEN lock_not_available THEN
+            IF EXISTS (
+                SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))
+            ) THEN
+                RAISE deadlock_detected USING
+                    MESSAGE = format('a holder is writing in the scope %s, so the override gives way',
+                        epoch_guard.shown(scope)),
+                    HINT = 'Run the transaction again, or call override(REASON, pause_writers => true).';
+            END IF;
+        END;
+    END LOOP;
+END $$;
 
 CREATE OR REPLACE FUNCTION epoch_guard.is_exempt(scope text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -60,13 +102,12 @@ SET enable_seqscan = off SET jit = off AS $$
 BEGIN
     IF EXISTS (SELECT FROM epoch_guard.overridden o
         WHERE o.transaction = pg_current_xact_id() AND age(o.xmin) <= 0) THEN
-        -- Like any write, it waits for the holder's transaction, and moves the revision on.
-        UPDATE epoch_guard.fence f SET revision = f.revision + 1, admitted_by = pg_current_xact_id()
-        WHERE f.scope = scope;
+        -- Nobody can hold a longer scope.
+        PERFORM epoch_guard.override_scope(scope) WHERE octet_length(scope) <= 512;
         RETURN true;
     ELSIF current_setting('session_replication_role') = 'replica'
         AND EXISTS (SELECT FROM pg_stat_subscription WHERE pid = pg_backend_pid()) THEN
-        PERFORM epoch_guard.note_subscribed(NULL);
+        PERFORM epoch_guard.expect_cutoff();
         RETURN true;
     END IF;
     RETURN false;
@@ -88,8 +129,8 @@ BEGIN
             '{"operation": "write"}');
     END IF;
     PERFORM epoch_guard.refuse('NOT_READY', 'unprotected',
-        format('a column of the scope template %s was dropped from the table %s',
-            epoch_guard.shown(template), target),
+        format('the table %s has lost the triggers for its scope template %s: one of those columns '
+            || 'was dropped, or it was detached as a partition', target, epoch_guard.shown(template)),
         'have the table''s owner call protect() with a new template, or unprotect()');
 END $$;
 
@@ -219,6 +260,13 @@ BEGIN
     );
 END $$;
 
+ALTER FUNCTION epoch_guard.unprotect RENAME TO drop_triggers;
+CREATE FUNCTION epoch_guard.unprotect(target regclass) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.drop_triggers(target);
+    SELECT epoch_guard.note_load();
+$$;
+
 -- From now on, a row changes only in a transaction that has admitted the row's scope. The table's
 -- owner calls it; again to change the template, or after adding a partition.
 CREATE OR REPLACE FUNCTION epoch_guard.protect(target regclass, template text) RETURNS void
@@ -237,7 +285,7 @@ BEGIN
     END IF;
     old_scope := epoch_guard.scope_sql(target, template, 'OLD');
     new_scope := epoch_guard.scope_sql(target, template, 'NEW');
-    PERFORM epoch_guard.unprotect(target);
+    PERFORM epoch_guard.drop_triggers(target);
     FOR member IN
         SELECT oid::regclass AS name, relispartition AND oid <> target AS copies_row_triggers
         FROM pg_class WHERE oid IN (SELECT epoch_guard.table_tree(target))

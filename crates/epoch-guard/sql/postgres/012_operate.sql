@@ -45,6 +45,28 @@ EXCEPTION WHEN data_exception OR integrity_constraint_violation THEN
         format('the setting %s cannot be %s', name, epoch_guard.shown(value)), 'give ' || allowed);
 END $$;
 
+-- A schema-only dump restores the guard without its rows. This puts back those of a new guard. Each
+-- later step replaces it.
+CREATE PROCEDURE epoch_guard.refill() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM epoch_guard.migration) THEN
+        INSERT INTO epoch_guard.migration SELECT step, step <= 6 FROM generate_series(1, 12) step;
+        INSERT INTO epoch_guard.config (database_id, timeline) VALUES (0, '');
+        INSERT INTO epoch_guard.last_reseed DEFAULT VALUES;
+        INSERT INTO epoch_guard.patience DEFAULT VALUES;
+        PERFORM epoch_guard.multiples_of(epoch_guard.negated_base());
+        CALL epoch_guard.begin_anew();
+    END IF;
+END $$;
+
+ALTER FUNCTION epoch_guard.pin RENAME TO set_pin;
+CREATE FUNCTION epoch_guard.pin(pin text, replace boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    CALL epoch_guard.refill();
+    PERFORM epoch_guard.set_pin(pin, replace);
+END $$;
+
 -- What stops writes (`blocks`), or lets a writer get around the guard.
 CREATE OR REPLACE FUNCTION epoch_guard.problems(OUT blocks boolean, OUT problem text, OUT next_step text)
 RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
@@ -73,8 +95,12 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     FROM config, epoch_guard.last_reseed r, epoch_guard.last_cutoff(trust_failover) latest
     -- Certificates live for 12 hours.
     WHERE latest > greatest(r.cutoff, epoch_guard.to_ms(now() - interval '12 hours'))
-        OR epoch_guard.needs_cutoff() AND NOT (trust_failover
-            AND epoch_guard.copy_id() IN (SELECT copy_id FROM epoch_guard.lineage))
+        OR epoch_guard.cutoff_due() = 'epoch_guard.copy_cutoff'::regclass
+        OR epoch_guard.cutoff_due() IS NOT NULL AND NOT trust_failover
+    UNION ALL
+    SELECT false, 'no role may admit writes', 'run `epochctl guard install --writer ROLE`'
+    FROM guard JOIN pg_roles ON pg_roles.oid = owner
+    WHERE NOT rolcanlogin AND NOT EXISTS (SELECT FROM epoch_guard.writers)
     UNION ALL
     SELECT false, 'the guard''s tables have row security, so a pg_dump without BYPASSRLS fails',
         'run `epochctl guard install`, or repeat SELECT epoch_guard.lift_row_security() until it is true'
@@ -129,9 +155,9 @@ RETURNS SETOF record LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WHERE has_table_privilege(role, name, 'TRIGGER') AND NOT pg_has_role(role, relowner, 'MEMBER')
     UNION ALL
     SELECT is_dropped, format(CASE WHEN is_dropped
-            THEN 'the row triggers on %s are gone, as after a migration that drops a column of its template'
+            THEN 'the row triggers on %s are gone, as after a dropped column or a detached partition'
             ELSE 'a trigger of the guard on %s is missing or not always enabled' END, name),
-        'call epoch_guard.protect again'
+        'call epoch_guard.protect again, or unprotect'
     FROM protected, LATERAL (
         SELECT count(*) FILTER (WHERE tgenabled = 'A') AS enabled,
             count(*) > 0 AND count(*) FILTER (WHERE tgnargs = 0) < 3 AS is_dropped

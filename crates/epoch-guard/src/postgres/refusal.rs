@@ -52,7 +52,7 @@ pub struct SqlRefusal {
     #[serde(default)]
     pub needs_bundles: bool,
     /// Set if the database may have lost fences, and the grant must prove that it is still held.
-    /// The answer is a certificate of the grant whose only audience is this text.
+    /// The answer is a certificate of the grant with this text as a further audience.
     pub challenge: Option<String>,
     /// The error's `DETAIL` as it came: one JSON object.
     #[serde(skip)]

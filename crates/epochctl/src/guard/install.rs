@@ -65,6 +65,9 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
     let installed = match connection.become_owner().await? {
         true => {
             let version = "SELECT to_jsonb(max(version)) FROM epoch_guard.migration";
+            if connection.json(version, &[]).await?.is_null() {
+                connection.call("CALL epoch_guard.refill()", &[]).await?;
+            }
             connection.json(version, &[]).await?.as_i64().unwrap_or(0)
         }
         false => {

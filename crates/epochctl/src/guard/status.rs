@@ -7,12 +7,19 @@ use serde_json::Value;
 use super::database::GuardConnection;
 use super::{cell, items};
 use crate::args::Globals;
-use crate::exit::CliResult;
+use crate::exit::{CliError, CliResult};
 use crate::output::aligned;
 
 pub(super) async fn status(cli: &Globals, mut connection: GuardConnection) -> CliResult<ExitCode> {
     connection.begin_as_owner().await?;
     let status = connection.json("SELECT epoch_guard.status()", &[]).await?;
+    if status.is_null() {
+        let message = "the guard's tables are empty, as after a schema-only dump";
+        return Err(CliError::local(
+            message,
+            "run `epochctl guard install --pin PIN`",
+        ));
+    }
     cli.printer.result(&status, || status_text(&status))?;
     let blocked = items(&status["problems"]).any(|problem| problem["blocks"] == true);
     Ok(ExitCode::from(u8::from(blocked)))

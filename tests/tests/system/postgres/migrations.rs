@@ -1,6 +1,10 @@
 //! Scope templates that would be ambiguous, dropped columns, and writes without a certificate.
 
 use anyhow::Result;
+use epoch_guard::postgres::PostgresGuard;
+use epoch_tests::command_line::run;
+use epoch_tests::postgres::program;
+use tokio::process::Command;
 
 use super::command_line::installed;
 use super::protect::{NOT_ADMITTED, admit, expect};
@@ -85,7 +89,7 @@ async fn a_maintainer_writes_in_one_transaction_with_a_recorded_reason() -> Resu
     let status = shell.json(format!("guard install {database} --maintainer person"));
     assert_eq!(status.await?["maintainers"][0], "person");
     let certificate = super::command_line::grant(&shell, "r/1").await?;
-    let app = super::connect(&postgres.url("app", "db")).await?;
+    let mut app = super::connect(&postgres.url("app", "db")).await?;
     assert_eq!(super::admit(&app, &certificate, "r/1").await?, None);
 
     let (reason, insert) = (
@@ -115,8 +119,17 @@ async fn a_maintainer_writes_in_one_transaction_with_a_recorded_reason() -> Resu
     ];
     expect(&postgres, "person", "", &cases).await?;
     // A holder that has read before the change notices it.
-    let revision = postgres.sql("db", "SELECT revision FROM epoch_guard.fences");
-    assert_eq!(revision.await?, "2\n");
+    let revision = postgres.sql(
+        "db",
+        "SELECT revision FROM epoch_guard.fences ORDER BY scope",
+    );
+    assert_eq!(revision.await?, "2\n1\n");
+    let fence = PostgresGuard::default()
+        .fence(&mut app, &"r/2".parse()?)
+        .await?;
+    assert!(fence.is_some_and(|fence| fence.holder.is_none()));
+    let certificate = super::command_line::grant(&shell, "r/2").await?;
+    assert_eq!(super::admit(&app, &certificate, "r/2").await?, None);
     let listed = shell.json(format!("guard overrides {database}")).await?;
     let [only] = listed["overrides"]
         .as_array()
@@ -129,5 +142,24 @@ async fn a_maintainer_writes_in_one_transaction_with_a_recorded_reason() -> Resu
     let revoke = "SELECT epoch_guard.allow_override('person', false)";
     postgres.sql("db", revoke).await?;
     expect(&postgres, "person", "", &[(reason, NOT_ADMITTED)]).await?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_guard_from_a_schema_only_dump_is_named_and_mended() -> Result<()> {
+    let (mut shell, postgres) = installed().await?;
+    let mut dump = Command::new(program("pg_dump"));
+    let dump = run(dump.arg("--schema-only").arg(postgres.url("test", "db"))).await?;
+    let restore = format!("CREATE DATABASE copy;\n\\connect copy\n{}", dump.stdout);
+    postgres.sql("db", &restore).await?;
+    let (url, pin) = (postgres.url("test", "copy"), shell.cluster.pin()?);
+    let status = shell.run(format!("guard status --database {url}")).await?;
+    status.exits(1, &["schema-only", "guard install"])?;
+
+    let installed = shell.json(format!("guard install --database {url} --pin {pin}"));
+    assert_eq!(installed.await?["problems"], serde_json::json!([]));
+    let certificate = super::command_line::grant(&shell, "r/1").await?;
+    let app = super::connect(&postgres.url("app", "copy")).await?;
+    assert_eq!(super::admit(&app, &certificate, "r/1").await?, None);
     shell.cluster.unharmed()
 }

@@ -162,19 +162,75 @@ async fn roles_and_the_callers_time_outs_do_not_block_a_successor() -> Result<()
 }
 
 #[tokio::test]
-async fn an_admission_changes_no_setting_but_makes_a_raise_durable() -> Result<()> {
+async fn a_transaction_that_admits_a_higher_epoch_during_the_wait_is_spared() -> Result<()> {
     let db = Database::new().await?;
-    let many = (0..70).map(|scope| admit(&scope.to_string(), 1));
+    let patience = "SELECT epoch_guard.configure('patience', '3s')";
+    db.0.sql("db", patience).await?;
+    let holder = db.open("app", &admit("a", 1)).await?;
+    let waiter = format!("SET lock_timeout = '7s'; {}", admit("a", 2));
+    let goes_on = async {
+        // By then the waiter has looked once at what the holder presented.
+        let event = "wait_event_type = 'Lock' AND now() - query_start > '0.5s'";
+        db.until_waiting(event).await?;
+        anyhow::Ok(holder.batch_execute(&admit("a", 3)).await?)
+    };
+    let (waiter, ()) = tokio::try_join!(db.commit("app", &waiter), goes_on)?;
+    assert_eq!(waiter, LOCK_TIMEOUT);
+    assert!(!is_ended(&holder).await);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_batch_announces_its_scopes_until_the_table_of_locks_is_half_full() -> Result<()> {
+    let db = Database::new().await?;
+    let batch: String = (0..70).map(|scope| admit(&scope.to_string(), 1)).collect();
+    let stalled = db
+        .open("app", &(admit("a", 1).repeat(200) + &batch))
+        .await?;
+    assert_eq!(db.commit("app", &admit("69", 2)).await?, "");
+    assert!(is_ended(&stalled).await);
+
+    // The default table holds 6,400.
+    let flood = "SELECT count(*) FILTER (WHERE epoch_guard.announce(n)) BETWEEN 3000 AND 3300
+        FROM generate_series(1, 20000) n";
+    assert_eq!(db.0.sql("db", flood).await?, "t\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_admission_leaves_the_lock_timeout_alone_and_makes_a_raise_durable() -> Result<()> {
+    let db = Database::new().await?;
     let script = format!(
         "SET synchronous_commit = off; SET lock_timeout = '1min'; BEGIN; {}
-        SELECT current_setting('lock_timeout'), current_setting('synchronous_commit'), count(*)
-        FROM pg_locks WHERE locktype = 'advisory'",
-        many.collect::<String>()
+        SELECT current_setting('lock_timeout'), current_setting('synchronous_commit')",
+        admit("a", 1)
     );
     let rows = db.0.sql("db", &script).await?;
-    let last = rows.lines().last().unwrap_or_default();
-    let (settings, taken) = last.rsplit_once('|').unwrap_or_default();
-    assert_eq!(settings, "1min|local");
-    assert!(taken.parse::<u32>()? <= 128, "{taken}");
+    assert_eq!(rows.lines().last(), Some("1min|local"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_override_waits_for_a_holder_and_gives_way_to_it() -> Result<()> {
+    let db = Database::new().await?;
+    let table = "CREATE TABLE counter AS SELECT 'a' AS id, 0 AS n; GRANT ALL ON counter TO app;
+        SELECT epoch_guard.protect('counter', '{id}')";
+    db.0.sql("db", table).await?;
+    // Otherwise an override might be the restore of an unused guard's rows.
+    assert_eq!(db.commit("app", &admit("b", 1)).await?, "");
+    // The first round is the scope's first write, so it has no fence that others could see.
+    for (pause_writers, code) in [(false, "40P01"), (false, "40P01"), (true, "")] {
+        let holder = db.open("app", &admit("a", 2)).await?;
+        let change = format!(
+            "SELECT epoch_guard.override('repair', {pause_writers}); UPDATE counter SET n = n + 100"
+        );
+        let write = async {
+            db.until_waiting("wait_event_type = 'Lock'").await?;
+            let write = holder.batch_execute("UPDATE counter SET n = n + 1; COMMIT");
+            anyhow::Ok(write.await?)
+        };
+        assert_eq!(tokio::try_join!(db.commit("test", &change), write)?.0, code);
+    }
+    assert_eq!(db.0.sql("db", "SELECT n FROM counter").await?, "103\n");
     Ok(())
 }

@@ -159,3 +159,26 @@ async fn a_reseed_tells_old_grants_from_new_ones_while_the_clusters_time_is_ahea
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn an_answer_needs_the_same_audience_as_any_certificate() -> Result<()> {
+    let postgres = guarded(&first_bundle(now_s())).await?;
+    let app = connect(&postgres.url("app", "db")).await?;
+    let asked = challenge(&app, &certificate("a", 1), "a").await?;
+    let asked = asked.context("a new server")?;
+    let invalid = Some(Reason::CertificateInvalid);
+    for (demanded, audiences, expected) in [
+        ("", json!(["staging", asked]), invalid),
+        ("prod", json!([asked]), invalid),
+        ("prod", json!(["staging", asked]), invalid),
+        ("prod", json!(["prod", asked]), None),
+    ] {
+        let demand = format!("SELECT epoch_guard.configure('audience', '{demanded}')");
+        postgres.sql("db", &demand).await?;
+        let mut claims = claims("a", 1);
+        claims["aud"] = audiences;
+        let answer = signed(&[1], "epoch+jwt", &claims);
+        assert_eq!(admit(&app, &answer, "a").await?, expected, "{claims}");
+    }
+    Ok(())
+}
