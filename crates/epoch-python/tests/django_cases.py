@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,7 +13,7 @@ from django.http import HttpResponse
 from django.test import TestCase
 from django.test.utils import CaptureQueriesContext
 from django.urls import path
-from django_reports import Report, ReportAdmin, append, client, create
+from django_reports import Report, ReportAdmin, append, clear, client, create
 from django_testing import GuardedTransactionTestCase
 from support import former_grant, holder_of
 
@@ -27,7 +28,17 @@ def view(request: object, id: int) -> HttpResponse:
     return HttpResponse(holder_of(g.scope) or "")
 
 
-urlpatterns = [path("<int:id>", view)]
+def careless_view(request: object, id: int) -> HttpResponse:
+    with suppress(epochd.Refused), client.grant(f"reports/{id}", wait=30) as g:
+        g.admit(connection, expected_revision=7)
+    return HttpResponse(status=409)
+
+
+urlpatterns = [
+    path("<int:id>", view),
+    path("<int:id>/careless", careless_view),
+    path("<int:id>/clear/<int:revision>", clear),
+]
 
 
 def body_of(report: Report) -> str:
@@ -66,6 +77,13 @@ class WithCommits(GuardedTransactionTestCase):
         self.assertEqual(body_of(report), "by the view!")
         with self.assertRaisesRegex(DatabaseError, "not admitted"):
             report.save()
+
+    def test_a_view_that_catches_a_refusal_must_mark_the_request_for_rollback(self) -> None:
+        report = create("a")
+        with self.assertRaisesRegex(DatabaseError, "guard refused this transaction"):
+            self.client.get(f"/{report.pk}/careless")
+        self.assertEqual(self.client.get(f"/{report.pk}/clear/7").status_code, 409)
+        self.assertEqual(self.client.get(f"/{report.pk}/clear/1").status_code, 204)
 
     def test_the_admin_saves_only_what_was_edited(self) -> None:
         report = create("a")

@@ -12,9 +12,10 @@ from typing import Any
 import psycopg
 import pytest
 import sqlalchemy
-from databases import Database, done, engine_of, entered, insert
+from databases import POSTGRES, Database, done, engine_of, entered, insert
 from sqlalchemy.orm import Session
-from support import epochctl, holder_of, in_event_loop, revoke, until
+from support import PATIENCE, Workers, epochctl, holder_of, in_event_loop, revoke, until
+from test_postgres import install
 
 import epochd
 
@@ -105,3 +106,79 @@ def test_a_session_does_not_commit_if_the_scope_was_lost_while_it_was_kept(
         connection.execute(sqlalchemy.text("SELECT 1"))
         connection.commit()
     assert admin.execute("SELECT FROM report WHERE id = %s", [report_id]).fetchall() == []
+
+
+# Django gives a thread one connection for each alias.
+@pytest.mark.parametrize(
+    "database", [*sorted(set(POSTGRES) - {"django"}), "psycopg pgbouncer"], indirect=True
+)
+@in_event_loop
+async def test_a_block_does_not_wait_for_its_own_kept_transaction_on_another_connection(
+    client: epochd.Client, database: Database, scope: str, report_id: str
+) -> None:
+    refused = pytest.raises(epochd.UsageError, match="earlier on another connection")
+    async with database.connect() as db, database.connect() as other, entered(db.begin()):
+        async with client.grant(scope) as g:
+            await done(g.admit(db.connection))
+        with refused:
+            async with client.grant(scope) as g, entered(g.transaction(other.connection)):
+                pass
+        with refused:
+            async with client.grant(scope, barriers=[other.connection]):
+                pass
+        async with client.grant(scope) as g:
+            await done(g.admit(db.connection))
+            await done(db.execute(insert("report", report_id, "first")))
+    assert database.bodies("report", report_id) == ["first"]
+
+
+def test_a_kept_grant_serves_another_database_and_waits_for_another_threads_commit(
+    client: epochd.Client, database_url: str, empty_url: str, scope: str
+) -> None:
+    def commit_when_awaited() -> None:
+        until(lambda: other.info.transaction_status.name == "INTRANS")
+        db.commit()
+
+    install(empty_url)
+    with psycopg.connect(database_url) as db, psycopg.connect(database_url) as other:
+        with client.grant(scope) as g:
+            g.admit(db)
+        with client.grant(scope) as g, psycopg.connect(empty_url) as elsewhere:
+            assert g.admit(elsewhere).revision == 1
+        with ThreadPoolExecutor() as threads, client.grant(scope, wait=PATIENCE) as g:
+            threads.submit(commit_when_awaited)
+            assert g.admit(other).revision == 2
+
+
+@in_event_loop
+async def test_another_task_is_told_that_this_process_keeps_the_scope(
+    client: epochd.Client, database_url: str, scope: str
+) -> None:
+    async def admit() -> None:
+        async with client.grant(scope) as g:
+            g.admit(db)
+
+    with psycopg.connect(database_url) as db:
+        await asyncio.create_task(admit())
+        with pytest.raises(epochd.ScopeHeld, match="another task or thread of this process"):
+            await asyncio.create_task(admit())
+
+
+@pytest.mark.parametrize("database", ["psycopg", "psycopg-async", "django"], indirect=True)
+@in_event_loop
+async def test_a_commit_that_the_driver_reports_frees_the_scope_without_a_poll(
+    client: epochd.Client, database: Database, scope: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("epochd._session._POLL_MS_FIRST", 3_600_000)
+    async with database.connect() as db:
+        async with entered(db.begin()), client.grant(scope) as g:
+            await done(g.admit(db.connection))
+        until(lambda: holder_of(scope) is None)
+
+
+@pytest.mark.usefixtures("database_url")
+def test_a_child_of_multiprocessing_frees_a_kept_scope_as_it_ends(
+    workers: Workers, scope: str
+) -> None:
+    assert workers.start("child_commits.py", scope).wait() == (0, "")
+    assert holder_of(scope) is None

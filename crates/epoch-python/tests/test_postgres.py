@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import traceback
 from contextlib import suppress
 from pathlib import Path
@@ -13,7 +14,7 @@ import asyncpg
 import psycopg
 import pytest
 import sqlalchemy
-from databases import BOUND, POSTGRES, Database, done, engine_of, entered
+from databases import BOUND, POOLED, POSTGRES, Database, done, engine_of, entered
 from sqlalchemy.orm import DeclarativeBase, Session, mapped_column, scoped_session, sessionmaker
 from support import TESTS, former_grant, in_event_loop, revoke, until
 
@@ -21,6 +22,13 @@ import epochd
 from epochd._drivers import is_disconnect
 
 STEPS = sorted((TESTS.parents[1] / "epoch-guard/sql/postgres").iterdir())
+
+
+def install(url: str, steps: list[Path] = STEPS) -> None:
+    with psycopg.connect(url, autocommit=True) as db:
+        for step in steps:
+            db.execute(step.read_bytes())
+        db.execute("SELECT epoch_guard.pin(%s)", [os.environ["EPOCHD_TEST_PIN"]])
 
 
 class Base(DeclarativeBase):
@@ -163,10 +171,8 @@ def test_a_guard_of_step_6_still_admits_and_refuses(
     client: epochd.Client, empty_url: str, scope: str
 ) -> None:
     old = former_grant(client, scope)
+    install(empty_url, STEPS[:6])
     with psycopg.connect(empty_url, autocommit=True) as db, client.grant(scope) as g:
-        for step in STEPS[:6]:
-            db.execute(step.read_bytes())
-        db.execute("SELECT epoch_guard.pin(%s)", [os.environ["EPOCHD_TEST_PIN"]])
         with g.transaction(db) as admission:
             assert admission.revision == 1
         with pytest.raises(epochd.Superseded) as refused:
@@ -210,3 +216,57 @@ async def test_a_terminated_session_is_told_from_other_errors(database: Database
 
     assert not is_disconnect(await error_of("SELECT 1 / 0"))
     assert is_disconnect(await error_of("SELECT pg_terminate_backend(pg_backend_pid())"))
+
+
+def test_one_grant_writes_to_a_current_guard_and_to_one_of_step_6_in_turn(
+    client: epochd.Client, database_url: str, empty_url: str, scope: str
+) -> None:
+    install(empty_url, STEPS[:6])
+    with psycopg.connect(database_url) as new, psycopg.connect(empty_url) as old:
+        with client.grant(scope) as g:
+            revisions = [g.admit(db).revision for db in (new, old, new, old)]
+        assert revisions == [1, 1, 2, 2]
+
+
+@pytest.mark.parametrize("database", [f"{driver} pgbouncer" for driver in POOLED], indirect=True)
+@in_event_loop
+async def test_behind_a_pooler_a_terminated_holders_commit_raises_the_loss(
+    client: epochd.Client, admin: psycopg.Connection[Any], database: Database, scope: str
+) -> None:
+    holders = "SELECT pid FROM pg_locks WHERE locktype = 'advisory'"
+    with pytest.raises(epochd.GrantLost) as lost:
+        async with database.connect() as db:
+            with client.grant(scope) as g:
+                async with entered(g.transaction(db.connection)):
+                    revoke(g)
+                    admin.execute(f"SELECT pg_terminate_backend(pid) FROM ({holders}) h".encode())
+                    until(lambda: not admin.execute(holders).fetchall())
+    assert lost.value.__cause__ is not None
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg", "sqlalchemy-pg8000-binds"])
+@in_event_loop
+async def test_a_call_that_may_wait_for_a_predecessor_has_no_certificate_among_its_parameters(
+    client: epochd.Client, admin: psycopg.Connection[Any], empty_url: str, scope: str, driver: str
+) -> None:
+    def calls_with_certificate() -> list[bool]:
+        """For each admission and barrier in the log, whether its entry has a certificate."""
+        with log.open() as file:
+            file.seek(start)
+            entries = re.split("LOG: ", file.read())
+        calls = [e for e in entries if re.search(r"execute (?s:.*)\.(admit|advance)\(", e)]
+        return ["= 'eyJ" in call for call in calls]
+
+    install(empty_url)
+    name, log = empty_url.rpartition("/")[2], Path(os.environ["EPOCHD_TEST_POSTGRES_LOG"])
+    admin.execute(f"ALTER DATABASE {name} SET log_min_duration_statement = 0".encode())
+    start = log.stat().st_size
+    async with Database(driver, empty_url, lambda _: []).connect() as db:
+        async with client.grant(scope, barriers=[db.connection]):
+            pass
+        async with client.grant(scope) as g:
+            async with entered(g.transaction(db.connection)):
+                assert set(calls_with_certificate()) == {False}
+            # From here on, one round trip.
+            async with entered(g.transaction(db.connection)):
+                assert calls_with_certificate()[-1]

@@ -82,7 +82,8 @@ class Grant:
         """Has the guard admit a write in the caller's transaction. Admit before you read.
 
         What the transaction reads after this call, no other holder changes until it ends. The scope
-        is kept until then, also if the grant's block ends first.
+        is kept until then, also if the grant's block ends first. A SQLAlchemy session's objects
+        are reloaded, apart from their pending changes.
 
         `intent` names the action, so that a retry is a replay and no second effect. `payload` is
         what the action writes; only its hash is sent. `expected_revision` is the revision that the

@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from ._drivers import Driver
 from ._errors import Error, GrantLost, Refused, UsageError
 from ._lease import Lease, log
+from ._transactions import Place
 from ._write import Admission, Write
 
 #: What the commit of a refused transaction says.
@@ -17,6 +18,9 @@ REFUSED = "the epochd guard refused this transaction, and all of it was rolled b
 
 class Guard(ABC):
     """One grant's calls on one connection."""
+
+    #: Where the last admission ran, if the database has several backends.
+    place: Place | None = None
 
     def __init__(self, driver: Driver, lease: Lease) -> None:
         self.driver = driver
@@ -29,8 +33,10 @@ class Guard(ABC):
             admission = await self._admit(write)
             # A successor that got the scope before the commit could read what is about to change.
             if (is_open := await self.driver.watch()) is not None:
-                self.lease.keep_for(is_open)
+                self.lease.keep_for(is_open, self.place)
+                await self.driver.notify_end(self.lease.on_transaction_end)
                 await self.driver.veto_commit(self.lease.loss_while_kept)
+            await self.driver.reload()
         return admission
 
     @asynccontextmanager
@@ -64,7 +70,10 @@ class Guard(ABC):
         if self.driver.is_joined():
             raise UsageError(f"the session's connection is in a transaction already; {next_step}")
         async with self.driver.transaction(), self._all_or_nothing(None):
-            return await self._advance()
+            has_risen = await self._advance()
+            # After the commit, this would begin a transaction that the caller does not expect.
+            await self.driver.reload()
+            return has_risen
 
     async def advance_for_read(self) -> bool:
         """For a read on this connection: in an open transaction, the fence's lock protects it."""

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-import weakref
 from contextlib import suppress
 from typing import Any
 
-from ._cluster import Cluster
 from ._drivers import Row, diagnose
 from ._errors import Error, GrantLost, NotReady, Refused, Unavailable, from_json
 from ._guard import REFUSED, Guard
+from ._transactions import Place
 from ._write import Admission, Write
 
 #: The guard's step that these calls need. What later steps add is used only where it is installed.
@@ -29,8 +28,13 @@ _FINISH = "finish(CAST(:scope AS text), CAST(:intent AS text), CAST(:outcome AS 
 _IMPORT = "import_bundles(CAST(CAST(:chain AS text) AS jsonb))"
 _RECORD = f"record_refusal(CAST(CAST(:detail AS text) AS jsonb), {_CERTIFICATE})"
 
-_HAS_FUNCTION = "SELECT pg_catalog.to_regprocedure(CAST(:name AS text)) IS NOT NULL"
-_SET_CERTIFICATE = f"SELECT pg_catalog.set_config('epochd.certificate', {_CERTIFICATE}, true) = ''"
+_PLACE = """pg_catalog.concat(pg_catalog.current_database(), ' ',
+    CAST(pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()) AS numeric)),
+    pg_catalog.pg_backend_pid()"""
+# The round trip that sets the certificate also says what a first call needs to know.
+_SET_CERTIFICATE = f"""SELECT
+    pg_catalog.set_config('epochd.certificate', {_CERTIFICATE}, true) = '',
+    pg_catalog.to_regprocedure(CAST(:function AS text)) IS NOT NULL, {_PLACE}"""
 _CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
 #: libpq's PQTRANS_INERROR.
 _TRANSACTION_FAILED = 3
@@ -51,9 +55,6 @@ _CAUSES = {
     "42501": "this role may not use the guard; allow it with `epochctl guard install --writer`",
 }
 
-#: The clients that have met a guard with the function `challenge`.
-_challenged: weakref.WeakSet[Cluster] = weakref.WeakSet()
-
 
 class _Secret(str):
     """SQLAlchemy shows the repr of each parameter in its errors and its log."""
@@ -68,6 +69,10 @@ class PostgresGuard(Guard):
     _has_renewed = False
     #: Why the cluster did not answer the guard's challenge.
     _unanswered: Error | None = None
+    #: Whether the next call may wait for a predecessor's transaction.
+    _may_wait = False
+    #: The certificate that this call has set in the open transaction.
+    _set: str | None = None
 
     async def _admit(self, write: Write) -> Admission:
         replayed, revision, outcome = await self._present(
@@ -103,18 +108,42 @@ class PostgresGuard(Guard):
         self._chain = chain
 
     async def _present(self, function: str, **values: Any) -> Row:
-        """Calls a function that takes the certificate: in one round trip, if the guard is ready.
+        """Calls a function that takes the certificate.
 
-        A refusal would abort the caller's transaction. So while a remedy is left, the function runs
-        only if the guard knows the certificate's key and has no challenge for it.
+        That takes one round trip where the guard has accepted the grant before, and else two.
         """
+        route = await self.driver.route()
+        self._set = None
+        self._may_wait = route not in self.lease.routes or self.lease.earlier.any_open()
+        has_challenges = True
+        if self._may_wait:
+            has_challenges, place = await self._set_certificate()
+            await self.driver.result(self.lease.unblocked(place))
+        try:
+            *row, database, backend = await self._call_when_ready(function, has_challenges, values)
+        except NotReady:
+            # After a restore, the route may lead to an older guard.
+            self.lease.routes.discard(route)
+            raise
+        self.place = Place(database, backend)
+        # An older guard is asked each time, since it may be upgraded while the grant is held.
+        if has_challenges:
+            self.lease.routes.add(route)
+        return tuple(row)
+
+    async def _call_when_ready(
+        self, function: str, has_challenges: bool, values: dict[str, Any]
+    ) -> Row:
+        """A refusal would abort the caller's transaction. So while a remedy is left, the function
+        runs only if the guard knows the certificate's key and has no challenge for it."""
         schema = self.lease.cluster.schema
-        challenge = f"{schema}.{_CHALLENGE}" if await self._has_challenges() else "NULL"
+        challenge = f"{schema}.{_CHALLENGE}" if has_challenges else "NULL"
         needs_bundles = f"{schema}.{_NEEDS_BUNDLES}"
         is_ready = f"AND NOT {needs_bundles} AND {challenge} IS NULL"
         for _ in range(_REMEDIES_MAX):
             if (row := await self._call(function, is_ready, **values)) is not None:
                 return row
+            self._may_wait = True
             needs = await self._query(f"SELECT {needs_bundles}, {challenge}", values)
             assert needs is not None
             if not await self._remedy(*needs):
@@ -143,25 +172,23 @@ class PostgresGuard(Guard):
             return False
         return True
 
-    async def _has_challenges(self) -> bool:
-        cluster = self.lease.cluster
-        if cluster not in _challenged:
-            name = f"{cluster.schema}.challenge(text, text)"
-            if await self._query(_HAS_FUNCTION, {"name": name}) == (True,):
-                _challenged.add(cluster)
-        return cluster in _challenged
-
     async def _call(self, function: str, condition: str = "", **values: Any) -> Row | None:
         schema = self.lease.cluster.schema
         version = f"{schema}.require_version({_VERSION})"
-        sql = f"SELECT * FROM {schema}.{function} WHERE {version} {condition}"
+        sql = f"SELECT *, {_PLACE} FROM {schema}.{function} WHERE {version} {condition}"
         return await self._query(sql, values)
 
     async def _query(self, sql: str, values: dict[str, Any]) -> Row | None:
+        """The server logs a slow statement with its parameters, and the text of one that fails. So
+        if the certificate could get there, it goes ahead in a statement that is neither."""
+        if _CERTIFICATE in sql and (self._may_wait or await self.driver.interpolator() is not None):
+            if self._set != self.certificate:
+                await self._set_certificate()
+            sql = sql.replace(_CERTIFICATE, _CERTIFICATE_AS_SET)
+        return await self._row(sql, {**values, "certificate": _Secret(self.certificate)})
+
+    async def _row(self, sql: str, values: dict[str, Any]) -> Row | None:
         try:
-            if _CERTIFICATE in sql and await self._set_certificate():
-                sql = sql.replace(_CERTIFICATE, _CERTIFICATE_AS_SET)
-            values = {**values, "certificate": _Secret(self.certificate)}
             used = {name: value for name, value in values.items() if f"(:{name} " in sql}
             return await self.driver.row(sql, used)
         except Exception as error:
@@ -170,21 +197,23 @@ class PostgresGuard(Guard):
                 # The driver's error adds nothing.
                 raise self._explained(from_json(detail)) from None
             if state in _CAUSES:
-                # This database may have an older guard than the last one.
-                _challenged.discard(self.lease.cluster)
                 message = _CAUSES[state].format(schema=self.lease.cluster.schema)
                 raise NotReady(message, {"reason": "NOT_READY"}) from error
             raise
 
-    async def _set_certificate(self) -> bool:
-        """The server logs the text of a statement that fails. So if the driver would write the
-        certificate into that text, it goes ahead in a statement that does not fail."""
+    async def _set_certificate(self) -> tuple[bool, Place]:
+        """Returns whether the guard has challenges, and where the transaction runs."""
         connection = await self.driver.interpolator()
-        if connection is None:
-            return False
-        if connection.info.transaction_status != _TRANSACTION_FAILED:
-            await self.driver.run(_SET_CERTIFICATE, {"certificate": _Secret(self.certificate)})
-        return True
+        # Then this statement fails too, and its text is logged.
+        fails = connection is not None and connection.info.transaction_status == _TRANSACTION_FAILED
+        values = {
+            "certificate": _Secret("" if fails else self.certificate),
+            "function": f"{self.lease.cluster.schema}.challenge(text, text)",
+        }
+        row = await self._row(_SET_CERTIFICATE, values)
+        assert row is not None
+        self._set = self.certificate
+        return row[1], Place(*row[2:])
 
     def _explained(self, error: Error) -> Error:
         """An open challenge is no fault of the database: the cause is why it has no answer."""
@@ -202,9 +231,11 @@ class PostgresGuard(Guard):
     async def _roll_back(self) -> None:
         # With AND CHAIN the driver never sees the connection outside of a transaction.
         await self.driver.run("ROLLBACK AND CHAIN")
+        self._set = None
 
     async def _record(self, refusal: Refused) -> None:
         await self.driver.run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
+        self._may_wait = True
         if self._chain is not None:
             # The import was rolled back too.
             await self._call(_IMPORT, chain=self._chain)

@@ -18,9 +18,10 @@ from ._calls import log as log
 from ._cluster import Cluster
 from ._errors import Error, GrantLost, ScopeHeld, UsageError, translated
 from ._reply import Reply
-from ._session import RELEASE_SECONDS, Session, sessions_of, when_closed
+from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
 from ._settings import Duration, GrantArguments, seconds
 from ._threads import Caller, caller
+from ._transactions import Place, Transactions
 
 #: The leases of this process that have started, and that are not released or kept yet.
 _started: set[Lease] = set()
@@ -41,6 +42,8 @@ class Lease:
         self.arguments = arguments
         #: Whether a database was already given the chance to import this grant's key.
         self.has_offered_keys = False
+        #: What earlier blocks had admitted when this one took their kept grant over.
+        self.earlier = Transactions()
         self.granted = Reply()
         #: The cluster has taken the grant, or the lease has ended.
         self.lost = Reply()
@@ -82,9 +85,16 @@ class Lease:
             # The cluster's message is about request ids, and does not name the scope.
             is_delayed = held.reason == "LOCK_DELAYED"
             state = "is in its last holder's lock delay" if is_delayed else "has another holder"
+            next_step = "try again later, or give more `wait`"
+            if any(other.is_kept_for(self.cluster) for other in sessions_of(self.arguments.scope)):
+                state = "is kept for an open transaction of another task or thread of this process"
+                next_step = (
+                    "commit that first, or take the scope in the same task both times: "
+                    "asyncio.gather starts new tasks, and so does wait_for before Python 3.12"
+                )
             raise ScopeHeld(
                 f"{self.arguments.scope!r} {state}, after a wait of {self.arguments.wait:g} s; "
-                "try again later, or give more `wait`",
+                f"{next_step}",
                 held.detail,
             ) from None
         except UsageError:
@@ -97,6 +107,16 @@ class Lease:
     def barriers(self) -> list[object]:
         """The barriers that have committed under this epoch, also in an earlier block."""
         return self._session.barriers
+
+    @property
+    def routes(self) -> weakref.WeakSet[object]:
+        """The routes by which a guard with challenges has accepted this grant."""
+        return self._session.routes
+
+    @property
+    def on_transaction_end(self) -> Callable[[], None]:
+        """For a driver's hook. It is equal for all blocks of one grant."""
+        return self._session.hurry
 
     def rank(self) -> tuple[str, int]:
         """The incarnation and the epoch."""
@@ -121,12 +141,36 @@ class Lease:
         with translated():
             self._session.native.progress()
 
-    def keep_for(self, is_open: Callable[[], bool]) -> None:
+    def keep_for(self, is_open: Callable[[], bool], place: Place | None) -> None:
         """Keeps the scope after the block's end, for as long as this transaction is open.
 
         The results thread calls `is_open`, so it must not block.
         """
-        self._session.transactions.add(is_open)
+        self._session.transactions.add(is_open, place)
+
+    def unblocked(self, place: Place) -> Future[str]:
+        """Done when no earlier block's transaction holds the fence that `place` needs.
+
+        Usually only the caller can end that transaction, so it would wait in the database for good.
+        But a thread pool may commit it in another thread, so it gets the block's `wait`.
+        """
+        reply, deadline = Reply(), time.monotonic() + self.arguments.wait
+        message = (
+            f"{self.arguments.scope!r} is kept for a transaction that this thread or task admitted "
+            "earlier on another connection to this database, and this call would wait for it; "
+            "commit that transaction first, or use its connection and give no `barriers`"
+        )
+
+        def poll() -> None:
+            if not self.earlier.any_blocks(place):
+                reply.settle()
+            elif self._has_left or time.monotonic() >= deadline:
+                reply.settle(UsageError(message))
+            else:
+                calls().post(poll, POLL_MS_LAST)
+
+        poll()
+        return reply
 
     def loss(self) -> GrantLost | None:
         """Why the grant is lost for the block. Its release counts as a loss."""
@@ -169,8 +213,8 @@ class Lease:
         sessions = sessions_of(self.arguments.scope)
         for session in sessions:
             session.review()
-            is_callers = session.caller == caller and session.cluster.is_like(self.cluster)
-            if is_callers and session.kept_since is not None and not self._has_left:
+            is_callers = session.caller == caller and session.is_kept_for(self.cluster)
+            if is_callers and not self._has_left:
                 self._take_over(session)
                 return
         turn = Reply()
@@ -183,6 +227,7 @@ class Lease:
         kept, wanted = session.arguments, self.arguments
         if (set(kept.audience), kept.signatures) == (set(wanted.audience), wanted.signatures):
             session.resume()
+            self.earlier = session.transactions.copy()
             self._use(session)
             return
         message = (

@@ -5,7 +5,9 @@ from __future__ import annotations
 import atexit
 import functools
 import os
+import sys
 import time
+import weakref
 from typing import Callable
 
 from . import _native
@@ -20,8 +22,10 @@ from ._transactions import Transactions
 #: How long an interrupt or the interpreter's exit waits for scopes to be released, in seconds.
 #: A scope that is not released by then is freed when its TTL ends.
 RELEASE_SECONDS = 3.0
-#: Drivers report no commit, so a kept session polls. The pause doubles from the first to the last.
-_POLL_MS_FIRST, _POLL_MS_LAST = 2, 50
+#: Few drivers report a commit, so a kept session polls. The pause doubles from first to last.
+_POLL_MS_FIRST, POLL_MS_LAST = 2, 50
+#: When to look after a driver's hook, which may run just before the commit is sent.
+_HURRY_MS = (0, 1, 2, 4, 8, 16)
 #: A transaction that outlasts its block for so long was probably forgotten.
 _KEPT_WARNING_SECONDS = 60
 
@@ -43,6 +47,8 @@ class Session:
         self.transactions = Transactions()
         #: The barriers that have committed under this grant.
         self.barriers: list[object] = []
+        #: See `Lease.routes`.
+        self.routes: weakref.WeakSet[object] = weakref.WeakSet()
         #: A loss that the cluster did not report, such as a guard's refusal.
         self.cause: GrantLost | None = None
         self.kept_since: float | None = None
@@ -85,6 +91,17 @@ class Session:
         else:
             self.kept_since = time.monotonic()
             self._poll_later(_POLL_MS_FIRST, has_warned=False)
+            _watch_child_exit()
+
+    def is_kept_for(self, cluster: Cluster) -> bool:
+        return self.kept_since is not None and self.cluster.is_like(cluster)
+
+    def hurry(self) -> None:
+        """A transaction is ending: a kept session does not wait for its next poll."""
+        # A forked child's copy is not among the open ones.
+        if self.kept_since is not None and self in sessions_of(self.arguments.scope):
+            for delay_ms in _HURRY_MS:
+                calls().post(self.review, delay_ms)
 
     def review(self) -> None:
         """Ends a kept session that is lost, or whose transactions have ended."""
@@ -119,7 +136,7 @@ class Session:
                     self.arguments.scope,
                     _KEPT_WARNING_SECONDS,
                 )
-            self._poll_later(min(pause_ms * 2, _POLL_MS_LAST), is_long)
+            self._poll_later(min(pause_ms * 2, POLL_MS_LAST), is_long)
 
         calls().post(poll, pause_ms)
 
@@ -151,6 +168,28 @@ def when_closed(sessions: list[Session], step: Callable[[], None]) -> None:
         step()
 
 
+@functools.cache
+def _watch_child_exit() -> None:
+    """A forked child of multiprocessing ends with `os._exit`, which skips the exit handlers."""
+    util = sys.modules.get("multiprocessing.util")
+    if util is not None and util.process.parent_process() is not None:
+        util.Finalize(None, _release_committed, exitpriority=-sys.maxsize)
+
+
+def _release_committed() -> None:
+    """Unlike `_release_all`, this runs while the child's other threads may still hold scopes."""
+    released = Reply()
+
+    def review_all() -> None:
+        sessions = [session for same_scope in _open.values() for session in same_scope]
+        for session in sessions:
+            session.review()
+        when_closed([session for session in sessions if session.is_ended], released.settle)
+
+    calls().post(review_all)
+    released.wait(RELEASE_SECONDS)
+
+
 @atexit.register
 def _release_all() -> None:
     released = Reply()
@@ -171,3 +210,4 @@ def _release_all() -> None:
 
 
 os.register_at_fork(after_in_child=_open.clear)
+os.register_at_fork(after_in_child=_watch_child_exit.cache_clear)

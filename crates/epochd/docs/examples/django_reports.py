@@ -1,4 +1,4 @@
-"""A Django application whose table is protected: its model, a task, and its admin."""
+"""A Django application whose table is protected: its model, a task, a view, and its admin."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from typing import Any
 
 import epochd
 from django.contrib import admin
-from django.db import connection, models
+from django.db import connection, models, transaction
+from django.http import HttpResponse
 
 client = epochd.connect()  # opens no connection yet, so it can be made before a fork
 
@@ -32,6 +33,18 @@ def create(body: str) -> Report:
         (id,) = cursor.fetchone()
     with client.grant(epochd.scope("reports/{id}", id=id)) as g, g.transaction(connection):
         return Report.objects.create(pk=id, body=body)
+
+
+def clear(request: object, id: int, revision: int) -> HttpResponse:
+    """A view under ATOMIC_REQUESTS."""
+    try:
+        with client.grant(f"reports/{id}", wait=5) as g:
+            g.admit(connection, expected_revision=revision)
+    except (epochd.Refused, epochd.GrantLost):
+        transaction.set_rollback(True)
+        return HttpResponse(status=409)
+    Report.objects.filter(pk=id).update(body="")
+    return HttpResponse(status=204)
 
 
 class ReportAdmin(admin.ModelAdmin):  # type: ignore[type-arg]

@@ -17,5 +17,5 @@ class Report(Base):
 @epochd.fenced("reports/{id}", wait=30)
 def append(session: Session, id: str, line: str) -> None:
     epochd.current_grant().admit(session)  # admit first, then read
-    report = session.get_one(Report, id, populate_existing=True)
+    report = session.get_one(Report, id)
     report.body += line

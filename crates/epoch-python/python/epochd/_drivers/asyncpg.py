@@ -67,6 +67,9 @@ class Asyncpg(Driver):
 
         return is_open
 
+    async def route(self) -> object:
+        return self._raw()
+
     def _raw(self) -> Any:
         """Not a pool's proxy."""
         return getattr(self._connection, "_con", self._connection)

@@ -75,6 +75,18 @@ class Driver(ABC):
         """Asks `veto` before the open transaction commits, if the driver has a hook for that."""
         return
 
+    async def notify_end(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` about when the watched transaction ends, if the driver has a hook."""
+        return
+
+    async def route(self) -> object:
+        """An object that always leads to this PostgreSQL database. It allows weak references."""
+        return self._owner()
+
+    async def reload(self) -> None:
+        """Reads again what an ORM has cached, and keeps the changes that it has held back."""
+        return
+
     def spare_test_transaction(self) -> bool:
         """Inside a test framework's transaction, marks only the caller's block for rollback."""
         return False

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import weakref
 from contextlib import AbstractAsyncContextManager
-from typing import Any
+from typing import Any, Callable
 
 from django.db import transaction
 
@@ -79,6 +79,13 @@ class Django(Driver):
             return connection is not None and connection.savepoint_ids[:tests] == savepoints
 
         return is_open if await self.in_transaction() else None
+
+    async def notify_end(self, callback: Callable[[], None]) -> None:
+        if not self._test_blocks():
+            await self._raw().notify_end(callback)
+
+    async def route(self) -> object:
+        return await self._raw().route()
 
     def _owner(self) -> Any:
         return self._connection

@@ -11,6 +11,8 @@ _LOST = (
     "connection is closed",
     "connection is lost",
     "network error",
+    # psycopg's COMMIT behind PgBouncer, which adds an error of its own to the server's.
+    "results from command",
     "server closed the connection",
 )
 

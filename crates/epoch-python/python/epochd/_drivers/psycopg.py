@@ -6,7 +6,7 @@ import gc
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any
+from typing import Any, Callable
 
 import psycopg
 import psycopg.sql
@@ -14,7 +14,7 @@ from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg.transaction import BaseTransaction
 
-from .base import PLACEHOLDER, Driver, IsOpen, Row, Values
+from .base import PLACEHOLDER, Driver, Row, Values
 
 # A closed connection has no status; its next statement says so.
 _NO_TRANSACTION = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
@@ -69,9 +69,12 @@ class Psycopg(Driver):
         names = [name for level, name in sorted(levels) if 0 <= level < depth]
         return [psycopg.sql.Identifier(name).as_string(self._connection) for name in names]
 
-    async def watch(self) -> IsOpen:
+    async def watch(self) -> _Watch:
         watch = getattr(self._connection.wait, "__self__", None)
         return watch if isinstance(watch, _Watch) else _Watch(self._connection)
+
+    async def notify_end(self, callback: Callable[[], None]) -> None:
+        (await self.watch()).callbacks.add(callback)
 
     def _owner(self) -> Any:
         return self._connection
@@ -95,6 +98,7 @@ class _Watch:
     def __init__(self, connection: Any) -> None:
         self._connection = weakref.ref(connection)
         self._has_ended = False
+        self.callbacks: set[Callable[[], None]] = set()
         is_async = isinstance(connection, psycopg.AsyncConnection)
         connection.wait = self._wait_async if is_async else self._wait
 
@@ -120,3 +124,5 @@ class _Watch:
         if connection.pgconn.transaction_status in _NO_TRANSACTION:
             self._has_ended = True
             vars(connection).pop("wait", None)
+            while self.callbacks:
+                self.callbacks.pop()()

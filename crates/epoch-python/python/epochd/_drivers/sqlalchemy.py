@@ -6,7 +6,7 @@ import sys
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, Callable
 
 import sqlalchemy
 
@@ -17,6 +17,8 @@ from .sqlite3 import sqlite_autocommits
 #: The vetoes of each open transaction, and the connections whose commits ask for them.
 _vetoes: weakref.WeakKeyDictionary[Any, set[Veto]] = weakref.WeakKeyDictionary()
 _listening: weakref.WeakSet[Any] = weakref.WeakSet()
+#: What to call as each open transaction ends.
+_callbacks: weakref.WeakKeyDictionary[Any, set[Callable[[], None]]] = weakref.WeakKeyDictionary()
 
 
 class SqlAlchemy(Driver):
@@ -78,9 +80,29 @@ class SqlAlchemy(Driver):
     async def veto_commit(self, veto: Veto) -> None:
         connection = await self._blocking_connection()
         _vetoes.setdefault(connection.get_transaction(), set()).add(veto)
-        if connection not in _listening:
-            _listening.add(connection)
-            sqlalchemy.event.listen(connection, "commit", _ask_vetoes)
+        _listen(connection)
+
+    async def notify_end(self, callback: Callable[[], None]) -> None:
+        connection = await self._blocking_connection()
+        _callbacks.setdefault(connection.get_transaction(), set()).add(callback)
+        _listen(connection)
+
+    async def route(self) -> object:
+        return self._bind.engine
+
+    async def reload(self) -> None:
+        if "sqlalchemy.orm" not in sys.modules:
+            return
+        from . import orm
+
+        def reload(given: Any) -> None:
+            for session in [given] if self._is_session else orm.sessions_on(given):
+                orm.reload(session, self._bind.engine)
+
+        if self.is_async:
+            await self._given.run_sync(reload)
+        else:
+            reload(self._given)
 
     async def sqlite_is_in_transaction(self) -> bool:
         return bool((await self._pooled()).driver_connection.in_transaction)
@@ -155,6 +177,20 @@ def _bind_of(session: Any) -> Any:
             'table that you write: session.connection(bind_arguments={"mapper": YourModel})'
         )
     return binds.pop()
+
+
+def _listen(connection: Any) -> None:
+    if connection not in _listening:
+        _listening.add(connection)
+        sqlalchemy.event.listen(connection, "commit", _ask_vetoes)
+        for end in ("commit", "rollback"):
+            sqlalchemy.event.listen(connection, end, _call_back)
+
+
+def _call_back(connection: Any) -> None:
+    if (transaction := connection.get_transaction()) is not None:
+        for callback in _callbacks.pop(transaction, ()):
+            callback()
 
 
 def _ask_vetoes(connection: Any) -> None:
