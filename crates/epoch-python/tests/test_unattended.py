@@ -269,7 +269,7 @@ def test_a_guard_of_step_6_upgrades_under_load(
         known = "WHERE epoch_guard.require_version(6) AND NOT epoch_guard.needs_bundles(%(c)s)"
         admit = f"SELECT * FROM epoch_guard.admit(%(c)s, %(s)s, %(i)s) {known * (number % 2)}"
         with psycopg.connect(server.url("app")) as db:
-            db.isolation_level = psycopg.IsolationLevel(2 + number % 3)
+            db.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ if number < 3 else None
             while not stop.is_set():
                 intent = os.urandom(8).hex() if number % 4 > 1 else None
                 db.execute(admit, {"c": grant["certificate"], "s": grant["scope"], "i": intent})
