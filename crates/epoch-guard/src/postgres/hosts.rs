@@ -35,6 +35,9 @@ pub fn split_hosts(url: &str, pghost: &str, pgport: &str) -> Result<Vec<String>,
         0 | 1 => return Ok(vec![url.to_owned()]),
         // The hosts are then pieces of the password.
         _ if database.contains('@') => return Err("has a / in its password, which must be %2F"),
+        _ if (hosts.iter().chain(&ports)).any(|it| it.contains(['&', '#'])) => {
+            return Err("has a & or a # among its hosts; parameters begin with ?");
+        }
         count if count > HOSTS_MAX => return Err("has more than 32 hosts"),
         count if ports.len() > 1 && ports.len() != count => {
             return Err("must have one port for all hosts, or one for each");
@@ -94,6 +97,7 @@ mod tests {
     fn one_host_is_left_alone_and_uneven_ports_are_refused() {
         let url = "postgresql://u@[::1]:5/db?port=6";
         assert_eq!(split_hosts(url, "a,b", "").unwrap(), [url]);
+        assert!(split_hosts("postgresql://a,b&host=c/db", "", "").is_err());
         assert!(split_hosts("postgresql:///db?host=a,b,c&port=1,2", "", "").is_err());
     }
 }
