@@ -11,7 +11,7 @@ LANGUAGE sql IMMUTABLE AS $$
         WHEN object IN ('refuse', 'shown', 'require_version', 'protect', 'unprotect', 'scope_sql',
             'table_tree', 'require_admission', 'refuse_change', 'check_statement', 'drop_triggers',
             'protect_again', 'scope_column', 'scope_part', 'scope_number', 'is_exempt', 'override',
-            'note_subscribed', 'note_load') THEN 'everyone'
+            'note_protect', 'note_unprotect') THEN 'everyone'
         WHEN object IN ('admit', 'finish', 'advance', 'record_refusal', 'import_bundles',
             'needs_bundles', 'fences', 'refusals', 'challenge', 'admit_known', 'try_admit',
             'try_advance', 'keep_refusal', 'end_stalled', 'terminate') THEN 'writers'

@@ -39,7 +39,8 @@ BEGIN
                 || 'so the grant of epoch %s must prove that it is still held', claims.epoch),
             format('present once the certificate from `epochctl certify SCOPE --epoch %s --audience %s` '
                 || '(beside the grant''s own audience), or retry with one issued after %s, which '
-                || '`epochctl run` puts into EPOCH_CERT_FILE; if the cluster gives none, stop and save your work',
+                || '`epochctl run` puts into EPOCH_CERT_FILE; if the cluster gives none, stop '
+                || 'and save your work',
                 claims.epoch, challenge, date_trunc('second', to_timestamp(cutoff / 1000.0 + 1))),
             facts || jsonb_build_object('challenge', challenge));
     END IF;

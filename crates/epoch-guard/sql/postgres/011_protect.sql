@@ -23,15 +23,23 @@ RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO epoch_guard.maintainer SELECT pg_get_userbyid($1) WHERE allowed;
 $$;
 
--- Rows that get into an unused guard's tables without an admission may be a restore.
-CREATE FUNCTION epoch_guard.note_load() RETURNS void
+-- Rows that get into an unused guard's tables without an admission may be another database's. This
+-- lists the tables that were unprotected before the guard's first write.
+CREATE TABLE epoch_guard.opened (target oid PRIMARY KEY);
+
+CREATE FUNCTION epoch_guard.note_unprotect(target regclass) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT epoch_guard.expect_cutoff() WHERE NOT EXISTS (SELECT FROM epoch_guard.fence)
+    INSERT INTO epoch_guard.opened
+    SELECT epoch_guard.table_tree($1) WHERE NOT EXISTS (SELECT FROM epoch_guard.fence)
+    ON CONFLICT DO NOTHING
 $$;
 
-CREATE FUNCTION epoch_guard.note_subscribed(target regclass) RETURNS void
+CREATE FUNCTION epoch_guard.note_protect(target regclass) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT epoch_guard.expect_cutoff() FROM pg_subscription_rel WHERE srrelid = target
+    SELECT epoch_guard.expect_cutoff()
+    WHERE EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = $1)
+        OR $1 IN (TABLE epoch_guard.opened) AND pg_relation_size($1) > 0
+            AND NOT EXISTS (SELECT FROM epoch_guard.fence)
 $$;
 
 -- Lets this transaction change protected rows without a certificate. With `pause_writers`, it waits
@@ -52,7 +60,6 @@ BEGIN
             'the reason is empty, or longer than 4,096 characters', 'say why the rows are changed');
     END IF;
     INSERT INTO epoch_guard.overridden (reason) VALUES (reason) ON CONFLICT DO NOTHING;
-    PERFORM epoch_guard.note_load();
     -- Writers queue behind each try. Between two, a stalled holder's successor can go on.
     WHILE pause_writers LOOP
         BEGIN
@@ -73,6 +80,8 @@ CREATE FUNCTION epoch_guard.override_scope(scope text) RETURNS void
 LANGUAGE plpgsql SET lock_timeout = 200 AS $$
 #variable_conflict use_variable
 BEGIN
+    -- As in note_protect().
+    PERFORM epoch_guard.expect_cutoff() WHERE NOT EXISTS (SELECT FROM epoch_guard.fence);
     LOOP
         BEGIN
             INSERT INTO epoch_guard.fence AS f (scope, admitted_by, revision, verified_under,
@@ -264,7 +273,7 @@ ALTER FUNCTION epoch_guard.unprotect RENAME TO drop_triggers;
 CREATE FUNCTION epoch_guard.unprotect(target regclass) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     SELECT epoch_guard.drop_triggers(target);
-    SELECT epoch_guard.note_load();
+    SELECT epoch_guard.note_unprotect(target);
 $$;
 
 -- From now on, a row changes only in a transaction that has admitted the row's scope. The table's
@@ -292,7 +301,7 @@ BEGIN
     LOOP
         EXECUTE format('CREATE TRIGGER epoch_protect AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE
             ON %s EXECUTE FUNCTION epoch_guard.refuse_change(%L)', member.name, template);
-        PERFORM epoch_guard.note_subscribed(member.name);
+        PERFORM epoch_guard.note_protect(member.name);
         CONTINUE WHEN member.copies_row_triggers;
         -- AFTER, to see the row as other triggers and generated columns have left it.
         FOR event IN SELECT * FROM (VALUES

@@ -216,7 +216,7 @@ async fn an_override_waits_for_a_holder_and_gives_way_to_it() -> Result<()> {
     let table = "CREATE TABLE counter AS SELECT 'a' AS id, 0 AS n; GRANT ALL ON counter TO app;
         SELECT epoch_guard.protect('counter', '{id}')";
     db.0.sql("db", table).await?;
-    // Otherwise an override might be the restore of an unused guard's rows.
+    // An override in an unused guard might be a restore, and would demand a proof.
     assert_eq!(db.commit("app", &admit("b", 1)).await?, "");
     // The first round is the scope's first write, so it has no fence that others could see.
     for (pause_writers, code) in [(false, "40P01"), (false, "40P01"), (true, "")] {
