@@ -10,6 +10,7 @@ from pathlib import Path
 
 import alembic.command
 import alembic.config
+import django
 import psycopg
 import pytest
 import sqlalchemy_reports
@@ -106,6 +107,13 @@ def test_removing_the_templates_field_leaves_the_table_closed_and_the_status_bad
         migrations.RunSQL("SELECT epoch_guard.protect('reports_report', 'reports/{body}')"),
         migrations.RemoveField("Report", "body")"""
     removal = MIGRATION.format([("reports", "0002_guard")], operations)
+    if django.VERSION >= (6,):
+        # It drops the column without CASCADE, so the migration itself fails.
+        (project.migrations / "0003_remove.py").write_text(removal)
+        with pytest.raises(AssertionError, match="epoch_protect_update"):
+            project.manage("migrate")
+        drop = 'RunSQL("ALTER TABLE reports_report DROP body CASCADE")'
+        removal = removal.replace('RemoveField("Report", "body")', drop)
     (project.migrations / "0003_remove.py").write_text(removal)
     project.manage("migrate")
     with psycopg.connect(empty_url, autocommit=True) as db:

@@ -83,6 +83,8 @@ def test_a_connection_that_is_dropped_frees_the_fence_and_the_scope(
         warnings.simplefilter("ignore", ResourceWarning)
         del db
         until(lambda: gc.collect() >= 0 and holder_of(scope) is None)
+        # A sqlite3 connection is freed only after the release.
+        gc.collect()
     assert database.fence(scope) == []
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import re
 import traceback
+import warnings
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -215,7 +217,11 @@ async def test_a_terminated_session_is_told_from_other_errors(database: Database
         return failure.value
 
     assert not is_disconnect(await error_of("SELECT 1 / 0"))
-    assert is_disconnect(await error_of("SELECT pg_terminate_backend(pg_backend_pid())"))
+    # pg8000 leaves the socket of a terminated session to the garbage collector.
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", ResourceWarning)
+        assert is_disconnect(await error_of("SELECT pg_terminate_backend(pg_backend_pid())"))
+        gc.collect()
 
 
 def test_one_grant_writes_to_a_current_guard_and_to_one_of_step_6_in_turn(
