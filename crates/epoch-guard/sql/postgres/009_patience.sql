@@ -13,19 +13,20 @@ CREATE TABLE epoch_guard.patience (
 );
 INSERT INTO epoch_guard.patience DEFAULT VALUES;
 
--- The lock that stands for these bytes, in this guard. Here and in announce(), every name has its
--- schema, because admit_known() sets no search_path.
+-- The lock that stands for these bytes, in this guard. Here and in announce_first(), every name has
+-- its schema, because admit_known() sets no search_path.
 CREATE FUNCTION epoch_guard.mark(value bytea) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT pg_catalog.hashtextextended(pg_catalog.encode(value, 'hex') COLLATE pg_catalog."C",
         'epoch_guard.fence'::pg_catalog.regclass::bigint)
 $$;
 
--- A transaction's further marks. The setting lists its latest ones. All transactions share one table
--- of locks, so after each 64 marks it looks there, and stops announcing once that is half full.
-CREATE FUNCTION epoch_guard.announce_another(mark bigint) RETURNS boolean
+-- Takes the mark until the transaction ends. Returns whether it did.
+-- The setting lists the latest marks. All transactions share one table of locks, so after each 64
+-- marks it looks there, and stops announcing once that is half full.
+CREATE FUNCTION epoch_guard.announce(mark bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    marks text[] := string_to_array(current_setting('epochd.marks'), ' ');
+    marks text[] := string_to_array(current_setting('epochd.marks', true), ' ');
 BEGIN
     IF marks = '{full}' OR mark::text = ANY (marks) THEN
         RETURN false;
@@ -40,12 +41,11 @@ BEGIN
     RETURN pg_try_advisory_xact_lock_shared(mark);
 END $$;
 
--- Takes the mark until the transaction ends. Returns whether it did.
-CREATE FUNCTION epoch_guard.announce(mark bigint) RETURNS boolean LANGUAGE sql AS $$
-    SELECT CASE WHEN pg_catalog.current_setting('epochd.marks', true) OPERATOR(pg_catalog.<>) ''
-        THEN epoch_guard.announce_another(mark)
-        ELSE pg_catalog.set_config('epochd.marks', mark::pg_catalog.text, true) IS NOT NULL
-            AND pg_catalog.pg_try_advisory_xact_lock_shared(mark) END
+-- The same at less cost, if the transaction has written nothing yet. Then it is no batch, because
+-- each admission writes or locks a row.
+CREATE FUNCTION epoch_guard.announce_first(mark bigint) RETURNS boolean LANGUAGE sql AS $$
+    SELECT CASE WHEN pg_catalog.pg_current_xact_id_if_assigned() IS NULL
+        THEN pg_catalog.pg_try_advisory_xact_lock_shared(mark) ELSE false END
 $$;
 
 -- The transactions that have presented only lower epochs of this scope. Each has announced either

@@ -170,7 +170,6 @@ CREATE OR REPLACE FUNCTION epoch_guard.decide(
 #variable_conflict use_variable
 DECLARE
     hash CONSTANT bytea := sha256(convert_to(certificate, 'UTF8'));
-    is_announced CONSTANT boolean := epoch_guard.announce(epoch_guard.mark(hash));
     locked record;
     raised boolean;
     fence epoch_guard.fence;
@@ -179,6 +178,9 @@ DECLARE
 BEGIN
     IF intent IS NOT NULL AND NOT epoch_guard.is_name(intent, 256) THEN
         PERFORM epoch_guard.require_name('intent', intent, 256);
+    END IF;
+    IF NOT epoch_guard.announce_first(epoch_guard.mark(hash)) THEN
+        PERFORM epoch_guard.announce(epoch_guard.mark(hash));
     END IF;
     -- As lock_fence() begins, but without reading the settings.
     SELECT * INTO fence FROM epoch_guard.fence f
@@ -249,11 +251,12 @@ RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET enable_seqscan = off AS $$
 #variable_conflict use_variable
 DECLARE
     hash CONSTANT pg_catalog.bytea := pg_catalog.sha256(pg_catalog.convert_to(certificate, 'UTF8'));
-    mark CONSTANT bigint := epoch_guard.mark(hash);
-    is_announced CONSTANT boolean := epoch_guard.announce(mark);
     revision bigint;
     until pg_catalog.timestamptz;
 BEGIN
+    IF NOT epoch_guard.announce_first(epoch_guard.mark(hash)) THEN
+        PERFORM epoch_guard.announce(epoch_guard.mark(hash));
+    END IF;
     UPDATE epoch_guard.fence f
     SET revision = f.revision OPERATOR(pg_catalog.+) 1, admitted_by = pg_catalog.pg_current_xact_id()
     WHERE f.scope OPERATOR(pg_catalog.=) scope AND hash OPERATOR(pg_catalog.=) ANY (f.verified)
@@ -262,15 +265,16 @@ BEGIN
         AND f.verified_under OPERATOR(pg_catalog.=) epoch_guard.verified_now()
     RETURNING f.revision, f.verified_until INTO revision, until;
     -- Only now, because the wait for the lock may have been long.
-    RETURN CASE WHEN until OPERATOR(pg_catalog.<=) pg_catalog.clock_timestamp()
-        THEN epoch_guard.verify_again(certificate, scope, revision) ELSE revision END;
+    IF until OPERATOR(pg_catalog.<=) pg_catalog.clock_timestamp() THEN
+        PERFORM epoch_guard.verify_again(certificate, scope);
+    END IF;
+    RETURN revision;
 END $$;
 
-CREATE FUNCTION epoch_guard.verify_again(certificate text, scope text, revision bigint)
-RETURNS bigint LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+CREATE FUNCTION epoch_guard.verify_again(certificate text, scope text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM epoch_guard.lock_fence(certificate, scope, 'write', epoch_guard.pinned_config(), NULL, NULL);
-    RETURN revision;
 END $$;
 
 -- admit() in every other case. All is NULL if the wait for the lock ran out.
@@ -444,27 +448,32 @@ END $$;
 -- It is the WHEN condition of the row triggers. It never returns true, so no event is queued,
 -- however many rows a statement changes. Every name has its schema, as in admit_known().
 -- It leaves `target` in a setting, which tells refuse_change() that the table has its row triggers.
-CREATE FUNCTION epoch_guard.require_admission(scope text, new_scope text, target regclass)
+-- Both scopes begin with `prefix`: PostgreSQL parses the condition anew for each statement, so a
+-- shorter one costs less.
+CREATE FUNCTION epoch_guard.require_admission(prefix text, rest text, new_rest text, target regclass)
 RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET enable_seqscan = off AS $$
-#variable_conflict use_variable
 BEGIN
     -- Another database counts its transactions anew, so the id alone would open a restored table.
     -- A row that this transaction has written has no age.
-    PERFORM FROM epoch_guard.fence f WHERE f.scope OPERATOR(pg_catalog.=) scope
+    PERFORM FROM epoch_guard.fence f
+    WHERE f.scope OPERATOR(pg_catalog.=) (prefix OPERATOR(pg_catalog.||) rest)
         AND f.admitted_by OPERATOR(pg_catalog.=) pg_catalog.pg_current_xact_id()
         AND pg_catalog.age(f.xmin) OPERATOR(pg_catalog.<=) 0;
-    IF NOT FOUND THEN
-        PERFORM epoch_guard.require_exemption(scope);
+    IF (FOUND AND new_rest OPERATOR(pg_catalog.=) rest) IS NOT TRUE THEN
+        IF NOT FOUND THEN
+            PERFORM epoch_guard.require_exemption(prefix OPERATOR(pg_catalog.||) rest);
+        END IF;
+        IF (new_rest OPERATOR(pg_catalog.=) rest OR coalesce(rest, new_rest) IS NULL) IS NOT TRUE THEN
+            RETURN epoch_guard.require_admission(prefix, new_rest, new_rest, target);
+        END IF;
     END IF;
-    RETURN CASE WHEN new_scope OPERATOR(pg_catalog.=) scope OR coalesce(scope, new_scope) IS NULL
-        THEN pg_catalog.set_config('epochd.checked', target::pg_catalog.oid::pg_catalog.text, true) IS NULL
-        ELSE epoch_guard.require_admission(new_scope, new_scope, target) END;
+    RETURN pg_catalog.set_config('epochd.checked', target::pg_catalog.oid::pg_catalog.text, true) IS NULL;
 END $$;
 
 -- For the triggers of step 6.
 CREATE OR REPLACE FUNCTION epoch_guard.require_admission(scope text, new_scope text) RETURNS boolean
 LANGUAGE sql AS $$
-    SELECT epoch_guard.require_admission(scope, new_scope, 0)
+    SELECT epoch_guard.require_admission('', scope, new_scope, 0)
 $$;
 
 CALL epoch_guard.allow_added('admit_known', 'try_admit', 'try_advance', 'record_refusal');

@@ -281,8 +281,9 @@ $$;
 CREATE OR REPLACE FUNCTION epoch_guard.protect(target regclass, template text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-    old_scope text;
-    new_scope text;
+    prefix CONSTANT text := coalesce(substring(template FROM '^([^{}]*)[{]'), '');
+    old_rest text;
+    new_rest text;
     member record;
     event record;
 BEGIN
@@ -292,8 +293,10 @@ BEGIN
             format('%s is not a table that can be protected', target),
             'name an ordinary or partitioned table; for a view, name the table under it');
     END IF;
-    old_scope := epoch_guard.scope_sql(target, template, 'OLD');
-    new_scope := epoch_guard.scope_sql(target, template, 'NEW');
+    -- First as a whole, so that a refusal quotes the template as it was given.
+    PERFORM epoch_guard.scope_sql(target, template, 'OLD');
+    old_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'OLD');
+    new_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'NEW');
     PERFORM epoch_guard.drop_triggers(target);
     FOR member IN
         SELECT oid::regclass AS name, relispartition AND oid <> target AS copies_row_triggers
@@ -305,13 +308,12 @@ BEGIN
         CONTINUE WHEN member.copies_row_triggers;
         -- AFTER, to see the row as other triggers and generated columns have left it.
         FOR event IN SELECT * FROM (VALUES
-            ('insert', new_scope, new_scope), ('update', old_scope, new_scope),
-            ('delete', old_scope, old_scope)
-        ) events (name, scope, new_scope) LOOP
+            ('insert', new_rest, new_rest), ('update', old_rest, new_rest), ('delete', old_rest, old_rest)
+        ) events (name, rest, new_rest) LOOP
             EXECUTE format('CREATE TRIGGER epoch_protect_%1$s AFTER %1$s ON %2$s FOR EACH ROW
-                WHEN (epoch_guard.require_admission(%3$s, %4$s, %5$L))
+                WHEN (epoch_guard.require_admission(%3$L, %4$s, %5$s, %6$L))
                 EXECUTE FUNCTION epoch_guard.refuse_change()',
-                event.name, member.name, event.scope, event.new_scope, member.name);
+                event.name, member.name, prefix, event.rest, event.new_rest, member.name);
         END LOOP;
     END LOOP;
     -- session_replication_role = replica switches off ordinary triggers.
