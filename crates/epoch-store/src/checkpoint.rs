@@ -10,6 +10,8 @@
 //! - A panic or hang inside sled ends neither the start nor the process, provided that the panic hook
 //!   asks [`contains_panic`]. If the process dies anyway, the next start finds the marker
 //!   `<folder>.opening` and removes the table unread.
+//! - The marker also stands while a table is made or removed. So a process that ends at that moment,
+//!   even by a clean stop, leaves nothing that looks like damage.
 //! - A finished save survives a power failure. One during a save may cost the whole checkpoint,
 //!   because sled reuses space that it has not synced yet.
 //! - Saves on top of a damaged file may be lost: sled can mistake damage for the end of the file,
@@ -218,7 +220,6 @@ impl Checkpoint {
         let marker = Marker::beside(folder);
         if marker.is_there() {
             let why = checkpoint.give_up(Unusable::Marked)?;
-            marker.remove()?;
             return Ok((checkpoint, Err(why)));
         }
         if !used {
@@ -232,6 +233,7 @@ impl Checkpoint {
                 checkpoint.has_leftovers = has_leftovers;
                 checkpoint.inherited = true;
                 checkpoint.hold(&head);
+                marker.remove()?;
                 Ok(checkpoint.chain())
             }
             Err(SledFailure::Failed(TableError::InUse)) => {
@@ -248,7 +250,6 @@ impl Checkpoint {
                 Err(checkpoint.give_up(failure.into())?)
             }
         };
-        marker.remove()?;
         Ok((checkpoint, found))
     }
 
@@ -281,9 +282,11 @@ impl Checkpoint {
         Ok(why)
     }
 
-    /// Removes everything, durably.
+    /// Removes everything, durably, and the marker last.
     fn remove(&mut self) -> Result<(), CheckpointError> {
         self.held = None;
+        let marker = Marker::beside(&self.folder);
+        marker.set()?;
         if let Some(table) = self.table.take() {
             // Dropping it runs sled's code too. However that ends, the table is gone.
             let let_go = move |_: &_| {
@@ -292,7 +295,8 @@ impl Checkpoint {
             };
             drop(contained(self.step_time_max(), &mut || (), let_go));
         }
-        folder::clear(&self.folder)
+        folder::clear(&self.folder)?;
+        marker.remove()
     }
 
     /// The chain that the table holds.
@@ -419,9 +423,11 @@ impl Checkpoint {
         let written = contained(self.step_time_max(), pace, move |steps| {
             let old = old.filter(|_| !replaced);
             let is_new = old.is_none();
+            let marker = Marker::beside(&folder);
             let table = match old {
                 Some(table) => table,
                 None => {
+                    marker.set().map_err(Box::new)?;
                     folder::clear(&folder).map_err(Box::new)?;
                     SledTable::open(&folder)?
                 }
@@ -439,6 +445,7 @@ impl Checkpoint {
             })?;
             if is_new {
                 folder::sync_names(&folder)?;
+                marker.remove().map_err(Box::new)?;
             }
             Ok((table, written))
         });
@@ -492,8 +499,8 @@ impl From<SledFailure> for Unusable {
     }
 }
 
-/// The file beside the checkpoint's folder that exists while the checkpoint is opened or read. If a
-/// start finds it, reading the checkpoint may have killed the last process.
+/// The file beside the checkpoint's folder that exists while a table is opened, read, made or removed.
+/// If a start finds it, the table is incomplete, or reading it may have killed the last process.
 #[must_use]
 pub fn marker_file(folder: &Path) -> PathBuf {
     Marker::beside(folder).path().to_path_buf()

@@ -59,8 +59,8 @@ pub enum OffReason {
 /// Why an existing checkpoint is unusable. It is removed, and the node starts without it.
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
-    /// The last process left its crash marker.
-    #[error("it may have crashed the last process, so it is not read")]
+    /// The last process left its marker.
+    #[error("the last process ended while working on it, so it is not read")]
     Marked,
     /// It is damaged, foreign or unfinished, or its base is missing.
     #[error("no state can be loaded from it")]

@@ -96,8 +96,8 @@ pub(super) fn remove_unfinished(folder: &Path) -> Result<(), CheckpointError> {
     Ok(())
 }
 
-/// A file beside the folder that exists during any step that might kill the process. A start that
-/// finds it must not repeat that step.
+/// A file beside the folder that exists during any step that might kill the process, or leave half a
+/// table. A start that finds it must not read the table.
 #[derive(Debug)]
 pub(super) struct Marker(PathBuf);
 

@@ -20,7 +20,7 @@ use uuid::Uuid;
 use super::*;
 use crate::RealFs;
 use crate::snapshot::Snapshots;
-use crate::testing::{RandomBatches, fresh_state, memory_folder};
+use crate::testing::{RandomBatches, copy_folder, fresh_state, memory_folder};
 
 fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta {
@@ -347,8 +347,40 @@ fn a_save_that_was_cut_off_leaves_the_state_before_it() {
 }
 
 #[test]
+fn a_first_save_that_was_cut_off_does_not_look_like_damage() {
+    let mut running = Running::new(26, 60_000);
+    running.advance(1_500);
+    let (folder, left) = (running.folder(), running.root.path().join("left"));
+    let mut checkpoint = open(&folder);
+    // Copies what a process would leave if it ended after the first batch.
+    let mut copy = || {
+        if !left.exists() {
+            copy_folder(&folder, &left);
+            if marker_file(&folder).exists() {
+                fs::write(marker_file(&left), "").unwrap();
+            }
+        }
+    };
+    running.try_save_paced(&mut checkpoint, &mut copy).unwrap();
+    assert_matches!(unusable(&left), Unusable::Marked);
+    running.restart(checkpoint);
+}
+
+#[test]
+fn a_removal_that_was_cut_off_does_not_look_like_damage() {
+    let (running, mut checkpoint) = Running::begun(27);
+    // Without its folder, the removal ends before it is complete.
+    let aside = running.root.path().join("aside");
+    fs::rename(running.folder(), &aside).unwrap();
+    checkpoint.remove().unwrap_err();
+    fs::rename(&aside, running.folder()).unwrap();
+    fs::remove_file(folder::db_file(&running.folder())).unwrap();
+    assert_matches!(unusable(&running.folder()), Unusable::Marked);
+}
+
+#[test]
 fn a_table_without_a_head_is_removed() {
-    // One that sled takes for empty, and one whose first save was cut off.
+    // One that sled takes for empty, and one that has lost only its head.
     for chunks in 0..2 {
         let folder = tempfile::tempdir().unwrap();
         let table = SledTable::open(folder.path()).unwrap();
