@@ -1,7 +1,8 @@
 //! The trust file, which keeps a restart from rolling back to an older bundle.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use epoch_core::{Pin, StoredTrustError, TRUST_BYTES_MAX, Trust};
@@ -44,8 +45,12 @@ pub(super) fn load(pin: Pin, path: &Path) -> Result<Trust, TrustFileError> {
     }
 }
 
-/// Replaces the file atomically and durably.
+/// Replaces the file atomically and durably. Symbolic links to it, its mode and its owner stay.
 pub(super) fn save(trust: &Trust, path: &Path) -> io::Result<()> {
+    // The last link may lead to no file yet. Linux follows at most 40.
+    let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
+    let links = std::iter::successors(Some(path.to_owned()), follow);
+    let path = &links.take(41).last().unwrap_or_default();
     let folder = match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         Some(_) | None => Path::new("."),
@@ -53,7 +58,37 @@ pub(super) fn save(trust: &Trust, path: &Path) -> io::Result<()> {
     // Temporary files are made with 0600, whatever the umask.
     let mut file = NamedTempFile::new_in(folder)?;
     file.write_all(trust.to_json().as_bytes())?;
+    if let Ok(old) = fs::metadata(path) {
+        // Only root can give a file away. Storing the trust matters more than who owns it.
+        drop(fchown(&file, Some(old.uid()), Some(old.gid())));
+        file.as_file().set_permissions(old.permissions())?;
+    }
     file.as_file().sync_all()?;
     file.persist(path)?;
     File::open(folder)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use epoch_core::{ClusterId, VerifyingKey};
+
+    use super::*;
+
+    #[test]
+    fn a_linked_file_is_written_through_its_link_and_keeps_its_mode() {
+        let trust = Trust::new(Pin {
+            cluster: ClusterId(uuid::Uuid::from_u128(1)),
+            root: VerifyingKey::new([4; 32]),
+        });
+        let folder = tempfile::tempdir().unwrap();
+        let (link, real) = (folder.path().join("link"), folder.path().join("real"));
+        symlink("real", &link).unwrap();
+        save(&trust, &link).unwrap();
+        fs::set_permissions(&real, fs::Permissions::from_mode(0o640)).unwrap();
+        save(&trust, &link).unwrap();
+        assert!(link.is_symlink());
+        assert_eq!(fs::metadata(&real).unwrap().mode() & 0o777, 0o640);
+    }
 }
