@@ -32,6 +32,7 @@
 //! counts the others and has the state's hash, then all rows in the order of their keys. The frame ends
 //! with the last row, and the file with the SHA-256.
 
+mod backup;
 mod body;
 mod chunks;
 mod error;
@@ -49,10 +50,11 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
+pub use backup::Backup;
 pub use chunks::{CHUNK_BYTES, Chunks, chunks};
 pub use error::{DamageKind, FolderError, ReadSnapshotError, WriteSnapshotError};
 pub use folder::files;
-pub use read::{load, load_backup, verify};
+pub use read::{load, verify};
 pub use receive::Incoming;
 pub use snapshots::{KEPT, Snapshots};
 pub use write::{Written, write};

@@ -33,19 +33,6 @@ pub fn load(
     })
 }
 
-/// Reads the state of a backup: a snapshot file under any name.
-///
-/// # Errors
-/// As [`load`].
-pub fn load_backup(
-    fs: &dyn FileSystem,
-    path: &Path,
-) -> Result<(State, SnapshotMeta), ReadSnapshotError> {
-    named(path, || {
-        load_body(HashedReader::of_file(fs.open_to_read(path)?)?)
-    })
-}
-
 /// Reads the whole file once, for its hash, without a state.
 ///
 /// # Errors

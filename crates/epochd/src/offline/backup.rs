@@ -27,7 +27,11 @@ pub struct BackupArgs {
 pub fn run(args: &BackupArgs) -> anyhow::Result<String> {
     let file = args.file.display();
     ensure!(
-        !args.file.exists(),
+        args.file != Path::new("-"),
+        "epochd backup does not write to standard output: name a file"
+    );
+    ensure!(
+        !args.file.exists() && !args.file.is_symlink(),
         "{file} exists already, and is never overwritten: choose another name"
     );
     let report = inspect::inspect(&args.data_dir, None)?;
@@ -45,7 +49,9 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<String> {
     let temporary = tempfile::tempdir_in(folder)
         .with_context(|| format!("{} cannot be written", folder.display()))?;
     let written = snapshot::write(&RealFs::shared(), temporary.path(), state, meta, &mut || {})?;
-    std::fs::rename(&written.file.path, &args.file)
+    tempfile::TempPath::try_from_path(written.file.path)?
+        .persist_noclobber(&args.file)
+        .map_err(|failed| failed.error)
         .and_then(|()| std::fs::File::open(folder)?.sync_all())
         .with_context(|| format!("{file} cannot be written"))?;
     let as_of =

@@ -86,7 +86,7 @@ impl TrustArgs {
         for file in [ROOT_KEY_FILE, OPERATOR_TOKEN_FILE].map(|name| out.join(name)) {
             let name = file.display();
             ensure!(
-                !file.exists(),
+                !file.exists() && !file.is_symlink(),
                 "{name} is another cluster's: choose another folder"
             );
         }

@@ -12,6 +12,14 @@ use crate::tls::{self, DevCertificates, PeerCa, PeerCertificates};
 
 /// The most voters that a cluster can start with.
 const NODES_MAX: usize = 9;
+/// What a new peer CA and `--dev-certs` put beside the nodes' folders.
+const PEER_CA_FILES: [&str; 2] = ["peer-ca-key.pem", "peer-ca.pem"];
+const DEV_FILES: [&str; 4] = [
+    "client-ca-key.pem",
+    "client-ca.pem",
+    "operator-key.pem",
+    "operator.pem",
+];
 
 /// Parses the value of `--node`.
 pub(super) fn parse_node(text: &str) -> Result<(NodeId, Addresses), String> {
@@ -90,6 +98,16 @@ impl<'a> NewFolders<'a> {
         ca: &PeerCa,
         dev_certs: bool,
     ) -> Result<()> {
+        let new_ca = PEER_CA_FILES.iter().filter(|_| !ca.is_given());
+        for name in new_ca.chain(DEV_FILES.iter().filter(|_| dev_certs)) {
+            let file = self.out.join(name);
+            ensure!(
+                !file.exists() && !file.is_symlink(),
+                "{} is another cluster's, and is never overwritten: choose another folder. To sign \
+                 with an existing peer CA, give --peer-ca-cert and --peer-ca-key",
+                file.display()
+            );
+        }
         let peers = PeerCertificates::begin(self.out, cluster_id, ca)?;
         let clients = dev_certs.then(|| DevCertificates::begin(self.out));
         let clients = clients.transpose()?;

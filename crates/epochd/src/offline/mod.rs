@@ -7,6 +7,7 @@ pub mod init;
 pub mod inspect;
 pub mod join;
 pub mod restore;
+mod rewrite;
 
 use std::path::PathBuf;
 

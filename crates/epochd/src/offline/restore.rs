@@ -3,7 +3,7 @@
 //! Architecture invariant: the root key's file records an incarnation before anything else of it is
 //! written. So none is begun twice, and each is higher than all earlier ones.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -11,19 +11,21 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use epoch_core::{Epoch, FirstTerms, Incarnation, NodeId, ROOT_KEY_BYTES_MAX, RootKey};
 use epoch_machine::{AHEAD_MS_MAX, NewIncarnation, State};
-use epoch_store::{RealFs, read_bounded, snapshot};
+use epoch_store::snapshot::Backup;
+use epoch_store::{RealFs, read_bounded};
 
 use super::CreatedFolders;
 use super::first_trust::{first_trust, random};
 use super::folders::{self, NewFolders};
+use super::rewrite::rewrite;
 use crate::addresses::Addresses;
-use crate::tls::{PeerCa, write_private};
+use crate::tls::PeerCa;
 use crate::{clock, raft};
 
 /// The command line of `epochd restore`.
 #[derive(Debug, Clone, Args)]
 pub struct RestoreArgs {
-    /// The backup.
+    /// The backup. `-` reads it from standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// The cluster's root key. The file is rewritten to record the new incarnation: keep it, and
@@ -59,8 +61,10 @@ pub struct RestoreArgs {
 /// The backup is damaged or of another cluster than the root key; the clock is behind; or a folder
 /// is in use or cannot be written.
 pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
-    let (state, meta) = snapshot::load_backup(&RealFs, &args.file)
-        .context("nothing was restored: the backup is damaged or unreadable")?;
+    let Backup { state, meta, .. } = Backup::named(&args.file).with_context(|| {
+        let file = args.file.display();
+        format!("nothing was restored: the backup {file} is damaged or unreadable")
+    })?;
     let nodes = if args.node.is_empty() {
         raft::voters_of(&meta).context("the backup's members do not decode: give each --node")?
     } else {
@@ -72,9 +76,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         .context("the backup is of a cluster that never served: make a new one with epochd init")?
         .bundle()
         .terms();
-    let root = read_bounded(&RealFs, &args.root_key, ROOT_KEY_BYTES_MAX)
-        .with_context(|| format!("{} cannot be read", args.root_key.display()))?;
-    let root = RootKey::from_json(&root)?;
+    let root = read_root_key(&args.root_key)?;
     let pin = root.pin();
     ensure!(
         (pin.cluster, &pin.root) == (before.cluster, &before.root),
@@ -89,7 +91,13 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
     let earlier = [root.incarnation(), before.incarnation];
     let incarnation = next_incarnation(wall_ms, earlier.into_iter().chain(args.after))?;
     let root = root.for_new_incarnation(incarnation)?;
-    write_private(&args.root_key, &root.to_json()?)?;
+    rewrite(&args.root_key, root.to_json()?.as_bytes()).with_context(|| {
+        format!(
+            "nothing was restored: {} must record the new incarnation, and cannot be written. Make \
+             it and its folder writable. Or restore with a copy, and keep that copy in its place",
+            args.root_key.display()
+        )
+    })?;
 
     folders.write_certificates(before.cluster, &args.ca, args.dev_certs)?;
     let terms = FirstTerms {
@@ -133,6 +141,18 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         ));
     }
     Ok(CreatedFolders { folders, advice })
+}
+
+fn read_root_key(path: &Path) -> anyhow::Result<RootKey> {
+    let name = path.display();
+    ensure!(
+        path.is_file() || !path.exists(),
+        "nothing was restored: {name} is no regular file, so it cannot record the new incarnation. \
+         Put the root key into a file, and keep that file afterwards"
+    );
+    let content = read_bounded(&RealFs, path, ROOT_KEY_BYTES_MAX);
+    let content = content.with_context(|| format!("{name} cannot be read"))?;
+    Ok(RootKey::from_json(&content)?)
 }
 
 /// Refuses flags that would set the cluster's time so far ahead that it grants nothing

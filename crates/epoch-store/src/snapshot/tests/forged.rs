@@ -13,7 +13,7 @@ fn refusal(rows: &[&[u8]], after: &[u8]) -> DamageKind {
     bytes.extend(Sha256::digest(&bytes));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &bytes).unwrap();
-    load_backup(&RealFs, file.path()).unwrap_err().source
+    Backup::named(file.path()).unwrap_err()
 }
 
 fn framed(row: &[u8]) -> Vec<u8> {

@@ -147,7 +147,10 @@ fn inspect_snapshots(
     for path in files.unwrap_or_default() {
         // Verify the hash first: it tells damage from a row of a newer version.
         let verified = snapshot::verify(&RealFs, &path);
-        let loaded = verified.and_then(|_| snapshot::load_backup(&RealFs, &path));
+        let loaded = verified.and_then(|meta| {
+            let path = path.clone();
+            snapshot::load(&RealFs, &SnapshotFile { path, meta })
+        });
         if let Some((state, meta)) = report.check(loaded) {
             let bytes = std::fs::metadata(&path).map_or(0, |metadata| metadata.len());
             report
