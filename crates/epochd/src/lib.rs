@@ -17,6 +17,7 @@
 
 mod addresses;
 mod api;
+mod catch_up;
 mod clock;
 mod connections;
 pub mod dev;

@@ -1,5 +1,8 @@
 //! Backups and restores: epochs keep rising, and resources refuse earlier incarnations.
 
+mod current;
+mod files;
+
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;

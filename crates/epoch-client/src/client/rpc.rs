@@ -307,8 +307,9 @@ impl Client {
         call!(self, CallEffect::Repeatable, Cluster.remove_member, request, wait: MEMBERSHIP_WAIT)
     }
 
-    /// Streams a backup of everything that one node has applied. The backup is complete only after
-    /// [`Backup::next`] has returned `None`; `epochctl backup status` checks that.
+    /// Streams a backup with everything that was acknowledged before the call. Without a quorum it
+    /// tries for ten minutes. The backup is complete only after [`Backup::next`] has returned
+    /// `None`; `epochctl backup status` checks that.
     pub async fn backup(&self) -> Result<Backup, Error> {
         let request = |_left| v1::BackupRequest {};
         call!(self, CallEffect::Read, Cluster.backup, request, wait: BACKUP_WAIT).map(Backup)

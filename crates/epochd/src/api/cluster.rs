@@ -13,13 +13,24 @@ use tonic::Status;
 
 use super::access::AccessTarget;
 use super::{Api, ApiError, ReplyStream, Result, page, parse, rpcs};
+use crate::catch_up::NotCurrent;
 
 /// Chunks of a backup, 256 KiB each, that are read ahead of the connection.
 const BACKUP_READ_AHEAD: usize = 4;
 
 impl Api {
     /// Any node answers, so that an operator sees each node's own view.
+    ///
+    /// A peer that asks wants to [catch up](crate::catch_up). It needs no permission for that: it
+    /// gets the whole log anyway.
     pub(super) async fn status(&self, _request: v1::StatusRequest) -> Result<v1::StatusResponse> {
+        if self.forwarded {
+            return Ok(v1::StatusResponse {
+                applied: self.node.read_index().await?,
+                leader: Some(self.node.id),
+                ..v1::StatusResponse::default()
+            });
+        }
         let admitted = self.admit_locally(rpcs::STATUS, AccessTarget::Nothing);
         Ok(self.node.status(admitted.await?.as_ref()))
     }
@@ -82,14 +93,14 @@ impl Api {
         Err(ApiError::new(Reason::NotReady, why))
     }
 
-    /// Any node answers: denials are local to each node, and actions are replicated.
+    /// Each node answers with its own denials, and the leader with the actions.
     pub(super) async fn audit(&self, request: v1::AuditRequest) -> Result<v1::AuditResponse> {
         let limit = parse::rows("limit", request.limit)?;
         let before = page::decode(request.page.as_deref())?;
         self.reserve_large_reply().await?;
-        self.admit_locally(rpcs::AUDIT, AccessTarget::Nothing)
-            .await?;
         let (records, more): (Vec<v1::AuditRecord>, bool) = if request.denials {
+            self.admit_locally(rpcs::AUDIT, AccessTarget::Nothing)
+                .await?;
             let (denials, more) = self.node.denials.latest(before, limit);
             let records = denials.into_iter().map(|denial| v1::AuditRecord {
                 number: denial.number,
@@ -101,6 +112,9 @@ impl Api {
             });
             (records.collect(), more)
         } else {
+            forward_unless_leader!(self, request);
+            self.admit(rpcs::AUDIT, AccessTarget::Nothing)?;
+            self.node.reads.confirm().await?;
             let state = self.node.state.read();
             let page = state.audit(before, limit);
             let more = page.next.is_some();
@@ -123,11 +137,15 @@ impl Api {
         })
     }
 
-    /// Returns the size and the bytes of a snapshot of this node's state. Any node answers, even
-    /// without a leader: its state may then be the best one left.
+    /// Returns the size and the bytes of a snapshot with everything that was acknowledged before
+    /// the call. Any node answers that can catch up with the leader.
     pub(super) async fn backup(&self) -> Result<(u64, ReceiverStream<io::Result<Bytes>>)> {
         self.admit_locally(rpcs::BACKUP, AccessTarget::Nothing)
             .await?;
+        let asking = self.credential.forwarded_with(v1::StatusRequest {});
+        self.node.catch_up(asking).await.map_err(not_current)?;
+        // The caller may have lost its permission in the entries that this node lacked.
+        self.readmit(rpcs::BACKUP, AccessTarget::Nothing)?;
         let stored = self.node.consensus.backup().await?;
         let opened = tokio::task::spawn_blocking(move || stored.chunks()).await;
         let mut chunks = opened
@@ -159,4 +177,9 @@ impl Api {
             Err(error) => Err(Status::internal(error.to_string())),
         })))
     }
+}
+
+fn not_current(why: NotCurrent) -> ApiError {
+    let message = format!("this node may lack acknowledged writes: {why}");
+    ApiError::new(why.reason(), message)
 }

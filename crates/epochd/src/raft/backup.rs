@@ -21,7 +21,9 @@ impl Consensus {
             return Err(BackupError::Lost(why));
         }
         let mut metrics = self.raft.metrics();
-        let wanted = metrics.borrow().last_applied.ok_or(BackupError::Empty)?;
+        // openraft's metrics may not show the last applied entry yet.
+        let wanted = self.state.applied().last_log_id;
+        let wanted = wanted.ok_or(BackupError::Empty)?;
         loop {
             let newest = self.snapshots.newest();
             if let Some(newest) = newest.filter(|stored| stored.meta().last_log_id >= Some(wanted))

@@ -1,0 +1,68 @@
+//! Where `backup save` writes: a new file, or stdout.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::path::Path;
+
+use tempfile::NamedTempFile;
+
+use crate::exit::{CliError, CliResult};
+use crate::files;
+
+#[derive(Debug)]
+pub(super) enum BackupTarget<'a> {
+    File(&'a Path, NamedTempFile),
+    Stdout,
+}
+
+impl<'a> BackupTarget<'a> {
+    /// Finds the mistakes that can be found before a node makes a backup.
+    pub(super) fn open(path: &'a Path) -> CliResult<Self> {
+        if path != Path::new("-") {
+            // A link to nothing takes the name too.
+            let file = match path.symlink_metadata() {
+                Ok(_taken) => Err(io::ErrorKind::AlreadyExists.into()),
+                Err(_) => files::temporary_for(path),
+            };
+            return Ok(Self::File(path, file.map_err(unwritable(path))?));
+        }
+        if io::stdout().is_terminal() {
+            let message = "stdout is a terminal, and a backup is binary and secret";
+            return Err(CliError::usage(message, "redirect it, or name a file"));
+        }
+        Ok(Self::Stdout)
+    }
+
+    pub(super) fn is_stdout(&self) -> bool {
+        matches!(self, Self::Stdout)
+    }
+
+    pub(super) fn write(self, bytes: &[u8]) -> CliResult {
+        match self {
+            Self::File(path, mut file) => file
+                .write_all(bytes)
+                .and_then(|()| files::persist_new(file, path))
+                .map_err(unwritable(path)),
+            // Unlike for other results, a closed pipe is an error: the reader has no backup.
+            Self::Stdout => write_stdout(bytes).map_err(|error| {
+                let message = format!("the backup on stdout is cut short: {error}");
+                CliError::local(message, "discard it, and check where it goes")
+            }),
+        }
+    }
+}
+
+fn write_stdout(bytes: &[u8]) -> io::Result<()> {
+    let mut stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    stdout.write_all(bytes)?;
+    // A network file system may report a full disk only now.
+    if stdout.metadata()?.is_file() {
+        stdout.sync_all()?;
+    }
+    Ok(())
+}
+
+fn unwritable(path: &Path) -> impl FnOnce(io::Error) -> CliError {
+    move |error| files::unwritable(CliError::local, "backup", path, &error)
+}

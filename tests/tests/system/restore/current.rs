@@ -1,0 +1,56 @@
+//! A node that is cut off answers with current data or with an error, never with what it has.
+
+use std::io::Cursor;
+
+use anyhow::{Result, ensure};
+use epoch_store::snapshot::Backup;
+use epoch_tests::cluster::{Cluster, number};
+use epoch_tests::command_line::run_epochctl;
+use epoch_tests::grants::take;
+use epoch_tests::proxy::{Pass, Proxies};
+use epoch_tests::scale;
+
+/// The grants in a backup that is fetched as older versions of `epochctl` do it: with one call.
+async fn grants_in_backup(endpoints: &str) -> Result<usize> {
+    let (mut parts, mut bytes) = (scale::client(endpoints)?.backup().await?, Vec::new());
+    while let Some(part) = parts.next().await? {
+        bytes.extend(part.data);
+    }
+    Ok(Backup::read(Cursor::new(bytes))?.state.counts().grants)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_has_all_that_was_acknowledged_though_its_first_node_is_cut_off() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    let proxies = Proxies::install_between(&mut cluster).await?;
+    cluster.start_all().await?;
+    let [cut, one, other] = cluster.roles().await?;
+
+    // A follower learns of a commit after the caller does.
+    take(cluster.client(cut)?, "before", 1).await?;
+    assert_eq!(grants_in_backup(cluster.client(one)?.url()).await?, 1);
+
+    proxies.pass_to(cut, Pass::Nothing)?;
+    for peer in [one, other] {
+        proxies.pass_between(&cluster, cut, peer, Pass::Nothing)?;
+    }
+    let node = cluster.client(cut)?.without_retries();
+    let is_refused = async |path| anyhow::Ok(node.get(path, &[]).await?.status == 503);
+    // It still takes itself for the leader.
+    let (backup, audit) = tokio::try_join!(is_refused("/v1/backup"), is_refused("/v1/audit"))?;
+    ensure!(backup && audit);
+    let leader = cluster.client(cluster.leader_among(&[one, other]).await?)?;
+    take(leader, "after", 50).await?;
+    ensure!(is_refused("/v1/backup").await? && is_refused("/v1/audit").await?);
+    node.get("/v1/audit", &[("denials", "true")]).await?.ok()?;
+
+    let cut_first = format!("{},{}", node.url(), cluster.endpoints());
+    assert_eq!(grants_in_backup(&cut_first).await?, 51);
+    let file = cluster.path().join("backup");
+    let save = ["-o", "json", "backup", "save", &file.to_string_lossy()];
+    let alone = run_epochctl(node.url(), &[&save[..], &["--deadline", "1s"]].concat()).await?;
+    ensure!(alone.code == Some(6) && !file.exists(), "{alone:?}");
+    let saved = run_epochctl(&cut_first, &save).await?.json()?;
+    assert_eq!(number(&saved, "grants")?, 51);
+    cluster.unharmed()
+}
