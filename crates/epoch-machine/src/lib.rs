@@ -32,6 +32,7 @@ mod load;
 mod map;
 mod outcome;
 mod queries;
+mod quoted;
 mod restore;
 mod signing_keys;
 mod state;

@@ -2,6 +2,7 @@
 
 use epoch_core::Principal;
 
+use crate::quoted::Quoted;
 use crate::{
     Applying, AuditAction, CommandError, CommandKind, CommandResult, Outcome, Permission, Verb,
     stored_struct,
@@ -26,7 +27,7 @@ impl CommandKind for GrantPermission {
             prefix,
             verbs,
         } = &self.permission;
-        let target = format!("{verbs} for {principal} on {prefix:?}");
+        let target = format!("{verbs} for {principal} on {}", Quoted(prefix.as_str()));
         cx.operate(&self.by, AuditAction::PermissionGrant, &target, |cx| {
             let (key, is_first) = (self.permission.key(), cx.state.is_open());
             let operates = self.permission.gives(Verb::Operate);

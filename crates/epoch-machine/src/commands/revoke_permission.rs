@@ -2,6 +2,7 @@
 
 use epoch_core::Principal;
 
+use crate::quoted::Quoted;
 use crate::{
     Applying, AuditAction, CommandError, CommandKind, CommandResult, Outcome, Prefix, stored_struct,
 };
@@ -22,7 +23,7 @@ stored_struct!(RevokePermission as RevokePermission { by, principal, prefix });
 
 impl CommandKind for RevokePermission {
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let target = format!("{} on {:?}", self.principal, self.prefix);
+        let target = format!("{} on {}", self.principal, Quoted(self.prefix.as_str()));
         cx.operate(&self.by, AuditAction::PermissionRevoke, &target, |cx| {
             let key = (self.principal.clone(), self.prefix.clone());
             if cx.state.is_last_operator(&key) {
