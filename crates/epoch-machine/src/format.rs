@@ -17,12 +17,14 @@ use std::fmt;
 pub struct Format(pub u8);
 
 impl Format {
-    /// The format of a new cluster.
+    /// The format of a state before its first command.
     pub const FIRST: Self = Self(1);
     /// It allows more grants: see [`grants_max`](crate::grants_max).
     pub const SECOND: Self = Self(2);
+    /// It adds [`Verb::Metrics`](crate::Verb::Metrics).
+    pub const THIRD: Self = Self(3);
     /// The highest format that this version reads.
-    pub const NEWEST: Self = Self::SECOND;
+    pub const NEWEST: Self = Self::THIRD;
     /// The next one, for drills only, to show that a cluster can be raised. It adds
     /// [`Limits::drill`](crate::Limits::drill), in commands and in rows.
     pub const DRILL: Self = Self(Self::NEWEST.0 + 1);

@@ -36,20 +36,36 @@ impl LeaderCommand {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum VersionCommand {
-    /// Raise the format by one, once every node can read it (for operators). This cannot be undone:
+    /// Raise the format, by default by one, once every node can read it (for operators). This cannot be undone:
     /// older versions can never read the cluster's data again.
     ///
-    /// Format 2 raises the limit of grants from 4 to 8 million.
-    Raise,
+    /// Format 2 raises the limit of grants from 4 to 8 million. Format 3 adds the verb `metrics`.
+    Raise {
+        /// Raise it step by step, up to this format.
+        #[arg(long, value_name = "FORMAT", value_parser = clap::value_parser!(u32).range(1..=255))]
+        to: Option<u32>,
+    },
 }
 
 pub(crate) async fn version(cli: &Globals, command: Option<VersionCommand>) -> CliResult {
     let client = cli.client()?;
     let status = client.status().await?;
-    if let Some(VersionCommand::Raise) = command {
-        let format = status.format.saturating_add(1);
-        let request = v1::RaiseFormatRequest { format };
-        let answer = client.raise_format(request).await?;
+    if let Some(VersionCommand::Raise { to }) = command {
+        let format = to
+            .unwrap_or(status.format.saturating_add(1))
+            .max(status.format);
+        let cannot_read = |node: &&v1::Node| node.formats.is_some_and(|it| it.highest < format);
+        // No step can be undone, so none is taken unless the last one is possible too.
+        let first = match status.nodes.iter().find(cannot_read) {
+            Some(_) => format,
+            None => status.format.saturating_add(1).min(format),
+        };
+        let mut answer = v1::RaiseFormatResponse::default();
+        for format in first..=format {
+            answer = client
+                .raise_format(v1::RaiseFormatRequest { format })
+                .await?;
+        }
         return cli.printer.result(&answer, || match answer.raised {
             true => format!("raised to format {format}"),
             false => format!("at format {format} already"),

@@ -11,7 +11,9 @@ use crate::output::{aligned, joined};
 use crate::paging::PagingArgs;
 use crate::times;
 
-const VERBS: [&str; 4] = ["acquire", "read", "revoke", "operate"];
+const VERBS: [&str; 5] = ["acquire", "read", "revoke", "operate", "metrics"];
+/// These apply to the whole cluster.
+const CLUSTER_WIDE: [&str; 2] = ["operate", "metrics"];
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum PermissionCommand {
@@ -20,7 +22,7 @@ pub(crate) enum PermissionCommand {
     Grant {
         #[command(flatten)]
         target: PermissionTarget,
-        /// acquire (includes records), read, revoke, operate (only with --all).
+        /// acquire (includes records), read, revoke; with --all also operate and metrics.
         #[arg(long, required = true, value_parser = verb, value_delimiter = ',', value_name = "VERB,…")]
         verbs: Vec<String>,
     },
@@ -80,7 +82,7 @@ pub(crate) struct LimitsArgs {
 
 fn verb(text: &str) -> Result<String, &'static str> {
     let verb = Some(text.trim().to_lowercase()).filter(|verb| VERBS.contains(&verb.as_str()));
-    verb.ok_or("the verbs are acquire, read, revoke and operate")
+    verb.ok_or("the verbs are acquire, read, revoke, operate and metrics")
 }
 
 impl PermissionCommand {
@@ -88,8 +90,11 @@ impl PermissionCommand {
         let client = cli.client()?;
         match self {
             Self::Grant { target, verbs } => {
-                if !target.all && verbs.iter().any(|verb| verb == "operate") {
-                    let message = "operate is about the cluster, not about some scopes";
+                let wide = verbs
+                    .iter()
+                    .find(|verb| CLUSTER_WIDE.contains(&verb.as_str()));
+                if let Some(verb) = wide.filter(|_| !target.all) {
+                    let message = format!("{verb} is about the cluster, not about some scopes");
                     return Err(CliError::usage(message, "give it with --all"));
                 }
                 let request = v1::GrantPermissionRequest {

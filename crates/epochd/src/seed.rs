@@ -13,8 +13,8 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
-use epoch_machine::commands::{AddToken, GrantPermission, PutBundle};
-use epoch_machine::{Command, Permission, Prefix, TokenHash, TokenLabel, Verb, Verbs};
+use epoch_machine::commands::{AddToken, GrantPermission, PutBundle, RaiseFormat};
+use epoch_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verb, Verbs};
 use epoch_store::{RealFs, read_bounded};
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +44,9 @@ pub(crate) struct Seed {
     /// The operator that the cluster starts with, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) operator: Option<FirstOperator>,
+    /// The format that a new cluster's first commands raise it to, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) raise_to: Option<u8>,
 }
 
 /// A cluster's first operator.
@@ -94,6 +97,7 @@ impl Seed {
             nodes,
             bundle: Some(trust.bundle.to_text()),
             operator: trust.operator.clone(),
+            raise_to: None,
         }
     }
 
@@ -107,6 +111,7 @@ impl Seed {
             nodes: token.nodes.clone(),
             bundle: None,
             operator: None,
+            raise_to: None,
         }
     }
 
@@ -129,6 +134,8 @@ impl Seed {
             by: None,
             bundle: Arc::new(bundle),
         })];
+        let formats = (Format::SECOND.0..=self.raise_to.unwrap_or(0)).map(Format);
+        commands.extend(formats.map(|to| Command::RaiseFormat(RaiseFormat { by: None, to })));
         if let Some(operator) = &self.operator {
             let principal = || operator.principal.clone();
             let verbs = Verbs::new([Verb::Operate, Verb::Read, Verb::Revoke]).ok();
@@ -199,6 +206,9 @@ impl Seed {
         let seed: Self = serde_json::from_slice(bytes)?;
         let Self { format, node, .. } = seed;
         ensure!(format == FORMAT, "format {format} is not {FORMAT}");
+        if let Some(format) = seed.raise_to {
+            epoch_store::readable().check(Format(format))?;
+        }
         let is_member = node != 0 && seed.nodes.contains_key(&node);
         ensure!(is_member, "node {node} is not among the nodes");
         for addresses in seed.nodes.values() {

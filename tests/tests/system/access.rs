@@ -31,6 +31,7 @@ impl Tenants {
             ("colleague", "a/", &["acquire", "read"]),
             ("reader", "a/", &["read"]),
             ("neighbour", "b/", &["acquire", "read"]),
+            ("scraper", "", &["metrics"]),
         ] {
             let hash = token_hash(&token(principal));
             let add = json!({"principal": principal, "label": "test", "hash": hash});

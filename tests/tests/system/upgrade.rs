@@ -7,18 +7,33 @@ use epoch_tests::load::Load;
 use epoch_tests::{eventually, wait};
 use serde_json::json;
 
-/// Makes a node act as a version that also reads format 3.
+/// Makes a node act as a version that also reads format 4.
 const NEXT_FORMAT: &str = "EPOCHD_NEXT_FORMAT";
-const TOO_OLD: &str = "this cluster is at format 3, this version reads 1 to 2: use a newer one";
+const TOO_OLD: &str = "this cluster is at format 4, this version reads 1 to 3: use a newer one";
 
-/// Raises a new cluster to the newest real format. The leader refuses until every node has pinged.
+/// Raises a cluster from format 1 to the newest real one, which the verb `metrics` needs.
 async fn raise_to_newest(cluster: &Cluster) -> Result<()> {
-    let (client, raise) = (cluster.client(1)?, json!({"format": 2}));
-    eventually!(client.post("/v1/format/raise", &raise).await?.status == 200);
+    let grant = [
+        "permission",
+        "grant",
+        "scraper",
+        "--all",
+        "--verbs",
+        "metrics",
+    ];
+    let refused = cluster.epochctl(&grant).await?.stderr;
+    ensure!(refused.contains("version raise --to 3"), "{refused}");
+    let too_far = cluster.epochctl(&["version", "raise", "--to", "4"]).await?;
+    ensure!(too_far.stderr.contains("reads 1 to 3"), "{too_far:?}");
+    assert_eq!(cluster.leader_client().await?.cluster().await?["format"], 1);
+    let raise = ["version", "raise", "--to", "3"];
+    // The leader refuses until every node has pinged.
+    eventually!(cluster.epochctl_ok(&raise).await?.contains("format 3"));
+    eventually!(cluster.epochctl_ok(&raise).await?.contains("already"));
     Ok(())
 }
 
-/// Writes a command and a row that format 3 extends, and restarts the node as the newer version.
+/// Writes a command and a row that format 4 extends, and restarts the node as the newer version.
 async fn set_limits_and_restart(cluster: &mut Cluster, id: u64, principal: &str) -> Result<()> {
     let limits = json!({"principal": format!("{principal}-{id}"), "limits": {"sessions": 7}});
     eventually!(
@@ -36,7 +51,9 @@ async fn set_limits_and_restart(cluster: &mut Cluster, id: u64, principal: &str)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result<()> {
-    let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "4096"]).await?;
+    let mut cluster = Cluster::init_as(&["--format", "1"])?;
+    cluster.arguments = ["--snapshot-log-bytes", "4096"].map(str::to_owned).into();
+    cluster.start_all().await?;
     let load = Load::start(&cluster, 8, 200).await?;
     eventually!(
         cluster
@@ -52,7 +69,7 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
             cluster.change_leader(LeaderChange::Transfer).await?;
         }
         let refused = cluster.epochctl(&["version", "raise"]).await?.stderr;
-        let is_named = refused.contains(&format!("node {id} reads 1 to 2"));
+        let is_named = refused.contains(&format!("node {id} reads 1 to 3"));
         ensure!(refused.contains("NOT_READY") && is_named, "{refused}");
         set_limits_and_restart(&mut cluster, id, "before").await?;
     }
@@ -61,13 +78,13 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
         cluster
             .epochctl_ok(&["version", "raise"])
             .await?
-            .contains("format 3")
+            .contains("format 4")
     );
     for client in cluster.clients() {
-        eventually!(client.cluster().await?["format"] == 3);
+        eventually!(client.cluster().await?["format"] == 4);
     }
     set_limits_and_restart(&mut cluster, 1, "after").await?;
-    ensure!(cluster.epochctl_ok(&["version"]).await?.contains("1 to 3"));
+    ensure!(cluster.epochctl_ok(&["version"]).await?.contains("1 to 4"));
     let audit = cluster.client(1)?.get("/v1/audit", &[]).await?.ok()?;
     ensure!(
         array(&audit, "records")?
@@ -100,13 +117,12 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
         cluster.set_environment(id, NEXT_FORMAT, "true")?;
     }
     cluster.start_all().await?;
-    raise_to_newest(&cluster).await?;
     cluster.agreed().await?;
     let [leader, behind, _] = cluster.roles().await?;
     // Paused right after a ping, the node counts as upgraded but misses the raise.
     let raised = wait::until("the format is raised", async || {
         cluster.pause(behind)?;
-        let raise = json!({"format": 3});
+        let raise = json!({"format": 4});
         let raised = cluster
             .client(leader)?
             .post("/v1/format/raise", &raise)
@@ -133,6 +149,6 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
     }
     cluster.set_environment(behind, NEXT_FORMAT, "true")?;
     cluster.start_all().await?;
-    eventually!(cluster.client(behind)?.cluster().await?["format"] == 3);
+    eventually!(cluster.client(behind)?.cluster().await?["format"] == 4);
     cluster.unharmed()
 }

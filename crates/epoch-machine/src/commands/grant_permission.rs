@@ -4,8 +4,8 @@ use epoch_core::Principal;
 
 use crate::quoted::Quoted;
 use crate::{
-    Applying, AuditAction, CommandError, CommandKind, CommandResult, Outcome, Permission, Verb,
-    stored_struct,
+    Applying, AuditAction, CommandError, CommandKind, CommandResult, Format, Outcome, Permission,
+    Verb, stored_struct,
 };
 
 /// Gives a permission, replacing the principal's old one for that prefix. The first permission must
@@ -46,6 +46,10 @@ impl CommandKind for GrantPermission {
             Ok(Outcome::Done { changed: true })
         })
     }
+
+    fn format(&self) -> Format {
+        self.permission.verbs.format()
+    }
 }
 
 #[cfg(test)]
@@ -60,7 +64,7 @@ mod tests {
             permission: Permission {
                 principal: principal("agent"),
                 prefix: crate::Prefix::parse("reports/").unwrap(),
-                verbs: crate::Verbs::ALL,
+                verbs: crate::Verbs::OF_FIRST_FORMAT,
             },
         };
         assert_command(

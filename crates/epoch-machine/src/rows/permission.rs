@@ -6,7 +6,7 @@ use std::sync::Arc;
 use epoch_core::{Principal, SCOPE_BYTES_MAX, Scope};
 
 use crate::{
-    LoadError, Loader, RowHasher, RowKind, SessionKey, State, keyed_row, stored_struct,
+    Format, LoadError, Loader, RowHasher, RowKind, SessionKey, State, keyed_row, stored_struct,
     stored_value,
 };
 
@@ -28,11 +28,19 @@ pub enum Verb {
     Revoke,
     /// Operating the cluster, permissions included. It counts only with the empty prefix.
     Operate,
+    /// Reading the nodes' metrics, and nothing else. It counts only with the empty prefix.
+    Metrics,
 }
 
 impl Verb {
     /// All verbs, in order.
-    pub const ALL: [Self; 4] = [Self::Acquire, Self::Read, Self::Revoke, Self::Operate];
+    pub const ALL: [Self; 5] = [
+        Self::Acquire,
+        Self::Read,
+        Self::Revoke,
+        Self::Operate,
+        Self::Metrics,
+    ];
 
     /// Its public name.
     #[must_use]
@@ -42,6 +50,7 @@ impl Verb {
             Self::Read => "read",
             Self::Revoke => "revoke",
             Self::Operate => "operate",
+            Self::Metrics => "metrics",
         }
     }
 
@@ -51,12 +60,19 @@ impl Verb {
         Self::ALL.into_iter().find(|verb| verb.as_str() == text)
     }
 
+    /// Whether it applies to the whole cluster, and not to scopes.
+    #[must_use]
+    pub fn is_cluster_wide(self) -> bool {
+        matches!(self, Self::Operate | Self::Metrics)
+    }
+
     fn bit(self) -> u8 {
         match self {
             Self::Acquire => 1,
             Self::Read => 2,
             Self::Revoke => 4,
             Self::Operate => 8,
+            Self::Metrics => 16,
         }
     }
 }
@@ -67,12 +83,14 @@ pub struct Verbs(u8);
 
 /// No verb, or an unknown bit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("there must be one or more of acquire, read, revoke and operate")]
+#[error("there must be one or more of acquire, read, revoke, operate and metrics")]
 pub struct VerbsError;
 
 impl Verbs {
     /// Each verb.
-    pub const ALL: Self = Self(15);
+    pub const ALL: Self = Self(31);
+    /// Each verb of the first format.
+    pub const OF_FIRST_FORMAT: Self = Self(15);
 
     /// A set of verbs.
     ///
@@ -94,7 +112,7 @@ impl Verbs {
         }
     }
 
-    /// As bits: acquire 1, read 2, revoke 4, operate 8.
+    /// As bits: acquire 1, read 2, revoke 4, operate 8, metrics 16.
     #[must_use]
     pub fn bits(self) -> u32 {
         u32::from(self.0)
@@ -104,6 +122,15 @@ impl Verbs {
     #[must_use]
     pub fn has(self, verb: Verb) -> bool {
         self.0 & verb.bit() != 0
+    }
+
+    /// The lowest format that can store them.
+    #[must_use]
+    pub fn format(self) -> Format {
+        match self.has(Verb::Metrics) {
+            true => Format::THIRD,
+            false => Format::FIRST,
+        }
     }
 
     /// All verbs, in order.
@@ -209,9 +236,9 @@ impl Permission {
         (self.principal.clone(), self.prefix.clone())
     }
 
-    /// [`Verb::Operate`] counts only with the empty prefix.
+    /// A cluster-wide verb counts only with the empty prefix.
     pub(crate) fn gives(&self, verb: Verb) -> bool {
-        self.verbs.has(verb) && (verb != Verb::Operate || self.prefix.is_everything())
+        self.verbs.has(verb) && (!verb.is_cluster_wide() || self.prefix.is_everything())
     }
 }
 
@@ -248,6 +275,10 @@ impl RowKind for Permission {
             "nobody may operate",
         )
     }
+
+    fn format(&self) -> Format {
+        self.verbs.format()
+    }
 }
 
 impl State {
@@ -281,6 +312,15 @@ impl State {
     #[must_use]
     pub fn may_operate(&self, principal: Option<&Principal>) -> bool {
         self.allows_somewhere(principal, Verb::Operate)
+    }
+
+    /// Whether `principal` has a permission for anything but the metrics.
+    #[must_use]
+    pub fn is_user(&self, principal: &Principal) -> bool {
+        let mut verbs = self
+            .permissions_of(principal)
+            .flat_map(|one| one.verbs.iter());
+        verbs.any(|verb| verb != Verb::Metrics)
     }
 
     pub(crate) fn session_may_acquire(&self, key: SessionKey, scope: &Scope) -> bool {
@@ -321,7 +361,7 @@ impl State {
 pub(crate) mod tests {
     use super::*;
     use crate::AnyRow;
-    use crate::tests::golden::{assert_row, principal};
+    use crate::tests::golden::{assert_row, hex, principal};
 
     pub(crate) fn sample() -> AnyRow {
         let permission = Permission {
@@ -340,5 +380,19 @@ pub(crate) mod tests {
             "0601726f6f7400",
             "75c5b75e20741ecb95867c596628a02c",
         );
+    }
+
+    #[test]
+    fn the_verb_metrics_is_stored_only_from_the_third_format_on() {
+        let permission = Permission {
+            principal: principal("root"),
+            prefix: Prefix::default(),
+            verbs: Verbs::new([Verb::Metrics]).unwrap(),
+        };
+        let row = AnyRow::Permission(permission.key(), permission);
+        let stored = row.encode();
+        assert_eq!(hex(&stored), "32080a04726f6f741810");
+        assert_eq!(AnyRow::decode(&stored, Format::THIRD).unwrap(), row);
+        AnyRow::decode(&stored, Format::SECOND).unwrap_err();
     }
 }

@@ -25,16 +25,19 @@ fn an_acquire_takes_1_to_64_distinct_scopes() {
 
 #[test]
 fn verbs_are_never_empty_and_round_trip_as_bits_and_names() {
-    for bits in 1..=15 {
+    for bits in 1..=31 {
         let some = Verbs::from_bits(bits).unwrap();
         assert_eq!((some.bits(), verbs(&some.to_string())), (bits, some));
         assert_eq!(Verbs::new(some.iter()), Ok(some));
     }
-    for bits in [0, 16, 17, 256, 257, u32::MAX] {
+    for bits in [0, 32, 33, 256, 257, u32::MAX] {
         assert_eq!(Verbs::from_bits(bits), Err(VerbsError));
     }
     assert_eq!(Verbs::new([]), Err(VerbsError));
-    assert_eq!(Verbs::ALL.to_string(), "acquire,read,revoke,operate");
+    assert_eq!(
+        Verbs::ALL.to_string(),
+        "acquire,read,revoke,operate,metrics"
+    );
     assert_eq!(Verb::parse("Acquire"), None);
 }
 

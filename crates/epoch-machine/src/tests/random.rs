@@ -441,7 +441,7 @@ fn operator_command(random: &mut Random) -> Command {
                 prefix,
                 verbs: match random.below(4) {
                     0 => Verbs::from_bits(u32::try_from(1 + random.below(15)).unwrap()).unwrap(),
-                    _ => Verbs::ALL,
+                    _ => Verbs::OF_FIRST_FORMAT,
                 },
             },
         }),

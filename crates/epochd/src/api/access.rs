@@ -19,10 +19,11 @@ const TOKEN_RETRY_AFTER: Duration = Duration::from_millis(50);
 pub(super) enum Needs {
     /// Not even a credential.
     Nothing,
+    /// Any permission other than `metrics`.
     AnyPermission,
-    /// Any permission. The handler also checks that the session is the caller's.
+    /// As `AnyPermission`. The handler also checks that the session is the caller's.
     OwnSession,
-    /// This verb on the call's target. `operate` applies to the whole cluster.
+    /// This verb on the call's target. `operate` and `metrics` apply to the whole cluster.
     Verb(Verb),
 }
 
@@ -146,7 +147,10 @@ impl Api {
     /// limit can be undone.
     fn check_rate(&self, state: &State, rpc: Rpc, caller: AdmittedAs) -> AccessDecision {
         if let Some(who) = &caller
-            && !matches!(rpc.needs, Needs::OwnSession | Needs::Verb(Verb::Operate))
+            && !matches!(
+                rpc.needs,
+                Needs::OwnSession | Needs::Verb(Verb::Operate | Verb::Metrics)
+            )
             && let Some(limit) = state.limits(who).requests_per_second
             && !self.node.rates.admits(who, limit)
         {
@@ -188,11 +192,11 @@ impl Api {
         self.authenticate(state).ok().flatten()
     }
 
-    /// `Some` if the caller has any permission, or the cluster has none.
+    /// `Some` if the caller has any permission other than `metrics`, or the cluster has none.
     pub(super) fn known_caller(&self) -> Option<AdmittedAs> {
         let state = self.node.state.read();
         let principal = self.authenticate(&state).ok()?;
-        let known = principal.filter(|who| state.permissions_of(who).next().is_some());
+        let known = principal.filter(|who| state.is_user(who));
         (state.is_open() || known.is_some()).then_some(known)
     }
 
@@ -224,11 +228,12 @@ pub(super) fn check_session_owner(
 
 fn is_allowed(state: &State, principal: &Principal, needs: Needs, on: AccessTarget<'_>) -> bool {
     let Needs::Verb(verb) = needs else {
-        return state.permissions_of(principal).next().is_some();
+        return state.is_user(principal);
     };
     let who = Some(principal);
     match on {
         _ if verb == Verb::Operate => state.may_operate(who),
+        _ if verb == Verb::Metrics => state.allows_somewhere(who, verb) || state.may_operate(who),
         AccessTarget::Scope(scope) => state.allows(who, verb, scope),
         AccessTarget::Scopes(scopes) => scopes.iter().all(|scope| state.allows(who, verb, scope)),
         AccessTarget::Prefix(prefix) => state.allows_prefix(who, verb, prefix),
@@ -240,10 +245,14 @@ fn is_allowed(state: &State, principal: &Principal, needs: Needs, on: AccessTarg
 /// Explains a denial from the request alone, without revealing whether the target exists.
 fn missing_permission(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> String {
     let Needs::Verb(verb) = needs else {
-        return format!("{who} has no permission at all");
+        return format!("{who} has no permission that allows this");
     };
     let what = match on {
         _ if verb == Verb::Operate => return format!("{who} may not operate the cluster"),
+        _ if verb == Verb::Metrics => {
+            let grant = "epochctl permission grant NAME --all --verbs metrics";
+            return format!("{who} may not read the metrics: allow it with `{grant}`");
+        }
         AccessTarget::Holder(holder) if !who.owns(holder) => {
             return format!("{who} opens sessions only for holders named {who} or {who}/…");
         }

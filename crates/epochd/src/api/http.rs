@@ -28,7 +28,7 @@ use crate::node::Node;
 
 const METRICS: Rpc = Rpc {
     name: "/metrics",
-    needs: Needs::Verb(Verb::Operate),
+    needs: Needs::Verb(Verb::Metrics),
 };
 
 /// The JSON routes, and the gRPC services in `others`.

@@ -6,13 +6,13 @@ use epoch_core::Principal;
 use epoch_machine::commands::{
     AddToken, GrantPermission, RemoveToken, RevokePermission, SetLimits,
 };
-use epoch_machine::{Format, Limits, Permission, State, TokenLabel};
+use epoch_machine::{Format, Limits, Permission, State, TokenLabel, Verb};
 use epoch_proto::v1;
 
 use super::access::AccessTarget;
 use super::lockout::AccessChange;
 use super::parse::InField as _;
-use super::{Api, Result, page, parse, rpcs};
+use super::{Api, ApiError, Result, page, parse, rpcs};
 use crate::{drills, token};
 
 impl Api {
@@ -23,8 +23,21 @@ impl Api {
         let principal = parse::principal(&request.principal)?;
         let prefix = parse::permission_prefix(request.prefix.as_deref())?;
         let verbs = parse::verbs(&request.verbs)?;
+        if verbs.has(Verb::Metrics) && !prefix.is_everything() {
+            let why =
+                "the verb metrics applies to the whole cluster: give it with the empty prefix";
+            return Err(ApiError::field("prefix", why));
+        }
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::GRANT_PERMISSION, AccessTarget::Nothing)?;
+        let (format, needed) = (self.node.state.read().format(), verbs.format());
+        if format < needed {
+            let why = format!(
+                "{verbs} needs format {needed}, and this cluster is at format {format}: upgrade \
+                 every node, and run `epochctl version raise --to {needed}`"
+            );
+            return Err(ApiError::field("verbs", why));
+        }
         self.prevent_lockout(AccessChange::Permission(&principal, &prefix, Some(verbs)))?;
         let command = GrantPermission {
             by,

@@ -125,11 +125,11 @@ impl<'a> NewFolders<'a> {
     pub(super) fn write_seeds(
         self,
         trust: &FirstTrust,
-        fill: impl Fn(&Path, &Seed) -> Result<()>,
+        fill: impl Fn(&Path, &mut Seed) -> Result<()>,
     ) -> Result<Vec<PathBuf>> {
         for (id, path) in &self.paths {
-            let seed = Seed::new(*id, self.nodes.clone(), trust);
-            fill(path, &seed)?;
+            let mut seed = Seed::new(*id, self.nodes.clone(), trust);
+            fill(path, &mut seed)?;
             seed.write(path)?;
         }
         Ok(self.paths.into_values().collect())

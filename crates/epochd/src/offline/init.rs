@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::Args;
 use epoch_core::{ClusterId, Incarnation, NodeId, RootKey};
+use epoch_machine::Format;
 use uuid::Uuid;
 
 use super::CreatedFolders;
@@ -73,6 +74,10 @@ pub struct InitOptions {
     /// addresses, and one for an operator.
     #[arg(long)]
     dev_certs: bool,
+    /// The format of the cluster's data. Give a lower one if older versions are to run it [default:
+    /// the newest].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(Format::NEWEST.0)))]
+    format: Option<u8>,
     #[command(flatten)]
     trust: TrustArgs,
 }
@@ -125,7 +130,11 @@ pub fn write_seeds(
     let trust = options
         .trust
         .create(out, cluster_id, incarnation, &folders.paths)?;
-    folders.write_seeds(&trust, |_, _| Ok(()))
+    let format = options.format.unwrap_or(Format::NEWEST.0);
+    folders.write_seeds(&trust, |_, seed| {
+        seed.raise_to = (format > Format::FIRST.0).then_some(format);
+        Ok(())
+    })
 }
 
 /// Runs `epochd init`.

@@ -305,7 +305,7 @@ fn commands_of_operators() -> Vec<Command> {
             permission: Permission {
                 principal: agent(),
                 prefix: Prefix::parse("reports/").unwrap(),
-                verbs: Verbs::ALL,
+                verbs: Verbs::OF_FIRST_FORMAT,
             },
         }),
         Command::AddToken(AddToken {

@@ -23,6 +23,7 @@ fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> 
     match (principal, service, method) {
         (_, "Trust", "Bundle") => None,
         (None | Some("unknown"), ..) => Some("UNAUTHENTICATED"),
+        (Some("scraper"), ..) => Some("PERMISSION_DENIED"),
         // To close a session that does not exist succeeds.
         (_, "Session", "List" | "Close") | (_, "Trust", "Keys") | (_, "Cluster", "Status") => None,
         (Some("reader" | "colleague"), "Epoch" | "Record", "Get" | "List" | "Watch") => None,
@@ -171,8 +172,27 @@ async fn every_call_is_denied_alike_whether_or_not_its_subject_exists() -> Resul
         }
         anyhow::Ok(())
     };
-    let principals = ["unknown", "neighbour", "reader", "colleague"].map(Some);
+    let principals = ["unknown", "neighbour", "reader", "colleague", "scraper"].map(Some);
     futures::future::try_join_all(principals.into_iter().chain([None]).map(check)).await?;
+    tenants.cluster.call_as(&token("ops"));
+    tenants.cluster.agreed().await?;
+    for (principal, path, status) in [
+        ("scraper", "/metrics", 200),
+        ("ops", "/metrics", 200),
+        ("reader", "/metrics", 403),
+        ("reader", "/ui", 200),
+        ("scraper", "/ui", 403),
+    ] {
+        let admin = tenants
+            .cluster
+            .admin(1)?
+            .with_token(Some(&token(principal)));
+        assert_eq!(
+            admin.get(path, &[]).await?.status,
+            status,
+            "{principal} {path}"
+        );
+    }
     let state = tenants.client(1, "owner")?.scope("a/held").await?;
     assert_eq!(state["epoch"], tenants.epoch, "a denied call had an effect");
     tenants.cluster.unharmed()
