@@ -8,6 +8,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use tempfile::TempDir;
 
+use crate::connections::FileBudget;
 use crate::offline::init::{FirstPorts, InitOptions, on_one_host, write_seeds};
 use crate::seed::Seed;
 use crate::server::Server;
@@ -73,10 +74,11 @@ pub async fn run(args: &DevArgs, stop: impl Future<Output = ()>) -> anyhow::Resu
 /// Returns only if a node does not start.
 async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> {
     let mut endpoints = Vec::new();
+    let files = FileBudget::of_process(NODES.into());
     for data_dir in node_folders(&args.data_dir, args.ports)? {
         let settings =
             NodeArgs::new(data_dir, args.tuning.clone(), args.traces.clone()).settings()?;
-        let server = Server::start(&settings, None).await?;
+        let server = Server::start_within(files, &settings, None).await?;
         endpoints.push(server.client_address().to_string());
         servers.push(server);
     }

@@ -19,8 +19,7 @@ use tonic::service::Routes;
 #[doc(hidden)]
 pub use crate::api::ClientService;
 use crate::api::{AdminService, PeerService};
-use crate::connections::{self, Connections, Http2Limits};
-use crate::metrics::ConnectionMetrics;
+use crate::connections::{self, Connections, FileBudget, Http2Limits};
 use crate::node::{Cosigner, Node, RenewalServer};
 use crate::raft::PEER_MESSAGE_BYTES_MAX;
 use crate::seed::Seed;
@@ -53,6 +52,15 @@ impl Server {
     /// The folder has no seed, is in use, or does not open; an address cannot be listened on;
     /// certificates are missing or cannot be used.
     pub async fn start(settings: &Settings, hangup: Option<Signal>) -> anyhow::Result<Self> {
+        Self::start_within(FileBudget::of_process(1), settings, hangup).await
+    }
+
+    /// As [`start`](Self::start), for a node that shares its process's open files.
+    pub(crate) async fn start_within(
+        files: FileBudget,
+        settings: &Settings,
+        hangup: Option<Signal>,
+    ) -> anyhow::Result<Self> {
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
         let own = Seed::read(&settings.data_dir)?.addresses();
@@ -103,10 +111,10 @@ impl Server {
         let mut reloadable = vec![server.node.consensus.tls().reloadable()];
         reloadable.extend(tls.reloadable());
         server.spawn(tls::reload_on_change(reloadable, hangup));
-        server.serve_peers(peer);
+        server.serve_peers(peer, files.peer);
         let (metrics, clients) = (&server.node.metrics, server.client_service()?);
         server.serve(
-            &metrics.client_connections,
+            Connections::new(metrics.client_connections.clone(), files.client),
             client,
             tls.clone(),
             Http2Limits::CLIENT,
@@ -114,7 +122,7 @@ impl Server {
         );
         let operators = AdminService::new(&server.node, !tls.is_plaintext(), server.stop.clone());
         server.serve(
-            &metrics.admin_connections,
+            Connections::new(metrics.admin_connections.clone(), files.admin),
             admin,
             tls,
             Http2Limits::CLIENT,
@@ -177,15 +185,15 @@ impl Server {
         self.node.traces.stop().await;
     }
 
-    fn serve_peers(&self, listener: TcpListener) {
+    fn serve_peers(&self, listener: TcpListener, sockets: usize) {
         let voucher = VouchServiceServer::new(Cosigner(Arc::clone(&self.node)));
         let notes = LeaseServiceServer::new(RenewalServer(Arc::clone(&self.node)))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let peers = PeerService::new(&self.node, Routes::new(voucher).add_service(notes));
         let respond = move |peer, request| peers.clone().respond_to(peer, request);
         let tls = self.node.consensus.tls().clone();
-        let metrics = &self.node.metrics.peer_connections;
-        self.serve(metrics, listener, tls, Http2Limits::PEER, respond);
+        let connections = Connections::new(self.node.metrics.peer_connections.clone(), sockets);
+        self.serve(connections, listener, tls, Http2Limits::PEER, respond);
     }
 
     /// What the client listener serves. Fuzz targets call it without a connection.
@@ -206,14 +214,14 @@ impl Server {
 
     fn serve<T: ListenerTls, F: Future<Output = Response<Body>> + Send + 'static>(
         &self,
-        metrics: &ConnectionMetrics,
+        connections: Arc<Connections>,
         listener: TcpListener,
         tls: T,
         limits: Http2Limits,
         respond: impl Fn(T::Identity, Request<Body>) -> F + Clone + Send + 'static,
     ) {
         let failed = self.node.metrics.handshakes_failed.clone();
-        let incoming = tls::incoming(listener, tls, Connections::new(metrics.clone()), failed);
+        let incoming = tls::incoming(listener, tls, connections, failed);
         let (tasks, stop) = (self.tasks.clone(), self.stop.clone());
         self.tasks
             .spawn(connections::serve(incoming, limits, respond, tasks, stop));

@@ -3,13 +3,16 @@
 //! A connection is *unproven* until a call on it has been admitted. Until then it may belong to a
 //! stranger who opens many and sends nothing. So unproven connections are limited in number, and
 //! stay open only while they complete requests. At the limit, a new one evicts the one that has
-//! been idle longest, so that strangers cannot lock out real clients.
+//! been idle longest, so that strangers cannot lock out real clients. Proven ones never
+//! fill a listener either, so that a health probe always gets in.
 //!
 //! - [`mod@serve`]: HTTP on each connection. [`coalesce`] joins its writes.
+//! - [`budget`]: how many sockets each listener may have.
 //! - [`table`]: which connections are open, and which to close.
 //! - [`large_reply`]: limits on replies that take much memory.
 //! - [`reply_body`]: holding a request's reservations until its reply is sent.
 
+mod budget;
 mod coalesce;
 mod large_reply;
 mod reply_body;
@@ -21,21 +24,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use epoch_core::Principal;
-use rustix::process::{Resource, getrlimit};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::budget::FileBudget;
 pub(crate) use self::coalesce::Coalescing;
 pub(crate) use self::large_reply::LargeReply;
 pub(crate) use self::reply_body::ReplyBody;
 pub(crate) use self::serve::{Http2Limits, serve};
 use self::table::ConnectionTable;
+pub(crate) use self::table::Evicted;
 use crate::metrics::ConnectionMetrics;
 use crate::quotas::Quota;
 
-/// The most connections of a listener, if the process may open twice as many files.
-const OPEN_MAX: usize = 16_384;
 /// How often idle unproven connections are closed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -43,37 +45,55 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Connections {
     table: Mutex<ConnectionTable>,
+    /// A permit for each socket. The table forgets an evicted connection before its socket closes.
+    sockets: Arc<Semaphore>,
     large_replies: Quota,
     pub(crate) metrics: ConnectionMetrics,
 }
 
 impl Connections {
-    pub(crate) fn new(metrics: ConnectionMetrics) -> Arc<Self> {
-        // The other half of the process's files is for its disk and its peers.
-        let files = getrlimit(Resource::Nofile).current;
-        let half = files.and_then(|files| usize::try_from(files / 2).ok());
-        let open_max = half.map_or(OPEN_MAX, |half| half.clamp(1, OPEN_MAX));
+    /// For a listener that may have `sockets` open.
+    pub(crate) fn new(metrics: ConnectionMetrics, sockets: usize) -> Arc<Self> {
+        // The rest is for the next connection, and for evicted ones that are still closing.
+        let open_max = sockets - sockets.div_ceil(32);
         Arc::new(Self {
             table: Mutex::new(ConnectionTable::new(open_max)),
+            sockets: Arc::new(Semaphore::new(sockets)),
             large_replies: Quota::new(large_reply::PER_LISTENER_MAX),
             metrics,
         })
     }
 
-    /// Registers a new connection. `None` if the listener is full of proven ones.
-    pub(crate) fn open(self: &Arc<Self>) -> Option<ConnectionGuard> {
-        let Some(slot) = self.update(|table| table.open(Instant::now())) else {
-            self.metrics.turned_away.increment(1);
-            return None;
-        };
-        self.metrics.displaced.increment(slot.displaced.into());
-        Some(ConnectionGuard(Arc::new(ConnectionHandle {
+    /// Waits until the listener may open another socket.
+    pub(crate) async fn reserve_socket(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.sockets).acquire_owned().await.ok()
+    }
+
+    /// Registers a new connection, and names the one that was evicted for it.
+    pub(crate) fn open(
+        self: &Arc<Self>,
+        socket: OwnedSemaphorePermit,
+    ) -> (ConnectionGuard, Option<Evicted>) {
+        let slot = self.update(|table| table.open(Instant::now()));
+        match slot.evicted {
+            Some(Evicted::Stranger) => self.metrics.displaced.increment(1),
+            Some(Evicted::OverQuota) => self.metrics.turned_away.increment(1),
+            None => {}
+        }
+        let handle = Arc::new(ConnectionHandle {
             id: slot.id,
             connections: Arc::clone(self),
             proven: AtomicBool::new(false),
             large_replies: Arc::new(Semaphore::new(large_reply::PER_CONNECTION_MAX)),
             closing: slot.closing,
-        })))
+        });
+        (
+            ConnectionGuard {
+                handle,
+                _socket: socket,
+            },
+            slot.evicted,
+        )
     }
 
     /// Closes idle unproven connections. Never returns.
@@ -97,11 +117,15 @@ impl Connections {
 
 /// Owned by the socket. Removes the connection from the table when dropped.
 #[derive(Debug)]
-pub(crate) struct ConnectionGuard(pub(crate) Arc<ConnectionHandle>);
+pub(crate) struct ConnectionGuard {
+    pub(crate) handle: Arc<ConnectionHandle>,
+    _socket: OwnedSemaphorePermit,
+}
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.0.connections.update(|table| table.remove(self.0.id));
+        let handle = &self.handle;
+        handle.connections.update(|table| table.remove(handle.id));
     }
 }
 

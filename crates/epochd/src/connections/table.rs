@@ -37,6 +37,8 @@ struct UnprovenEntry {
     /// When it was opened, or last completed a request.
     since: Instant,
     in_flight: usize,
+    /// Whether a call was admitted, but its caller's quota was used up.
+    is_over_quota: bool,
     closing: CancellationToken,
 }
 
@@ -52,8 +54,16 @@ pub(super) struct TableSlot {
     pub(super) id: u64,
     /// Cancelled when the connection must close.
     pub(super) closing: CancellationToken,
-    /// Whether another connection was evicted for it.
-    pub(super) displaced: bool,
+    pub(super) evicted: Option<Evicted>,
+}
+
+/// The kind of connection that was closed to make room for a new one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evicted {
+    /// No call on it was admitted.
+    Stranger,
+    /// Its caller is known, but there was no lasting place for it.
+    OverQuota,
 }
 
 impl ConnectionTable {
@@ -62,7 +72,7 @@ impl ConnectionTable {
             open_max,
             next: 0,
             proven: BTreeMap::new(),
-            quota: Quota::new(open_max),
+            quota: Quota::new(open_max - open_max.div_ceil(16)),
             unproven: BTreeMap::new(),
             in_flight: 0,
         }
@@ -72,29 +82,27 @@ impl ConnectionTable {
         self.unproven.len()
     }
 
-    /// Adds a connection, and evicts an unproven one if the table is full. `None` if the table is
-    /// full of proven ones.
-    pub(super) fn open(&mut self, now: Instant) -> Option<TableSlot> {
+    /// Adds a connection, and evicts an unproven one if the table is full.
+    pub(super) fn open(&mut self, now: Instant) -> TableSlot {
         let open = self.unproven.len() + self.proven.len();
-        let displaced = self.unproven.len() >= UNPROVEN_MAX || open >= self.open_max;
-        if displaced {
-            let victim = self.victim(now)?;
-            self.close(victim);
-        }
+        let is_full = self.unproven.len() >= UNPROVEN_MAX || open >= self.open_max;
+        let victim = is_full.then(|| self.victim(now)).flatten();
+        let evicted = victim.and_then(|id| self.close(id));
         let id = self.next;
         self.next += 1;
         let closing = CancellationToken::new();
         let unproven = UnprovenEntry {
             since: now,
             in_flight: 0,
+            is_over_quota: false,
             closing: closing.clone(),
         };
         self.unproven.insert(id, unproven);
-        Some(TableSlot {
+        TableSlot {
             id,
             closing,
-            displaced,
-        })
+            evicted,
+        }
     }
 
     /// The connection that has been idle longest. If none is idle, the one whose last completed
@@ -136,13 +144,14 @@ impl ConnectionTable {
         }
     }
 
-    /// Returns false, and changes nothing, if the connection is not among the unproven ones or the
-    /// caller has used up its quota.
+    /// Returns false if the connection is not among the unproven ones, or the caller has used up
+    /// its quota.
     pub(super) fn prove(&mut self, id: u64, who: Option<&Principal>) -> bool {
-        if !self.unproven.contains_key(&id) {
+        let Some(unproven) = self.unproven.get_mut(&id) else {
             return false;
-        }
+        };
         let Some(permit) = self.quota.try_acquire(who) else {
+            unproven.is_over_quota = true;
             return false;
         };
         self.remove_unproven(id);
@@ -168,10 +177,13 @@ impl ConnectionTable {
     }
 
     /// Frees the slot now. The connection's task closes the socket at once.
-    fn close(&mut self, id: u64) {
-        if let Some(unproven) = self.remove_unproven(id) {
-            unproven.closing.cancel();
-        }
+    fn close(&mut self, id: u64) -> Option<Evicted> {
+        let unproven = self.remove_unproven(id)?;
+        unproven.closing.cancel();
+        Some(match unproven.is_over_quota {
+            true => Evicted::OverQuota,
+            false => Evicted::Stranger,
+        })
     }
 
     fn remove_unproven(&mut self, id: u64) -> Option<UnprovenEntry> {
@@ -196,7 +208,7 @@ mod tests {
     /// A table with `N` connections that were opened at the start.
     fn table<const N: usize>(open_max: usize) -> (ConnectionTable, [TableSlot; N]) {
         let mut table = ConnectionTable::new(open_max);
-        let slots = [(); N].map(|()| table.open(at(0)).unwrap());
+        let slots = [(); N].map(|()| table.open(at(0)));
         (table, slots)
     }
 
@@ -237,17 +249,15 @@ mod tests {
     #[test]
     fn at_the_limit_of_unproven_connections_the_longest_idle_one_is_evicted() {
         let (mut table, []) = table(2 * UNPROVEN_MAX);
-        let first: Vec<_> = (0..UNPROVEN_MAX)
-            .flat_map(|ms| table.open(at(ms)))
-            .collect();
-        assert!(first.iter().all(|slot| !slot.displaced));
+        let first: Vec<_> = (0..UNPROVEN_MAX).map(|ms| table.open(at(ms))).collect();
+        assert!(first.iter().all(|slot| slot.evicted.is_none()));
         // The first has completed a request since, and the second has one in flight.
         table.begin(first[0].id);
         table.end(first[0].id, true, at(UNPROVEN_MAX));
         table.begin(first[1].id);
         for victim in first[2..].iter().chain([&first[0]]) {
             assert_eq!(closed([victim]), [false]);
-            assert!(table.open(at(5_000)).unwrap().displaced);
+            assert_eq!(table.open(at(5_000)).evicted, Some(Evicted::Stranger));
             assert_eq!(closed([victim, &first[1]]), [true, false]);
             assert_eq!(table.unproven(), UNPROVEN_MAX);
         }
@@ -259,7 +269,7 @@ mod tests {
         for slot in &busy {
             table.begin(slot.id);
         }
-        let [new, newer] = [50_000, 50_999].map(|ms| table.open(at(ms)).unwrap());
+        let [new, newer] = [50_000, 50_999].map(|ms| table.open(at(ms)));
         assert_eq!(closed([&busy[0], &new]), [true, false]);
         table.open(at(51_000));
         assert_eq!(closed([&new, &newer, &busy[1]]), [true, false, false]);
@@ -281,20 +291,28 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_evicts_an_unproven_connection_or_else_refuses_the_new_one() {
+    fn proven_connections_never_fill_the_table() {
         let [greedy, other] = ["greedy", "other"].map(|name| Principal::parse(name).ok());
-        let (mut table, slots) = table::<3>(3);
-        let proven = slots
-            .each_ref()
-            .map(|slot| table.prove(slot.id, greedy.as_ref()));
-        assert_eq!(proven, [true, true, false], "the third is over its quota");
-        let last = table.open(at(0)).unwrap();
-        assert!(last.displaced && slots[2].closing.is_cancelled());
-        assert!(table.prove(last.id, other.as_ref()));
+        let (mut table, slots) = table::<5>(5);
+        let callers = [&greedy, &greedy, &greedy, &other, &None];
+        let proven = slots.iter().zip(callers);
+        let proven: Vec<_> = proven
+            .map(|(slot, who)| table.prove(slot.id, who.as_ref()))
+            .collect();
+        assert_eq!(
+            proven,
+            [true, true, false, true, true],
+            "one is over its quota"
+        );
+        let last = table.open(at(0));
+        assert_eq!(last.evicted, Some(Evicted::OverQuota));
+        assert_eq!(closed([&slots[2]]), [true]);
+        assert!(!table.prove(last.id, None), "the last place is for anyone");
         // The evicted connection does not free a slot a second time.
         table.remove(slots[2].id);
-        assert!(table.open(at(0)).is_none());
-        table.remove(last.id);
-        assert!(!table.open(at(0)).unwrap().displaced);
+        let probe = table.open(at(0));
+        assert_eq!(closed([&last, &probe]), [true, false]);
+        table.remove(probe.id);
+        assert_eq!(table.open(at(0)).evicted, None);
     }
 }

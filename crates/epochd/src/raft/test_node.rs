@@ -100,7 +100,7 @@ pub(super) fn tls(id: NodeId) -> PeerTls {
 impl Consensus {
     pub(crate) fn serve_peers(&self, listener: TcpListener) {
         let metrics = Metrics::new(self.identity.me);
-        let connections = Connections::new(metrics.peer_connections);
+        let connections = Connections::new(metrics.peer_connections, 64);
         let terms = self.tls().clone();
         let incoming = incoming(listener, terms, connections, metrics.handshakes_failed);
         let raft = self.peer_service();

@@ -25,7 +25,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::TcpIncoming;
 
 use super::verify::refusal;
-use crate::connections::{ConnectionGuard, ConnectionHandle, Connections};
+use crate::connections::{ConnectionGuard, ConnectionHandle, Connections, Evicted};
 
 /// Connections that have completed the handshake and wait to be served.
 const READY_MAX: usize = 64;
@@ -99,7 +99,7 @@ impl<T: ListenerTls> Acceptor<T> {
             .with_nodelay(Some(true))
             .with_keepalive(Some(TCP_KEEPALIVE));
         let mut handshakes = JoinSet::new();
-        loop {
+        while let Some(socket) = self.connections.reserve_socket().await {
             let stream = match incoming.next().await {
                 Some(Ok(stream)) => stream,
                 Some(Err(error)) if is_connection_error(&error) => continue,
@@ -113,11 +113,12 @@ impl<T: ListenerTls> Acceptor<T> {
             while handshakes.try_join_next().is_some() {}
             let acceptor = self.clone();
             let from = stream.peer_addr().ok();
-            let Some(guard) = self.connections.open() else {
-                let why = "no room: too many connections of known callers are open";
-                self.report(from, why);
-                continue;
-            };
+            let (guard, evicted) = self.connections.open(socket);
+            if evicted == Some(Evicted::OverQuota) {
+                let why = "no room: too many connections of known callers are open; raise the limit \
+                           on open files";
+                self.report(None, why);
+            }
             handshakes.spawn(async move {
                 match acceptor.handshake(stream, guard).await {
                     // The send fails only if the server has stopped.
@@ -140,7 +141,7 @@ impl<T: ListenerTls> Acceptor<T> {
             None => Either::Left(stream),
             Some(config) => {
                 let handshake = TlsAcceptor::from(config).accept(stream);
-                let done = guard.0.closing.run_until_cancelled(handshake).await;
+                let done = guard.handle.closing.run_until_cancelled(handshake).await;
                 let done = done.ok_or("the handshake took too long, or its slot was needed")?;
                 let describe = |error| refusal(&error).unwrap_or_else(|| error_chain(&error));
                 Either::Right(Box::new(done.map_err(describe)?))
@@ -150,12 +151,12 @@ impl<T: ListenerTls> Acceptor<T> {
             Either::Left(_plaintext) => None,
             Either::Right(tls) => tls.get_ref().1.peer_certificates(),
         };
-        let identity = T::identify(chain.and_then(<[_]>::first), &guard.0);
+        let identity = T::identify(chain.and_then(<[_]>::first), &guard.handle);
         let identity =
             identity.ok_or("the certificate names no caller that this listener serves")?;
         let connection = AcceptedConnection {
             stream,
-            closing: Box::pin(guard.0.closing.clone().cancelled_owned()),
+            closing: Box::pin(guard.handle.closing.clone().cancelled_owned()),
             _guard: guard,
         };
         Ok((connection, identity))
