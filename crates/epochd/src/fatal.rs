@@ -1,6 +1,7 @@
 //! The only exit for when continuing would break a promise: log why, and stop. The supervisor
 //! restarts the process, and everything that was acknowledged is on disk.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic;
 
 /// Exit code after a failure that the process must not survive.
@@ -8,12 +9,12 @@ const EXIT_FATAL: i32 = 70;
 
 /// Logs the reason and exits the process.
 pub fn stop(why: &str) -> ! {
-    tracing::error!(why, "stopping: restart the node once the cause is fixed");
-    // Unit tests have no subscriber to show the reason.
-    #[cfg(test)]
-    {
-        eprintln!("{why}");
+    if tracing::enabled!(tracing::Level::ERROR) {
+        tracing::error!(why, "stopping: restart the node once the cause is fixed");
+    } else {
+        crate::log::write_plain(&format!("epochd: stopping: {why}"));
     }
+    crate::log::flush();
     #[expect(
         clippy::exit,
         reason = "the one place: a dead core must not answer any more"
@@ -24,14 +25,17 @@ pub fn stop(why: &str) -> ! {
 /// Makes every panic end the process: a panic in a replication task would otherwise die silently
 /// and leave a node that looks alive.
 pub fn stop_on_panic() {
-    let report = panic::take_hook();
-    panic::set_hook(Box::new(move |info| {
+    panic::set_hook(Box::new(|info| {
         if epoch_store::checkpoint::contains_panic() {
             // The store reports the failed checkpoint table, and continues without it.
             tracing::warn!(%info, "a panic in the checkpoint's table");
             return;
         }
-        report(info);
+        // The standard hook would block on a standard error that nobody reads.
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            crate::log::write_plain(&backtrace.to_string());
+        }
         stop(&format!("a bug: {info}"));
     }));
 }

@@ -1,10 +1,22 @@
 //! The node's log: text on a terminal, JSON lines elsewhere, always on standard error.
 
-use std::io::IsTerminal as _;
+mod queue;
+
+use std::io::{IsTerminal as _, Write as _};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
+
+use self::queue::LineQueue;
+
+/// How long an exit waits for the last lines to be written.
+const FLUSH_WITHIN: Duration = Duration::from_secs(2);
+
+/// Set once the log has started.
+static QUEUE: OnceLock<LineQueue> = OnceLock::new();
 
 /// Starts the log. `given` is a level, or a `tracing` filter.
 ///
@@ -16,17 +28,59 @@ pub fn start(given: &str) -> anyhow::Result<()> {
             "--log {given:?} is not a level (error, warn, info, debug, trace) or a tracing filter"
         )
     })?;
+    let queue = QUEUE.get_or_init(LineQueue::default);
+    let writer = std::thread::Builder::new().name("stderr".to_owned());
+    writer
+        .spawn(|| write_lines(queue))
+        .context("the log's thread cannot be started")?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        // A log that cannot be written must not end the node.
+        // These would go straight to standard error.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr);
+        .with_writer(move || queue);
     if std::io::stderr().is_terminal() {
         log.init();
     } else {
         log.json().flatten_event(true).init();
     }
     Ok(())
+}
+
+/// Never returns.
+fn write_lines(queue: &LineQueue) {
+    let mut reported = 0;
+    loop {
+        if queue.write_next(&mut std::io::stderr()) && queue.dropped() > reported {
+            let lines = queue.dropped() - reported;
+            reported += lines;
+            tracing::warn!(
+                lines,
+                "log lines were dropped: standard error was not read, or was full"
+            );
+        }
+    }
+}
+
+/// Writes plain text to standard error, after the lines that were logged before it.
+pub fn write_plain(text: &str) {
+    let line = format!("{text}\n");
+    // Nobody may be listening.
+    drop(match QUEUE.get() {
+        Some(mut queue) => queue.write_all(line.as_bytes()),
+        None => std::io::stderr().write_all(line.as_bytes()),
+    });
+}
+
+/// Call it before the process exits. Gives up if standard error is not being read.
+pub fn flush() {
+    if let Some(queue) = QUEUE.get() {
+        queue.wait_until_written(FLUSH_WITHIN);
+    }
+}
+
+/// The lines that this process could not write.
+pub(crate) fn dropped_lines() -> u64 {
+    QUEUE.get().map_or(0, LineQueue::dropped)
 }
 
 /// Normalises the level names in a filter, and adds the defaults.

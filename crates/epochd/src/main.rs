@@ -74,18 +74,19 @@ const EXIT_USAGE: u8 = 2;
 fn main() -> ExitCode {
     let matches = without_empty_variables(EpochdCli::command()).get_matches();
     let cli = EpochdCli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    match run(cli) {
+    let code = match run(cli) {
         Ok(code) => code,
         Err(error) => {
-            // The log may not be set up yet, and nobody may be listening.
-            drop(writeln!(std::io::stderr(), "epochd: {error:#}"));
+            epochd::log::write_plain(&format!("epochd: {error:#}"));
             if error.is::<SettingsError>() {
                 ExitCode::from(EXIT_USAGE)
             } else {
                 ExitCode::FAILURE
             }
         }
-    }
+    };
+    epochd::log::flush();
+    code
 }
 
 /// An empty environment variable counts as unset: templates and unit files leave them so.
@@ -177,8 +178,7 @@ fn print_created(created: &CreatedFolders) -> anyhow::Result<()> {
     for folder in &created.folders {
         print(&folder.display().to_string())?;
     }
-    // The command has succeeded, even if nobody reads this.
-    drop(writeln!(std::io::stderr(), "{}", created.advice.join("\n")));
+    epochd::log::write_plain(&created.advice.join("\n"));
     Ok(())
 }
 

@@ -103,6 +103,8 @@ metrics_table! {
         handshakes_failed "epochd_tls_handshakes_failed_total"
             "Connections that were refused in the TLS handshake, or did not finish it";
         spans_failed "epochd_trace_spans_failed_total" "Spans that the collector did not accept";
+        log_lines_dropped "epochd_log_lines_dropped_total"
+            "Log lines that were dropped because standard error was not read, or was full";
     }
     Histogram by histogram, describe_histogram {
         batch_commands "epochd_batch_commands" "Commands in a proposed batch";
@@ -177,6 +179,7 @@ impl Metrics {
             self.bundle_left.set(bundle.left_s as f64);
             self.bundle_lifetime.set(bundle.lifetime_s as f64);
         }
+        self.log_lines_dropped.absolute(crate::log::dropped_lines());
     }
 
     /// All metrics in Prometheus' text format.

@@ -28,7 +28,7 @@ async fn snapshots_repair_a_lagging_node_and_one_that_has_lost_its_states() -> R
     cluster.start_all().await?;
     cluster.agreed().await?;
     ensure!(cluster.log_count(leader, "the newest snapshot has gone bad: making another")? > 0);
-    ensure!(number(&cluster.log_line(lagging, "snapshot installed")?, "index")? > missed);
+    eventually!(number(&cluster.log_line(lagging, "snapshot installed")?, "index")? > missed);
     let transfer = ["leader", "transfer", &lagging.to_string()];
     eventually!(cluster.epochctl(&transfer).await?.code == Some(0));
     assert_eq!(held(cluster.client(lagging)?, "").await?, taken);

@@ -16,6 +16,7 @@ mod disk;
 mod drills;
 mod failover;
 mod handover;
+mod host;
 mod inspect;
 mod interop;
 mod layers;

@@ -1,0 +1,122 @@
+//! A node on an unhelpful host: nobody reads its log, or it may open few files.
+
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_drill::local::folder;
+use epoch_tests::binaries::binary;
+use epoch_tests::cluster::Cluster;
+use epoch_tests::grants::{JsonGrant, take};
+use epoch_tests::json_client::JsonClient;
+use epoch_tests::{eventually, wait};
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+/// Starts a cluster's only node with a limit of 1,024 files, and with a pipe as its standard error.
+async fn serve(cluster: &Cluster, arguments: &[&str]) -> Result<Child> {
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"ulimit -n 1024 && exec "$@""#, "sh"]);
+    command.arg(binary("epochd")?).args(["serve", "--data-dir"]);
+    command.arg(cluster.folder(1)).args(arguments);
+    let node = command.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    eventually!(cluster.client(1)?.get("/readyz", &[]).await?.status == 200);
+    Ok(node)
+}
+
+async fn stop(mut node: Child) -> Result<()> {
+    let pid = Pid::from_raw(node.id().context("it has exited")?.try_into()?);
+    kill_process(pid.context("no pid")?, Signal::TERM)?;
+    let status = wait::bounded("the node has exited", node.wait()).await??;
+    ensure!(status.success(), "{status}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_log_is_not_read_serves_on_and_counts_the_dropped_lines() -> Result<()> {
+    let mut cluster = Cluster::init_nodes(1, &[])?;
+    let mut node = serve(&cluster, &["--log", "trace,openraft=trace"]).await?;
+    let dropped = async || cluster.metric(1, "epochd_log_lines_dropped_total").await;
+    let overflow = async || {
+        let (before, client) = (dropped().await?, cluster.client(1)?);
+        eventually!({
+            JsonGrant::acquire(client, "a")
+                .await?
+                .release(client)
+                .await?;
+            dropped().await? > before
+        });
+        JsonGrant::acquire(client, "b")
+            .await?
+            .release(client)
+            .await?;
+        client.get("/livez", &[]).await?.ok_text()
+    };
+    overflow().await?;
+
+    let mut lines = BufReader::new(node.stderr.take().context("no pipe")?).lines();
+    let reported = async {
+        loop {
+            let line = lines.next_line().await?.context("the log has ended")?;
+            let line: serde_json::Value = serde_json::from_str(&line)?;
+            if let Some(count) = line["lines"].as_u64() {
+                return anyhow::Ok(count);
+            }
+        }
+    };
+    let reported = wait::bounded("the loss is logged", reported).await??;
+    ensure!((1..=dropped().await?).contains(&reported));
+
+    overflow().await?;
+    stop(node).await?;
+    cluster.unharmed()
+}
+
+/// Opens a connection, and reads the start of its reply to a GET. The node may close it instead.
+async fn open_with(address: &str, path: &str) -> Result<TcpStream> {
+    let mut stream = TcpStream::connect(address).await?;
+    let request = format!("GET {path} HTTP/1.1\r\nhost: node\r\n\r\n");
+    if stream.write_all(request.as_bytes()).await.is_ok() {
+        let _any_end = wait::bounded("the node answers", stream.read_u8()).await?;
+    }
+    Ok(stream)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_on_every_listener_leave_files_for_the_log_and_room_for_a_probe() -> Result<()>
+{
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files)?;
+    let mut cluster = Cluster::init_nodes(1, &[])?;
+    let node = serve(&cluster, &["--log-segment-bytes", "65536"]).await?;
+    let [client, peer, admin] = cluster.addresses(1)?;
+    let mut open = Vec::new();
+    for _ in 0..600 {
+        open.push(open_with(&client, "/v1/watch?prefix=none/").await?);
+        open.push(open_with(&admin, "/ui/none").await?);
+        open.push(TcpStream::connect(&peer).await?);
+    }
+    for _ in 0..100 {
+        open.push(open_with(&admin, "/metrics").await?);
+    }
+
+    let new_client = JsonClient::new(&client)?;
+    new_client.get("/livez", &[]).await?.ok_text()?;
+    let newest = || anyhow::Ok(folder::files(&cluster.folder(1).join("log"))?.len());
+    let (before, mut round) = (newest()?, 0);
+    eventually!({
+        round += 1;
+        take(&new_client, &format!("{round:0400}/"), 20).await?;
+        newest()? > before
+    });
+    for listener in [r#"listener="client""#, r#"listener="admin""#] {
+        let labels = [listener, r#"cause="turned_away""#];
+        let closed = cluster.labelled_metric(1, "epochd_connections_closed_total", &labels);
+        ensure!(closed.await? > 0, "{listener} was never full");
+    }
+    drop(open);
+    stop(node).await?;
+    cluster.unharmed()
+}
