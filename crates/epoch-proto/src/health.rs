@@ -7,6 +7,7 @@ mod clocks;
 mod nodes;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 pub use self::clocks::{CLOCKS_APART_MS_MAX, ClockSummary};
 pub use self::nodes::{VoterCount, state};
@@ -34,6 +35,7 @@ pub fn assess(status: &StatusResponse) -> Health {
     findings.extend(nodes::findings(status));
     findings.extend(clocks::findings(status));
     findings.extend(bundle(status));
+    findings.extend(tls::findings(status));
     let VoterCount { reachable, all } = VoterCount::of(status);
     let (verdict, summary) = match status.leader.filter(|_| grants) {
         Some(leader) => (

@@ -6,6 +6,7 @@ tests:
   - name: an election fires nothing, and a lasting outage fires once
     interval: 30s
     input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x14 }
       - { series: 'epochd_ready{job="epochd",node="1"}', values: 1 0 1 1 0x10 }
       - { series: 'epochd_ready{job="epochd",node="2"}', values: 1 0 1 1 0x10 }
       - { series: 'epochd_term{job="epochd",node="1"}', values: 1 2x12 }
@@ -36,6 +37,22 @@ tests:
           - { labels: '{alertname="EpochdVoterUnreachable",node="1"}', value: 1 }
           - { labels: '{alertname="EpochdNodeNotReady",node="2"}', value: 1 }
 
+  - name: the targets of one cluster vanish, and then those of the last
+    interval: 1m
+    input_series:
+      - { series: 'up{job="epochd-a",instance="a"}', values: 1x5 stale }
+      - { series: 'up{job="epochd-b",instance="b"}', values: 1x20 stale }
+    promql_expr_test:
+      - { eval_time: 5m, expr: *firing, exp_samples: [] }
+      - eval_time: 10m
+        expr: *firing
+        exp_samples: [{ labels: '{alertname="EpochdTargetsVanished"}', value: 1 }]
+      - eval_time: 30m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="EpochdTargetsVanished"}', value: 2 }
+          - { labels: '{alertname="EpochdNoTargets"}', value: 1 }
+
   - name: every other rule is silent for 20 minutes, and fires when its fault lasts
     interval: 1m
     input_series:
@@ -54,6 +71,14 @@ tests:
       - { series: 'epochd_log_flush_seconds_bucket{job="epochd",node="1",le="0.2"}', values: 0+100x20 2000x30 }
       - { series: 'epochd_log_flush_seconds_bucket{job="epochd",node="1",le="0.6"}', values: 0+100x50 }
       - { series: 'epochd_log_flush_seconds_bucket{job="epochd",node="1",le="+Inf"}', values: 0+100x50 }
+      - { series: 'epochd_rpc_seconds_bucket{job="epochd",node="1",rpc="EpochService.Acquire",le="1"}', values: 0+100x20 2000x30 }
+      - { series: 'epochd_rpc_seconds_bucket{job="epochd",node="1",rpc="EpochService.Acquire",le="2.5"}', values: 0+100x50 }
+      - { series: 'epochd_rpc_seconds_bucket{job="epochd",node="1",rpc="EpochService.Acquire",le="+Inf"}', values: 0+100x50 }
+      - { series: 'epochd_tls_certificate_lifetime_seconds{job="epochd",node="1",listener="peer"}', values: 315360000x50 }
+      - { series: 'epochd_tls_certificate_left_seconds{job="epochd",node="1",listener="peer"}', values: 2600000x20 2500000x30 }
+      - { series: 'epochd_tls_certificate_lifetime_seconds{job="epochd",node="1",listener="client"}', values: 86400x50 }
+      - { series: 'epochd_tls_certificate_left_seconds{job="epochd",node="1",listener="client"}', values: 28800x20 0x30 }
+      - { series: 'epochd_log_lines_dropped_total{job="epochd",node="1"}', values: 0x20 1+1x30 }
       - { series: 'epochd_refusals_total{job="epochd",node="1",reason="SCOPE_HELD"}', values: 0+9x50 }
       - { series: 'epochd_refusals_total{job="epochd",node="1",reason="OVERLOADED"}', values: 0x20 1+1x30 }
       - { series: 'epochd_connections_closed_total{job="epochd",node="1",cause="silent"}', values: 0+9x50 }
@@ -75,6 +100,10 @@ tests:
           - { labels: '{alertname="EpochdTimePoisoned"}', value: 1 }
           - { labels: '{alertname="EpochdKeyDoesNotSign",node="1"}', value: 1 }
           - { labels: '{alertname="EpochdBundleNotRenewed"}', value: 1 }
+          - { labels: '{alertname="EpochdSlowCalls"}', value: 1 }
+          - { labels: '{alertname="EpochdTlsCertificateExpiring",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdTlsCertificateExpired",node="1"}', value: 1 }
+          - { labels: '{alertname="EpochdLogLinesDropped",node="1"}', value: 1 }
           - { labels: '{alertname="EpochdSlowDisk",node="1"}', value: 1 }
           - { labels: '{alertname="EpochdOverloaded",node="1"}', value: 1 }
           - { labels: '{alertname="EpochdConnectionsRefused",node="1"}', value: 1 }

@@ -23,6 +23,27 @@ groups:
           description: "Start the nodes. If they run, check the scraper's token and the network."
           runbook: runbook.md#a-node-does-not-start
 
+      # `up` itself is gone when service discovery finds no target, as when all pods are deleted.
+      - alert: EpochdTargetsVanished
+        expr: max by (job) (max_over_time(up{job=~"epochd.*"}[1d])) unless max by (job) (up{job=~"epochd.*"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus no longer finds any node of {{ $labels.job }}."
+          description: "Check that the nodes exist, and the job's service discovery."
+          runbook: runbook.md#a-node-does-not-start
+
+      - alert: EpochdNoTargets
+        expr: absent(up{job=~"epochd.*"})
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No job whose name starts with epochd has a target."
+          description: "Check the job's name, its service discovery, and that the nodes exist."
+          runbook: runbook.md#a-node-does-not-start
+
       - alert: EpochdNodeDown
         expr: up{job=~"epochd.*"} == 0
         for: 2m
@@ -82,6 +103,16 @@ groups:
           description: "Give the node a faster or less busy disk. At 0.6 s a leader steps down."
           runbook: runbook.md#a-disk-is-bad
 
+      - alert: EpochdSlowCalls
+        expr: histogram_quantile(0.99, sum by (job, rpc, le) (rate(epochd_rpc_seconds_bucket{rpc=~"EpochService.Acquire|EpochService.Release|SessionService.Open|SessionService.KeepAlive"}[5m]))) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One in 100 calls of {{ $labels.rpc }} in {{ $labels.job }} takes over 1 s."
+          description: "Check the nodes' disks, CPU and round trips."
+          runbook: runbook.md#look-first
+
       - alert: EpochdDiskLost
         expr: epochd_disk_lost == 1
         labels:
@@ -138,6 +169,31 @@ groups:
           summary: "The trust bundle of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
           description: "Run epochctl status. Once the bundle has expired, resources refuse every certificate."
           runbook: runbook.md#look-first
+
+      - alert: EpochdTlsCertificateExpiring
+        expr: epochd_tls_certificate_left_seconds < clamp_max(epochd_tls_certificate_lifetime_seconds / 5, 30 * 86400) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.listener }} certificate of node {{ $labels.node }} expires in {{ $value | humanizeDuration }}."
+          description: "Replace its files. The node reads them without a restart."
+
+      - alert: EpochdTlsCertificateExpired
+        expr: epochd_tls_certificate_left_seconds == 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "The {{ $labels.listener }} certificate of node {{ $labels.node }} has expired."
+          description: "New connections fail. Replace its files; the node reads them without a restart."
+
+      - alert: EpochdLogLinesDropped
+        expr: rate(epochd_log_lines_dropped_total[5m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} drops log lines."
+          description: "Check the program that reads its standard error, or the disk that it goes to."
 
       - alert: EpochdKeyDoesNotSign
         expr: epochd_key_signs == 0

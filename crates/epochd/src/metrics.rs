@@ -1,5 +1,6 @@
 //! A node's metrics. Each node has its own registry: `epochd dev` runs three in one process.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,7 +12,7 @@ use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 
 use crate::clock;
 
@@ -19,6 +20,11 @@ use crate::clock;
 const FLUSH_BUCKETS: &[f64] = &[
     0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.05, 0.2, 0.6, 3.0,
 ];
+/// Call times from 0.25 ms to 10 s, in seconds.
+const CALL_BUCKETS: &[f64] = &[
+    0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0,
+];
+const CALL_SECONDS: &str = "epochd_rpc_seconds";
 /// Batch sizes, in commands.
 const BATCH_BUCKETS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1_024.0];
 
@@ -39,11 +45,12 @@ macro_rules! metrics_table {
             pub(crate) peer_connections: ConnectionMetrics,
             pub(crate) admin_connections: ConnectionMetrics,
             refusals: Arc<[RefusalCounter]>,
-            exporter: PrometheusHandle,
+            calls: Arc<BTreeMap<&'static str, Histogram>>,
+            recorder: Arc<PrometheusRecorder>,
         }
 
         /// Registers all metrics with the thread's current recorder.
-        fn register(exporter: PrometheusHandle) -> Metrics {
+        fn register(recorder: Arc<PrometheusRecorder>) -> Metrics {
             $($($describe!($name, $help);)*)*
             Metrics {
                 $($($field: $register!($name),)*)*
@@ -51,7 +58,8 @@ macro_rules! metrics_table {
                 peer_connections: ConnectionMetrics::register("peer"),
                 admin_connections: ConnectionMetrics::register("admin"),
                 refusals: register_refusals(),
-                exporter,
+                calls: register_calls(),
+                recorder,
             }
         }
     };
@@ -124,19 +132,49 @@ fn register_refusals() -> Arc<[RefusalCounter]> {
     Reason::ALL.iter().map(of).collect()
 }
 
+fn register_calls() -> Arc<BTreeMap<&'static str, Histogram>> {
+    describe_histogram!(
+        CALL_SECONDS,
+        "Time from a call's arrival to its reply, by RPC"
+    );
+    let of = |rpc| (rpc, histogram!(CALL_SECONDS, "rpc" => rpc));
+    Arc::new(crate::api::timed_calls().map(of).collect())
+}
+
+/// Records a call's time when dropped, so that a call whose caller gave up counts too.
+#[derive(Debug)]
+pub(crate) struct CallTimer<'a> {
+    histogram: &'a Histogram,
+    begun: Duration,
+}
+
+impl Drop for CallTimer<'_> {
+    fn drop(&mut self) {
+        self.histogram
+            .record(clock::boot().saturating_sub(self.begun));
+    }
+}
+
 impl Metrics {
     pub(crate) fn new(node: NodeId) -> Self {
         let mut builder = PrometheusBuilder::new().add_global_label("node", node.to_string());
         for (name, buckets) in [
             ("epochd_log_flush_seconds", FLUSH_BUCKETS),
+            (CALL_SECONDS, CALL_BUCKETS),
             ("epochd_batch_commands", BATCH_BUCKETS),
         ] {
             // Only an empty list is refused, and these are constants.
             let with_buckets = builder.set_buckets_for_metric(Matcher::Full(name.into()), buckets);
             builder = with_buckets.unwrap_or_default();
         }
-        let recorder = builder.build_recorder();
-        metrics::with_local_recorder(&recorder, || register(recorder.handle()))
+        let recorder = Arc::new(builder.build_recorder());
+        metrics::with_local_recorder(&*recorder, || register(Arc::clone(&recorder)))
+    }
+
+    /// Starts timing one of the [timed calls](crate::api::timed_calls).
+    pub(crate) fn time_call(&self, name: &str) -> Option<CallTimer<'_>> {
+        let (histogram, begun) = (self.calls.get(name)?, clock::boot());
+        Some(CallTimer { histogram, begun })
     }
 
     pub(crate) fn refused(&self, reason: Reason) {
@@ -180,11 +218,31 @@ impl Metrics {
             self.bundle_lifetime.set(bundle.lifetime_s as f64);
         }
         self.log_lines_dropped.absolute(crate::log::dropped_lines());
+        let own = status.nodes.iter().filter(|node| node.id == status.node);
+        for certificate in own.flat_map(|node| &node.tls_certificates) {
+            self.set_tls_certificate(certificate);
+        }
+    }
+
+    /// Registered here, because a listener without TLS has no series.
+    fn set_tls_certificate(&self, certificate: &v1::TlsCertificate) {
+        const LEFT: &str = "epochd_tls_certificate_left_seconds";
+        const LIFETIME: &str = "epochd_tls_certificate_lifetime_seconds";
+        metrics::with_local_recorder(&*self.recorder, || {
+            describe_gauge!(LEFT, "Time until a listener's TLS certificate expires");
+            describe_gauge!(LIFETIME, "The whole lifetime of that certificate");
+            for (name, seconds) in [
+                (LEFT, certificate.left_s),
+                (LIFETIME, certificate.lifetime_s),
+            ] {
+                gauge!(name, "listener" => certificate.listener.clone()).set(seconds as f64);
+            }
+        });
     }
 
     /// All metrics in Prometheus' text format.
     pub(crate) fn render(&self) -> String {
-        self.exporter.render()
+        self.recorder.handle().render()
     }
 
     /// Keeps the histograms' memory bounded on a node that nobody scrapes. Never returns.
@@ -193,7 +251,7 @@ impl Metrics {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
-            self.exporter.run_upkeep();
+            self.recorder.handle().run_upkeep();
         }
     }
 }
@@ -226,7 +284,7 @@ pub(crate) struct ConnectionMetrics {
     pub(crate) silent: Counter,
     /// Unproven connections that were closed to make room.
     pub(crate) displaced: Counter,
-    /// New connections that were closed because there was no room.
+    /// Connections of known callers, beyond their quota, that were closed to make room.
     pub(crate) turned_away: Counter,
 }
 
@@ -238,10 +296,7 @@ impl ConnectionMetrics {
             UNPROVEN,
             "Open connections on which no call has been admitted yet"
         );
-        describe_counter!(
-            CLOSED,
-            "Connections of unknown callers that were closed, by cause"
-        );
+        describe_counter!(CLOSED, "Connections that the node closed, by cause");
         let closed =
             |cause: &'static str| counter!(CLOSED, "listener" => listener, "cause" => cause);
         Self {

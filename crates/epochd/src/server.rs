@@ -110,7 +110,9 @@ impl Server {
         };
         let mut reloadable = vec![server.node.consensus.tls().reloadable()];
         reloadable.extend(tls.reloadable());
-        server.spawn(tls::reload_on_change(reloadable, hangup));
+        let liveness = server.node.consensus.liveness().clone();
+        let report = move |in_use| liveness.set_tls_certificates(in_use);
+        server.spawn(tls::reload_on_change(reloadable, hangup, report));
         server.serve_peers(peer, files.peer);
         let (metrics, clients) = (&server.node.metrics, server.client_service()?);
         server.serve(

@@ -1,11 +1,13 @@
 //! The dashboard, the alert rules and the list of metrics, compared with a real `/metrics`.
 
+mod certificates;
 mod exposition;
 mod traces;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, array, text};
 use epoch_tests::eventually;
+use epoch_tests::grants::{JsonGrant, wait_for};
 use serde_json::Value;
 
 use self::exposition::Exposition;
@@ -85,7 +87,40 @@ async fn the_dashboard_the_alerts_and_the_manual_name_only_what_a_node_exports()
         let checked = check_dashboard(&exposition, &DASHBOARD.replace(right, planted));
         ensure!(checked.is_err(), "{planted} was not caught");
     }
+    calls_are_timed_and_a_replay_is_not_counted(&mut cluster).await?;
     cluster.unharmed()
+}
+
+async fn calls_are_timed_and_a_replay_is_not_counted(cluster: &mut Cluster) -> Result<()> {
+    let client = cluster.client(1)?.clone();
+    JsonGrant::acquire(&client, "a").await?;
+    let session = client.open("waiter", "1h").await?;
+    wait_for(client.clone(), "b".to_owned(), session.clone()).await?;
+    let keepalive = format!("/v1/sessions/{session}/keepalive");
+    client
+        .post(&keepalive, &serde_json::json!({}))
+        .await?
+        .ok()?;
+    for (rpc, calls) in [
+        ("SessionService.Open", 2),
+        ("SessionService.KeepAlive", 1),
+        ("EpochService.Acquire", 1),
+        ("EpochService.Acquire/wait", 1),
+        ("EpochService.Release", 0),
+    ] {
+        let label = format!("rpc=\"{rpc}\"");
+        let timed = cluster
+            .labelled_metric(1, "epochd_rpc_seconds_count", &[&label])
+            .await?;
+        assert_eq!(timed, calls, "{rpc}");
+    }
+    assert_eq!(cluster.metric(1, "epochd_grants_total").await?, 2);
+    cluster.kill(1)?;
+    cluster.start_all().await?;
+    JsonGrant::acquire(&client, "c").await?;
+    assert_eq!(cluster.metric(1, "epochd_grants_held").await?, 3);
+    assert_eq!(cluster.metric(1, "epochd_grants_total").await?, 1);
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

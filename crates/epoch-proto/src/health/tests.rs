@@ -1,5 +1,5 @@
 use super::*;
-use crate::v1::{BundleStatus, Clock, FormatRange, Node};
+use crate::v1::{BundleStatus, Clock, FormatRange, Node, TlsCertificate};
 
 /// Node 1's view of three nodes that are up. Node 2 leads.
 fn healthy() -> StatusResponse {
@@ -119,6 +119,25 @@ fn a_rollback_an_old_bundle_and_any_other_outage_are_found() {
     assert_eq!(found, "degraded bundle_needs_root");
     let found = judged(|status| status.not_ready = Some("nobody signs".to_owned()));
     assert_eq!(found, "unavailable not_ready");
+}
+
+#[test]
+fn a_tls_certificate_is_due_in_the_last_fifth_of_its_life_and_its_last_30_days() {
+    for (left_h, lifetime_h, verdict) in [
+        (8, 24, "healthy"),
+        (4, 24, "degraded tls_expiring"),
+        (30 * 24, 3_650 * 24, "healthy"),
+        (29 * 24, 3_650 * 24, "degraded tls_expiring"),
+        (0, 0, "degraded tls_expired"),
+    ] {
+        let certificate = TlsCertificate {
+            listener: "peer".to_owned(),
+            left_s: left_h * 3_600,
+            lifetime_s: lifetime_h * 3_600,
+        };
+        let found = judged(|status| status.nodes[2].tls_certificates.push(certificate));
+        assert_eq!(found, verdict, "{left_h} of {lifetime_h} hours");
+    }
 }
 
 #[test]

@@ -98,6 +98,7 @@ impl Api {
 
     /// Renews a batch of sessions. Returns one result for each keepalive, in the same order.
     async fn renew_all(&self, keepalives: Vec<Keepalive>) -> Vec<Result<v1::KeepAliveResponse>> {
+        let _timer = self.node.metrics.time_call(rpcs::KEEP_ALIVE.name);
         if keepalives.is_empty() {
             return Vec::new();
         }

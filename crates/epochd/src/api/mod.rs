@@ -31,6 +31,7 @@ mod forward;
 mod grants;
 mod http;
 mod keepalives;
+mod latency;
 mod lockout;
 mod members;
 mod page;
@@ -56,6 +57,7 @@ use self::credential::Credential;
 pub use self::dispatch::ClientService;
 pub(crate) use self::dispatch::{AdminService, PeerService};
 use self::error::ApiError;
+pub(crate) use self::latency::timed_calls;
 use crate::connections::{ConnectionHandle, LargeReply};
 use crate::node::{Node, Urgency};
 

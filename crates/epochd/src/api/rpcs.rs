@@ -18,7 +18,7 @@ use tonic::{Request, Response, Streaming};
 use tower::Service as _;
 
 use super::access::Needs::{self, AnyPermission, Nothing, OwnSession, Verb};
-use super::{Api, ReplyStream, Result, dispatch, http};
+use super::{Api, ReplyStream, Result, dispatch, http, latency};
 
 /// The largest gRPC request: every field fits at its longest, as in JSON.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
@@ -96,8 +96,7 @@ macro_rules! rpcs {
             Router::new()$($(.route($path, $http_method(rpcs!(@json $json $request))))*)*
         }
 
-        #[cfg(test)]
-        const ALL: &[Rpc] = &[$($($rpc,)*)*];
+        pub(super) const ALL: &[Rpc] = &[$($($rpc,)*)*];
     };
     (@handle $stream:ident ($handler:ident, $api:expr, $request:expr)) => {
         Api::$handler($api, $request)
@@ -109,7 +108,8 @@ macro_rules! rpcs {
             type Reply = $reply;
 
             fn handle(self, api: &Api) -> impl Future<Output = Result<$reply>> + Send {
-                api.traced($rpc, Api::$handler(api, self))
+                let series = latency::series($rpc, &self);
+                api.timed(series, api.traced($rpc, Api::$handler(api, self)))
             }
 
             async fn send(request: Request<Self>, to: Channel) -> tonic::Result<Response<$reply>> {

@@ -1,9 +1,11 @@
 //! This node's view of the cluster, for the Status call, the page and the metrics.
 
-use epoch_core::Principal;
+use epoch_core::{NodeId, Principal};
+use epoch_proto::raft::TlsValidity;
 use epoch_proto::{health, v1};
 
 use super::Node;
+use crate::clock;
 
 impl Node {
     /// The status as `caller` may see it. Contacts no peer. Takes the state's lock.
@@ -22,6 +24,7 @@ impl Node {
                 lowest: readable.lowest.0.into(),
                 highest: readable.highest.0.into(),
             }),
+            tls_certificates: self.tls_certificates(*id),
         });
         // Release the state's lock before `readiness` takes it again: with an apply queued between
         // two read locks, the node would deadlock.
@@ -50,6 +53,18 @@ impl Node {
         };
         status.health = Some(health::assess(&status));
         status
+    }
+
+    fn tls_certificates(&self, node: NodeId) -> Vec<v1::TlsCertificate> {
+        // TLS goes by the host's clock, not by the cluster's time.
+        let now_s = clock::wall_ms() / 1_000;
+        let reported = self.consensus.liveness().tls_certificates(node).into_iter();
+        let status = |it: TlsValidity| v1::TlsCertificate {
+            listener: it.listener,
+            left_s: it.not_after_s.saturating_sub(now_s),
+            lifetime_s: it.not_after_s.saturating_sub(it.not_before_s),
+        };
+        reported.map(status).collect()
     }
 
     fn bundle_status(&self) -> Option<v1::BundleStatus> {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_machine::Readable;
-use epoch_proto::raft::{Disk, PingResponse};
+use epoch_proto::raft::{Disk, PingResponse, TlsValidity};
 
 use self::leading::OwnLeadership;
 use super::clocks::{ClockAgreement, Clocks};
@@ -75,6 +75,8 @@ struct LivenessState {
     leads_for: Duration,
     /// Whether this node has a key that signs certificates now.
     signs: bool,
+    /// What this node's listeners present.
+    tls_certificates: Vec<TlsValidity>,
     /// Whether this node is writing a snapshot or checkpoint now.
     saving: bool,
     /// How many appends with entries, and snapshots, are in flight to each follower.
@@ -251,6 +253,20 @@ impl Liveness {
     /// The state of a peer's disk, as it last reported it.
     pub(crate) fn disk_of(&self, peer: NodeId) -> Option<Disk> {
         Some(self.lock().answers.get(&peer)?.1.disk())
+    }
+
+    pub(crate) fn set_tls_certificates(&self, in_use: Vec<TlsValidity>) {
+        self.lock().tls_certificates = in_use;
+    }
+
+    /// What this node's listeners present, or a peer's by its last answer.
+    pub(crate) fn tls_certificates(&self, node: NodeId) -> Vec<TlsValidity> {
+        let inner = self.lock();
+        match inner.answers.get(&node) {
+            _ if node == inner.me => inner.tls_certificates.clone(),
+            Some((_, answer)) => answer.tls_certificates.clone(),
+            None => Vec::new(),
+        }
     }
 
     /// The process that sent a peer's last answer.

@@ -136,6 +136,7 @@ impl Consensus {
             stalled: liveness.stalled_followers(),
             cannot_sign: !liveness.signs(),
             disk: self.own_disk().into(),
+            tls_certificates: liveness.tls_certificates(self.identity.me),
         })
     }
 }

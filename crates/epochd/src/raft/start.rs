@@ -113,10 +113,9 @@ impl Consensus {
         let start = *position.borrow();
         let detector = RollbackDetector::open(folder, seed.node, identity.process, start)?;
         let liveness = Liveness::new(seed.node, detector, begun);
-        let hashes = StateHashes::new(seed.node);
         let gossip = Gossip {
             liveness: liveness.clone(),
-            hashes: hashes.clone(),
+            hashes: StateHashes::new(seed.node),
             position,
         };
         let snapshots = SnapshotStore::new(found.snapshots);
@@ -126,10 +125,11 @@ impl Consensus {
         let machine = StateMachine {
             state: state.clone(),
             snapshots: snapshots.clone(),
-            hashes,
+            hashes: gossip.hashes.clone(),
             background: background.clone(),
             event_sink,
             metrics: metrics.clone(),
+            replays_to: start.last.map(|last| last.index),
         };
         machine.update_metrics(&state.write());
         let peers = Peers {

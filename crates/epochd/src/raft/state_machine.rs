@@ -27,6 +27,8 @@ pub(crate) struct StateMachine {
     pub(super) background: BackgroundWriter,
     pub(super) event_sink: EventSink,
     pub(super) metrics: Metrics,
+    /// The log's last index at this process's start. Counters leave out the replay up to there.
+    pub(super) replays_to: Option<u64>,
 }
 
 impl StateMachine {
@@ -55,7 +57,9 @@ impl StateMachine {
         let index = entry.log_id.index;
         let outcomes = result.map(|result| {
             let applied = result?;
-            self.count(&applied.events);
+            if Some(index) > self.replays_to {
+                self.count(&applied.events);
+            }
             self.event_sink.publish(index, applied.events);
             Ok(applied.outcomes)
         });

@@ -11,7 +11,7 @@ use super::listener::ListenerTls;
 use super::name::uris;
 use super::reload::{Reload, Reloading};
 use super::verify::CallerVerifier;
-use super::{ALPN_H2, ALPN_HTTP1, FOLDER, TlsError, TlsFiles, server_config};
+use super::{ALPN_H2, ALPN_HTTP1, FOLDER, KeyedChain, TlsError, TlsFiles, server_config};
 use crate::connections::ConnectionHandle;
 
 /// The certificate, key and client CA in [`FOLDER`], which are used if the settings name none.
@@ -69,10 +69,10 @@ impl ListenerTls for ClientTls {
     }
 }
 
-fn config(files: &TlsFiles) -> Result<ServerConfig, TlsError> {
+fn config(files: &TlsFiles, pair: KeyedChain) -> Result<ServerConfig, TlsError> {
     let verifier = match &files.ca {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(ca) => Arc::new(CallerVerifier::new(ca, super::files::roots(ca)?, None)?),
     };
-    server_config(files, files.read_pair()?, verifier, &[ALPN_H2, ALPN_HTTP1])
+    server_config(files, pair, verifier, &[ALPN_H2, ALPN_HTTP1])
 }

@@ -5,6 +5,7 @@
 //! - [`client`]: on the client and admin listeners, a client certificate is optional.
 //! - [`listener`] accepts connections, and [`connector`] dials peers.
 //! - [`files`] reads the certificates, and [`reload`] picks up new ones without a restart.
+//!   [`validity`] says when they expire.
 //! - [`issue`] makes certificates, and [`provision`] writes those of new nodes.
 
 mod client;
@@ -16,6 +17,7 @@ mod name;
 mod peer;
 mod provision;
 mod reload;
+mod validity;
 mod verify;
 
 use std::sync::Arc;
@@ -39,6 +41,9 @@ pub(crate) use verify::refusal;
 /// The folder of a node's certificates, in its data folder.
 pub(crate) const FOLDER: &str = "tls";
 
+/// A certificate with its chain, and its key.
+type KeyedChain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
 /// For gRPC.
 const ALPN_H2: &[u8] = b"h2";
 /// For JSON clients without HTTP/2.
@@ -52,7 +57,7 @@ fn provider() -> Arc<CryptoProvider> {
 /// A TLS 1.3 server that presents the certificate in `files`.
 fn server_config(
     files: &TlsFiles,
-    (chain, key): (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>),
+    (chain, key): KeyedChain,
     verifier: Arc<dyn ClientCertVerifier>,
     protocols: &[&[u8]],
 ) -> Result<ServerConfig, TlsError> {

@@ -12,7 +12,9 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use super::listener::ListenerTls;
 use super::reload::{Reload, Reloading};
 use super::verify::{CallerVerifier, PeerVerifier, describe, dial_name};
-use super::{ALPN_H2, FOLDER, PeerName, TlsError, TlsFiles, files, provider, server_config};
+use super::{
+    ALPN_H2, FOLDER, KeyedChain, PeerName, TlsError, TlsFiles, files, provider, server_config,
+};
 use crate::connections::ConnectionHandle;
 
 /// A node's certificate and key, and the CAs of all nodes, in [`FOLDER`].
@@ -41,7 +43,10 @@ impl PeerTls {
         if let Some(missing) = files.paths().find(|file| !file.exists()) {
             return Err(TlsError::Missing(missing.clone()));
         }
-        Reloading::open("peer", files, move |files| configs(name, files, &ca)).map(Self)
+        Reloading::open("peer", files, move |files, pair| {
+            configs(name, files, pair, &ca)
+        })
+        .map(Self)
     }
 
     pub(super) fn client_config(&self) -> Arc<ClientConfig> {
@@ -71,9 +76,14 @@ impl ListenerTls for PeerTls {
     }
 }
 
-fn configs(name: PeerName, files: &TlsFiles, ca: &Path) -> Result<PeerConfigs, TlsError> {
+fn configs(
+    name: PeerName,
+    files: &TlsFiles,
+    (chain, key): KeyedChain,
+    ca: &Path,
+) -> Result<PeerConfigs, TlsError> {
     // Each file is read once, so that both sides use exactly what is checked here.
-    let ((chain, key), roots) = (files.read_pair()?, files::roots(ca)?);
+    let roots = files::roots(ca)?;
     let peers = PeerVerifier::new(name.cluster_id, roots.clone());
     would_be_accepted(name, &chain, &peers).map_err(|error| TlsError::Refused {
         path: files.cert.clone(),

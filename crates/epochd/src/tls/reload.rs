@@ -10,16 +10,17 @@ use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use epoch_core::error_chain;
+use epoch_proto::raft::TlsValidity;
 use tokio::signal::unix::Signal;
 
-use super::{TlsError, TlsFiles};
+use super::{KeyedChain, TlsError, TlsFiles, validity};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A file's modification time, size and inode.
 type FileStamp = Option<(SystemTime, u64, u64)>;
 
-type ConfigLoader<T> = Box<dyn Fn(&TlsFiles) -> Result<T, TlsError> + Send + Sync>;
+type ConfigLoader<T> = Box<dyn Fn(&TlsFiles, KeyedChain) -> Result<T, TlsError> + Send + Sync>;
 
 /// A configuration that is built from files, and rebuilt when they change.
 pub(super) struct Reloading<T> {
@@ -27,6 +28,8 @@ pub(super) struct Reloading<T> {
     files: TlsFiles,
     load: ConfigLoader<T>,
     current: ArcSwap<T>,
+    /// Of the chain in `current`.
+    validity: Mutex<Option<TlsValidity>>,
     /// Taken just before the last load, so that a write during that load counts as a change.
     stamps: Mutex<Vec<FileStamp>>,
 }
@@ -41,12 +44,15 @@ impl<T> Reloading<T> {
     pub(super) fn open(
         what: &'static str,
         files: TlsFiles,
-        load: impl Fn(&TlsFiles) -> Result<T, TlsError> + Send + Sync + 'static,
+        load: impl Fn(&TlsFiles, KeyedChain) -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<Arc<Self>, TlsError> {
+        let stamps = Mutex::new(stamps(&files));
+        let pair = files.read_pair()?;
         Ok(Arc::new(Self {
             what,
-            stamps: Mutex::new(stamps(&files)),
-            current: ArcSwap::from_pointee(load(&files)?),
+            stamps,
+            validity: Mutex::new(validity::of_chain(what, &pair.0)),
+            current: ArcSwap::from_pointee(load(&files, pair)?),
             files,
             load: Box::new(load),
         }))
@@ -56,12 +62,24 @@ impl<T> Reloading<T> {
     pub(super) fn current(&self) -> Arc<T> {
         self.current.load_full()
     }
+
+    fn load_again(&self) -> Result<(), TlsError> {
+        let pair = self.files.read_pair()?;
+        let validity = validity::of_chain(self.what, &pair.0);
+        self.current
+            .store(Arc::new((self.load)(&self.files, pair)?));
+        *self.validity.lock().unwrap_or_else(PoisonError::into_inner) = validity;
+        Ok(())
+    }
 }
 
 pub(crate) trait Reload: Send + Sync {
     /// Reads the files again if they have changed, or if forced. If they are unusable, logs why and
     /// keeps the previous configuration.
     fn reload(&self, force: bool);
+
+    /// The dates of the chain that new connections get.
+    fn validity(&self) -> Option<TlsValidity>;
 }
 
 impl<T: Send + Sync> Reload for Reloading<T> {
@@ -72,9 +90,8 @@ impl<T: Send + Sync> Reload for Reloading<T> {
             return;
         }
         *loaded = stamps;
-        match (self.load)(&self.files) {
-            Ok(config) => {
-                self.current.store(Arc::new(config));
+        match self.load_again() {
+            Ok(()) => {
                 tracing::info!(
                     what = self.what,
                     "new certificates: new connections use them"
@@ -87,6 +104,13 @@ impl<T: Send + Sync> Reload for Reloading<T> {
             ),
         }
     }
+
+    fn validity(&self) -> Option<TlsValidity> {
+        self.validity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
 }
 
 fn stamps(files: &TlsFiles) -> Vec<FileStamp> {
@@ -97,9 +121,14 @@ fn stamps(files: &TlsFiles) -> Vec<FileStamp> {
     files.paths().map(stamp).collect()
 }
 
-/// Never returns.
-pub(crate) async fn reload_on_change(all: Vec<Arc<dyn Reload>>, mut hangup: Option<Signal>) {
+/// Keeps `report` informed of the certificates in use. Never returns.
+pub(crate) async fn reload_on_change(
+    all: Vec<Arc<dyn Reload>>,
+    mut hangup: Option<Signal>,
+    report: impl Fn(Vec<TlsValidity>),
+) {
     loop {
+        report(all.iter().filter_map(|config| config.validity()).collect());
         let force = tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => false,
             Some(()) = async { hangup.as_mut()?.recv().await } => true,

@@ -43,6 +43,7 @@ impl StoredNode {
             hashes: StateHashes::new(1),
             event_sink: crate::raft::EventSink::new(Default::default(), Default::default()).0,
             metrics: Metrics::new(1),
+            replays_to: None,
         };
         let source = found.source;
         Self { machine, source }

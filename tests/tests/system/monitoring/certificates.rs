@@ -1,0 +1,55 @@
+//! A TLS certificate near its expiry shows in every node's status, and in its own node's metrics.
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use anyhow::Result;
+use epoch_tests::cluster::{Cluster, array};
+use epoch_tests::eventually;
+use rcgen::{CertificateParams, Issuer, KeyPair};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Gives node 2's client listener a certificate that is valid for 100 hours.
+fn replace_certificate(cluster: &Cluster, not_after: SystemTime) -> Result<()> {
+    let tls = cluster.folder(2).join("tls");
+    let key = |path| anyhow::Ok(KeyPair::from_pem(&fs::read_to_string(path)?)?);
+    let ca_key = key(cluster.path().join("client-ca-key.pem"))?;
+    let ca = Issuer::from_ca_cert_pem(&fs::read_to_string(cluster.client_ca())?, ca_key)?;
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()])?;
+    (params.not_before, params.not_after) = ((not_after - 100 * HOUR).into(), not_after.into());
+    let signed = params.signed_by(&key(tls.join("server-key.pem"))?, &ca)?;
+    fs::write(tls.join("server.pem"), signed.pem())?;
+    cluster.hang_up(2)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expiring_and_an_expired_certificate_are_findings_until_it_is_renewed() -> Result<()> {
+    let mut cluster = Cluster::init_with_certificates()?.started().await?;
+    let findings = async || {
+        let status = cluster.client(1)?.cluster().await?;
+        let findings = array(&status["health"], "findings")?.iter();
+        let of_node_2 = findings.filter(|it| it["problem"].to_string().contains("node 2's client"));
+        anyhow::Ok(Vec::from_iter(of_node_2.map(|it| it["kind"].clone())))
+    };
+    let now = SystemTime::now();
+    replace_certificate(&cluster, now + 10 * HOUR)?;
+    eventually!(findings().await? == ["tls_expiring"]);
+    let (left, client) = (
+        "epochd_tls_certificate_left_seconds",
+        [r#"listener="client""#],
+    );
+    assert_eq!(
+        cluster
+            .labelled_metric(2, left, &client)
+            .await?
+            .div_ceil(3_600),
+        10
+    );
+    assert_eq!(cluster.metric(2, "epochd_healthy").await?, 0);
+    replace_certificate(&cluster, now - HOUR)?;
+    eventually!(findings().await? == ["tls_expired"]);
+    replace_certificate(&cluster, now + 50 * HOUR)?;
+    eventually!(cluster.client(1)?.cluster().await?["health"]["verdict"] == "healthy");
+    cluster.unharmed()
+}
