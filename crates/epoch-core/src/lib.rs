@@ -101,7 +101,7 @@ pub use session_id::{GrantHash, SessionHash, SessionId};
 pub use sign::{SigningKey, SigningKeyError};
 pub use signed_bundle::SignedBundle;
 pub use statement::{MAX_FUTURE_S_MAX, Statement, StatementError, StatementKind};
-pub use text::{error_chain, trimmed, without_bom};
+pub use text::{EncodingError, error_chain, to_utf8, trimmed, without_bom};
 pub use thumbprint::{HOLDER_JWK_BYTES_MAX, HolderJwkError, Thumbprint};
 pub use trust::{StoredTrustError, TRUST_BYTES_MAX, Trust, TrustError};
 pub use verify::{MAX_FUTURE_MS_DEFAULT, SKEW_MS_DEFAULT, Verifier, VerifyError};

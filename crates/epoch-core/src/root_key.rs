@@ -15,7 +15,7 @@ use crate::pin::Pin;
 use crate::sign::{SigningKey, SigningKeyError};
 use crate::signed_bundle::SignedBundle;
 use crate::statement::{Statement, StatementError, StatementKind};
-use crate::text::without_bom;
+use crate::text::to_utf8;
 
 /// Longest root key file, in bytes. A longer one is refused before it is parsed.
 pub const ROOT_KEY_BYTES_MAX: usize = 1024;
@@ -142,8 +142,8 @@ impl RootKey {
             let len = content.len();
             return Err(RootKeyFileError::TooLarge { len });
         }
-        let map = json::object(without_bom(content))
-            .map_err(|_may_be_secret| RootKeyFileError::Malformed)?;
+        let content = to_utf8(content).map_err(|_damaged| RootKeyFileError::Malformed)?;
+        let map = json::object(&content).map_err(|_may_be_secret| RootKeyFileError::Malformed)?;
         match number(&map, "format")? {
             FORMAT => {}
             found => return Err(RootKeyFileError::Format { found }),

@@ -1,5 +1,6 @@
 //! Helpers for reading text input and for formatting errors.
 
+use std::borrow::Cow;
 use std::error::Error;
 use std::fmt::{self, Write as _};
 
@@ -7,6 +8,32 @@ use std::fmt::{self, Write as _};
 #[must_use]
 pub fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
+/// Why a text file cannot be converted to UTF-8.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("it is {0} text; save it as UTF-8")]
+pub struct EncodingError(&'static str);
+
+/// The content of a text file as UTF-8, without a byte-order mark. UTF-16, which Windows PowerShell
+/// writes, is converted. It is recognised by its mark, or by two first characters in ASCII. Any
+/// other bytes are returned unchecked.
+///
+/// # Errors
+/// The file is UTF-32, or damaged UTF-16.
+pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, EncodingError> {
+    let unit: fn([u8; 2]) -> u16 = match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(EncodingError("UTF-32")),
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => u16::from_be_bytes,
+        _ => return Ok(Cow::Borrowed(without_bom(bytes))),
+    };
+    let (pairs, rest) = bytes.as_chunks();
+    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+    match text {
+        Ok(text) if rest.is_empty() => Ok(Cow::Owned(without_bom(text.as_bytes()).to_vec())),
+        Ok(_) | Err(_) => Err(EncodingError("damaged UTF-16")),
+    }
 }
 
 /// A one-line value read from a file or pasted: without byte-order mark and surrounding white space.
@@ -49,6 +76,32 @@ mod tests {
     #[derive(Debug, thiserror::Error)]
     #[error("it cannot be read")]
     struct Outer(#[source] std::io::Error);
+
+    #[test]
+    fn utf16_of_either_byte_order_is_read_like_utf8_with_or_without_a_mark() {
+        let text = "to\u{e9}k\u{1f511}en\r\n";
+        for marked in [text.to_owned(), format!("\u{feff}{text}")] {
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+            let utf8 = marked.clone().into_bytes();
+            for file in [utf8, utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+                assert_eq!(to_utf8(&file).unwrap(), text.as_bytes(), "{file:?}");
+            }
+        }
+        for other in [&b""[..], b"a", b"\0\0\0\0", b"caf\xe9"] {
+            assert_eq!(to_utf8(other).unwrap(), other);
+        }
+    }
+
+    #[test]
+    fn an_encoding_that_cannot_be_read_is_named() {
+        for (file, name) in [
+            (&b"\xff\xfea\0\n"[..], "UTF-16"),
+            (b"\xff\xfe\0\xd8", "UTF-16"),
+            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
+        ] {
+            assert!(to_utf8(file).unwrap_err().to_string().contains(name));
+        }
+    }
 
     #[test]
     fn an_error_is_followed_by_its_cause() {

@@ -10,18 +10,32 @@ use tempfile::NamedTempFile;
 
 use crate::exit::{CliError, CliResult};
 
-/// Reads a file. `what` names its contents in errors.
+/// Reads a file's exact bytes. `what` names its contents in errors.
 pub(crate) fn read_file(path: &Path, what: &str, bytes_max: usize) -> CliResult<Vec<u8>> {
     let bytes = File::open(path).and_then(|file| read(file, bytes_max));
     bytes.map_err(|error| unreadable(what, path.display(), &error))
 }
 
-/// Reads stdin for `-`, and otherwise a file, with or without `@` before its name.
+/// Reads the exact bytes of stdin.
+pub(crate) fn read_stdin(what: &str, bytes_max: usize) -> CliResult<Vec<u8>> {
+    read(io::stdin(), bytes_max).map_err(|error| unreadable(what, "stdin", &error))
+}
+
+/// Reads text, as UTF-8: stdin for `-`, and otherwise a file, with or without `@` before its name.
 pub(crate) fn read_named(given: &str, what: &str, bytes_max: usize) -> CliResult<Vec<u8>> {
-    match given.strip_prefix('@').unwrap_or(given) {
-        "-" => read(io::stdin(), bytes_max).map_err(|error| unreadable(what, "stdin", &error)),
-        file => read_file(Path::new(file), what, bytes_max),
-    }
+    // In UTF-16, with its mark and its line end.
+    let encoded_max = 2 * (bytes_max + 2);
+    let (name, bytes) = match given.strip_prefix('@').unwrap_or(given) {
+        "-" => ("stdin", read_stdin(what, encoded_max)?),
+        file => (file, read_file(Path::new(file), what, encoded_max)?),
+    };
+    let text = epoch_core::to_utf8(&bytes).map_err(|error| {
+        let message = format!("cannot read the {what} from {name}: {error}");
+        CliError::usage(message, "then try again")
+    })?;
+    let mut text = text.into_owned();
+    text.truncate(bytes_max + 2);
+    Ok(text)
 }
 
 /// The text itself. `-` reads it from stdin, and `@FILE` from a file.

@@ -56,7 +56,7 @@ impl RecordCommand {
                 let value = match (value, file) {
                     (Some(text), _) if text != "-" => text.into_bytes(),
                     (_, Some(path)) => files::read_file(&path, "value", VALUE_BYTES_MAX)?,
-                    (_, None) => files::read_named("-", "value", VALUE_BYTES_MAX)?,
+                    (_, None) => files::read_stdin("value", VALUE_BYTES_MAX)?,
                 };
                 write.put(cli, value).await
             }

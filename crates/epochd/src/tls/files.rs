@@ -22,6 +22,8 @@ pub(crate) enum TlsError {
     Missing(PathBuf),
     #[error("{0} cannot be read: check the path and the file's owner")]
     Unreadable(PathBuf, #[source] io::Error),
+    #[error("{0} cannot be read")]
+    Encoding(PathBuf, #[source] epoch_core::EncodingError),
     #[error("{0} has no certificate in PEM (BEGIN CERTIFICATE), or a damaged one")]
     NoCertificate(PathBuf),
     #[error("{0} has no unencrypted private key in PEM (BEGIN PRIVATE KEY)")]
@@ -79,7 +81,10 @@ impl TlsFiles {
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let bytes = read_bounded(&RealFs, path, FILE_BYTES_MAX)
         .map_err(|source| TlsError::Unreadable(path.into(), source))?;
-    Ok(epoch_core::without_bom(&bytes).to_vec())
+    let text = epoch_core::to_utf8(&bytes);
+    Ok(text
+        .map_err(|source| TlsError::Encoding(path.into(), source))?
+        .into_owned())
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
