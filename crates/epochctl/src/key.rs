@@ -1,9 +1,10 @@
 //! `key`: signing keys, trust bundles and the pin.
 
+mod retire;
 mod sign;
 
 use epoch_client::Client;
-use epoch_core::{KeyId, Pin, ROOT_KEY_BYTES_MAX, RootKey, SignedBundle, TextKind};
+use epoch_core::{Pin, ROOT_KEY_BYTES_MAX, RootKey, SignedBundle, TextKind};
 use epoch_proto::v1;
 use serde_json::json;
 
@@ -24,13 +25,8 @@ pub(crate) enum KeyCommand {
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         node: Option<u64>,
     },
-    /// Remove a signing key from the bundle. Its certificates no longer verify.
-    Retire {
-        /// The key's id, as `key list` shows it.
-        // An id may begin with a dash.
-        #[arg(allow_hyphen_values = true)]
-        kid: KeyId,
-    },
+    /// Remove signing keys from the bundle. Their certificates no longer verify.
+    Retire(retire::KeyRetireArgs),
     /// Print the pin for resources: the cluster's id and its root key.
     Pin {
         /// Take it from the root key's file instead of the cluster. Then there is nothing to compare.
@@ -63,7 +59,7 @@ impl KeyCommand {
                 cli.printer.result(&answer, || keys_text(&answer))
             }
             Self::Rotate { node } => rotate(cli, node.unwrap_or_default()).await,
-            Self::Retire { kid } => retire(cli, kid.to_string()).await,
+            Self::Retire(args) => args.run(cli).await,
             Self::Pin { root } => {
                 let pin = match root {
                     Some(file) => read_root_key(&file)?.pin().to_string(),
@@ -129,38 +125,6 @@ async fn rotate(cli: &Globals, node: u64) -> CliResult {
     })
 }
 
-async fn retire(cli: &Globals, kid: String) -> CliResult {
-    let (client, request) = (cli.client()?, v1::RetireRequest { kid: kid.clone() });
-    let answer = client.retire_key(request).await?;
-    cli.printer.result(&answer, || match answer.retired {
-        true => "retired",
-        false => "nothing to retire: the newest bundle has no such key (epochctl key list)",
-    })?;
-    // The key is retired, so errors in looking for a warning are ignored.
-    if answer.retired
-        && let Ok(keys) = client.keys(v1::KeysRequest {}).await
-        && let Some(node) = left_without_key(&keys.keys, &kid)
-        // A removed node needs no key.
-        && let Ok(status) = client.status().await
-        && status.nodes.iter().any(|member| member.id == node)
-    {
-        note(format!(
-            "node {node} has no other key: its certificates do not verify until the root key signs \
-             its next one (`epochctl key sign --add`)"
-        ));
-    }
-    Ok(())
-}
-
-/// The node of a retired key, if it has no other key that signs or will sign.
-fn left_without_key(keys: &[v1::NodeSigningKey], retired: &str) -> Option<u64> {
-    let node = keys.iter().find(|key| key.kid == retired)?.node;
-    // A key that only verifies does not count: its private half is erased.
-    let can_sign = |state: &str| matches!(state, "offered" | "aging" | "signing");
-    let mut others = keys.iter().filter(|key| key.kid != retired);
-    (!others.any(|key| key.node == node && can_sign(&key.state))).then_some(node)
-}
-
 /// The pin that the cluster claims for itself.
 async fn fetch_pin(client: &Client) -> CliResult<Pin> {
     let chain = SuppliedChain::fetch(client, 0).await?;
@@ -209,30 +173,4 @@ async fn submit(cli: &Globals, given: &str) -> CliResult {
     let answer = cli.client()?.put_bundle(request).await?;
     cli.printer
         .result(&answer, || format!("bundle {}", answer.sequence))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn retiring_its_last_usable_key_leaves_a_node_without_one() {
-        let key = |(node, kid, state): (u64, &str, &str)| v1::NodeSigningKey {
-            node,
-            kid: kid.to_owned(),
-            state: state.to_owned(),
-            ..Default::default()
-        };
-        let left = |retired, state| {
-            let keys = [(2, "b", "signing"), (1, "a", "retiring"), (1, "c", state)];
-            left_without_key(&keys.map(key), retired)
-        };
-        let states = ["aging", "offered", "verifying", "unendorsed"];
-        assert_eq!(
-            states.map(|it| left("a", it)),
-            [None, None, Some(1), Some(1)]
-        );
-        // The key has already left the bundle, so its node is unknown.
-        assert_eq!(left("z", "verifying"), None);
-    }
 }
