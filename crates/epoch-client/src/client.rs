@@ -16,6 +16,10 @@ pub(crate) use rpc::{keepalive_refusal, keepalive_stream_ended};
 
 /// A client of one cluster. Cheap to clone: clones share the connections and the known leader.
 ///
+/// It stays with the cluster that it reaches first, also after that is restored from a backup. No
+/// call goes to a node of another one. If the endpoints lead only there, as after a cluster was
+/// deleted and made anew, calls fail with `WRONG_CLUSTER`: connect a new client.
+///
 /// Each call returns a node's answer, or an [`Error`] once a node refuses it or
 /// [`Options::deadline`] passes. A method's own "Errors" section lists only what is special to it.
 #[derive(Debug, Clone)]
@@ -67,6 +71,13 @@ impl Client {
                 None => std::future::pending().await,
             }
         }
+    }
+
+    /// Waits until the client has tried the leader's address that the last answer named. If the
+    /// leader answers there, the next call goes to it. Calls need not wait for this, because any node
+    /// forwards them. Use it to read the leader's own [`status`](Self::status).
+    pub async fn find_leader(&self) {
+        self.transport().pool().hint_checked().await;
     }
 
     pub(crate) fn transport(&self) -> &ClientTransport {

@@ -5,7 +5,7 @@
 //! with the certificate to attach to each write.
 //!
 //! Choose a TTL of at least three round trips to the cluster. If round trips take less than a tenth
-//! of the TTL, two keepalives in a row may be lost. On a new connection the first answer takes two
+//! of the TTL, two keepalives in a row may be lost. On a new connection the first answer takes three
 //! round trips, and each must be shorter than [`Options::attempt_timeout`].
 //!
 //! # Depend on it
@@ -197,15 +197,17 @@
 //! An `https://host:port` endpoint is verified against the system's CAs, or those in
 //! [`Options::tls`], which also holds the client's certificate. With that option set, an endpoint
 //! without a scheme uses `https://` and `http://` is refused, so nothing is sent in plaintext by
-//! mistake. A [`Token`] is never sent in plaintext to another host.
+//! mistake. A [`Token`] is never sent in plaintext to another host. [`Tls::from_files`] and
+//! [`Token::from_file`] read their files again, so you can renew them while the client runs.
 //!
 //! ```no_run
+//! use std::path::Path;
+//!
 //! use epoch_client::{Client, Endpoint, Options, Tls};
 //!
 //! # fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let ca = std::fs::read("client-ca.pem")?;
 //! let options = Options {
-//!     tls: Some(Tls::new(Some(&ca), None)?),
+//!     tls: Some(Tls::from_files(Some(Path::new("client-ca.pem")), None)?),
 //!     token: Some("a-bearer-token".parse()?),
 //!     ..Options::default()
 //! };

@@ -12,6 +12,7 @@ mod registry;
 mod request_id;
 mod shared;
 mod shutdown;
+mod signers;
 mod transfer;
 
 use std::sync::Arc;

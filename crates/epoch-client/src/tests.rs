@@ -5,6 +5,7 @@
 
 mod acquire;
 mod calls;
+mod clusters;
 mod fake_node;
 mod grants;
 mod lease;
@@ -40,6 +41,12 @@ fn scope(name: &str) -> Scope {
 
 fn holder() -> Holder {
     "agent".parse().unwrap()
+}
+
+fn cluster_name(cluster: u8, incarnation: u8) -> epoch_proto::ClusterName {
+    let id = |last: u8| format!("018f4d1c-0000-7000-8000-0000000000{last:02x}");
+    let name = format!("{}/{}", id(cluster), id(incarnation));
+    name.parse().unwrap()
 }
 
 /// An unsigned certificate with this lifetime.
@@ -94,12 +101,17 @@ fn client(nodes: &[&FakeNode]) -> Client {
     client_with(nodes, SuspendableClock::default().options())
 }
 
-fn client_with(nodes: &[&FakeNode], mut options: Options) -> Client {
-    let fakes: Vec<FakeNode> = nodes.iter().copied().cloned().collect();
+fn client_with(nodes: &[&FakeNode], options: Options) -> Client {
+    client_among(nodes, nodes, options)
+}
+
+/// A client of `nodes`, from which the others of `network` can be reached too.
+fn client_among(nodes: &[&FakeNode], network: &[&FakeNode], mut options: Options) -> Client {
+    let fakes: Vec<FakeNode> = network.iter().copied().cloned().collect();
     options.connector = Some(Connector::new(move |uri| {
         let at = uri.authority().unwrap().as_str();
         let node = fakes.iter().find(|node| node.endpoint.authority() == at);
-        std::future::ready(node.unwrap().connect())
+        node.unwrap().clone().connect()
     }));
     Client::connect(nodes.iter().map(|node| node.endpoint.clone()), options).unwrap()
 }

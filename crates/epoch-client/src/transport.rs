@@ -2,11 +2,14 @@
 //! retries. It knows nothing of sessions.
 
 mod call;
+mod channel;
 pub(crate) mod dialer;
 pub(crate) mod endpoint;
+mod greeting;
 pub(crate) mod options;
 pub(crate) mod pool;
 pub(crate) mod retry;
+mod tcp;
 pub(crate) mod tls;
 pub(crate) mod token;
 

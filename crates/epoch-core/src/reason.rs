@@ -96,6 +96,8 @@ reasons! {
     NoQuorum = "NO_QUORUM", "the outcome is unknown; try again with the same ids";
     /// A node is not ready for the membership change or the format change.
     NotReady = "NOT_READY", "see `epochctl member list` and `epochctl version`, and try again";
+    /// The node belongs to another cluster than the one that the client reached first.
+    WrongCluster = "WRONG_CLUSTER", "check the endpoints and any tunnel; if the cluster was replaced on purpose, restart the client";
     /// Clocks are out of bounds.
     ClockUntrusted = "CLOCK_UNTRUSTED", "have an operator check the clocks";
     /// Replicated time is more than an hour ahead.

@@ -2,12 +2,14 @@
 //! status codes, and what a node's status means for the cluster's health.
 
 pub mod base64url;
+mod cluster_name;
 mod codec;
 pub mod duration;
 pub mod health;
 mod json;
 mod status;
 
+pub use cluster_name::{CLUSTER_HEADER, ClusterName};
 pub use status::{ERROR_DOMAIN, grpc_code, http_status, is_refusal, reason_of, refusal};
 
 /// The public API.

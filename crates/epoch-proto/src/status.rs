@@ -52,6 +52,7 @@ fn codes(reason: Reason) -> (Code, u16) {
         Reason::NoLeader | Reason::NoQuorum | Reason::ClockUntrusted | Reason::ClockPoisoned => {
             (Code::Unavailable, 503)
         }
+        Reason::WrongCluster => (Code::FailedPrecondition, 421),
         Reason::EpochForked => (Code::DataLoss, 409),
         Reason::EpochExhausted => (Code::OutOfRange, 409),
         Reason::WatchCompacted => (Code::OutOfRange, 410),

@@ -26,20 +26,29 @@ struct ConnectArguments {
     deadline: f64,
     token: Option<String>,
     token_file: Option<PathBuf>,
-    ca: Option<Vec<u8>>,
-    identity: Option<(Vec<u8>, Vec<u8>)>,
+    ca: Option<PemFile>,
+    identity: Option<(PemFile, PemFile)>,
     pin: Option<String>,
+}
+
+/// The attributes of `epochd._settings.PemFile`.
+#[derive(FromPyObject)]
+struct PemFile {
+    path: PathBuf,
+    content: Vec<u8>,
 }
 
 impl ConnectArguments {
     fn options(&self) -> Result<Options, ErrorDetail> {
         let deadline = duration(self.deadline)?;
-        let identity = self.identity.as_ref();
-        let identity = identity.map(|(cert, key)| (cert.as_slice(), key.as_slice()));
-        let tls = (self.ca.is_some() || identity.is_some())
-            .then(|| Tls::new(self.ca.as_deref(), identity))
+        let (ca, identity) = (self.ca.as_ref(), self.identity.as_ref());
+        let contents = identity.map(|(cert, key)| (&*cert.content, &*key.content));
+        let paths = identity.map(|(cert, key)| (&*cert.path, &*key.path));
+        let tls = (ca.is_some() || identity.is_some())
+            .then(|| Tls::new(ca.map(|ca| &*ca.content), contents))
             .transpose()
-            .map_err(|error| ErrorDetail::usage(format!("{error}; check ca, cert and key")))?;
+            .map_err(|error| ErrorDetail::usage(format!("{error}; check ca, cert and key")))?
+            .map(|tls| tls.renewed_from(ca.map(|ca| &*ca.path), paths));
         let token = match (&self.token, &self.token_file) {
             (Some(text), _) => Some(trimmed(text).parse().map_err(ErrorDetail::usage)?),
             (None, Some(path)) => Some(Token::from_file(path).map_err(|error| {

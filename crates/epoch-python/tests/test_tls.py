@@ -49,3 +49,17 @@ def test_files_and_tokens_come_from_arguments_or_from_epochctls_variables(
         take(epochd.connect(holder="team/1"), "other/a")
     with pytest.raises(epochd.Denied, match="holder"):
         take(epochd.connect(), "team/a")
+
+
+def test_a_renewed_file_is_read_by_a_running_client(tmp_path: Path) -> None:
+    folder = Path(os.environ["EPOCHD_TEST_CLUSTER"])
+    ca = tmp_path / "ca.pem"
+    ca.write_bytes((folder / "peer-ca.pem").read_bytes())
+    cert, key = folder / "operator.pem", folder / "operator-key.pem"
+    operator = "epochd-user:operator"
+    with epochd.connect(holder=operator, deadline=2, ca=ca, cert=cert, key=key) as client:
+        with pytest.raises(epochd.Unavailable, match="certificate"), client.grant("renewed"):
+            pass
+        ca.write_text((folder / "client-ca.pem").read_text(), encoding="utf-16")
+        with client.grant("renewed"):
+            pass

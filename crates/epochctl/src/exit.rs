@@ -138,6 +138,7 @@ fn code_of(reason: Reason) -> u8 {
         | Reason::EpochExhausted
         | Reason::Unimplemented
         | Reason::NotFound
+        | Reason::WrongCluster
         | Reason::Internal => ERROR,
     }
 }

@@ -13,3 +13,13 @@ fn save_as_an_editor(path: &Path) -> io::Result<()> {
     let text = fs::read_to_string(path)?.trim().replace('\n', "\r\n");
     fs::write(path, format!("\u{feff}{text}\r\n"))
 }
+
+/// Rewrites a file as `>` does in Windows PowerShell: in UTF-16, with CRLF line ends.
+pub(crate) fn save_as_powershell(path: &Path) -> io::Result<()> {
+    save_as_an_editor(path)?;
+    let text = fs::read_to_string(path)?;
+    fs::write(
+        path,
+        Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes)),
+    )
+}

@@ -1,5 +1,7 @@
 //! TLS: which certificates each listener accepts, and how they are replaced.
 
+mod renewal;
+
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};

@@ -11,9 +11,11 @@ use epoch_core::{KeyId, Trust, Verifier, VerifyError};
 use epoch_proto::v1;
 use epoch_tests::clock::unix_ms;
 use epoch_tests::cluster::Cluster;
+use epoch_tests::command_line::{Subprocess, captured, epochctl};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::json_client::JsonClient;
 use epoch_tests::{caller, eventually, folder, wait};
+use rustix::process::Signal;
 use tokio::sync::watch;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -49,6 +51,40 @@ async fn keys(client: &Client, state: &str) -> Result<BTreeSet<KeyId>> {
     keys.map(|key| Ok(key.kid.parse()?)).collect()
 }
 
+/// Starts `epochctl run`. Returns it with the path of its command's certificate.
+async fn start_job(cluster: &Cluster) -> Result<(Subprocess, String)> {
+    let run = "run job --holder job --ttl 1m -- sh -c".split(' ');
+    let script = "echo $EPOCH_CERT_FILE; exec sleep 300";
+    let mut command = epochctl(&cluster.endpoints(), run.chain([script]))?;
+    let mut job = Subprocess::spawn(captured(&mut command))?;
+    let path = wait::bounded("the job starts", job.lines()?.next_line()).await??;
+    Ok((job, path.context("the job printed nothing")?))
+}
+
+/// After a rotation, a node has two keys.
+async fn all_keys_of_a_node_are_retired(cluster: &Cluster, client: &Client) -> Result<()> {
+    let nodes = async || {
+        let keys = client.keys(v1::KeysRequest {}).await?.keys;
+        anyhow::Ok(
+            keys.iter()
+                .filter(|key| key.state != "unendorsed")
+                .map(|key| key.node)
+                .collect::<Vec<_>>(),
+        )
+    };
+    let before = nodes().await?;
+    let twice = before.windows(2).find(|pair| pair[0] == pair[1]);
+    let node = twice.context("no node has two keys")?[0];
+    let retired = cluster
+        .epochctl(&["key", "retire", "--node", &node.to_string()])
+        .await?;
+    retired.exits(0, &[])?;
+    eventually!(!nodes().await?.contains(&node));
+    assert_eq!(nodes().await?.len(), before.len() - 2);
+    let unknown = cluster.epochctl(&["key", "retire", "--node", "9"]).await?;
+    unknown.exits(1, &["node 9 has no key"])
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Result<()> {
     // A new key signs only after the maximum age, so that is short.
@@ -60,6 +96,7 @@ async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Resul
         TrustFollower::start(client.clone(), pin.clone(), TrustSettings::default()).await?;
     let session = client.open_session(&"holder".parse()?, TTL).await?;
     let grant = session.acquire(&"old".parse()?).await?;
+    let (job, job_file) = start_job(&cluster).await?;
     let old_keys = keys(&client, "signing").await?;
     assert_eq!(old_keys.len(), 3);
 
@@ -100,15 +137,21 @@ async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Resul
         verify_old().await,
         Err(VerifyError::UnknownKey { .. })
     ));
-    let certify = v1::CertifyRequest {
-        scope: grant.scope().to_string(),
-        epoch: grant.epoch().get(),
-        session_id: session.id().to_string(),
-        ..v1::CertifyRequest::default()
-    };
-    resource
-        .verify(&client.certify(certify).await?.certificate, unix_ms())
-        .await?;
+    // Holders get a fresh certificate by themselves.
+    eventually!(
+        resource
+            .verify(&grant.certificate(), unix_ms())
+            .await
+            .is_ok()
+    );
+    eventually!(
+        resource
+            .verify(&fs::read_to_string(&job_file)?, unix_ms())
+            .await
+            .is_ok()
+    );
+    job.signal(Signal::TERM)?;
+    job.output().await?;
 
     // All three nodes cosign with their new keys, which the chain leads to from the pin.
     let quorum = session
@@ -120,6 +163,7 @@ async fn keys_are_rotated_under_load_and_retired_without_the_root_key() -> Resul
     trust.adopt(&client.bundles(0).await?.0)?;
     let verifier = Verifier::pinned(trust).with_signatures(3);
     verifier.verify(&quorum.certificate(), unix_ms())?;
+    all_keys_of_a_node_are_retired(&cluster, &client).await?;
     cluster.unharmed()
 }
 

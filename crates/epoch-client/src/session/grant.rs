@@ -160,10 +160,11 @@ impl Grant {
     }
 
     /// The newest certificate: a compact JWT, or several separated by commas if more signatures
-    /// were requested. It is refreshed after three quarters of its lifetime.
+    /// were requested. It is refreshed after three quarters of its lifetime, and within seconds if
+    /// its signing key is retired. So read it for each use.
     #[must_use]
     pub fn certificate(&self) -> Arc<str> {
-        Arc::clone(&lock(&self.shared().certificate).token)
+        self.shared().token()
     }
 
     /// The session that holds it.
@@ -316,6 +317,10 @@ impl SharedGrant {
             tracing::debug!(scope = %self.id.scope, epoch = %self.id.epoch, %loss, "grant lost");
         }
         self.lost.cancel();
+    }
+
+    pub(super) fn token(&self) -> Arc<str> {
+        Arc::clone(&lock(&self.certificate).token)
     }
 
     /// `None` if the certificate cannot be read.

@@ -12,6 +12,8 @@ use backon::ExponentialBackoff;
 use epoch_core::{Reason, SessionId};
 use epoch_proto::v1::{KeepAliveRequest, KeepAliveResponse};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::Status;
 
 use self::handle::KeepaliveCommand;
@@ -19,6 +21,7 @@ use self::schedule::{KeepaliveSchedule, KeepaliveStage, SentKeepalive};
 use self::stream::{KeepaliveStreams, StreamEvent};
 use super::lease::KeepalivePace;
 use super::shared::SharedSession;
+use super::signers::{CHECK_INTERVAL, SignerCheck};
 use super::{holdings, refresh};
 use crate::client::{Client, keepalive_refusal};
 use crate::clock::Clock;
@@ -52,6 +55,8 @@ struct KeepaliveTask {
     resume_ms: u64,
     /// Set from a failure until the next served keepalive.
     pauses: Option<ExponentialBackoff>,
+    /// The latest check of the certificates' signing keys.
+    signer_check: JoinSet<SignerCheck>,
 }
 
 struct TrackedSession {
@@ -78,6 +83,7 @@ impl KeepaliveTask {
             streams: KeepaliveStreams::new(pool),
             resume_ms: 0,
             pauses: None,
+            signer_check: JoinSet::new(),
         }
     }
 
@@ -85,6 +91,8 @@ impl KeepaliveTask {
     async fn run(mut self) {
         let mut commands = Vec::new();
         let mut answers = Vec::new();
+        let mut signer_ticks = interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
+        signer_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let wake_ms = self.wake_ms();
             tokio::select! {
@@ -96,6 +104,7 @@ impl KeepaliveTask {
                 }
                 _ = self.streams.events.recv_many(&mut answers, EVENTS_MAX) => {}
                 () = self.clock.sleep_until(wake_ms) => {}
+                _ = signer_ticks.tick(), if !self.sessions.is_empty() => self.check_signers(),
             }
             let now_ms = self.clock.now_ms();
             for command in commands.drain(..) {
@@ -112,6 +121,21 @@ impl KeepaliveTask {
             }
             self.work_due(now_ms);
             self.send_ready(now_ms);
+        }
+    }
+
+    /// Starts a check, unless there is no grant or the last one still runs.
+    fn check_signers(&mut self) {
+        let sessions = self.sessions.values().map(|session| &session.shared);
+        let holding = sessions.filter(|session| session.registry().has_live_grants());
+        let holding: Vec<_> = holding.map(Arc::downgrade).collect();
+        if holding.is_empty() {
+            return;
+        }
+        let last = self.signer_check.try_join_next().and_then(Result::ok);
+        if self.signer_check.is_empty() {
+            let check = last.unwrap_or_default().run(self.client.clone(), holding);
+            self.signer_check.spawn(check);
         }
     }
 

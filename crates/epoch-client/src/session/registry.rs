@@ -106,6 +106,14 @@ impl GrantRegistry {
         (entry.grant.key() == *key).then(|| (Arc::clone(&entry.grant), entry.handle.upgrade()))
     }
 
+    pub(super) fn has_live_grants(&self) -> bool {
+        !self.live.is_empty()
+    }
+
+    pub(super) fn live_grants(&self) -> Vec<Arc<SharedGrant>> {
+        self.live.values().map(|it| Arc::clone(&it.grant)).collect()
+    }
+
     /// Adds an acquired grant, or gives a live one a new handle. Of two grants of one scope, the
     /// one with the lower epoch is lost.
     pub(super) fn insert(&mut self, grant: &Arc<SharedGrant>, handle: Weak<GrantHandle>) {

@@ -23,6 +23,7 @@ async fn the_leader_named_in_an_answer_or_a_refusal_gets_the_next_attempt() {
         let client = client(&[&follower, &other, &leader]);
         for _ in 0..3 {
             client.acquire(request()).await.unwrap();
+            client.find_leader().await;
         }
         let counts = [follower, other, leader].map(|node| node.count::<AcquireRequest>());
         assert_eq!(counts, [1, 0, at_leader], "{reply:?}");

@@ -7,10 +7,13 @@ use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll};
 
 use epoch_core::GrantsDigest;
+use epoch_proto::{CLUSTER_HEADER, ClusterName};
 use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
+use tokio_util::sync::CancellationToken;
+use tonic::codegen::http::{self, HeaderMap};
 use tonic::transport::server::{Router, Server};
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -62,6 +65,14 @@ pub(super) struct NodeScript {
     pub(super) leader: Option<Endpoint>,
     /// Whether connections in memory are refused.
     pub(super) down: bool,
+    /// Whether attempts to connect get no answer.
+    pub(super) drops_packets: bool,
+    /// What its health check names; nothing for an older node.
+    pub(super) cluster: Option<ClusterName>,
+    /// The headers of each health check.
+    pub(super) health_checks: Vec<HeaderMap>,
+    /// Closes the open connections.
+    hang_up: CancellationToken,
     pub(super) connects: usize,
     /// The epoch and the certificate of the next grant.
     pub(super) epoch: u64,
@@ -94,7 +105,7 @@ pub(super) struct FakeNode {
     connections: mpsc::UnboundedSender<io::Result<DuplexStream>>,
 }
 
-/// Answers health checks only with the leader's name.
+/// Answers health checks only with the names of the cluster and the leader.
 #[derive(Debug, Clone)]
 struct FakeHealth(FakeNode);
 
@@ -102,8 +113,8 @@ impl tonic::server::NamedService for FakeHealth {
     const NAME: &str = "grpc.health.v1.Health";
 }
 
-impl<R> tonic::codegen::Service<R> for FakeHealth {
-    type Response = tonic::codegen::http::Response<tonic::body::Body>;
+impl<B> tonic::codegen::Service<http::Request<B>> for FakeHealth {
+    type Response = http::Response<tonic::body::Body>;
     type Error = std::convert::Infallible;
     type Future = std::future::Ready<Result<Self::Response, Self::Error>>;
 
@@ -111,8 +122,16 @@ impl<R> tonic::codegen::Service<R> for FakeHealth {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, _request: R) -> Self::Future {
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
+        self.0
+            .script()
+            .health_checks
+            .push(request.headers().clone());
         let mut answer = Status::unimplemented("");
+        if let Some(cluster) = self.0.script().cluster {
+            let name = cluster.to_string().parse().unwrap();
+            answer.metadata_mut().insert(CLUSTER_HEADER, name);
+        }
         if let Some(leader) = &self.0.script().leader {
             let name = leader.authority().parse().unwrap();
             answer.metadata_mut().insert(LEADER_KEY, name);
@@ -134,6 +153,7 @@ impl FakeNode {
             connections,
         };
         node.script().epoch = 42;
+        node.script().cluster = Some(cluster_name(10, 1));
         let incoming = UnboundedReceiverStream::new(incoming);
         tokio::spawn(node.router().serve_with_incoming(incoming));
         node
@@ -159,13 +179,26 @@ impl FakeNode {
             .add_service(FakeHealth(self.clone()))
     }
 
-    pub(super) fn connect(&self) -> io::Result<DuplexStream> {
+    pub(super) async fn connect(self) -> io::Result<DuplexStream> {
         self.script().connects += 1;
-        let (ours, theirs) = tokio::io::duplex(64 * 1024);
+        if self.script().drops_packets {
+            return std::future::pending().await;
+        }
+        let (ours, mut near) = tokio::io::duplex(64 * 1024);
+        let (mut far, theirs) = tokio::io::duplex(64 * 1024);
         if self.script().down || self.connections.send(Ok(theirs)).is_err() {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
+        let hang_up = self.script().hang_up.clone();
+        let relay = async move { tokio::io::copy_bidirectional(&mut near, &mut far).await };
+        tokio::spawn(hang_up.run_until_cancelled_owned(relay));
         Ok(ours)
+    }
+
+    /// Closes its connections in memory, as a restart does.
+    pub(super) async fn hang_up(&self) {
+        std::mem::take(&mut self.script().hang_up).cancel();
+        sleep(Duration::from_millis(1)).await;
     }
 
     pub(super) fn script(&self) -> MutexGuard<'_, NodeScript> {

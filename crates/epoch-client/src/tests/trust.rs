@@ -39,7 +39,7 @@ fn keys(of: &[(u64, u8)]) -> Vec<BundleKey> {
 }
 
 /// An incarnation's first bundle: nodes 1, 2 and 3 with the keys 1, 2 and 3.
-fn first(incarnation: u8) -> SignedBundle {
+pub(super) fn first(incarnation: u8) -> SignedBundle {
     let terms = FirstTerms {
         issued_at_s: now_s(),
         lifetime_s: LIFETIME_S,
@@ -68,7 +68,7 @@ fn rotated() -> [SignedBundle; 2] {
     [first, second]
 }
 
-fn serve(node: &FakeNode, chain: &[&SignedBundle]) {
+pub(super) fn serve(node: &FakeNode, chain: &[&SignedBundle]) {
     let numbered = |signed: &&SignedBundle| (signed.bundle().rank().sequence, signed.to_text());
     node.script().bundles = chain.iter().map(numbered).collect();
 }
@@ -318,4 +318,36 @@ async fn the_settings_for_signatures_and_audience_are_enforced() {
         rejected,
         Some(VerifyError::AudienceMissing { .. })
     ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_soon_replaces_just_the_certificates_whose_key_has_left_the_bundle() {
+    let (node, session) = node_and_session().await;
+    let [first, second] = rotated();
+    serve(&node, &[&first]);
+    let signed = |seed| certificate(1, seed, 0);
+    let quorum = format!("{},{}", signed(2), signed(1));
+    let mut grants = Vec::new();
+    for (name, certificate) in [("a", signed(1)), ("b", quorum), ("c", signed(2))] {
+        node.script().certificate = certificate;
+        grants.push(session.acquire(&scope(name)).await.unwrap());
+    }
+    settle().await;
+    assert_eq!(node.count::<CertifyRequest>(), 0);
+
+    let fresh = signed(4);
+    node.script().certificate = fresh.clone();
+    // A refresh that fails is repeated.
+    node.reply::<CertifyRequest>(&[Refuse(Reason::Internal), Serve]);
+    serve(&node, &[&first, &second]);
+    sleep(SECOND * 11).await;
+    let is_fresh = grants.iter().map(|grant| *grant.certificate() == fresh);
+    assert_eq!(is_fresh.collect::<Vec<_>>(), [true, true, false]);
+    settle().await;
+    assert_eq!(node.each(|it: CertifyRequest| it.scope), ["a", "b", "a"]);
+
+    grants.clear();
+    let reads = node.count::<BundleRequest>();
+    settle().await;
+    assert_eq!(node.count::<BundleRequest>(), reads, "without grants");
 }

@@ -11,6 +11,7 @@ use tonic::{Code, Request, Response, Status};
 use super::ClientTransport;
 use super::dialer::Channel;
 use super::endpoint::Endpoint;
+use super::greeting::is_wrong_cluster;
 use super::options::DURATION_MAX;
 use super::retry::{AttemptOutcome, call_pauses, classify, sources};
 use super::tls::{self, Tls};
@@ -100,7 +101,8 @@ impl ClientTransport {
             if attempts.reached_nobody(self) {
                 let unreachable = attempts.unreachable(self);
                 let mut failures = attempts.failures.values();
-                if failures.all(|status| tls::is_other_protocol(status)) {
+                if failures.all(|status| tls::is_other_protocol(status) || is_wrong_cluster(status))
+                {
                     return Err(unreachable);
                 }
                 self.unreachable.send_replace(Some(unreachable));
@@ -134,7 +136,7 @@ struct Attempts {
     effect: CallEffect,
     /// Whether one of them may have taken effect.
     unknown: bool,
-    /// The last failure at each endpoint where no node answered.
+    /// The last failure at each endpoint where no node of the client's cluster answered.
     failures: BTreeMap<Endpoint, Status>,
     /// The last refusal by a node. It explains more than the failures to reach the others.
     refusal: Option<Status>,
@@ -166,7 +168,7 @@ impl Attempts {
             };
             return Err(error.with_outcome_unknown(self.unknown));
         }
-        if epoch_proto::is_refusal(&status) {
+        if epoch_proto::is_refusal(&status) && !is_wrong_cluster(&status) {
             self.refusal = Some(status);
         } else {
             self.failures.insert(at.clone(), status);
@@ -190,6 +192,17 @@ impl Attempts {
         let causes = by_cause.iter();
         let causes = causes.map(|(cause, at)| format!("{} ({cause})", at.join(", ")));
         let causes = causes.collect::<Vec<_>>().join(", ");
+        if self.failures.values().any(is_wrong_cluster) {
+            let message = format!(
+                "no node of the cluster that this client first reached answers at {causes}"
+            );
+            // While some endpoints are silent, the cluster may still come back.
+            let error = match self.failures.values().all(is_wrong_cluster) {
+                true => Error::refused(Reason::WrongCluster, message),
+                false => Error::unavailable(Some(Reason::WrongCluster), message),
+            };
+            return error.with_outcome_unknown(self.unknown);
+        }
         let message = format!("no epochd node answers at {causes}");
         // A node that rejects a client certificate may just close the connection.
         let tls = transport.options.tls.as_ref();
@@ -210,22 +223,28 @@ impl Attempts {
         let Some(refusal) = &self.refusal else {
             return self.unreachable(transport);
         };
-        let (nodes, text) = (transport.pool().authorities(), describe(refusal));
+        let (nodes, text) = (transport.pool().authorities(), without_advice(refusal));
         let reason = epoch_proto::reason_of(refusal);
-        // Drop the node's advice to retry: the call has done so.
-        let advice = reason.map(|reason| format!("; {}", reason.next_step()));
-        let text = advice
-            .and_then(|advice| text.strip_suffix(&advice))
-            .unwrap_or(&text);
         let message = format!("no node of {nodes} served the call within {within:?}: {text}");
         Error::unavailable(reason, message).with_outcome_unknown(self.unknown)
     }
+}
+
+/// A refusal's text without the node's next step: the call has retried, and its error has its own.
+fn without_advice(refusal: &Status) -> String {
+    let (text, reason) = (describe(refusal), epoch_proto::reason_of(refusal));
+    let advice = reason.map(|reason| format!("; {}", reason.next_step()));
+    let bare = advice.and_then(|advice| text.strip_suffix(&advice));
+    bare.unwrap_or(&text).to_owned()
 }
 
 /// The root cause of a transport failure: the layers above it only say "transport error".
 fn root_cause(status: &Status) -> String {
     if tls::is_other_protocol(status) {
         return "something else listens there".to_owned();
+    }
+    if is_wrong_cluster(status) {
+        return without_advice(status);
     }
     let root = sources(status).last();
     root.map_or_else(|| describe(status), ToString::to_string)

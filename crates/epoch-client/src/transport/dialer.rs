@@ -1,105 +1,145 @@
 //! Connecting to one node: over TCP, over TLS, or in a test's memory.
 
+use std::error::Error as StdError;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::{fmt, io};
 
-use hyper_util::rt::TokioIo;
+use hyper::body::Incoming;
+use hyper::client::conn::TrySendError;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::pki_types::ServerName;
-use tokio::io::DuplexStream;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
-use tonic::codegen::Service;
-use tonic::codegen::http::Uri;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport;
+use tonic::body::Body;
+use tonic::codegen::http::header::{HeaderValue, USER_AGENT};
+use tonic::codegen::http::{Request, Response, Uri};
+use tonic::{ConnectError, Status};
 
+pub(crate) use super::channel::Channel;
 use super::endpoint::Endpoint;
 use super::options::Options;
-use super::token::BearerInterceptor;
+use super::tcp;
 use crate::error::Error;
 
-/// A connection to a node. Every call on it carries the client's token.
-pub(crate) type Channel = InterceptedService<transport::Channel, BearerInterceptor>;
+const AGENT: &str = concat!("epoch-client/", env!("CARGO_PKG_VERSION"));
 
-/// Makes connections to one node, each with the client's credentials.
+type Cause = Box<dyn StdError + Send + Sync>;
+
+/// Makes connections to one node.
 #[derive(Debug)]
 pub(super) struct Dialer {
-    to: transport::Endpoint,
-    medium: DialMedium,
-    bearer: BearerInterceptor,
-}
-
-#[derive(Debug)]
-enum DialMedium {
-    Tcp,
-    Tls(ConnectFn<TlsStream<TcpStream>>),
-    Memory(Connector),
+    pub(super) endpoint: Endpoint,
+    pub(super) options: Options,
+    origin: Uri,
 }
 
 impl Dialer {
-    pub(super) fn new(endpoint: &Endpoint, options: &Options) -> Result<Self, Error> {
+    pub(super) fn new(endpoint: Endpoint, options: &Options) -> Result<Self, Error> {
         if options.token.is_some() && !endpoint.is_tls() && !endpoint.is_loopback() {
             return Err(Error::usage(format!(
                 "a token is not sent in plaintext to another host: call {} over TLS (https://)",
                 endpoint.authority()
             )));
         }
-        let unusable =
-            |error: &dyn fmt::Display| Error::usage(format!("{endpoint} cannot be used: {error}"));
         let origin = endpoint.to_string().parse();
-        // Always `http://`: our connector adds TLS. tonic's own TLS would need more of its
-        // features.
-        let to = transport::Endpoint::from_shared(format!("http://{}", endpoint.authority()))
-            .map_err(|error| unusable(&error))?
-            .origin(origin.map_err(|error| unusable(&error))?)
-            .connect_timeout(options.attempt_timeout)
+        let unusable = |error| Error::usage(format!("{endpoint} cannot be used: {error}"));
+        Ok(Self {
+            origin: origin.map_err(unusable)?,
+            endpoint,
+            options: options.clone(),
+        })
+    }
+
+    /// A new connection, which lives in the current runtime.
+    pub(super) async fn dial(&self) -> Result<Connection, Status> {
+        match timeout(self.options.attempt_timeout, self.connect()).await {
+            Ok(Ok(sender)) => Ok(Connection {
+                sender,
+                origin: self.origin.clone(),
+            }),
+            Ok(Err(cause)) => Err(not_connected(cause)),
+            Err(_elapsed) => Err(not_connected("the connection timed out")),
+        }
+    }
+
+    async fn connect(&self) -> Result<SendRequest<Body>, Cause> {
+        if let Some(memory) = &self.options.connector {
+            return self.speak_http2(memory.0(self.origin.clone()).await?).await;
+        }
+        let stream = tcp::connect(self.endpoint.authority()).await?;
+        let Some(tls) = self.options.tls.as_ref().filter(|_| self.endpoint.is_tls()) else {
+            return self.speak_http2(stream).await;
+        };
+        // The node's certificate must name this host.
+        let name = ServerName::try_from(self.endpoint.host().to_owned())?;
+        let handshake = TlsConnector::from(tls.http2_config()).connect(name, stream);
+        self.speak_http2(handshake.await?).await
+    }
+
+    async fn speak_http2(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> Result<SendRequest<Body>, Cause> {
+        let handshake = Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
             // Answers to abandoned calls count as the node's errors. By default, 1,024 of them
             // would close the connection under all other calls.
-            .http2_max_local_error_reset_streams(None)
-            .http2_keep_alive_interval(options.ping_interval)
-            .keep_alive_timeout(options.ping_timeout);
-        let medium = match (&options.connector, &options.tls) {
-            (Some(connector), _) => DialMedium::Memory(connector.clone()),
-            (None, Some(tls)) if endpoint.is_tls() => {
-                // The connections of one dialer resume each other's TLS sessions.
-                let tls = TlsConnector::from(tls.http2_config());
-                DialMedium::Tls(ConnectFn::new(move |uri| connect_tls(tls.clone(), uri)))
-            }
-            (None, _) => DialMedium::Tcp,
-        };
-        let bearer = BearerInterceptor(options.token.clone());
-        Ok(Self { to, medium, bearer })
-    }
-
-    /// A new channel. It connects on first use, and reconnects when it breaks.
-    pub(super) fn connect(&self) -> Channel {
-        let channel = match &self.medium {
-            DialMedium::Tcp => self.to.connect_lazy(),
-            DialMedium::Tls(connect) => self.to.connect_with_connector_lazy(connect.clone()),
-            DialMedium::Memory(memory) => self.to.connect_with_connector_lazy(memory.0.clone()),
-        };
-        InterceptedService::new(channel, self.bearer.clone())
+            .max_local_error_reset_streams(None)
+            .keep_alive_interval(self.options.ping_interval)
+            .keep_alive_timeout(self.options.ping_timeout)
+            .handshake(TokioIo::new(Box::new(stream)));
+        let (sender, driver) = Box::pin(handshake).await?;
+        // Its error reaches the calls too.
+        tokio::spawn(driver);
+        Ok(sender)
     }
 }
 
-/// The peer's certificate must name the host of `uri`.
-async fn connect_tls(tls: TlsConnector, uri: Uri) -> io::Result<TlsStream<TcpStream>> {
-    let (Some(authority), Some(host)) = (uri.authority(), uri.host()) else {
-        return Err(io::Error::other("the address has no host"));
-    };
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let name = ServerName::try_from(bare.to_owned()).map_err(io::Error::other)?;
-    let stream = TcpStream::connect(authority.as_str()).await?;
-    stream.set_nodelay(true)?;
-    tls.connect(name, stream).await
+/// The failure of a call that was not sent.
+pub(super) fn not_connected(cause: impl Into<Cause>) -> Status {
+    let cause = ConnectError(cause.into());
+    let mut status = Status::unavailable(cause.to_string());
+    status.set_source(Arc::new(cause));
+    status
 }
+
+/// One HTTP/2 connection. It closes when its last clone and its last call are gone.
+#[derive(Debug, Clone)]
+pub(super) struct Connection {
+    sender: SendRequest<Body>,
+    origin: Uri,
+}
+
+impl Connection {
+    pub(super) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    /// The error gives the request back if nothing of it was sent.
+    pub(super) fn send(
+        &mut self,
+        mut request: Request<Body>,
+    ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<Body>>>> + use<> {
+        let mut uri = self.origin.clone().into_parts();
+        if let Some(path) = request.uri().path_and_query() {
+            uri.path_and_query = Some(path.clone());
+        }
+        // It has a scheme, an authority and a path, so it is valid.
+        *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
+        let agent = const { HeaderValue::from_static(AGENT) };
+        request.headers_mut().insert(USER_AGENT, agent);
+        self.sender.try_send_request(request)
+    }
+}
+
+type Connecting = Pin<Box<dyn Future<Output = io::Result<DuplexStream>> + Send>>;
 
 /// Makes connections in memory, for tests.
-#[derive(Debug, Clone)]
-pub struct Connector(ConnectFn<DuplexStream>);
+#[derive(Clone)]
+pub struct Connector(Arc<dyn Fn(Uri) -> Connecting + Send + Sync>);
 
 impl Connector {
     /// `connect` returns this side's end of a connection to the node at that address.
@@ -107,49 +147,12 @@ impl Connector {
     where
         F: Future<Output = io::Result<DuplexStream>> + Send + 'static,
     {
-        Self(ConnectFn::new(connect))
+        Self(Arc::new(move |uri| Box::pin(connect(uri))))
     }
 }
 
-type Connecting<Io> = Pin<Box<dyn Future<Output = io::Result<TokioIo<Io>>> + Send>>;
-
-/// A connect function as the service that tonic needs.
-struct ConnectFn<Io>(Arc<dyn Fn(Uri) -> Connecting<Io> + Send + Sync>);
-
-impl<Io> ConnectFn<Io> {
-    fn new<F>(connect: impl Fn(Uri) -> F + Send + Sync + 'static) -> Self
-    where
-        F: Future<Output = io::Result<Io>> + Send + 'static,
-    {
-        Self(Arc::new(move |uri| {
-            let connecting = connect(uri);
-            Box::pin(async move { connecting.await.map(TokioIo::new) })
-        }))
-    }
-}
-
-impl<Io> Clone for ConnectFn<Io> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
-
-impl<Io> fmt::Debug for ConnectFn<Io> {
+impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ConnectFn")
-    }
-}
-
-impl<Io> Service<Uri> for ConnectFn<Io> {
-    type Response = TokioIo<Io>;
-    type Error = io::Error;
-    type Future = Connecting<Io>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        (self.0)(uri)
+        f.write_str("Connector")
     }
 }

@@ -54,14 +54,16 @@ impl Endpoint {
         Self { scheme, ..self }
     }
 
+    /// The name or IP address, without brackets.
+    pub(crate) fn host(&self) -> &str {
+        let (host, _port) = self.authority.rsplit_once(':').unwrap_or_default();
+        host.trim_start_matches('[').trim_end_matches(']')
+    }
+
     /// Whether the address is this host's. Names other than `localhost` are not resolved.
     pub(crate) fn is_loopback(&self) -> bool {
-        let host = self.authority.rsplit_once(':').map(|(host, _port)| host);
-        let bare = host.map(|host| host.trim_start_matches('[').trim_end_matches(']'));
-        bare.is_some_and(|host| {
-            let address = host.parse::<IpAddr>();
-            host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|ip| ip.is_loopback())
-        })
+        let address = self.host().parse::<IpAddr>();
+        self.host().eq_ignore_ascii_case("localhost") || address.is_ok_and(|ip| ip.is_loopback())
     }
 
     /// The endpoint in a leader hint from this node, with this endpoint's scheme. Only a bare

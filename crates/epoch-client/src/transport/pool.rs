@@ -1,17 +1,21 @@
 //! The nodes that a client knows, and which one gets the next attempt.
 
 mod deposed;
+mod hint;
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::dialer::{Channel, Dialer};
+use self::hint::HintCheck;
+use super::channel::{Channel, ChannelTarget};
+use super::dialer::Dialer;
 use super::endpoint::Endpoint;
+use super::greeting::{AddressSource, HomeCluster};
 use super::options::Options;
 use super::retry::{AttemptOutcome, classify};
 use super::tls::Tls;
@@ -20,9 +24,6 @@ use crate::sync::lock;
 
 /// The metadata key under which every answer names the leader.
 pub(crate) const LEADER_KEY: &str = "epochd-leader";
-/// How long leader hints to an unresponsive node are ignored. Followers keep naming a dead leader
-/// until they have elected the next one, about a second later.
-const AVOID_FOR: Duration = Duration::from_secs(1);
 /// The most long calls on one connection. Load balancers commonly allow 100 to 128 streams, and
 /// nodes of the first release 1,024.
 const LONG_CALLS_PER_CONNECTION_MAX: usize = 100;
@@ -33,22 +34,12 @@ pub(crate) struct RemoteNode {
     pub(crate) endpoint: Endpoint,
     /// For calls that are answered at once.
     pub(crate) channel: Channel,
-    dialer: Dialer,
+    target: Arc<ChannelTarget>,
     /// Each long call holds a clone of its connection's `Arc`.
     long_call_channels: Mutex<Vec<Arc<Channel>>>,
 }
 
 impl RemoteNode {
-    fn new(endpoint: Endpoint, options: &Options) -> Result<Arc<Self>, Error> {
-        let dialer = Dialer::new(&endpoint, options)?;
-        Ok(Arc::new(Self {
-            endpoint,
-            channel: dialer.connect(),
-            dialer,
-            long_call_channels: Mutex::default(),
-        }))
-    }
-
     /// A connection for a waiting acquire or a stream; keep it until the call ends. Also closes
     /// idle connections.
     ///
@@ -60,10 +51,35 @@ impl RemoteNode {
         let with_room = channels.iter().find(has_room).map(Arc::clone);
         channels.retain(|channel| Arc::strong_count(channel) > 1);
         with_room.unwrap_or_else(|| {
-            let channel = Arc::new(self.dialer.connect());
+            let channel = Arc::new(Channel::new(&self.target));
             channels.push(Arc::clone(&channel));
             channel
         })
+    }
+}
+
+/// What all nodes of a pool are made with.
+#[derive(Debug)]
+struct NodeConnector {
+    options: Options,
+    home: Arc<HomeCluster>,
+    runtime: Handle,
+}
+
+impl NodeConnector {
+    fn node(&self, endpoint: Endpoint, source: AddressSource) -> Result<Arc<RemoteNode>, Error> {
+        let target = Arc::new(ChannelTarget {
+            dialer: Dialer::new(endpoint.clone(), &self.options)?,
+            source,
+            home: Arc::clone(&self.home),
+            runtime: self.runtime.clone(),
+        });
+        Ok(Arc::new(RemoteNode {
+            endpoint,
+            channel: Channel::new(&target),
+            target,
+            long_call_channels: Mutex::default(),
+        }))
     }
 }
 
@@ -71,13 +87,19 @@ impl RemoteNode {
 #[derive(Debug)]
 pub(crate) struct NodePool {
     configured: Vec<Arc<RemoteNode>>,
-    options: Options,
-    route: Mutex<NodeChoice>,
-    leader_moved: Notify,
+    connector: NodeConnector,
+    route: Arc<Route>,
     /// Held by the call that asks the nodes for a silent leader's successor.
     asking: tokio::sync::Mutex<()>,
     /// Closed when the runtime that drives the connections shuts down.
     runtime: oneshot::Sender<()>,
+}
+
+/// Where calls go. The checks of leader hints share it.
+#[derive(Debug, Default)]
+struct Route {
+    choice: Mutex<NodeChoice>,
+    leader_moved: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -87,6 +109,7 @@ struct NodeChoice {
     /// At most one node is remembered beside the configured ones.
     leader: Option<Arc<RemoteNode>>,
     avoided: Option<(Endpoint, Instant)>,
+    check: Option<HintCheck>,
 }
 
 impl NodeChoice {
@@ -120,32 +143,47 @@ impl NodePool {
         if !has_tls && endpoints.iter().any(Endpoint::is_tls) {
             options.tls = Some(Tls::new(None, None)?);
         }
-        let node = |endpoint| RemoteNode::new(endpoint, &options);
+        let connector = NodeConnector {
+            options,
+            home: Arc::default(),
+            runtime: Handle::current(),
+        };
+        let node = |endpoint| connector.node(endpoint, AddressSource::Configured);
         Ok(Self {
             configured: endpoints.into_iter().map(node).collect::<Result<_, _>>()?,
-            options,
-            route: Mutex::default(),
-            leader_moved: Notify::new(),
+            connector,
+            route: Arc::default(),
             asking: tokio::sync::Mutex::default(),
             runtime: runtime_sentinel(),
         })
     }
 
-    /// The same nodes and leader, with new connections in the current runtime. A connection lives
+    /// The same cluster, nodes and leader, with new connections in the current runtime. A connection lives
     /// in the runtime that made it.
     pub(crate) fn reconnect(&self) -> Arc<Self> {
-        let again =
-            |known: &Arc<RemoteNode>| RemoteNode::new(known.endpoint.clone(), &self.options).ok();
-        let route = lock(&self.route);
+        let connector = NodeConnector {
+            options: self.connector.options.clone(),
+            home: Arc::clone(&self.connector.home),
+            runtime: Handle::current(),
+        };
+        let again = |known: &Arc<RemoteNode>| {
+            connector
+                .node(known.endpoint.clone(), known.target.source)
+                .ok()
+        };
+        let choice = lock(&self.route.choice);
+        let choice = Mutex::new(NodeChoice {
+            next: choice.next,
+            leader: choice.leader.as_ref().and_then(again),
+            ..NodeChoice::default()
+        });
         Arc::new(Self {
             configured: self.configured.iter().filter_map(again).collect(),
-            options: self.options.clone(),
-            route: Mutex::new(NodeChoice {
-                next: route.next,
-                leader: route.leader.as_ref().and_then(again),
-                avoided: None,
+            connector,
+            route: Arc::new(Route {
+                choice,
+                leader_moved: Notify::new(),
             }),
-            leader_moved: Notify::new(),
             asking: tokio::sync::Mutex::default(),
             runtime: runtime_sentinel(),
         })
@@ -157,7 +195,7 @@ impl NodePool {
 
     /// The node for the next attempt: the leader, if it is known.
     pub(crate) fn pick(&self) -> Arc<RemoteNode> {
-        let route = lock(&self.route);
+        let route = lock(&self.route.choice);
         let leader = route.leader.as_ref();
         Arc::clone(leader.unwrap_or(&self.configured[route.next]))
     }
@@ -165,7 +203,7 @@ impl NodePool {
     /// The configured nodes and the leader.
     pub(crate) fn known(&self) -> Vec<Arc<RemoteNode>> {
         let mut known = self.configured.clone();
-        if let Some(leader) = &lock(&self.route).leader
+        if let Some(leader) = &lock(&self.route.choice).leader
             && known.iter().all(|node| node.endpoint != leader.endpoint)
         {
             known.push(Arc::clone(leader));
@@ -175,7 +213,7 @@ impl NodePool {
 
     /// Records that `node` did not answer, and moves to the next node.
     pub(crate) fn unanswered(&self, node: &RemoteNode) {
-        let mut route = lock(&self.route);
+        let mut route = lock(&self.route.choice);
         route.avoided = Some((node.endpoint.clone(), Instant::now()));
         self.skip(&mut route, node);
     }
@@ -184,30 +222,7 @@ impl NodePool {
     fn unserved(&self, node: &RemoteNode, metadata: &MetadataMap) {
         self.answered(node, metadata);
         // After the hint: a leader that has lost its quorum still names itself.
-        self.skip(&mut lock(&self.route), node);
-    }
-
-    /// Follows the leader hint in an answer of `node`.
-    pub(crate) fn answered(&self, node: &RemoteNode, metadata: &MetadataMap) {
-        let hint = metadata.get(LEADER_KEY).and_then(|hint| hint.to_str().ok());
-        let Some(leader) = hint.and_then(|hint| node.endpoint.leader(hint)) else {
-            return;
-        };
-        let mut route = lock(&self.route);
-        let avoids =
-            |(node, since): &(Endpoint, Instant)| *node == leader && since.elapsed() < AVOID_FOR;
-        if route.has_leader(&leader) || route.avoided.as_ref().is_some_and(avoids) {
-            return;
-        }
-        let known = self.configured.iter().find(|node| node.endpoint == leader);
-        let connect = || RemoteNode::new(leader, &self.options);
-        match known.cloned().map_or_else(connect, Ok) {
-            Ok(leader) => {
-                route.leader = Some(leader);
-                self.leader_moved.notify_waiters();
-            }
-            Err(error) => tracing::debug!(%error, "the leader's address cannot be used"),
-        }
+        self.skip(&mut lock(&self.route.choice), node);
     }
 
     /// Classifies a failed attempt on `node`, and chooses the node for the next one.
@@ -278,27 +293,16 @@ mod tests {
         pool.pick().endpoint.authority().to_owned()
     }
 
-    #[tokio::test]
-    async fn a_leader_hint_is_followed_even_to_an_unconfigured_node() {
-        let pool = pool();
-        pool.answered(&pool.pick(), &hint("c:1"));
-        assert_eq!(picked(&pool), "c:1");
-        pool.answered(&pool.pick(), &hint("d:1"));
-        assert_eq!(picked(&pool), "d:1");
-    }
-
     #[tokio::test(start_paused = true)]
     async fn hints_to_a_dead_leader_are_ignored_for_the_time_of_an_election() {
         let pool = pool();
         let a = pool.pick();
-        pool.answered(&a, &hint("b:1"));
-        pool.unanswered(&pool.pick());
-        assert_eq!(picked(&pool), "a:1");
-        pool.answered(&a, &hint("b:1"));
-        assert_eq!(picked(&pool), "a:1");
-        tokio::time::advance(AVOID_FOR).await;
-        pool.answered(&a, &hint("b:1"));
+        pool.unanswered(&a);
+        pool.answered(&a, &hint("a:1"));
         assert_eq!(picked(&pool), "b:1");
+        tokio::time::advance(hint::AVOID_FOR).await;
+        pool.answered(&a, &hint("a:1"));
+        assert_eq!(picked(&pool), "a:1");
     }
 
     #[tokio::test]
@@ -325,8 +329,6 @@ mod tests {
         };
         let pool = pool_of(&["a:1"], &options).unwrap();
         assert!(pool.pick().endpoint.is_tls());
-        pool.answered(&pool.pick(), &hint("b:1"));
-        assert!(pool.pick().endpoint.is_tls());
         let refused = pool_of(&["http://a:1"], &options).unwrap_err();
         assert!(refused.to_string().contains("https://"), "{refused}");
     }
@@ -340,8 +342,10 @@ mod tests {
         assert!(pool_of(&["a:1"], &options).is_err());
         assert!(pool_of(&["https://a:1"], &options).is_ok());
         let pool = pool_of(&["127.0.0.1:1"], &options).unwrap();
-        pool.answered(&pool.pick(), &hint("a:1"));
-        assert_eq!(picked(&pool), "127.0.0.1:1", "a hint does not lead there");
+        let hinted = pool
+            .connector
+            .node("a:1".parse().unwrap(), AddressSource::LeaderHint);
+        assert!(hinted.is_err(), "a hint does not lead there");
     }
 
     #[tokio::test]

@@ -43,6 +43,8 @@ fn of_reason(reason: Reason) -> AttemptOutcome {
         Reason::NoLeader | Reason::Overloaded | Reason::RateLimited | Reason::WatchLimit => {
             AttemptOutcome::NotDone
         }
+        // Another endpoint may lead to the right one.
+        Reason::WrongCluster => AttemptOutcome::NotDone,
         // The grant may exist and lack only its certificate.
         Reason::NoQuorum | Reason::ClockUntrusted => AttemptOutcome::Unknown,
         Reason::Internal => AttemptOutcome::Failed,

@@ -1,20 +1,34 @@
 //! A client's TLS settings, and advice for failed handshakes.
 
-use std::fmt;
-use std::io;
-use std::sync::Arc;
+mod files;
 
-use epoch_core::without_bom;
+use std::borrow::Cow;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::{fmt, io};
+
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 
+use self::files::PemSet;
 use crate::error::Error;
+use crate::sync::lock;
 
 /// A client's TLS settings: the CAs that it trusts, and its own certificate. Cheap to clone.
 #[derive(Clone)]
-pub struct Tls(Arc<ClientConfig>);
+pub struct Tls {
+    files: Arc<PemSet<PathBuf>>,
+    current: Arc<Mutex<LoadedTls>>,
+}
+
+/// The last usable texts, and what was built from them.
+#[derive(Clone)]
+struct LoadedTls {
+    texts: PemSet<Vec<u8>>,
+    config: ClientConfig,
+}
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -26,57 +40,114 @@ impl Tls {
     /// `ca`: the CAs that sign the nodes' certificates, as PEM; `None` for the system's CAs.
     /// `certificate`: the client's certificate chain and its private key, both as PEM.
     ///
+    /// These settings never change. For certificates that are renewed, use [`Tls::from_files`].
+    ///
     /// # Errors
     /// An input is not valid PEM of its kind, or the key does not match the certificate.
     pub fn new(ca: Option<&[u8]>, certificate: Option<(&[u8], &[u8])>) -> Result<Self, Error> {
-        let roots = match ca {
-            Some(pem) => roots(certificates(pem, "the CA")?)?,
-            None => system_roots(),
+        let texts = PemSet {
+            ca: ca.map(<[u8]>::to_vec),
+            certificate: certificate.map(|(chain, key)| (chain.to_vec(), key.to_vec())),
         };
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| Error::usage(format!("TLS cannot be set up: {error}")))?
-            .with_root_certificates(roots);
-        let config = match certificate {
-            None => config.with_no_client_auth(),
-            Some((chain, key)) => {
-                let chain = certificates(chain, "the client's certificate")?;
-                let key = PrivateKeyDer::from_pem_slice(without_bom(key)).map_err(|_not_a_key| {
-                    Error::usage(
-                        "the client's key is not an unencrypted private key in PEM (BEGIN PRIVATE KEY)",
-                    )
-                })?;
-                config.with_client_auth_cert(chain, key).map_err(|error| {
-                    Error::usage(format!(
-                        "the client's certificate cannot be used with its key: {error}"
-                    ))
-                })?
-            }
-        };
-        Ok(Self(Arc::new(config)))
+        Self::of(PemSet::default(), texts)
+    }
+
+    /// Like [`Tls::new`], from files. Each new connection reads them again, so they can be renewed
+    /// while the client runs. While they are unusable, such as half written, or a new key beside the
+    /// old certificate, the last usable ones stay in use.
+    ///
+    /// # Errors
+    /// A file cannot be read now, or as for [`Tls::new`].
+    pub fn from_files(
+        ca: Option<&Path>,
+        certificate: Option<(&Path, &Path)>,
+    ) -> Result<Self, Error> {
+        let files = PemSet::at(ca, certificate);
+        let texts = files.read()?;
+        Self::of(files, texts)
+    }
+
+    /// [`Tls::from_files`] in two steps, for a caller that has read these files itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn renewed_from(self, ca: Option<&Path>, certificate: Option<(&Path, &Path)>) -> Self {
+        Self {
+            files: Arc::new(PemSet::at(ca, certificate)),
+            current: Arc::new(Mutex::new(lock(&self.current).clone())),
+        }
+    }
+
+    fn of(files: PemSet<PathBuf>, texts: PemSet<Vec<u8>>) -> Result<Self, Error> {
+        let config = config(&texts)?;
+        Ok(Self {
+            files: Arc::new(files),
+            current: Arc::new(Mutex::new(LoadedTls { texts, config })),
+        })
     }
 
     pub(crate) fn has_client_certificate(&self) -> bool {
-        self.0.client_auth_cert_resolver.has_certs()
+        lock(&self.current).texts.certificate.is_some()
     }
 
     pub(crate) fn http2_config(&self) -> Arc<ClientConfig> {
-        let mut config = ClientConfig::clone(&self.0);
+        let mut config = self.http_config();
         config.alpn_protocols = vec![b"h2".to_vec()];
         Arc::new(config)
     }
 
-    /// For HTTP clients that set ALPN themselves.
+    /// The settings for a new connection, for HTTP clients that set ALPN themselves.
     #[doc(hidden)]
     #[must_use]
     pub fn http_config(&self) -> ClientConfig {
-        ClientConfig::clone(&self.0)
+        let mut current = lock(&self.current);
+        let texts = self.files.read_again(current.texts.clone());
+        if texts != current.texts {
+            // A new configuration resumes no TLS session, which would keep the old certificate.
+            match config(&texts) {
+                Ok(config) => *current = LoadedTls { texts, config },
+                Err(error) => {
+                    tracing::warn!(%error, "new TLS files cannot be used: the old ones stay in use");
+                }
+            }
+        }
+        current.config.clone()
     }
 }
 
+fn config(texts: &PemSet<Vec<u8>>) -> Result<ClientConfig, Error> {
+    let roots = match &texts.ca {
+        Some(pem) => roots(certificates(pem, "the CA")?)?,
+        None => system_roots(),
+    };
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| Error::usage(format!("TLS cannot be set up: {error}")))?
+        .with_root_certificates(roots);
+    let Some((chain, key)) = &texts.certificate else {
+        return Ok(config.with_no_client_auth());
+    };
+    let chain = certificates(chain, "the client's certificate")?;
+    let key = utf8(key, "the client's key")?;
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_not_a_key| {
+        Error::usage(
+            "the client's key is not an unencrypted private key in PEM (BEGIN PRIVATE KEY)",
+        )
+    })?;
+    config.with_client_auth_cert(chain, key).map_err(|error| {
+        Error::usage(format!(
+            "the client's certificate cannot be used with its key: {error}"
+        ))
+    })
+}
+
+fn utf8<'a>(pem: &'a [u8], whose: &str) -> Result<Cow<'a, [u8]>, Error> {
+    let text = epoch_core::to_utf8(pem);
+    text.map_err(|error| Error::usage(format!("{whose} cannot be read: {error}")))
+}
+
 fn certificates(pem: &[u8], whose: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    match CertificateDer::pem_slice_iter(without_bom(pem)).collect::<Result<Vec<_>, _>>() {
+    match CertificateDer::pem_slice_iter(&utf8(pem, whose)?).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) | Err(_) => Err(Error::usage(format!(
             "{whose} has no certificate in PEM (BEGIN CERTIFICATE), or a damaged one"

@@ -1,13 +1,11 @@
 //! The bearer token that identifies a client.
 
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 use std::{fmt, fs, io};
 
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::service::Interceptor;
-use tonic::{Request, Status};
+use tonic::codegen::http::HeaderValue;
 
 use crate::sync::lock;
 
@@ -17,7 +15,7 @@ pub struct Token(TokenSource);
 
 #[derive(Clone)]
 enum TokenSource {
-    Text(MetadataValue<Ascii>),
+    Text(HeaderValue),
     File(Arc<TokenFile>),
 }
 
@@ -25,7 +23,7 @@ enum TokenSource {
 struct TokenFile {
     path: PathBuf,
     /// The last valid content, used while the file is unreadable or half written.
-    last: Mutex<MetadataValue<Ascii>>,
+    last: Mutex<HeaderValue>,
 }
 
 /// Why a text is not a token. The message does not repeat the text.
@@ -46,8 +44,8 @@ pub enum TokenFileError {
 
 /// The longest token, in bytes.
 const TOKEN_BYTES_MAX: usize = 4_096;
-/// The most that is read of a token file: the longest token, with room for white space.
-const FILE_BYTES_MAX: u64 = 8_192;
+/// The most that is read of a token file: the longest token, with room for white space, in UTF-16.
+const FILE_BYTES_MAX: u64 = 16_384;
 
 impl Token {
     /// Reads a token from a file, ignoring white space around it. Each call reads the file again,
@@ -57,11 +55,18 @@ impl Token {
     /// The file cannot be read, or holds no token.
     pub fn from_file(path: impl Into<PathBuf>) -> Result<Self, TokenFileError> {
         let path = path.into();
-        let last = Mutex::new(read(&path)?);
+        let first = read(&path)?;
+        // A pipe has been read to its end, and opening it again could block.
+        if !path.is_file() {
+            return Ok(Self(TokenSource::Text(first)));
+        }
+        // The process may change its directory.
+        let (path, last) = (path::absolute(path)?, Mutex::new(first));
         Ok(Self(TokenSource::File(Arc::new(TokenFile { path, last }))))
     }
 
-    fn value(&self) -> MetadataValue<Ascii> {
+    /// The value of `authorization` for a call that is sent now.
+    pub(super) fn header(&self) -> HeaderValue {
         let file = match &self.0 {
             TokenSource::Text(value) => return value.clone(),
             TokenSource::File(file) => file,
@@ -74,19 +79,18 @@ impl Token {
     }
 }
 
-fn read(path: &Path) -> Result<MetadataValue<Ascii>, TokenFileError> {
-    let mut text = String::new();
+fn read(path: &Path) -> Result<HeaderValue, TokenFileError> {
+    let mut bytes = Vec::new();
     let file = fs::File::open(path)?;
-    // `InvalidData` means that the content is not UTF-8.
-    let read = io::Read::read_to_string(&mut io::Read::take(file, FILE_BYTES_MAX), &mut text);
-    match read {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(TokenError.into()),
-        Err(error) => Err(error.into()),
-        Ok(_bytes) => Ok(header(epoch_core::trimmed(&text))?),
-    }
+    io::Read::read_to_end(&mut io::Read::take(file, FILE_BYTES_MAX), &mut bytes)?;
+    let text = epoch_core::to_utf8(&bytes);
+    let text = text.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    Ok(header(epoch_core::trimmed(&String::from_utf8_lossy(
+        &text,
+    )))?)
 }
 
-fn header(text: &str) -> Result<MetadataValue<Ascii>, TokenError> {
+fn header(text: &str) -> Result<HeaderValue, TokenError> {
     if text.is_empty()
         || text.len() > TOKEN_BYTES_MAX
         || !text.bytes().all(|byte| byte.is_ascii_graphic())
@@ -94,7 +98,7 @@ fn header(text: &str) -> Result<MetadataValue<Ascii>, TokenError> {
         return Err(TokenError);
     }
     let value = format!("Bearer {text}").parse();
-    let mut value: MetadataValue<Ascii> = value.map_err(|_not_ascii| TokenError)?;
+    let mut value: HeaderValue = value.map_err(|_not_ascii| TokenError)?;
     // Kept out of HTTP/2's header tables, and of what libraries print.
     value.set_sensitive(true);
     Ok(value)
@@ -114,20 +118,6 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Adds the token, if there is one, to every call.
-#[derive(Debug, Clone)]
-pub(crate) struct BearerInterceptor(pub(crate) Option<Token>);
-
-impl Interceptor for BearerInterceptor {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
-            let value = token.value();
-            request.metadata_mut().insert("authorization", value);
-        }
-        Ok(request)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -136,11 +126,8 @@ mod tests {
     fn a_token_is_sent_and_never_printed() {
         let token: Token = "s3cret".parse().unwrap();
         assert!(!format!("{token:?}").contains("s3cret"));
-        let mut bearer = BearerInterceptor(Some(token));
-        let request = bearer.call(Request::new(())).unwrap();
-        let sent = request.metadata().get("authorization").unwrap();
-        assert_eq!(sent, "Bearer s3cret");
-        assert!(!format!("{request:?}").contains("s3cret"));
+        assert_eq!(token.header(), "Bearer s3cret");
+        assert!(!format!("{:?}", token.header()).contains("s3cret"));
     }
 
     #[test]
@@ -148,12 +135,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         assert!(Token::from_file(file.path()).is_err(), "an empty file");
         fs::write(file.path(), "first\n").unwrap();
-        let mut bearer = BearerInterceptor(Some(Token::from_file(file.path()).unwrap()));
-        let mut sent = || {
-            let request = bearer.call(Request::new(())).unwrap();
-            let sent = request.metadata().get("authorization").cloned();
-            sent.unwrap().to_str().unwrap().to_owned()
-        };
+        let token = Token::from_file(file.path()).unwrap();
+        let sent = || token.header();
         assert_eq!(sent(), "Bearer first");
         fs::write(file.path(), "second\n").unwrap();
         assert_eq!(sent(), "Bearer second");
@@ -161,6 +144,19 @@ mod tests {
         assert_eq!(sent(), "Bearer second", "while it is being written");
         drop(file);
         assert_eq!(sent(), "Bearer second");
+    }
+
+    #[test]
+    fn a_token_file_in_utf16_is_read_and_a_damaged_one_is_refused_by_name() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), b"\xff\xfea\0b\0\r\0\n\0").unwrap();
+        assert_eq!(Token::from_file(file.path()).unwrap().header(), "Bearer ab");
+        fs::write(file.path(), b"\xff\xfea\0b").unwrap();
+        let refused = epoch_core::error_chain(&Token::from_file(file.path()).unwrap_err());
+        assert!(
+            refused.contains("UTF-16 text; save it as UTF-8"),
+            "{refused}"
+        );
     }
 
     #[test]

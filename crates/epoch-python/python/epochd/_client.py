@@ -39,7 +39,8 @@ def connect(
     """Makes a client. It opens connections when it first needs them, and never blocks here.
 
     `endpoints`, `token_file`, `ca`, `cert` and `key` default to epochctl's variables
-    (`EPOCHCTL_ENDPOINTS` and so on). `holder` names this worker to others; it defaults to
+    (`EPOCHCTL_ENDPOINTS` and so on). The files are read again, so they can be renewed while the
+    client runs. `holder` names this worker to others; it defaults to
     `host:pid`. `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each
     call to the cluster, retries included. With a `pin`, SQLite writes and bundle imports accept
     only that cluster's keys. `guard_schema` is where the PostgreSQL guard is installed.
@@ -54,7 +55,7 @@ def connect(
         deadline=seconds("deadline", deadline, least=0.001),
         token=None if token is None else text("token", token),
         token_file=_settings.path("token_file", token_file),
-        ca=_settings.content("ca", ca),
+        ca=_settings.pem_file("ca", ca),
         identity=_settings.identity(cert, key),
         pin=None if pin is None else text("pin", pin),
     )

@@ -107,6 +107,7 @@ _BY_REASON: dict[str | None, type[Error]] = {
     "TOO_LARGE": UsageError,
     "UNAUTHENTICATED": Denied,
     "WAIT_EXPIRED": ScopeHeld,
+    "WRONG_CLUSTER": Unavailable,
     **dict.fromkeys(["GRANT_LIMIT", "QUEUE_FULL", "SESSION_LIMIT", "WAIT_LIMIT"], Unavailable),
     **dict.fromkeys(["CLOCK_UNTRUSTED", "OVERLOADED", "RATE_LIMITED"], Unavailable),
 }

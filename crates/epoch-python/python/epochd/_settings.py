@@ -23,6 +23,15 @@ _FILE_BYTES_MAX = 1 << 20
 
 
 @dataclass(frozen=True)
+class PemFile:
+    """A file that each new connection reads again."""
+
+    path: str
+    #: What it held at `connect`. A forked child starts from this, since it may have fewer rights.
+    content: bytes = field(repr=False, compare=False)
+
+
+@dataclass(frozen=True)
 class Settings:
     """How a client connects."""
 
@@ -31,8 +40,8 @@ class Settings:
     deadline: float
     token: str | None = field(repr=False)
     token_file: str | None
-    ca: bytes | None
-    identity: tuple[bytes, bytes] | None = field(repr=False)
+    ca: PemFile | None
+    identity: tuple[PemFile, PemFile] | None
     pin: str | None
 
 
@@ -110,17 +119,17 @@ def path(name: str, given: Path | None) -> str | None:
     if given is not None and not isinstance(given, (str, bytes, os.PathLike)):
         raise UsageError(f"{name} must be a path, not {type(given).__name__}")
     found = _variable(name.upper()) if given is None else os.fsdecode(given)
-    # Absolute, since a token file is read again for each call, also after a chdir.
+    # Absolute, since the files are read again, also after a chdir.
     return None if found is None else os.path.abspath(os.path.expanduser(found))
 
 
-def content(name: str, given: Path | None) -> bytes | None:
+def pem_file(name: str, given: Path | None) -> PemFile | None:
     found = path(name, given)
     if found is None:
         return None
     try:
         with open(found, "rb") as file:
-            return file.read(_FILE_BYTES_MAX)
+            return PemFile(found, file.read(_FILE_BYTES_MAX))
     except OSError as error:
         # The value may be a key that was given in place of its file's name.
         shown = "that text" if "-----BEGIN" in found else repr(found)
@@ -130,8 +139,8 @@ def content(name: str, given: Path | None) -> bytes | None:
         ) from None
 
 
-def identity(cert: Path | None, key: Path | None) -> tuple[bytes, bytes] | None:
-    chain, secret = content("cert", cert), content("key", key)
+def identity(cert: Path | None, key: Path | None) -> tuple[PemFile, PemFile] | None:
+    chain, secret = pem_file("cert", cert), pem_file("key", key)
     if chain is not None and secret is not None:
         return chain, secret
     if chain is not None or secret is not None:

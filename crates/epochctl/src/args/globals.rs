@@ -36,7 +36,7 @@ pub(crate) struct Globals {
     #[arg(long, global = true, env = "EPOCHCTL_CA", value_name = "FILE")]
     ca: Option<PathBuf>,
 
-    /// This client's certificate and its chain (PEM). Needs --key.
+    /// This client's certificate and its chain (PEM). Needs --key. New connections use renewed files.
     #[arg(long, global = true, env = "EPOCHCTL_CERT", value_name = "FILE")]
     cert: Option<PathBuf>,
 
@@ -109,8 +109,9 @@ impl Globals {
         }
         let tls = Tls::new(ca.as_deref(), cert.as_deref().zip(key.as_deref()));
         let next_step = "check the files of --ca, --cert and --key";
-        tls.map(Some)
-            .map_err(|error| CliError::from(error).with_next_step(next_step))
+        let tls = tls.map_err(|error| CliError::from(error).with_next_step(next_step))?;
+        let pair = self.cert.as_deref().zip(self.key.as_deref());
+        Ok(Some(tls.renewed_from(self.ca.as_deref(), pair)))
     }
 
     fn token(&self) -> CliResult<Option<Token>> {

@@ -42,14 +42,18 @@ async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
             && let Ok(other) = cli.connect([endpoint])
             && let Ok(view) = without_retries(&other).await
             && view.leader.is_some()
+            && view.cluster_id == status.cluster_id
         {
             (client, status) = (other, view);
         }
     }
-    // A client's next call goes to the leader that the last answer named.
+    let leaders_view = async {
+        client.find_leader().await;
+        client.status().await
+    };
     if cli.endpoints().count() > 1
         && status.leader.is_some_and(|leader| leader != status.node)
-        && let Ok(Ok(view)) = tokio::time::timeout(LEADER_ANSWERS_WITHIN, client.status()).await
+        && let Ok(Ok(view)) = tokio::time::timeout(LEADER_ANSWERS_WITHIN, leaders_view).await
         && view.leader.is_some()
     {
         status = view;

@@ -8,14 +8,18 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::{HeaderName, HeaderValue};
+use axum::response::IntoResponse as _;
+use epoch_core::Reason;
+use epoch_proto::ClusterName;
 use epoch_proto::raft::peer_service_server::{self, PeerServiceServer};
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Service as _, ServiceExt as _};
 
 use super::deadline::Deadline;
-use super::{Api, Credential, http, rpcs};
+use super::{Api, ApiError, Credential, http, rpcs};
 use crate::connections::{LargeReply, ReplyBody};
 use crate::node::Node;
 use crate::raft::PeerServer;
@@ -24,6 +28,8 @@ use crate::traces;
 
 /// Carries the leader's client address in every reply.
 const LEADER_HEADER: HeaderName = HeaderName::from_static("epochd-leader");
+/// Names the cluster that a request is for, and the one that a reply is from.
+const CLUSTER_HEADER: HeaderName = HeaderName::from_static(epoch_proto::CLUSTER_HEADER);
 
 pub(super) type Request = axum::http::Request<Body>;
 pub(super) type Response = axum::http::Response<Body>;
@@ -32,6 +38,7 @@ pub(super) type Response = axum::http::Response<Body>;
 #[derive(Debug, Clone)]
 pub struct ClientService {
     node: Arc<Node>,
+    cluster: Arc<OwnCluster>,
     router: Router,
 }
 
@@ -40,6 +47,7 @@ impl ClientService {
     pub(crate) fn new(node: &Arc<Node>, others: Routes) -> Self {
         Self {
             node: Arc::clone(node),
+            cluster: Arc::new(OwnCluster::of(node)),
             router: http::client_router(node, others),
         }
     }
@@ -55,17 +63,69 @@ impl ClientService {
         client: Option<ClientIdentity>,
         request: Request,
     ) -> Response {
-        let Self { node, router } = self;
+        let Self {
+            node,
+            cluster,
+            router,
+        } = self;
+        if let Err(refusal) = cluster.check(&request) {
+            // Without a leader hint, which would lead the client further into this cluster.
+            return match http::is_grpc(request.headers()) {
+                true => Status::from(refusal).into_http(),
+                false => refusal.into_response().map(Body::new),
+            };
+        }
         let parent = node.traces.parent(request.headers());
         let grpc = rpcs::grpc_service(service_name(&request));
         let answering = answer_client(&node, client, grpc, router, request);
         let mut response = traces::within(parent, answering).await;
+        // gRPC clients learn it from a health check, so their calls need not carry it.
+        if grpc.is_none()
+            && let Ok(name) = HeaderValue::from_str(&cluster.text)
+        {
+            response.headers_mut().insert(CLUSTER_HEADER, name);
+        }
         if let Some((_, addresses)) = node.consensus.leader()
             && let Ok(leader) = HeaderValue::try_from(addresses.client)
         {
             response.headers_mut().insert(LEADER_HEADER, leader);
         }
         response
+    }
+}
+
+/// The cluster of this node.
+#[derive(Debug)]
+struct OwnCluster {
+    name: ClusterName,
+    text: String,
+}
+
+impl OwnCluster {
+    fn of(node: &Node) -> Self {
+        let name = ClusterName {
+            cluster: node.seed.cluster_id,
+            incarnation: node.seed.incarnation,
+        };
+        let text = name.to_string();
+        Self { name, text }
+    }
+
+    /// Refuses a request for another cluster, or for a later restore of this one.
+    fn check(&self, request: &Request) -> Result<(), ApiError> {
+        let wanted = request.headers().get(CLUSTER_HEADER);
+        let Some(wanted) = wanted.filter(|wanted| **wanted != self.text) else {
+            return Ok(());
+        };
+        let Ok(wanted) = wanted.to_str().unwrap_or_default().parse() else {
+            let why = "write CLUSTER_ID/INCARNATION, as in this header of an answer";
+            return Err(ApiError::field(epoch_proto::CLUSTER_HEADER, why));
+        };
+        if self.name.continues(wanted) {
+            return Ok(());
+        }
+        let why = format!("this node belongs to {}", self.name.contrast(wanted));
+        Err(ApiError::new(Reason::WrongCluster, why))
     }
 }
 

@@ -10,7 +10,7 @@ use epoch_tests::command_line::{epochd, run, run_epochctl, run_offline};
 use epoch_tests::shell::Shell;
 use tokio::process::Command;
 
-use super::save_as_an_editor;
+use super::{save_as_an_editor, save_as_powershell};
 
 #[tokio::test]
 async fn every_duration_flag_refuses_a_capital_m() -> Result<()> {
@@ -118,8 +118,11 @@ async fn verify_takes_edited_files_and_time_offsets(shell: &Shell) -> Result<()>
     fs::write(folder.join("certificate"), text(&grant, "certificate")?)?;
     fs::write(folder.join("chain"), shell.table("key bundle").await?)?;
     for name in ["certificate", "chain", "root-key.json"] {
-        save_as_an_editor(&folder.join(name))?;
+        save_as_powershell(&folder.join(name))?;
     }
+    fs::write(folder.join("cut"), b"\xff\xfe{\0}")?;
+    let cut = shell.run("key pin --root cut").await?;
+    cut.exits(2, &["UTF-16", "save it as UTF-8"])?;
     let pin = shell.table("key pin --root root-key.json").await?;
     ensure!(pin.ends_with('\n'));
 

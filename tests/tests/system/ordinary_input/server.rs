@@ -9,7 +9,7 @@ use epoch_tests::ports::Ports;
 use epoch_tests::shell::Shell;
 use epoch_tests::{clock, wait};
 
-use super::save_as_an_editor;
+use super::{save_as_an_editor, save_as_powershell};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_starts_from_edited_files_empty_variables_and_any_log_level() -> Result<()> {
@@ -19,6 +19,14 @@ async fn a_node_starts_from_edited_files_empty_variables_and_any_log_level() -> 
     for name in "epochd.toml seed.json tls/server.pem tls/server-key.pem tls/peer-ca.pem".split(' ')
     {
         save_as_an_editor(&cluster.folder(1).join(name))?;
+    }
+    for name in [
+        "server.pem",
+        "server-key.pem",
+        "client-ca.pem",
+        "peer-key.pem",
+    ] {
+        save_as_powershell(&cluster.folder(2).join("tls").join(name))?;
     }
     cluster.set_environment(1, "EPOCHD_CONFIG", settings)?;
     cluster.set_environment(2, "EPOCHD_CONFIG", "")?;

@@ -7,13 +7,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use tonic::Request;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic_prost::ProstCodec;
 
 use super::{NodePool, RemoteNode};
 use crate::sync::lock;
+use crate::transport::greeting::check_health;
 
 /// No election ends this soon after the leader's last answer.
 const SUSPECT_AFTER: Duration = Duration::from_millis(400);
@@ -21,21 +18,19 @@ const SUSPECT_AFTER: Duration = Duration::from_millis(400);
 const ASK_INTERVAL: Duration = Duration::from_millis(50);
 /// Another node may have vanished too.
 const ASK_WITHIN: Duration = Duration::from_millis(500);
-/// Any answer names the leader. This call needs no permission, and no work from the cluster.
-const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 
 impl NodePool {
     /// Returns if `node` is taken for the leader now, and another node is later. With `asks`, the
     /// other nodes are asked for the leader; otherwise only other calls can find it.
     pub(crate) async fn deposed(&self, node: &RemoteNode, asks: bool) {
-        if !lock(&self.route).has_leader(&node.endpoint) {
+        if !lock(&self.route.choice).has_leader(&node.endpoint) {
             return std::future::pending().await;
         }
         sleep(SUSPECT_AFTER).await;
         let replaced = async {
             loop {
-                let moved = self.leader_moved.notified();
-                if lock(&self.route).has_other_leader(&node.endpoint) {
+                let moved = self.route.leader_moved.notified();
+                if lock(&self.route.choice).has_other_leader(&node.endpoint) {
                     return;
                 }
                 moved.await;
@@ -62,14 +57,8 @@ impl NodePool {
     }
 
     async fn ask(&self, node: &RemoteNode) {
-        let mut client = Grpc::new(node.channel.clone());
-        let path = PathAndQuery::from_static(HEALTH_CHECK);
-        let codec = ProstCodec::<(), ()>::default();
-        if client.ready().await.is_ok() {
-            match client.unary(Request::new(()), path, codec).await {
-                Ok(answer) => self.answered(node, answer.metadata()),
-                Err(refusal) => self.answered(node, refusal.metadata()),
-            }
+        if let Ok(answer) = check_health(node.channel.clone()).await {
+            self.answered(node, &answer);
         }
     }
 }

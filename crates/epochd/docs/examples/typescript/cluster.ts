@@ -14,7 +14,9 @@ export const TRY_MS = 3_000;
 /** How long a call is retried: several leader elections. */
 export const RETRY_MS = 10_000;
 const PAUSE_MS = 100;
-const RETRIED = /^(NO_LEADER|NO_QUORUM|CLOCK_UNTRUSTED|RATE_LIMITED|OVERLOADED|INTERNAL)$/;
+const RETRIED = /^(NO_LEADER|NO_QUORUM|CLOCK_UNTRUSTED|RATE_LIMITED|OVERLOADED|INTERNAL|WRONG_CLUSTER)$/;
+/** Every call names the cluster that answered first, so the nodes of another one refuse it. */
+const CLUSTER = 'epochd-cluster';
 
 interface Call {
   /** Called for each try. It must return the same ids each time. */
@@ -54,6 +56,8 @@ export class Cluster {
           body: JSON.stringify(call.body?.()),
           signal: AbortSignal.timeout(Math.ceil(call.tryMs ?? TRY_MS)),
         });
+        const cluster = response.headers.get(CLUSTER);
+        if (cluster && !this.#headers.has(CLUSTER)) this.#headers.set(CLUSTER, cluster);
         const answer = (await response.json()) as T & { reason?: string; detail: string };
         if (response.ok) return { ...answer, sentAt };
         if (answer.reason) throw new EpochError(answer.reason, answer.detail);

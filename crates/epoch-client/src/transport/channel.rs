@@ -1,0 +1,165 @@
+//! The way of calls to one node: a connection that is opened on demand, and carries no call before
+//! the node has named the client's own cluster.
+
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+
+use epoch_proto::{CLUSTER_HEADER, ClusterName};
+use hyper::body::Incoming;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use tonic::codegen::http::{Request, Response};
+use tonic::codegen::{BoxFuture, Service};
+
+use super::dialer::{Connection, Dialer, not_connected};
+use super::greeting::{AddressSource, Greeting, HomeCluster, greet, ungreeted};
+use super::within;
+use crate::sync::lock;
+
+/// What the channels to one node share.
+#[derive(Debug)]
+pub(super) struct ChannelTarget {
+    pub(super) dialer: Dialer,
+    pub(super) source: AddressSource,
+    pub(super) home: Arc<HomeCluster>,
+    /// Drives the connections.
+    pub(super) runtime: Handle,
+}
+
+/// A connection to a node. It connects on first use, and reconnects when it breaks. Every call on
+/// it carries the client's token. Clones share the connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Channel(Arc<SharedChannel>);
+
+#[derive(Debug)]
+struct SharedChannel {
+    target: Arc<ChannelTarget>,
+    latest: Mutex<Option<Opening>>,
+}
+
+/// The result of an attempt to open a connection, once it has one.
+type Opening = watch::Receiver<Option<Result<GreetedConnection, Status>>>;
+
+#[derive(Debug, Clone)]
+struct GreetedConnection {
+    connection: Connection,
+    /// The client's cluster at the greeting. When that changes, the node is asked again.
+    home: Option<ClusterName>,
+    /// Names that cluster in each call, because a load balancer may choose a node for each.
+    header: Option<HeaderValue>,
+    /// The node could not name its cluster yet, so it is asked again before the next call.
+    is_provisional: bool,
+}
+
+impl Channel {
+    pub(super) fn new(target: &Arc<ChannelTarget>) -> Self {
+        Self(Arc::new(SharedChannel {
+            target: Arc::clone(target),
+            latest: Mutex::default(),
+        }))
+    }
+}
+
+impl SharedChannel {
+    async fn send(
+        self: Arc<Self>,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, Status> {
+        // A proxy closes a connection after so many calls. The call that finds out is sent again.
+        let mut may_resend = true;
+        loop {
+            let mut greeted = match self.open_connection() {
+                Ok(greeted) => greeted,
+                Err(opening) => opened(opening).await?,
+            };
+            let headers = request.headers_mut();
+            if let Some(cluster) = greeted.header {
+                headers.insert(const { HeaderName::from_static(CLUSTER_HEADER) }, cluster);
+            }
+            if let Some(token) = &self.target.dialer.options.token {
+                headers.insert(AUTHORIZATION, token.header());
+            }
+            let mut error = match greeted.connection.send(request).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            request = match error.take_message() {
+                Some(unsent) if may_resend => unsent,
+                Some(_) => return Err(not_connected(error.into_error())),
+                None => return Err(Status::from_error(error.into_error().into())),
+            };
+            may_resend = false;
+        }
+    }
+
+    /// The connection if it can be used now, or else the attempt to wait for.
+    fn open_connection(&self) -> Result<GreetedConnection, Opening> {
+        let mut latest = lock(&self.latest);
+        let mut to_greet_again = None;
+        if let Some(opening) = &*latest {
+            match &*opening.borrow() {
+                None => return Err(opening.clone()),
+                Some(Ok(greeted)) if !greeted.connection.is_closed() => {
+                    if !greeted.is_provisional && greeted.home == self.target.home.name() {
+                        return Ok(greeted.clone());
+                    }
+                    to_greet_again = Some(greeted.connection.clone());
+                }
+                Some(_closed_or_failed) => {}
+            }
+        }
+        let (result, opening) = watch::channel(None);
+        let target = Arc::clone(&self.target);
+        // A task of its own, so that a slow connection outlasts the attempt that began it.
+        self.target.runtime.spawn(async move {
+            tokio::select! {
+                biased;
+                opened = target.open(to_greet_again) => drop(result.send(Some(opened))),
+                () = result.closed() => {}
+            }
+        });
+        Err(latest.insert(opening).clone())
+    }
+}
+
+async fn opened(mut opening: Opening) -> Result<GreetedConnection, Status> {
+    let result = opening.wait_for(Option::is_some).await.ok();
+    let result = result.and_then(|result| result.clone());
+    result.unwrap_or_else(|| Err(not_connected("the client's runtime has shut down")))
+}
+
+impl ChannelTarget {
+    async fn open(&self, connection: Option<Connection>) -> Result<GreetedConnection, Status> {
+        let connection = match connection {
+            Some(connection) => connection,
+            None => Box::pin(self.dialer.dial()).await?,
+        };
+        let limit = self.dialer.options.attempt_timeout;
+        let greeting = within(limit, Box::pin(greet(&connection))).await;
+        let greeting = greeting.map_err(ungreeted)?;
+        let home = self.home.admit(&greeting, self.source)?;
+        Ok(GreetedConnection {
+            connection,
+            home,
+            header: home.and_then(|home| home.to_string().parse().ok()),
+            is_provisional: matches!(greeting, Greeting::NotYet(_)),
+        })
+    }
+}
+
+impl Service<Request<Body>> for Channel {
+    type Response = Response<Incoming>;
+    type Error = Status;
+    type Future = BoxFuture<Self::Response, Status>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        Box::pin(Arc::clone(&self.0).send(request))
+    }
+}

@@ -1,0 +1,168 @@
+//! Asking a node which cluster it belongs to, and the one cluster that a client stays with.
+//!
+//! An address does not name a cluster: a tunnel, a reused port or a loopback address in a leader
+//! hint can lead to another one, which would grant the scopes that this client's cluster holds.
+
+use std::error::Error as StdError;
+use std::fmt;
+use std::sync::Mutex;
+use std::task::{Context, Poll};
+
+use epoch_core::{Reason, SignedBundle};
+use epoch_proto::v1::trust_service_client::TrustServiceClient;
+use epoch_proto::{CLUSTER_HEADER, ClusterName, v1};
+use hyper::body::Incoming;
+use tonic::body::Body;
+use tonic::client::{Grpc, GrpcService};
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::codegen::{BoxFuture, Service, http};
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Status};
+use tonic_prost::ProstCodec;
+
+use super::describe;
+use super::dialer::{Connection, not_connected};
+use super::retry::{AttemptOutcome, classify};
+use crate::sync::lock;
+
+/// Any answer names the cluster and its leader. This call needs no permission, and no work from the
+/// cluster.
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+
+/// Who has given the client a node's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AddressSource {
+    Configured,
+    LeaderHint,
+}
+
+/// What a node says about its cluster.
+#[derive(Debug)]
+pub(super) enum Greeting {
+    Named(ClusterName),
+    /// It may say later: an older node has no trust bundle yet, or a proxy has no node.
+    NotYet(Status),
+    /// It is no node, or a gateway refuses calls without a token.
+    Nameless,
+}
+
+/// The cluster that a client has reached first. All its connections share this.
+#[derive(Debug, Default)]
+pub(super) struct HomeCluster(Mutex<Option<ClusterName>>);
+
+impl HomeCluster {
+    pub(super) fn name(&self) -> Option<ClusterName> {
+        *lock(&self.0)
+    }
+
+    /// Decides whether calls may go to a node. Returns the home cluster from then on.
+    ///
+    /// Only a configured address can choose the cluster, or move the client on to a restore of it.
+    /// At a hinted address, a restore may be somebody's trial beside the live cluster.
+    pub(super) fn admit(
+        &self,
+        greeting: &Greeting,
+        source: AddressSource,
+    ) -> Result<Option<ClusterName>, Status> {
+        let mut home = lock(&self.0);
+        let is_configured = source == AddressSource::Configured;
+        match (greeting, *home) {
+            (Greeting::Named(name), Some(home)) if *name == home => {}
+            (Greeting::Named(name), Some(home)) if !(is_configured && name.continues(home)) => {
+                let why = format!("it belongs to {}", name.contrast(home));
+                return Err(epoch_proto::refusal(Reason::WrongCluster, &why, &[]));
+            }
+            _ if !is_configured => return Err(not_connected("its cluster is unknown")),
+            (Greeting::Named(name), _) => *home = Some(*name),
+            (Greeting::NotYet(why), Some(_)) => return Err(ungreeted(why.clone())),
+            (Greeting::NotYet(_) | Greeting::Nameless, _) => {}
+        }
+        Ok(*home)
+    }
+}
+
+/// Asks for the node's cluster, without a token. Fails if the connection does.
+pub(super) async fn greet(connection: &Connection) -> Result<Greeting, Status> {
+    let answer = check_health(connection.clone()).await?;
+    let name = answer.get(CLUSTER_HEADER);
+    if let Some(name) = name.and_then(|name| name.to_str().ok()?.parse().ok()) {
+        return Ok(Greeting::Named(name));
+    }
+    // Older nodes name their cluster only in the trust bundles, which anyone may read.
+    let mut trust = TrustServiceClient::new(connection.clone());
+    match trust.bundle(v1::BundleRequest { after: 0 }).await {
+        Ok(page) => {
+            let last = page.into_inner().bundles.pop();
+            let last = last.and_then(|text| SignedBundle::parse(&text).ok());
+            Ok(last.map_or(Greeting::Nameless, |signed| {
+                let terms = signed.bundle().terms();
+                Greeting::Named(ClusterName {
+                    cluster: terms.cluster,
+                    incarnation: terms.incarnation,
+                })
+            }))
+        }
+        Err(status) if status.source().is_some() => Err(status),
+        Err(status) if classify(&status) == AttemptOutcome::Refused => Ok(Greeting::Nameless),
+        Err(status) => Ok(Greeting::NotYet(status)),
+    }
+}
+
+/// The metadata of the answer to a health check. A refusal is an answer too.
+pub(super) async fn check_health<T>(to: T) -> Result<MetadataMap, Status>
+where
+    T: GrpcService<Body, ResponseBody = Incoming, Error = Status>,
+{
+    let mut client = Grpc::new(to);
+    client.ready().await?;
+    let path = PathAndQuery::from_static(HEALTH_CHECK);
+    let codec = ProstCodec::<(), ()>::default();
+    match client.unary(Request::new(()), path, codec).await {
+        Ok(answer) => Ok(answer.into_parts().0),
+        Err(status) if status.source().is_some() || is_wrong_cluster(&status) => Err(status),
+        Err(refusal) => Ok(refusal.metadata().clone()),
+    }
+}
+
+pub(super) fn is_wrong_cluster(status: &Status) -> bool {
+    epoch_proto::reason_of(status) == Some(Reason::WrongCluster)
+}
+
+/// The failure of a call that was not sent, because the greeting before it failed.
+pub(super) fn ungreeted(why: Status) -> Status {
+    not_connected(FailedGreeting(why))
+}
+
+#[derive(Debug)]
+struct FailedGreeting(Status);
+
+impl fmt::Display for FailedGreeting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&describe(&self.0))
+    }
+}
+
+impl StdError for FailedGreeting {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.0.source()
+    }
+}
+
+/// For the greeting's own calls.
+impl Service<http::Request<Body>> for Connection {
+    type Response = http::Response<Incoming>;
+    type Error = Status;
+    type Future = BoxFuture<Self::Response, Status>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let sending = self.send(request);
+        Box::pin(async move {
+            let answer = sending.await;
+            answer.map_err(|error| Status::from_error(error.into_error().into()))
+        })
+    }
+}
