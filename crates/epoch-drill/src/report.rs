@@ -131,14 +131,24 @@ mod tests {
             r#"{"at_us":9,"event":"fault","what":"</title><i>"}"#,
             r#"{"at_us":5,"event":"healed","what":"<i>"}"#,
             r#"{"at_us":7,"event":"node","node":1,"state":{"leader":2}}"#,
-            r#"{"at_us":8,"event":"call","sent_us":0,"call":"close","outcome":"refused","reason":"<i>"}"#,
+            r#"{"at_us":8,"event":"call","sent_us":0,"call":"open","ttl_ms":1,"outcome":"refused","reason":"<i>"}"#,
             r#"{"at_us":18446744073709551615,"event":"expected","what":"<i>","instead":"<i>"}"#,
         ]);
         assert!(page.starts_with(BEGINNING));
         assert!(page.contains("1 of 1 drills failed") && page.contains("term 2"));
         assert!(!page.contains("<i>") && !page.contains("<script") && !page.contains("NaN"));
         let empty = report(&[r#"{"at_us":0,"event":"start","format":1}"#]);
-        assert!(empty.contains("the history has no calls") && !empty.contains("NaN"));
+        assert!(empty.contains("the history has no end") && !empty.contains("NaN"));
+        assert!(!empty.to_lowercase().contains("broken"));
+    }
+
+    #[test]
+    fn every_drill_of_several_links_back_to_the_top() {
+        let section = || Section::of(&History::default());
+        let page = html(&[section(), section(), section()], &[]);
+        assert_eq!(page.matches(r##"href="#top""##).count(), 4);
+        assert!(page.contains(r#"id="top""#));
+        assert!(!html(&[section()], &[]).contains("#top"));
     }
 
     #[test]

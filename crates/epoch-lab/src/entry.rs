@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use epoch_core::{Epoch, Incarnation, NodeId, Position, RequestId, Scope, SessionHash};
+use epoch_core::{Epoch, Incarnation, NodeId, Position, Reason, RequestId, Scope, SessionHash};
 use serde::{Deserialize, Serialize};
 
 use crate::record::AdmissionKind;
@@ -169,6 +169,10 @@ impl Answer {
     #[must_use]
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Failed { .. } | Self::Unknown { .. })
+    }
+
+    pub(crate) fn is_refusal(&self, of: Reason) -> bool {
+        matches!(self, Self::Refused { reason } if reason == of.as_str())
     }
 }
 

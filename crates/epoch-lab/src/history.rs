@@ -5,6 +5,7 @@ use std::io::{self, BufRead, Read as _, Write};
 use epoch_core::{Certificate, Epoch, RequestId, SessionId, without_bom};
 
 use crate::entry::{Answer, Call, Entry, Event, Request, Start};
+use crate::judge;
 use crate::promise::Violation;
 use crate::record::AdmissionKind;
 
@@ -47,12 +48,14 @@ pub struct CallSpan {
 }
 
 impl History {
-    /// Reads a history. Blank lines, CRLF and a byte-order mark are ignored.
+    /// Reads a history. Blank lines, CRLF and a byte-order mark are ignored. So is a last line that
+    /// was cut off, which leaves the history without its end.
     ///
     /// # Errors
-    /// A line is no entry, or the first one is not the only `start`, or is of another format.
+    /// A line is no entry or follows the `end`. The first one is not the only `start`, or is of
+    /// another format.
     pub fn read(mut from: impl BufRead) -> Result<Self, HistoryError> {
-        let mut entries = Vec::new();
+        let (mut entries, mut cut_line) = (Vec::<Entry>::new(), None);
         let mut bytes = Vec::new();
         for line in 1.. {
             bytes.clear();
@@ -69,12 +72,20 @@ impl History {
                 return Err(HistoryError::Line { line, why });
             }
             let text = without_bom(&bytes).trim_ascii();
-            if !text.is_empty() {
-                let entry = parse(text, entries.is_empty());
-                entries.push(entry.map_err(|why| HistoryError::Line { line, why })?);
+            if text.is_empty() {
+                continue;
+            }
+            if let Some(line) = cut_line {
+                let why = "it ends in the middle of an entry".to_owned();
+                return Err(HistoryError::Line { line, why });
+            }
+            let before = entries.last().map(|entry| &entry.event);
+            match parse(text, before).map_err(|why| HistoryError::Line { line, why })? {
+                Some(entry) => entries.push(entry),
+                None => cut_line = Some(line),
             }
         }
-        match entries.is_empty() {
+        match entries.is_empty() && cut_line.is_none() {
             true => Err(HistoryError::Empty),
             false => Ok(Self { entries }),
         }
@@ -142,8 +153,19 @@ impl History {
     /// # Errors
     /// The first broken promise.
     pub fn check(&self) -> Result<(), Violation> {
-        let judged = crate::judge::promises(self);
+        let judged = judge::promises(self, &judge::lives(self));
         judged.into_iter().try_for_each(|promise| promise.result)
+    }
+
+    pub(crate) fn has_end(&self) -> bool {
+        self.entries.last().is_some_and(|it| it.event == Event::End)
+    }
+
+    /// Whether every call is recorded. A drill that is interrupted or meets a surprise drops the
+    /// calls that are under way, and so does a file that is cut off.
+    pub(crate) fn is_whole(&self) -> bool {
+        let is_surprise = |entry: &Entry| matches!(&entry.event, Event::Expected { instead, .. } if instead.is_some());
+        self.has_end() && !self.entries.iter().any(is_surprise)
     }
 
     /// Every call, with the time at which it returned.
@@ -210,35 +232,37 @@ pub(crate) fn calls(entries: &[Entry]) -> impl Iterator<Item = (u64, &Call)> {
     })
 }
 
-fn parse(text: &[u8], is_first: bool) -> Result<Entry, String> {
-    let entry: Entry = serde_json::from_slice(text).map_err(|error| match error.is_eof() {
-        true => "it ends in the middle of an entry".to_owned(),
+/// The entry after `before`. `None` if the text stops in the middle of it.
+fn parse(text: &[u8], before: Option<&Event>) -> Result<Option<Entry>, String> {
+    let is_over = before == Some(&Event::End);
+    let entry: Entry = match serde_json::from_slice(text) {
+        Ok(entry) => entry,
+        Err(error) if error.is_eof() && text.starts_with(b"{") && !is_over => return Ok(None),
         // The parser sees one line at a time, so its own line number is always 1.
-        false => error.to_string().replace(" at line 1 column", " at column"),
-    })?;
-    let why = match (&entry.event, is_first) {
-        (Event::Start(Start { format, .. }), true) if *format != Start::FORMAT => {
+        Err(error) => return Err(error.to_string().replace(" at line 1 column", " at column")),
+    };
+    let why = match (&entry.event, before) {
+        (Event::Start(Start { format, .. }), None) if *format != Start::FORMAT => {
             let own = Start::FORMAT;
             return Err(format!(
                 "the format is {format}, and this version reads format {own}"
             ));
         }
-        (Event::Start(_), true) => return Ok(entry),
-        (Event::Start(_), false) => "a second history starts here; each needs a file of its own",
-        (_, true) => "the first event must be \"start\"",
+        (Event::Start(_), None) => return Ok(Some(entry)),
+        (Event::Start(_), _) => "a second history starts here; each needs a file of its own",
+        (_, None) => "the first event must be \"start\"",
+        _ if is_over => "it follows the \"end\"",
         (Event::Call(call), _) => match (&call.request, &call.answer) {
             _ if call.sent_us > entry.at_us => "the call returned before it was sent",
-            (Request::Open { .. }, Answer::Ok) | (_, Answer::Granted { .. })
-                if call.session.is_none() =>
-            {
-                "the call names no session"
-            }
             (Request::Acquire { .. }, Answer::Ok) => "a successful acquire is \"granted\"",
-            (Request::Acquire { .. }, _) => return Ok(entry),
-            (_, Answer::Granted { .. }) => "only an acquire can be \"granted\"",
-            _ => return Ok(entry),
+            (request, Answer::Granted { .. }) if !matches!(request, Request::Acquire { .. }) => {
+                "only an acquire can be \"granted\""
+            }
+            (Request::Open { .. }, answer) if *answer != Answer::Ok => return Ok(Some(entry)),
+            _ if call.session.is_none() => "the call names no session",
+            _ => return Ok(Some(entry)),
         },
-        _ => return Ok(entry),
+        _ => return Ok(Some(entry)),
     };
     Err(why.to_owned())
 }

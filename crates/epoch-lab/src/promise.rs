@@ -107,6 +107,20 @@ fn rising(history: &[AnsweredGrant]) -> Result<(), Violation> {
     Ok(())
 }
 
+/// P1 in the log: each grant of a scope is above the one before it.
+pub(crate) fn log_rises<'a>(log: impl Iterator<Item = &'a LoggedGrant>) -> Result<(), Violation> {
+    let mut last = BTreeMap::new();
+    for grant in log {
+        if let Some(earlier) = last.insert(&grant.scope, grant)
+            && (earlier.incarnation, earlier.epoch) >= (grant.incarnation, grant.epoch)
+        {
+            let evidence = format!("the log grants {earlier}, and later {grant}");
+            return broken("P1 rising", evidence, [earlier, grant]);
+        }
+    }
+    Ok(())
+}
+
 fn rank(record: &AnsweredGrant) -> (Incarnation, Epoch) {
     (record.grant.incarnation, record.grant.epoch)
 }
@@ -234,12 +248,7 @@ pub fn no_early_loss(
     keepalives: &[KeepaliveAck],
     expiries: &[ObservedExpiry],
 ) -> Result<(), Violation> {
-    let mut deadlines = BTreeMap::new();
-    for keepalive in keepalives {
-        let until_ms = keepalive.sent_ms.saturating_add(keepalive.ttl_ms);
-        let deadline_ms = deadlines.entry(keepalive.session).or_insert(0);
-        *deadline_ms = until_ms.max(*deadline_ms);
-    }
+    let deadlines = deadlines_ms(keepalives);
     for expiry in expiries {
         if let Some(deadline_ms) = deadlines.get(&expiry.session)
             && expiry.seen_ms < *deadline_ms
@@ -255,6 +264,17 @@ pub fn no_early_loss(
         }
     }
     Ok(())
+}
+
+/// The end of each session's last acknowledged lease.
+pub(crate) fn deadlines_ms(keepalives: &[KeepaliveAck]) -> BTreeMap<SessionHash, u64> {
+    let mut deadlines = BTreeMap::new();
+    for keepalive in keepalives {
+        let until_ms = keepalive.sent_ms.saturating_add(keepalive.ttl_ms);
+        let deadline_ms = deadlines.entry(keepalive.session).or_insert(0);
+        *deadline_ms = until_ms.max(*deadline_ms);
+    }
+    deadlines
 }
 
 #[cfg(test)]

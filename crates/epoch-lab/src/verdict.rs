@@ -1,5 +1,8 @@
 //! Whether a run passed, and the evidence if it did not.
 
+mod coverage;
+
+use epoch_core::Reason;
 use serde::Serialize;
 
 use crate::entry::{Answer, Entry, Event, LoggedKind, NodeState, Request, Start, seconds};
@@ -61,31 +64,25 @@ impl Verdict {
             unit,
             evidence: failure.map(|it| evidence(history, it)).unwrap_or_default(),
         };
-        let promises = judge::promises(history).map(|judged| {
+        let lives = judge::lives(history);
+        let promises = judge::promises(history, &lives).map(|judged| {
             let failure = judged.result.err().map(|found| violated(history, found));
             check(judged.name, judged.checked, judged.unit, failure)
         });
         let expected = indexes(history, |event| matches!(event, Event::Expected { .. }));
-        // Answers that cannot be compared with any part of the log prove too little to pass.
-        let is_blind = figures.grants > 0 && promises[1].checked == 0;
-        let blind = || {
-            (
-                "no grant is in a watched part of the log, so P2 is unchecked".to_owned(),
-                Vec::new(),
-            )
-        };
         let surprise = unexpected(history);
-        let cut_off = cut_off(history);
-        let incomplete = cut_off.is_some() && surprise.is_none();
-        let surprise = surprise.or(cut_off).or_else(|| is_blind.then(blind));
+        let incomplete = !history.has_end() && surprise.is_none();
+        let surprise = surprise.or_else(|| cut_off(history)).or_else(|| {
+            coverage::lack(history, &lives).map(|sentence| (sentence.to_owned(), Vec::new()))
+        });
+        // The share of unanswered calls in a part says nothing about the whole.
+        let (calls, unanswered) = match history.has_end() {
+            true => (figures.calls, unanswered(history, &figures)),
+            false => (0, None),
+        };
         let mut checks = Vec::from(promises);
         checks.extend([
-            check(
-                "calls answered",
-                figures.calls,
-                "calls",
-                unanswered(history, &figures),
-            ),
+            check("calls answered", calls, "calls", unanswered),
             check(
                 "expected behaviour",
                 expected.len(),
@@ -154,18 +151,19 @@ fn unexpected(history: &History) -> Option<Failure> {
 }
 
 fn cut_off(history: &History) -> Option<Failure> {
-    let last = history.entries.len().checked_sub(1)?;
+    let last = history.entries.len().checked_sub(1);
     let sentence = "the history has no end: the file is cut off, or the drill was interrupted";
-    (history.entries[last].event != Event::End).then(|| (sentence.to_owned(), vec![last]))
+    (!history.has_end()).then(|| (sentence.to_owned(), Vec::from_iter(last)))
 }
 
 fn violated(history: &History, found: Violation) -> Failure {
     let is_about = |event: &Event| found.suspects.iter().any(|it| concerns(event, it));
     let mut shown = indexes(history, is_about);
     // A session's last renewals and the first sign of its end.
-    if let Some(end) = shown
-        .iter()
-        .position(|index| is_expiry(&history.entries[*index].event))
+    if let [Suspect::Session(_)] = found.suspects[..]
+        && let Some(end) = shown
+            .iter()
+            .position(|index| is_expiry(&history.entries[*index].event))
     {
         shown.truncate(end + 1);
     }
@@ -176,9 +174,7 @@ fn violated(history: &History, found: Violation) -> Failure {
 fn is_expiry(event: &Event) -> bool {
     match event {
         Event::Logged { kind, .. } => *kind == LoggedKind::Expired,
-        Event::Call(call) => {
-            matches!(&call.answer, Answer::Refused { reason } if reason == "SESSION_EXPIRED")
-        }
+        Event::Call(call) => call.answer.is_refusal(Reason::SessionExpired),
         _ => false,
     }
 }
@@ -201,16 +197,14 @@ fn concerns(event: &Event, suspect: &Suspect) -> bool {
         }
     };
     let named = match event {
-        Event::Logged {
-            kind: LoggedKind::Granted,
-            scope,
-            epoch,
-            ..
-        }
+        Event::Logged { scope, epoch, .. }
         | Event::Kept { scope, epoch, .. }
         | Event::Admitted { scope, epoch, .. } => (scope, epoch),
         Event::Call(call) => match (&call.request, &call.answer) {
-            (Request::Acquire { scope, .. }, Answer::Granted { epoch, .. }) => (scope, epoch),
+            (Request::Acquire { scope, .. }, Answer::Granted { epoch, .. })
+            | (Request::Release { scope, epoch } | Request::Write { scope, epoch }, _) => {
+                (scope, epoch)
+            }
             _ => return false,
         },
         _ => return false,

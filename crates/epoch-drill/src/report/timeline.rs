@@ -13,6 +13,17 @@ const BUCKETS: u32 = 210;
 const BUCKET_WIDTH: u32 = 4;
 const WIDTH: u32 = BUCKETS * BUCKET_WIDTH;
 const LANE_GAP: u32 = 6;
+/// Room for the labels of all ticks.
+const LATENCY_HEIGHT: u32 = 80;
+/// A call ends after 10 s of retries, so the last tick is above all of them.
+const LATENCY_TICKS: [(u64, &str); 6] = [
+    (1_000, "1 ms"),
+    (10_000, "10 ms"),
+    (100_000, "100 ms"),
+    (1_000_000, "1 s"),
+    (10_000_000, "10 s"),
+    (100_000_000, "100 s"),
+];
 /// A little more than a character of a label.
 const CHARACTER_WIDTH: usize = 7;
 
@@ -233,24 +244,47 @@ impl Timeline {
         let length = duration(figures.longest_gap_us);
         self.span("gap", gap, y, 44, format!("{length} without a grant"));
         self.caption("note", gap, y + 13, length);
-        self.bars("grants", &grants, y, 44);
+        self.bars("grants", &grants, peak(&grants), y, 44);
 
         let y = self.lane("refusals".to_owned(), rate(&refusals), 30);
-        self.bars("refusals", &refusals, y, 30);
-        self.bars("failed", &failed, y, 30);
+        self.bars("refusals", &refusals, peak(&refusals), y, 30);
+        self.bars("failed", &failed, peak(&failed), y, 30);
         for (at_us, call) in refused_writes {
             self.span("late", (at_us, at_us), y, 30, call.to_string());
         }
-        let y = self.lane(
-            "slowest acquire".to_owned(),
-            format!("up to {}", duration(peak(&slowest))),
-            44,
-        );
-        self.bars("latency", &slowest.map(log_of), y, 44);
+        self.latency(&slowest, peak(&slowest));
     }
 
-    fn bars(&mut self, class: &'static str, values: &[u64], top: u32, full: u32) {
-        let max = values.iter().copied().max().unwrap_or(0);
+    /// A log scale, with a tick at each power of ten up to the first that is above all bars.
+    fn latency(&mut self, slowest: &[u64], peak_us: u64) {
+        let above = LATENCY_TICKS.iter().position(|(us, _)| peak_us <= *us);
+        let ticks = &LATENCY_TICKS[..=above.unwrap_or(LATENCY_TICKS.len() - 1)];
+        let max = ticks.last().map_or(0, |(us, _)| log_of(*us));
+        let note = format!("up to {}", duration(peak_us));
+        let top = self.lane("slowest acquire".to_owned(), note, LATENCY_HEIGHT);
+        for (us, text) in ticks {
+            let y = top + LATENCY_HEIGHT - scaled(log_of(*us), max, LATENCY_HEIGHT);
+            self.marks.push(Mark {
+                class: "grid",
+                x: LEFT,
+                y,
+                width: WIDTH + 4,
+                height: 1,
+                title: String::new(),
+            });
+            self.labels.push(Label {
+                class: "scale",
+                x: LEFT + WIDTH + 7,
+                y: y + 4,
+                text: (*text).to_owned(),
+            });
+        }
+        let heights: Vec<_> = slowest.iter().copied().map(log_of).collect();
+        self.bars("latency", &heights, max, top, LATENCY_HEIGHT);
+    }
+
+    /// `max` is the value of a bar that fills the lane.
+    fn bars(&mut self, class: &'static str, values: &[u64], max: u64, top: u32, full: u32) {
         for (bucket, &value) in (0..).zip(values).filter(|(_, value)| **value > 0) {
             let (x, height) = (
                 LEFT + bucket * BUCKET_WIDTH,
@@ -290,5 +324,26 @@ impl Timeline {
             });
         }
         self.height += 24;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_latency_bar_ends_at_the_tick_of_its_value() {
+        let mut timeline = Timeline::default();
+        timeline.latency(&[1_000, 10_000, 100_000, 400_000], 400_000);
+        let tops = |class| {
+            let marks = timeline.marks.iter().filter(|it| it.class == class);
+            marks.map(|it| it.y).collect::<Vec<_>>()
+        };
+        let (ticks, bars) = (tops("grid"), tops("latency"));
+        assert_eq!(ticks[..3], bars[..3]);
+        assert!(ticks[3] < bars[3] && bars[3] < ticks[2]);
+        let labels = timeline.labels.iter().filter(|it| it.class == "scale");
+        let labels: Vec<_> = labels.map(|it| it.text.as_str()).collect();
+        assert_eq!(labels, ["1 ms", "10 ms", "100 ms", "1 s"]);
     }
 }

@@ -62,31 +62,57 @@ fn admitted(resource: &str, epoch: u64) -> Value {
 }
 
 fn expired(at_ms: u64) -> Value {
-    acquire(
-        at_ms,
-        9,
-        json!({"outcome": "refused", "reason": "SESSION_EXPIRED"}),
-    )
+    refused(at_ms, 9, "SESSION_EXPIRED")
 }
 
-/// A correct run, with `more` before its end. The log is watched from 11 to 19.
+fn used(at_ms: u64, how: &str, epoch: u64) -> Value {
+    call(at_ms, json!({"call": how, "scope": "a", "epoch": epoch}))
+}
+
+fn refused(at_ms: u64, request_id: u64, reason: &str) -> Value {
+    let outcome = json!({"outcome": "refused", "reason": reason});
+    acquire(at_ms, request_id, outcome)
+}
+
+fn watched(at_ms: u64, after: u64, before: u64) -> Value {
+    let part = json!({"incarnation": INCARNATION, "after": after, "before": before});
+    event(at_ms, "watched", part)
+}
+
+/// A correct run, with `more` before its end. The watch has a gap from 20 to 40, and ends at 50.
 fn text(more: &[Value]) -> String {
-    let watched = json!({"incarnation": INCARNATION, "after": 10, "before": 20});
     let good = [
         event(0, "start", json!({"format": 1, "drill": "test"})),
         call(1, json!({"call": "open", "ttl_ms": 1_000})),
+        call(1, json!({"call": "keepalive", "ttl_ms": 1_000})),
         granted(10, 1, 100, 11),
         logged(11, "granted", 100, 11),
+        used(12, "release", 100),
         event(15, "fault", json!({"what": "node 1 is killed"})),
         granted(20, 2, 200, 12),
         logged(21, "granted", 200, 12),
         event(25, "healed", json!({"what": "node 1 runs"})),
+        granted(27, 2, 200, 12),
+        event(30, "expected", json!({"what": "grants resume"})),
+        used(49, "write", 200),
         admitted("db", 200),
-        event(50, "watched", watched),
+        used(50, "release", 200),
+        watched(50, 10, 20),
+        watched(50, 40, 50),
     ];
     let end = [event(2_000, "end", json!({}))];
     let lines = [&good[..], more, &end].concat();
     lines.iter().map(|line| format!("{line}\n")).collect()
+}
+
+/// A rollback, and a grant in the log that follows it.
+fn after_a_rollback(request_id: u64, epoch: u64) -> Vec<Value> {
+    vec![
+        event(55, "rolled_back", json!({})),
+        granted(60, request_id, epoch, 12),
+        logged(60, "granted", epoch, 12),
+        watched(60, 10, 20),
+    ]
 }
 
 fn verdict(text: &str) -> Verdict {
@@ -106,19 +132,20 @@ fn each_promise_is_broken_by_its_own_entries() {
     let mut other_leader = granted(60, 2, 200, 12);
     other_leader["position"]["leader"] = json!(2);
     for (more, promise) in [
-        (vec![granted(60, 3, 150, 30)], "P1"),
-        (
-            vec![event(55, "rolled_back", json!({})), granted(60, 3, 200, 12)],
-            "P1",
-        ),
+        (vec![granted(60, 3, 50, 30), used(1, "release", 50)], "P1"),
+        (after_a_rollback(3, 200), "P1"),
         (vec![granted(60, 3, 300, 19)], "P2"),
+        (vec![granted(60, 3, 300, 50)], "P2"),
         (vec![event(60, "kept", kept)], "P2"),
         (vec![granted(60, 2, 300, 30)], "P3"),
         (vec![logged(60, "granted", 300, 13)], "P3"),
         (vec![with(granted(60, 3, 300, 30), fault)], "P4"),
         (vec![granted(60, 2, 200, 13)], "P4"),
         (vec![other_leader], "P4"),
-        (vec![admitted("db", 100)], "P5"),
+        (vec![used(49, "write", 100), admitted("db", 100)], "P5"),
+        (vec![used(60, "write", 200)], "P5"),
+        (vec![granted(60, 3, 300, 30), granted(70, 4, 400, 31)], "P6"),
+        (vec![refused(40, 2, "EPOCH_SUPERSEDED")], "P6"),
         (vec![logged(999, "expired", 200, 13)], "P6"),
         (vec![expired(999)], "P6"),
     ] {
@@ -134,8 +161,16 @@ fn what_the_promises_allow_raises_no_alarm() {
         // Outside the watched part of the log.
         vec![granted(60, 3, 300, 20)],
         // After a rollback, a request id and a position repeat.
-        vec![event(55, "rolled_back", json!({})), granted(60, 2, 300, 12)],
-        vec![admitted("another db", 100)],
+        after_a_rollback(2, 300),
+        vec![used(11, "write", 100), admitted("another db", 100)],
+        // The next grant comes after the lease.
+        vec![granted(60, 3, 300, 30), granted(1_000, 4, 400, 31)],
+        // Nobody claims the grant of a wait.
+        vec![
+            with(refused(60, 3, "EPOCH_SUPERSEDED"), json!({"waits": true})),
+            logged(60, "granted", 300, 13),
+            granted(70, 4, 400, 31),
+        ],
         vec![expired(1_000)],
         vec![close, expired(70)],
     ] {
@@ -150,14 +185,51 @@ fn an_unknown_outcome_explains_no_grant_or_one_but_never_two() {
     assert_eq!(broken(&more), [""; 0]);
     more.push(logged(62, "granted", 300, 13));
     assert_eq!(broken(&more), [""; 0]);
-    more.push(logged(63, "granted", 400, 14));
+    more.push(logged(1_100, "granted", 400, 14));
     assert_eq!(broken(&more), ["P3"]);
+}
+
+#[test]
+fn a_refusal_explains_a_grant_only_if_the_call_may_have_had_an_earlier_attempt() {
+    let slow = with(refused(500, 3, "SCOPE_HELD"), json!({"sent_us": 60_000}));
+    for (call, found) in [
+        (refused(60, 3, "SCOPE_HELD"), &["P3"][..]),
+        (refused(24, 3, "SCOPE_HELD"), &[]),
+        (slow, &[]),
+        (refused(700, 3, "EPOCH_SUPERSEDED"), &["P3"]),
+    ] {
+        assert_eq!(broken(&[call, logged(600, "granted", 300, 13)]), found);
+    }
+}
+
+#[test]
+fn a_history_that_is_cut_at_any_byte_is_incomplete() {
+    let late = [
+        logged(59, "granted", 300, 13),
+        granted(60, 3, 300, 13),
+        event(61, "expected", json!({"what": "\u{e9}\u{1}"})),
+    ];
+    let whole = text(&late);
+    assert!(verdict(&whole).passed);
+    for length in 1..whole.len() - 1 {
+        let history = History::read(&whole.as_bytes()[..length]).unwrap();
+        assert_eq!(Verdict::of(&history).outcome(), "INCOMPLETE", "{length}");
+    }
+    // Lines that contradict each other need no end.
+    let broken = text(&[granted(60, 3, 200, 30)]);
+    assert_eq!(verdict(&broken[..broken.len() - 5]).outcome(), "FAILED");
+}
+
+#[test]
+fn a_drill_that_failed_is_not_accused_of_the_calls_that_it_dropped() {
+    let surprise = event(70, "expected", json!({"what": "a", "instead": "b"}));
+    assert_eq!(broken(&[logged(60, "granted", 300, 13), surprise]), ["ex"]);
 }
 
 #[test]
 fn one_call_in_two_thousand_may_fail() {
     let passes = |calls: usize| {
-        let mut more = vec![call(55, json!({"call": "keepalive", "ttl_ms": 1_000})); calls - 4];
+        let mut more = vec![call(55, json!({"call": "keepalive", "ttl_ms": 1_000})); calls - 9];
         more.push(unknown(60, 3));
         verdict(&text(&more)).passed
     };
@@ -176,10 +248,10 @@ fn a_history_without_an_end_or_without_calls_or_with_a_surprise_fails() {
     for (text, sentence) in [
         (lines[..5].join("\n"), "the history has no end"),
         (
-            whole.replace("\"after\":10", "\"after\":19"),
+            whole.replace("\"before\":20", "\"before\":11"),
             "no grant is in a watched part",
         ),
-        ([lines[0], lines[10]].join("\n"), "the history has no calls"),
+        ([lines[0], lines[17]].join("\n"), "the history has no calls"),
         (
             text(&[surprise]),
             "expected that a node leads, but: none did",
@@ -204,8 +276,8 @@ fn the_evidence_has_the_entries_and_the_faults_before_them_in_ten_lines() {
         "epoch 200 of a was granted, and a later acquire got epoch 150 of a"
     );
     assert_eq!(
-        evidence[1],
-        "  0.020 s  session AQEBAQ acquires a with request id 2: epoch 200 at 0/1.1/12.0"
+        evidence[2],
+        "  0.027 s  session AQEBAQ acquires a with request id 2: epoch 200 at 0/1.1/12.0"
     );
     assert_eq!(evidence[8], "  0.051 s  fault: a flap");
     assert!(evidence[9].contains("epoch 150"));
@@ -224,7 +296,7 @@ fn latency_is_split_at_the_fault_and_leaves_out_waits() {
     let phases = phases.map(|it| (it.acquires, it.p50_us, it.p99_us));
     assert_eq!(
         phases,
-        [(1, 1_000, 1_000), (2, 1_000, 66_000), (1, 1_000, 1_000)]
+        [(1, 1_000, 1_000), (2, 1_000, 66_000), (2, 1_000, 1_000)]
     );
     assert_eq!(
         (figures.longest_gap_from_us, figures.longest_gap_us),
@@ -260,16 +332,21 @@ fn a_file_that_is_no_history_is_refused_with_the_line() {
             "line 2: the first event must",
         ),
         (" ".repeat(2 << 20), "line 1: it is 1 MiB or longer"),
-        (good.repeat(2), "line 12: a second history"),
+        (good.repeat(2), "line 19: a second history"),
         (
-            good[..good.len() - 3].to_owned(),
-            "line 11: it ends in the middle",
+            good.replace("\"healed\",", "\"hea\n"),
+            "line 10: it ends in the middle",
         ),
-        (text(&[granted(60, 3, 0, 30)]), "line 11: "),
-        (text(&[backwards]), "line 11: the call returned before"),
+        (format!("{good}{}", expired(60)), "line 19: it follows the"),
+        (
+            text(&[with(expired(60), json!({"session": null}))]),
+            "line 18: the call names no session",
+        ),
+        (text(&[granted(60, 3, 0, 30)]), "line 18: "),
+        (text(&[backwards]), "line 18: the call returned before"),
         (
             text(&[acquire(60, 3, json!({}))]),
-            "line 11: a successful acquire",
+            "line 18: a successful acquire",
         ),
     ] {
         let error = History::read(text.as_bytes()).unwrap_err().to_string();

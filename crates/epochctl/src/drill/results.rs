@@ -68,7 +68,14 @@ impl Results {
             ],
         );
         let mut lines = Vec::new();
-        for verdict in verdicts.iter().filter(|it| !it.incomplete) {
+        for verdict in verdicts {
+            if verdict.incomplete {
+                let why = verdict.broken().filter_map(|it| it.evidence.first());
+                let drill = Some(verdict.start.drill.as_str()).filter(|it| !it.is_empty());
+                let drill = drill.unwrap_or("a drill");
+                lines.extend(why.map(|why| format!("{drill} is incomplete: {why}")));
+                continue;
+            }
             for check in verdict.broken() {
                 lines.push(format!(
                     "{}, seed {}, broke {}:",

@@ -1,0 +1,127 @@
+//! P6: while its lease lasts, a session neither expires nor loses a grant.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use epoch_core::{Epoch, Reason, Scope, SessionHash};
+
+use super::Checked;
+use super::life::Life;
+use crate::entry::{Answer, Request};
+use crate::history::{History, calls};
+use crate::promise::{self, Violation, broken};
+use crate::record::{KeepaliveAck, LoggedGrant, ObservedExpiry};
+
+/// When each release (with a grant) or close (without) was first sent. Whatever its outcome, it
+/// explains the end from then on, unless it is known to have had no effect.
+type GivenUp<'a> = BTreeMap<(SessionHash, Option<(Epoch, &'a Scope)>), u64>;
+
+pub(super) fn check(history: &History, lives: &[Life<'_>]) -> Checked {
+    let (mut acks, mut refused, mut given_up) = (Vec::new(), Vec::new(), GivenUp::new());
+    for (returned_us, call) in history.calls() {
+        let Some(session) = call.session else {
+            continue;
+        };
+        let mut give_up = |grant| {
+            let first = given_up.entry((session, grant)).or_insert(call.sent_us);
+            *first = call.sent_us.min(*first);
+        };
+        match (&call.request, &call.answer) {
+            (_, Answer::Failed { .. }) => {}
+            (Request::Close, _) => give_up(None),
+            (Request::Release { scope, epoch }, _) => give_up(Some((*epoch, scope))),
+            (&(Request::Open { ttl_ms } | Request::Keepalive { ttl_ms }), Answer::Ok) => {
+                acks.push(KeepaliveAck {
+                    session,
+                    sent_ms: call.sent_us / 1_000,
+                    ttl_ms,
+                });
+            }
+            _ => {}
+        }
+        if call.answer.is_refusal(Reason::SessionExpired) {
+            refused.push((session, returned_us));
+        }
+    }
+    refused.retain(|(session, at_us)| given_up.get(&(*session, None)).is_none_or(|it| at_us < it));
+    // The log shows a close as a release, so no close explains an expiry there.
+    let logged = lives.iter().flat_map(|life| &life.expired);
+    let logged = logged.map(|it| (it.grant.session, it.seen_us));
+    let expiries = logged
+        .chain(refused)
+        .map(|(session, at_us)| ObservedExpiry {
+            session,
+            seen_ms: at_us.div_ceil(1_000),
+        });
+    let result = promise::no_early_loss(&acks, &expiries.collect::<Vec<_>>()).and_then(|()| {
+        let deadlines = promise::deadlines_ms(&acks);
+        let mut whole = lives.iter().filter(|life| life.is_whole);
+        whole.try_for_each(|life| grants_last(life, &deadlines, &given_up))
+    });
+    (acks.len(), result)
+}
+
+fn grants_last(
+    life: &Life<'_>,
+    deadlines_ms: &BTreeMap<SessionHash, u64>,
+    given_up: &GivenUp<'_>,
+) -> Result<(), Violation> {
+    for (grant, gone_us, sign) in ends(life) {
+        let is_given_up = [None, Some((grant.epoch, &grant.scope))]
+            .iter()
+            .filter_map(|it| given_up.get(&(grant.session, *it)))
+            .any(|sent_us| *sent_us <= gone_us);
+        let deadline_ms = deadlines_ms.get(&grant.session).copied().unwrap_or(0);
+        if !is_given_up && gone_us.div_ceil(1_000) < deadline_ms {
+            let evidence = format!("{grant} ended before its release and before its lease did");
+            return broken("P6 no early loss", evidence, [grant, sign]);
+        }
+    }
+    Ok(())
+}
+
+/// Grants that had ended at some time, each with the grant whose lines show that.
+fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> {
+    let (mut ends, mut waiters) = (Vec::new(), BTreeSet::new());
+    let answers = life.answers.iter().rev();
+    let answers = answers.map(|it| ((Some(it.grant.session), it.request_id), it));
+    let first_answers: BTreeMap<_, _> = answers.collect();
+    for (returned_us, call) in calls(life.entries) {
+        let Request::Acquire {
+            scope,
+            request_id,
+            waits,
+        } = &call.request
+        else {
+            continue;
+        };
+        if *waits {
+            waiters.insert((call.session, scope));
+        }
+        // The retry of a granted request is refused.
+        let refusals = [Reason::EpochSuperseded, Reason::ScopeHeld];
+        if refusals.iter().any(|it| call.answer.is_refusal(*it))
+            && let Some(first) = first_answers.get(&(call.session, *request_id))
+            && first.returned_us <= call.sent_us
+        {
+            ends.push((&first.grant, returned_us, &first.grant));
+        }
+    }
+    // The scope's next grant is seen.
+    let mut seen = BTreeMap::new();
+    for (grant, seen_us) in life.grants() {
+        let first = seen.entry(grant).or_insert(seen_us);
+        *first = seen_us.min(*first);
+    }
+    let answered: BTreeSet<_> = life.answers.iter().map(|it| &it.grant).collect();
+    for (&grant, (&next, &seen_us)) in seen.keys().zip(seen.iter().skip(1)) {
+        // The leader releases a wait's grant that nobody claims.
+        let is_unclaimed =
+            !answered.contains(grant) && waiters.contains(&(Some(grant.session), &grant.scope));
+        let is_next = (&grant.scope, grant.incarnation) == (&next.scope, next.incarnation)
+            && grant.epoch < next.epoch;
+        if is_next && !is_unclaimed {
+            ends.push((grant, seen_us, next));
+        }
+    }
+    ends
+}

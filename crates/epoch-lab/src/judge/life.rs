@@ -1,0 +1,176 @@
+//! The part of a history between two rollbacks. Within it, no request id or log position repeats.
+
+use std::collections::BTreeMap;
+
+use epoch_core::{Incarnation, Position, RequestId};
+
+use crate::entry::{Answer, Call, Entry, Event, LoggedKind, Request};
+use crate::history::calls;
+use crate::record::{AnsweredGrant, LoggedGrant};
+
+/// Its grants have no request ids, because the log's events have none.
+pub(crate) struct Life<'a> {
+    pub(super) entries: &'a [Entry],
+    /// See [`History::is_whole`](crate::History::is_whole).
+    pub(super) is_whole: bool,
+    pub(super) answers: Vec<Received<'a>>,
+    /// The grants, in the order of the log.
+    pub(super) log: Vec<Logged>,
+    /// The grants that ended by expiry.
+    pub(super) expired: Vec<Logged>,
+    /// The log index of each grant.
+    pub(super) indexes: BTreeMap<LoggedGrant, u64>,
+    /// The watched parts of the log: from an exclusive start to an exclusive end.
+    watched: BTreeMap<(Incarnation, u64), u64>,
+}
+
+/// A granted answer.
+pub(super) struct Received<'a> {
+    pub(super) grant: LoggedGrant,
+    pub(super) request_id: RequestId,
+    pub(super) sent_us: u64,
+    pub(super) returned_us: u64,
+    pub(super) position: Position,
+    pub(super) certificate_fault: Option<&'a str>,
+}
+
+/// An event of the log.
+pub(super) struct Logged {
+    pub(super) grant: LoggedGrant,
+    pub(super) index: u64,
+    pub(super) seen_us: u64,
+}
+
+/// Where an answer's position is, compared with the watched parts of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    Watched,
+    /// Between two parts. A watch loses events if all nodes that had them restart.
+    Gap,
+    /// Before the first part or after the last. A drill acquires only while it watches.
+    Outside,
+}
+
+impl<'a> Received<'a> {
+    fn of((returned_us, call): (u64, &'a Call)) -> Option<Self> {
+        let (
+            Request::Acquire {
+                scope, request_id, ..
+            },
+            Answer::Granted {
+                incarnation,
+                epoch,
+                position,
+                certificate_fault,
+            },
+        ) = (&call.request, &call.answer)
+        else {
+            return None;
+        };
+        Some(Self {
+            grant: LoggedGrant {
+                scope: scope.clone(),
+                incarnation: *incarnation,
+                epoch: *epoch,
+                session: call.session?,
+                request_id: None,
+            },
+            request_id: *request_id,
+            sent_us: call.sent_us,
+            returned_us,
+            position: *position,
+            certificate_fault: certificate_fault.as_deref(),
+        })
+    }
+}
+
+impl<'a> Life<'a> {
+    pub(super) fn of(entries: &'a [Entry], is_whole: bool) -> Self {
+        let (mut log, mut expired, mut watched) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for entry in entries {
+            match entry.event {
+                Event::Logged {
+                    kind,
+                    incarnation,
+                    index,
+                    ref scope,
+                    epoch,
+                    session,
+                } => {
+                    let grant = LoggedGrant {
+                        scope: scope.clone(),
+                        incarnation,
+                        epoch,
+                        session,
+                        request_id: None,
+                    };
+                    let events = match kind {
+                        LoggedKind::Granted => &mut log,
+                        LoggedKind::Expired => &mut expired,
+                    };
+                    events.push(Logged {
+                        grant,
+                        index,
+                        seen_us: entry.at_us,
+                    });
+                }
+                Event::Watched {
+                    incarnation,
+                    after,
+                    before,
+                } => {
+                    let end = watched.entry((incarnation, after)).or_insert(before);
+                    *end = before.max(*end);
+                }
+                _ => {}
+            }
+        }
+        log.sort_by_key(|it| (it.grant.incarnation, it.index, it.grant.epoch));
+        Self {
+            entries,
+            is_whole,
+            answers: calls(entries).filter_map(Received::of).collect(),
+            indexes: log.iter().map(|it| (it.grant.clone(), it.index)).collect(),
+            log,
+            expired,
+            watched,
+        }
+    }
+
+    /// The answers, with their request ids.
+    pub(super) fn answered(&self) -> Vec<AnsweredGrant> {
+        let answered = |it: &Received<'_>| AnsweredGrant {
+            grant: LoggedGrant {
+                request_id: Some(it.request_id),
+                ..it.grant.clone()
+            },
+            sent: it.sent_us,
+            returned: it.returned_us,
+        };
+        self.answers.iter().map(answered).collect()
+    }
+
+    /// Each answered or logged grant, with the time at which it was seen. Most come twice.
+    pub(super) fn grants(&self) -> impl Iterator<Item = (&LoggedGrant, u64)> {
+        let answered = self.answers.iter().map(|it| (&it.grant, it.returned_us));
+        answered.chain(self.log.iter().map(|it| (&it.grant, it.seen_us)))
+    }
+
+    pub(super) fn place(&self, received: &Received<'_>) -> Place {
+        let (incarnation, index) = (received.grant.incarnation, received.position.index);
+        let (here, last) = ((incarnation, index), (incarnation, u64::MAX));
+        match self.watched.range((incarnation, 0)..here).next_back() {
+            Some((_, before)) if index < *before => Place::Watched,
+            Some(_) if self.watched.range(here..=last).next().is_some() => Place::Gap,
+            _ => Place::Outside,
+        }
+    }
+
+    /// Whether none of its answers can be compared with the log.
+    pub(crate) fn is_unwatched(&self) -> bool {
+        !self
+            .answers
+            .iter()
+            .any(|it| self.place(it) == Place::Watched)
+    }
+}

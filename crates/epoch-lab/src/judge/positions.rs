@@ -1,0 +1,82 @@
+//! P4: every certificate verifies, and names the log entry of its grant.
+
+use std::collections::BTreeMap;
+
+use epoch_core::Position;
+
+use super::Checked;
+use super::life::{Life, Place, Received};
+use crate::promise::{self, Violation, broken};
+use crate::record::{AppliedEntry, CommittedGrant};
+
+const P4: &str = "P4 provenance";
+
+pub(super) fn check(life: &Life<'_>) -> Checked {
+    let result = life.answers.iter().try_for_each(|it| alone(life, it));
+    (life.answers.len(), result.and_then(|()| together(life)))
+}
+
+fn alone(life: &Life<'_>, received: &Received<'_>) -> Result<(), Violation> {
+    let (grant, position) = (&received.grant, received.position);
+    let evidence = match (received.certificate_fault, life.indexes.get(grant)) {
+        (Some(fault), _) => format!("the certificate for {grant} is wrong: {fault}"),
+        (_, Some(index)) if *index != position.index => {
+            format!("{grant} is in log entry {index}, and its certificate says {position}")
+        }
+        _ if position.group != 0 => {
+            format!("the certificate for {grant} says {position}, and there is only group 0")
+        }
+        _ => return Ok(()),
+    };
+    broken(P4, evidence, [grant])
+}
+
+/// A watch does not say who wrote an entry, so the certificates are compared with each other.
+fn together(life: &Life<'_>) -> Result<(), Violation> {
+    // A grant that is known not to be in the log has no position. That breaks P2.
+    let may_be_logged = |it: &&Received<'_>| {
+        life.indexes.contains_key(&it.grant) || life.place(it) != Place::Watched
+    };
+    let mut answers: Vec<_> = life.answers.iter().filter(may_be_logged).collect();
+    answers.sort_by_key(|it| (it.grant.incarnation, it.position.index));
+    answers
+        .chunk_by(|a, b| a.grant.incarnation == b.grant.incarnation)
+        .try_for_each(of_one_log)
+}
+
+fn of_one_log(answers: &[&Received<'_>]) -> Result<(), Violation> {
+    let (mut grants, mut entries) = (BTreeMap::new(), BTreeMap::new());
+    let leadership = |it: &Received<'_>| (it.position.term, it.position.leader);
+    for (number, &received) in answers.iter().enumerate() {
+        let (grant, position) = (&received.grant, received.position);
+        let first = *grants.entry(grant).or_insert(position);
+        if first != position {
+            let evidence = format!("the certificates for {grant} say {first} and {position}");
+            return broken(P4, evidence, [grant]);
+        }
+        // Along a log, (term, leader) never falls.
+        let earlier = answers[number.saturating_sub(1)];
+        if leadership(earlier) > leadership(received) {
+            let evidence = format!("no log has {position} after {}", earlier.position);
+            return broken(P4, evidence, [&earlier.grant, grant]);
+        }
+        let Position {
+            index,
+            term,
+            leader,
+            ..
+        } = position;
+        entries.entry(index).or_insert(AppliedEntry {
+            index,
+            term,
+            leader,
+            commands: u32::MAX,
+        });
+    }
+    let grants = grants.into_iter().map(|(grant, position)| CommittedGrant {
+        grant: grant.clone(),
+        position,
+    });
+    let entries: Vec<_> = entries.into_values().collect();
+    promise::provenance(&grants.collect::<Vec<_>>(), &entries)
+}

@@ -1,0 +1,121 @@
+//! P5: no late write, by the resource's rows and by the guard's answers.
+
+use std::collections::BTreeMap;
+
+use super::Checked;
+use super::life::Life;
+use crate::entry::{Answer, Event, Request};
+use crate::history::History;
+use crate::promise::{self, Suspect, Violation, broken};
+use crate::record::{AdmissionKind, AdmittedWrite};
+
+const P5: &str = "P5 no late write";
+
+pub(super) fn check(history: &History, lives: &[Life<'_>]) -> Checked {
+    let (mut resources, mut admitted) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    for entry in &history.entries {
+        if let Event::Admitted {
+            ref resource,
+            kind,
+            ref scope,
+            incarnation,
+            epoch,
+        } = entry.event
+        {
+            let write = AdmittedWrite {
+                scope: scope.clone(),
+                incarnation,
+                epoch,
+                kind,
+            };
+            resources.entry(resource).or_default().push(write.clone());
+            admitted.push((entry.at_us, write));
+        }
+    }
+    let count = admitted.len();
+    let result = resources
+        .values()
+        .try_for_each(|it| promise::no_late_write(it))
+        .and_then(|()| acknowledged_in_order(history, lives, admitted))
+        .and_then(|()| rows_match_answers(history));
+    (count, result)
+}
+
+/// No write succeeds that was sent after a higher epoch was admitted. A drill writes each scope to
+/// one resource.
+fn acknowledged_in_order(
+    history: &History,
+    lives: &[Life<'_>],
+    mut admitted: Vec<(u64, AdmittedWrite)>,
+) -> Result<(), Violation> {
+    let grants = lives.iter().flat_map(|life| &life.answers);
+    let grants = grants.map(|it| &it.grant);
+    let grants = grants.map(|it| ((it.epoch, &it.scope, Some(it.session)), it.incarnation));
+    let incarnations: BTreeMap<_, _> = grants.collect();
+    let mut sent = Vec::new();
+    for (returned_us, call) in history.calls() {
+        if let (Request::Write { scope, epoch }, Answer::Ok) = (&call.request, &call.answer)
+            && let Some(&incarnation) = incarnations.get(&(*epoch, scope, call.session))
+        {
+            let write = AdmittedWrite {
+                scope: scope.clone(),
+                incarnation,
+                epoch: *epoch,
+                kind: AdmissionKind::Write,
+            };
+            sent.push((call.sent_us, write.clone()));
+            admitted.push((returned_us, write));
+        }
+    }
+    sent.sort_by_key(|(at_us, _)| *at_us);
+    admitted.sort_by_key(|(at_us, _)| *at_us);
+    let (mut admitted, mut fences) = (admitted.iter().peekable(), BTreeMap::new());
+    for (sent_us, write) in sent {
+        while let Some((_, earlier)) = admitted.next_if(|(at_us, _)| *at_us < sent_us) {
+            let fence = fences.entry(&earlier.scope).or_insert(earlier);
+            if (earlier.incarnation, earlier.epoch) > (fence.incarnation, fence.epoch) {
+                *fence = earlier;
+            }
+        }
+        if let Some(&fence) = fences.get(&write.scope) {
+            promise::no_late_write(&[fence.clone(), write])?;
+        }
+    }
+    Ok(())
+}
+
+/// Otherwise the rows are not all that took effect, or a refused write did.
+fn rows_match_answers(history: &History) -> Result<(), Violation> {
+    if !history.is_whole() {
+        return Ok(());
+    }
+    // For each grant: its rows, its acknowledged writes, and those with an unknown outcome.
+    let mut counts = BTreeMap::<_, [usize; 3]>::new();
+    for entry in &history.entries {
+        let (key, column) = match &entry.event {
+            Event::Admitted {
+                kind: AdmissionKind::Write,
+                scope,
+                epoch,
+                ..
+            } => ((scope, *epoch), 0),
+            Event::Call(call) => match (&call.request, &call.answer) {
+                (Request::Write { scope, epoch }, Answer::Ok) => ((scope, *epoch), 1),
+                (Request::Write { scope, epoch }, Answer::Unknown { .. }) => ((scope, *epoch), 2),
+                _ => continue,
+            },
+            _ => continue,
+        };
+        counts.entry(key).or_default()[column] += 1;
+    }
+    for ((scope, epoch), [rows, acknowledged, unknown]) in counts {
+        if !(acknowledged..=acknowledged + unknown).contains(&rows) {
+            let evidence = format!(
+                "at epoch {epoch} of {scope}, the guard acknowledged {acknowledged} writes, and \
+                 {rows} took effect"
+            );
+            return broken(P5, evidence, [Suspect::Grant(scope.clone(), epoch)]);
+        }
+    }
+    Ok(())
+}

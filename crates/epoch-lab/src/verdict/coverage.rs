@@ -1,0 +1,47 @@
+//! Whether a whole history shows enough to pass. Promises hold trivially where nothing happened.
+
+use crate::entry::{Answer, Event, Request};
+use crate::history::History;
+use crate::judge::Life;
+
+/// What the history lacks, although every drill records it.
+pub(super) fn lack(history: &History, lives: &[Life<'_>]) -> Option<&'static str> {
+    let events = || history.entries.iter().map(|entry| &entry.event);
+    let has = |is: fn(&Event) -> bool| events().any(is);
+    let is_renewal = |event: &Event| {
+        matches!(event, Event::Call(call)
+            if matches!((&call.request, &call.answer), (Request::Keepalive { .. }, Answer::Ok)))
+    };
+    let writes = has(|it| matches!(it, Event::Start(it) if it.drill.starts_with("late-writer")));
+    let last_fault_us = history.faults().last().map(|(_, until)| *until);
+    let last_grant_us = history.grants().map(|(at_us, _)| at_us).max();
+    [
+        (
+            last_grant_us.is_none(),
+            "no acquire was granted, so no promise was checked",
+        ),
+        (
+            lives.iter().any(Life::is_unwatched),
+            "no grant is in a watched part of the log, so P2 is unchecked",
+        ),
+        (
+            writes && !has(|it| matches!(it, Event::Admitted { .. })),
+            "no write was admitted, so P5 is unchecked",
+        ),
+        (
+            !has(is_renewal),
+            "no keepalive was acknowledged, so P6 is unchecked",
+        ),
+        (last_fault_us.is_none(), "no fault was injected"),
+        (
+            last_grant_us <= last_fault_us,
+            "no acquire was granted after the last fault had ended",
+        ),
+        (
+            !has(|it| matches!(it, Event::Expected { .. })),
+            "the drill checked no effect of its faults",
+        ),
+    ]
+    .into_iter()
+    .find_map(|(lacks, sentence)| lacks.then_some(sentence))
+}
