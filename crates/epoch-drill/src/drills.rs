@@ -11,6 +11,8 @@ mod queue_storm;
 mod restart_command;
 mod rollbacks;
 
+use std::time::Duration;
+
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
 
@@ -144,6 +146,14 @@ impl Drill {
     /// Whether it can run on a cluster that is in use.
     pub fn runs_on_running(&self) -> bool {
         self.running.is_some()
+    }
+
+    /// How long its faults can outlast its process.
+    pub(crate) fn lock_delay(&self) -> Duration {
+        match self.needs {
+            Needs::RestartCommand => restart_command::OUTLASTS_DRILL,
+            Needs::Nothing | Needs::Postgres => Duration::ZERO,
+        }
     }
 
     /// Why it cannot run there, and what would help.

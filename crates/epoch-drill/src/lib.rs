@@ -9,6 +9,7 @@ pub mod clock;
 mod drills;
 mod load;
 pub mod local;
+mod lock;
 mod log_watch;
 mod own;
 mod recorder;

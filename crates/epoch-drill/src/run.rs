@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use epoch_client::{
-    ATTEMPT_TIMEOUT_DEFAULT, Client, DEADLINE_DEFAULT, Endpoint, Options, TrustFollower,
+    ATTEMPT_TIMEOUT_DEFAULT, Client, DEADLINE_DEFAULT, Endpoint, Grant, Options, TrustFollower,
     TrustSettings,
 };
 use epoch_core::{Pin, Scope};
@@ -20,6 +20,7 @@ use crate::recorder::Recorder;
 const GRANTS_ENOUGH: u64 = 50;
 /// How long the clients work undisturbed, so that the report has a latency to compare with.
 const CALM: Duration = Duration::from_secs(1);
+pub(crate) const KEEPS_LOCK: &str = "the drill keeps its lock, so that no other drill runs";
 
 /// How to reach a cluster, and whom to trust.
 #[derive(Debug, Clone)]
@@ -52,6 +53,10 @@ pub(crate) struct Run {
     pub(crate) access: Access,
     /// For the drill's own calls.
     pub(crate) caller: Caller,
+    /// On a running cluster, the grant that keeps other drills out.
+    pub(crate) lock: Option<Grant>,
+    /// Whether a restart command may still take a node down.
+    pub(crate) is_restart_pending: bool,
     prefix: String,
     /// Counts the names made, so that no round or load reuses one.
     names: u32,
@@ -89,6 +94,8 @@ impl Run {
             log,
             random: Rng::with_seed(seed),
             access,
+            lock: None,
+            is_restart_pending: false,
             prefix,
             names: 0,
             clients,
@@ -105,6 +112,18 @@ impl Run {
 
     pub(crate) fn client(&self) -> &Client {
         &self.caller.client
+    }
+
+    /// Asks the cluster whether the lock is still this drill's. Call it right before each fault:
+    /// a revoke reaches the loss signal only with the next keepalive.
+    pub(crate) async fn confirm_lock(&self) -> Result<()> {
+        match &self.lock {
+            Some(lock) => match lock.certify().await {
+                Ok(_certificate) => Ok(()),
+                Err(error) => self.log.expect(KEEPS_LOCK, Err(error.into())),
+            },
+            None => Ok(()),
+        }
     }
 
     /// A scope that this run has not used.

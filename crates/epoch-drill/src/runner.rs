@@ -6,16 +6,18 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, anyhow};
-use epoch_client::Options;
+use epoch_client::{Client, Options};
+use epoch_core::Scope;
 use epoch_lab::{Event, History, Start, Verdict};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::drills::{Drill, Needs};
 use crate::local::stdout_of;
+use crate::lock::{self, Lock};
 use crate::own::OwnCluster;
 use crate::recorder::{OnStep, Recorder};
-use crate::run::{Access, Run};
+use crate::run::{Access, KEEPS_LOCK, Run};
 use crate::running::{self, RunningCluster};
 
 /// How long the clients may take to finish after a failure or an interruption.
@@ -64,6 +66,10 @@ pub enum NotRun {
     Unfit(String),
     /// A node of the running cluster is not up.
     Unhealthy(String),
+    /// Another drill runs on the cluster.
+    Busy(String),
+    /// A drill ended during a restart, and this scope is still in its lock delay.
+    Abandoned(Scope),
     /// The running cluster refused a call, or did not answer.
     Call(epoch_client::Error),
     /// Anything else.
@@ -155,17 +161,11 @@ impl Drill {
         Ok(history)
     }
 
-    async fn run_on_running(
-        &self,
-        cluster: &RunningCluster,
-        settings: &Settings,
-        log: Recorder,
-    ) -> Result<History, NotRun> {
-        let scenario = self
-            .running
-            .ok_or_else(|| anyhow!("it needs a cluster of its own"))?;
-        let (access, client) = (cluster.access(), cluster.access().client(0)?);
-        cluster.check(&client).await?;
+    /// Checks, by reads alone, that the drill can begin.
+    async fn check(&self, cluster: &RunningCluster, client: &Client) -> Result<(), NotRun> {
+        // First, because another drill explains a node that is down.
+        lock::check_free(client, None).await?;
+        cluster.check(client).await?;
         let members = client.members().await?.members;
         if self.needs == Needs::RestartCommand && members.iter().any(|it| it.process.is_none()) {
             let why =
@@ -180,6 +180,38 @@ impl Drill {
             );
             return Err(NotRun::Unfit(why));
         }
+        Ok(())
+    }
+
+    async fn run_on_running(
+        &self,
+        cluster: &RunningCluster,
+        settings: &Settings,
+        log: Recorder,
+    ) -> Result<History, NotRun> {
+        let client = cluster.access().client(0)?;
+        self.check(cluster, &client).await?;
+        let lock = Lock::take(&client, cluster, self.name, self.lock_delay()).await?;
+        let ran = Box::pin(self.run_locked(cluster, client, &lock, settings, log)).await;
+        match ran {
+            Ok((_, true)) => lock.abandon(),
+            _ => lock.release().await,
+        }
+        ran.map(|(history, _)| history)
+    }
+
+    /// Also returns whether a restart is still pending.
+    async fn run_locked(
+        &self,
+        cluster: &RunningCluster,
+        client: Client,
+        lock: &Lock,
+        settings: &Settings,
+        log: Recorder,
+    ) -> Result<(History, bool), NotRun> {
+        let scenario = self
+            .running
+            .ok_or_else(|| anyhow!("it needs a cluster of its own"))?;
         // Not from the seed: two runs with one seed must not share scopes.
         let prefix = format!("{}{}/{:08x}/", cluster.prefix, self.name, fastrand::u32(..));
         let name = format!(
@@ -188,24 +220,36 @@ impl Drill {
         );
         log.record(self.start(settings, name));
         let _observer = AbortOnDropHandle::new(tokio::spawn(running::observe(client, log.clone())));
+        let access = cluster.access();
         let mut run =
             Run::new(log.clone(), settings.seed, access, prefix, settings.clients).await?;
+        run.lock = Some(lock.grant.clone());
         run.start_load().await?;
-        let drill = async {
+        let rounds = async {
             for _ in 0..settings.rounds {
                 scenario(&mut run, cluster).await?;
                 run.calm().await?;
             }
             run.finish_load().await
         };
-        let ended = until_stopped(drill, settings, &log).await;
+        let drill = async {
+            tokio::select! {
+                result = rounds => result,
+                () = lock.grant.lost() => {
+                    let why = lock.grant.loss().map(|it| it.to_string()).unwrap_or_default();
+                    log.expect(KEEPS_LOCK, Err(anyhow!("{} is lost: {why}", lock.grant.scope())))
+                }
+            }
+        };
+        let ended = Box::pin(until_stopped(drill, settings, &log)).await;
         let left = async {
             // If the clients still run, the drill has ended early, and has said why.
             drop(run.finish_load().await);
             run.caller.close_all().await?;
             running::check_all_up(&run.client().members().await?.members)
         };
-        Ok(conclude(Some(left), ended, &log).await)
+        let history = conclude(Some(left), ended, &log).await;
+        Ok((history, run.is_restart_pending))
     }
 }
 

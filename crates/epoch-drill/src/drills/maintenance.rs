@@ -32,6 +32,7 @@ pub(super) async fn leader_transfer(run: &mut Run) -> Result<()> {
     for v1::Member { id, .. } in voters(run).await? {
         let members = run.client().members().await?.members;
         run.log.expect("all nodes are up", check_all_up(&members))?;
+        run.confirm_lock().await?;
         run.log
             .fault(format!("the leadership is transferred to node {id}"));
         run.log.expect(

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use epoch_client::{Client, v1};
 use tokio::process::Command;
+use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
 use super::maintenance::voters;
@@ -26,6 +27,8 @@ const POLLS_STEADY: usize = 8;
 const RESTART_WITHIN: Duration = Duration::from_secs(600);
 /// How long after the command's end the old process may still answer.
 const STOP_WITHIN: Duration = Duration::from_secs(60);
+/// The command is never killed, so it can stop a node this long after the drill has ended.
+pub(super) const OUTLASTS_DRILL: Duration = RESTART_WITHIN.saturating_add(STOP_WITHIN);
 
 /// Each node's process.
 type Processes = BTreeMap<u64, String>;
@@ -138,12 +141,17 @@ pub(super) async fn each_node(run: &mut Run, cluster: &RunningCluster) -> Result
         .expect("all nodes are in step", steady(run.client()).await)?;
     for member in members {
         let id = member.id;
+        run.confirm_lock().await?;
         run.log
             .fault(format!("the restart command runs for {} {id}", member.role));
-        run.log
-            .expect("the command succeeds", run_command(script, &member).await)?;
+        run.is_restart_pending = true;
+        let ran = run_command(script, &member).await;
+        run.is_restart_pending = ran.as_ref().err().is_none_or(|error| error.is::<Elapsed>());
+        run.log.expect("the command succeeds", ran)?;
+        let first = restarted(run.client(), id, &processes).await;
+        run.is_restart_pending = false;
         let back = async {
-            restarted(run.client(), id, &processes).await?;
+            first?;
             let now = steady(run.client()).await?;
             // Another node may have gone down later than this one came back.
             restarted(run.client(), id, &processes).await?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::value_parser;
-use epoch_core::{Holder, Pin, Scope};
+use epoch_core::{Holder, Pin, Reason, Scope};
 use epoch_drill::report::Section;
 use epoch_drill::{DRILLS, Drill, NotRun, RunningCluster, Settings, Target};
 use epoch_lab::History;
@@ -161,6 +161,18 @@ fn error_of(drill: &Drill, why: NotRun) -> CliError {
             format!("{prefix}, and changed nothing: {why}"),
             "a drill needs every node up; `epochctl status` says what to do",
         ),
+        NotRun::Busy(why) => CliError::refused(
+            Reason::ScopeHeld,
+            format!("{prefix}, and changed nothing: {why}"),
+        )
+        .with_next_step("run one drill at a time; if that one was killed, its lock expires in 10 s"),
+        NotRun::Abandoned(scope) => CliError::refused(
+            Reason::LockDelayed,
+            format!("{prefix}, and changed nothing: an earlier node-restart was cut short, and its restart command may still run"),
+        )
+        .with_next_step(format!(
+            "wait up to 11 minutes; or make sure that the command has ended, and run `epochctl revoke {scope}`"
+        )),
         NotRun::Call(error) => {
             let mut error = CliError::from(error);
             error.message = format!("{prefix}: {}", error.message);
