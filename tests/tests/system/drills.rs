@@ -1,6 +1,8 @@
 //! The drills, as an operator runs them. Each passes; the ignored ones run in `scripts/soak`.
 
+mod check;
 mod command_line;
+mod lock;
 mod planted;
 mod running;
 
@@ -26,6 +28,12 @@ fn on_own_cluster(drill: &str, out: &Path) -> Result<Command> {
     command.arg("--epochd").arg(binary("epochd")?);
     command.arg("--out").arg(out);
     Ok(command)
+}
+
+/// `long` with `EPOCHD_LONG=1`.
+fn size(short: usize, long: usize) -> Result<usize> {
+    let is_long = setting("EPOCHD_LONG", 0)? != 0;
+    Ok(if is_long { long } else { short })
 }
 
 /// Runs a drill to its end, which each of its steps bounds.

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::finished;
 
-fn drill(cluster: &Cluster, arguments: &[&str]) -> Result<(Command, PathBuf)> {
+pub(super) fn drill(cluster: &Cluster, arguments: &[&str]) -> Result<(Command, PathBuf)> {
     let out = cluster.path().join(uuid::Uuid::new_v4().to_string());
     let mut command = epochctl(&cluster.endpoints(), ["drill", "run", "--cluster"])?;
     command.args(["--accept-disruption", "--pin", &cluster.pin()?.to_string()]);
