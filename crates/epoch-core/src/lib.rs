@@ -7,6 +7,73 @@
 //! A resource keeps a [`Verifier`]. Its public keys come from a plain key set, or from trust
 //! bundles that chain back to a pinned root. The verifier turns a token into a [`Certificate`]. The
 //! resource then calls [`decide()`] for each write, inside its own atomic step.
+//!
+//! # Example
+//!
+//! This resource is one text in memory, so `&mut` is its atomic step. A real one stores the fence
+//! with its data, in one transaction. The crate `epoch-guard` does that for SQLite and PostgreSQL.
+//!
+//! ```
+//! use std::error::Error;
+//!
+//! use epoch_core::{Attempt, Certificate, Fence, KeySet, Refusal, Scope, Verdict, Verifier, decide};
+//!
+//! struct Note {
+//!     scope: Scope,
+//!     fence: Option<Fence>,
+//!     text: String,
+//! }
+//!
+//! impl Note {
+//!     fn write(&mut self, certificate: &Certificate, text: &str) -> Result<(), Refusal> {
+//!         let fence = self.fence.clone();
+//!         let decision = decide(&Attempt {
+//!             scope: &self.scope, // the resource's own, never the certificate's
+//!             fence: fence.as_ref(),
+//!             certificate,
+//!             intent: None,
+//!             recorded: None,
+//!             expected_revision: None,
+//!             revision: 0,
+//!         });
+//!         // Store a raised fence whatever the verdict.
+//!         if let Some(fence) = decision.raise {
+//!             self.fence = Some(fence);
+//!         }
+//!         match decision.verdict {
+//!             Verdict::Admit => self.text = text.to_owned(),
+//!             Verdict::Replay(_) => {}
+//!             Verdict::Refuse(refusal) => return Err(refusal),
+//!         }
+//!         Ok(())
+//!     }
+//! }
+//!
+//! # fn main() -> Result<(), Box<dyn Error>> {
+//! # let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden");
+//! # let file = |name| std::fs::read_to_string(format!("{golden}/{name}"));
+//! # let (jwks, vectors) = (file("jwks.json")?, file("certificates.json")?);
+//! # let tokens: Vec<_> = vectors.split("\"valid\"").skip(1).flat_map(|it| it.split('"')).filter(|it| it.starts_with("eyJ")).collect();
+//! # let (cluster_id, now_ms) = ("018f4d1c-0000-7000-8000-00000000000a", 1_767_225_600_000);
+//! # let (token, revoked) = (tokens[0], tokens[1]);
+//! // `jwks` is a node's /.well-known/jwks.json, and `token` the certificate that a worker sent.
+//! let verifier = Verifier::new(cluster_id.parse()?, KeySet::from_jwks(jwks.as_bytes())?);
+//! let scope = "reports/research-note".parse()?;
+//! let mut note = Note { scope, fence: None, text: String::new() };
+//!
+//! let certificate = verifier.verify(token, now_ms)?;
+//! note.write(&certificate, "first")?;
+//!
+//! // Once the resource has seen a higher epoch, that worker is shut out.
+//! # assert_eq!(note.write(&verifier.verify(revoked, now_ms)?, ""), Err(Refusal::Holderless));
+//! let late = note.write(&certificate, "late");
+//! assert!(matches!(late, Err(Refusal::Superseded { .. })));
+//! assert_eq!(note.text, "first");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! To follow key rotations, take the verifier from `TrustFollower` of the crate `epoch-client`.
 
 #![deny(
     clippy::indexing_slicing,

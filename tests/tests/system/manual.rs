@@ -3,6 +3,7 @@
 mod assurance;
 mod fencing;
 mod page;
+mod rust;
 mod terminal;
 
 use std::fs;
