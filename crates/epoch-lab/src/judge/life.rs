@@ -125,7 +125,10 @@ impl<'a> Life<'a> {
                 _ => {}
             }
         }
-        log.sort_by_key(|it| (it.grant.incarnation, it.index, it.grant.epoch));
+        // Indexes order the events of one incarnation, and the lines order the incarnations.
+        for part in log.chunk_by_mut(|a, b| a.grant.incarnation == b.grant.incarnation) {
+            part.sort_by_key(|it| (it.index, it.grant.epoch));
+        }
         Self {
             entries,
             is_whole,
