@@ -46,6 +46,9 @@ use crate::args::{CtlArgs, CtlCommand};
 use crate::exit::{CliError, CliResult};
 
 fn main() -> ExitCode {
+    if let Some(code) = run::watchdog::main() {
+        return code;
+    }
     signals::unblock();
     let code = match CtlArgs::read() {
         Ok(args) => {

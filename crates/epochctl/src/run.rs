@@ -1,12 +1,13 @@
 //! `run`: holds a scope while a command runs.
 
+mod descendants;
 mod folder;
 mod grace;
-mod group;
 mod lease_deadline;
-mod members;
 mod session;
 mod supervise;
+mod tree;
+pub(crate) mod watchdog;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -14,15 +15,14 @@ use std::time::Duration;
 
 use epoch_client::{Grant, GrantLoss};
 use epoch_core::{Holder, OpenId, Reason, Scope};
-use rustix::process::Signal;
 
 use self::folder::RunFolder;
 pub(crate) use self::folder::is_abandoned;
 use self::grace::GracePeriod;
-use self::group::ProcessGroup;
 pub(crate) use self::lease_deadline::LeaseDeadline;
 use self::session::{RELEASE_TIMEOUT, RunSession};
 use self::supervise::supervise;
+use self::tree::ProcessTree;
 use crate::acquire::AcquireFlags;
 use crate::args::{Globals, ttl};
 use crate::exit::{CliError, CliResult, RUN_FAILED, RUN_LOST};
@@ -37,12 +37,13 @@ use crate::signals::CaughtSignals;
 /// write. Touch EPOCH_PROGRESS_FILE to report progress for --stall-limit. `epochctl held` reads
 /// EPOCH_LEASE_FILE.
 ///
-/// The command and its children form one process group, without a terminal. If the lease is not
-/// renewed, the group gets TERM, then KILL before anyone else can hold the scope. If the scope is lost
-/// in another way, it gets TERM, and KILL a second later. TERM, INT, HUP and QUIT are forwarded to the
-/// group, and KILL follows after the grace. USR1 and USR2 are only forwarded. Ctrl-Z stops the group
-/// too, and it resumes only if it still holds the scope. The scope is released when the whole group
-/// has exited.
+/// The command has no terminal. It is ended with all its descendants, whatever their process group or
+/// session, and the scope is released when all have exited. If the lease is not renewed, they get
+/// TERM, then KILL before anyone else can hold the scope. If the scope is lost in another way, or
+/// `run` is killed, they get TERM, and KILL a second later. TERM, INT, HUP and QUIT are forwarded, as
+/// is TERM for ALRM and other signals that would end `run`; KILL follows after the grace. USR1 and USR2
+/// are only forwarded. Ctrl-Z and STOP stop the command too, and it resumes only if it still holds the
+/// scope.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunArgs {
     /// The scope, such as reports/research-note.
@@ -53,7 +54,7 @@ pub(crate) struct RunArgs {
     /// The session's TTL: from 1s to 24h. With 6s or more, the command survives a crash of the leader.
     #[arg(long, value_parser = ttl)]
     ttl: Duration,
-    /// How long the group has between TERM and KILL. Default: 10s. It has at most a quarter of the TTL
+    /// How long the command has between TERM and KILL. Default: 10s. It has at most a quarter of the TTL
     /// if the lease is not renewed, and at most 1s once the scope is lost.
     #[arg(long, value_parser = epoch_proto::duration::parse, value_name = "DURATION")]
     grace: Option<Duration>,
@@ -89,7 +90,7 @@ impl RunArgs {
         let mut opening = Box::pin(RunSession::open(&client, &self));
         let session = tokio::select! {
             biased;
-            signal = signals.next() => {
+            signal = signals.next_number() => {
                 // The cluster may have opened the session already.
                 let cleanup = async {
                     if let Ok(session) = opening.await {
@@ -102,7 +103,7 @@ impl RunArgs {
         };
         let acquired = tokio::select! {
             biased;
-            signal = signals.next() => {
+            signal = signals.next_number() => {
                 return Err(interrupted(signal, &mut signals, session.release(None)).await);
             }
             acquired = session.acquire() => acquired,
@@ -127,9 +128,10 @@ impl RunArgs {
             run_failed(CliError::local(message, next_step))
         })?;
         let mut others = CaughtSignals::user_defined_and_stop().map_err(run_failed)?;
-        let mut group = ProcessGroup::start(&self.command, grant, &folder.files)?;
+        let starting = ProcessTree::start(&self.command, grant, &folder.files, grace.after_loss());
+        let mut tree = starting.await?;
         let exit = tokio::select! {
-            exit = supervise(&mut group, grant, signals, &mut others, grace) => exit,
+            exit = supervise(&mut tree, grant, signals, &mut others, grace) => exit,
             never = folder.keep_current(grant) => match never {},
             never = Box::pin(folder::refresh_certificate(grant)) => match never {},
         };
@@ -137,7 +139,7 @@ impl RunArgs {
         match grant.loss() {
             Some(loss) => Err(lost(grant, loss, self.open_id.is_some())),
             None if exit.ran_out => Err(ran_out(grant)),
-            None => Ok(ExitCode::from(exit.code)),
+            None => exit.code.map(ExitCode::from).ok_or_else(watchdog_died),
         }
     }
 }
@@ -146,16 +148,21 @@ fn run_failed(error: CliError) -> CliError {
     error.with_code(RUN_FAILED)
 }
 
+fn watchdog_died() -> CliError {
+    let message = "the command was killed, because its parent process epoch-watchdog has died";
+    let next_step = "check what killed that process, and the limits on memory and processes";
+    run_failed(CliError::local(message, next_step))
+}
+
 /// Cleans up after a signal that came before the command was started, and returns the error.
 async fn interrupted(
-    signal: Signal,
+    signal: i32,
     signals: &mut CaughtSignals,
     cleanup: impl Future<Output = ()>,
 ) -> CliError {
     if signals.clean_up(RELEASE_TIMEOUT, cleanup).await.is_none() {
         note("the session may be open; then it expires");
     }
-    let signal = signal.as_raw();
     let message = format!("stopped by signal {signal} before the command was started");
     run_failed(CliError::local(message, "run it again"))
 }

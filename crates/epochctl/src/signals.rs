@@ -1,5 +1,6 @@
 //! Catching signals.
 
+use std::ops::RangeInclusive;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -9,6 +10,26 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
 
 use crate::exit::{CliError, CliResult};
+
+/// The signals that ask a process to exit.
+const EXIT_REQUESTS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
+
+/// The other signals that end a process by default, apart from USR1 and USR2, and from those that
+/// report a fault in the program, such as SEGV. Rust ignores PIPE.
+const OTHER_FATAL: [Signal; 9] = [
+    Signal::ABORT,
+    Signal::ALARM,
+    Signal::STKFLT,
+    Signal::XCPU,
+    Signal::XFSZ,
+    Signal::VTALARM,
+    Signal::PROF,
+    Signal::IO,
+    Signal::POWER,
+];
+
+/// The real-time signals, which are fatal too. The C library reserves the first two or three.
+const REAL_TIME: RangeInclusive<i32> = 32..=64;
 
 /// Unblocks all signals. The mask is inherited from the parent, and with SIGCHLD blocked `run` would
 /// wait for its command forever. Call this before starting any thread: threads inherit the mask too.
@@ -20,13 +41,14 @@ pub(crate) fn unblock() {
 /// A set of caught signals. A signal that was ignored at start, as under `nohup` or in a shell's
 /// background job, stays ignored, here and in the commands that this process starts.
 #[derive(Debug)]
-pub(crate) struct CaughtSignals(Vec<(Signal, unix::Signal)>);
+pub(crate) struct CaughtSignals(Vec<(i32, unix::Signal)>);
 
 impl CaughtSignals {
-    /// The signals that ask a process to exit. `run` forwards them to its command. A wait and a
-    /// watch clean up first.
+    /// The signals that would end this process. `run` ends its command first. A wait and a watch
+    /// clean up first.
     pub(crate) fn terminating() -> CliResult<Self> {
-        Self::catch(&[Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT])
+        let named = EXIT_REQUESTS.into_iter().chain(OTHER_FATAL);
+        Self::catch_numbers(named.map(Signal::as_raw).chain(REAL_TIME))
     }
 
     /// USR1 and USR2, which `run` forwards.
@@ -40,24 +62,39 @@ impl CaughtSignals {
     }
 
     fn catch(signals: &[Signal]) -> CliResult<Self> {
+        Self::catch_numbers(signals.iter().map(|signal| signal.as_raw()))
+    }
+
+    fn catch_numbers(numbers: impl Iterator<Item = i32>) -> CliResult<Self> {
         // Without /proc, assume that no signal is ignored.
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = ignored(&status);
         let mut caught = Vec::new();
-        for &signal in signals.iter().filter(|it| ignored & bit(**it) == 0) {
-            let stream = unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(|error| {
-                CliError::local(format!("cannot catch signals: {error}"), "try again")
-            })?;
-            caught.push((signal, stream));
+        for number in numbers.filter(|number| ignored & bit(*number) == 0) {
+            match unix::signal(SignalKind::from_raw(number)) {
+                Ok(stream) => caught.push((number, stream)),
+                Err(_reserved) if REAL_TIME.contains(&number) => {}
+                Err(error) => {
+                    let message = format!("cannot catch signals: {error}");
+                    return Err(CliError::local(message, "try again"));
+                }
+            }
         }
         Ok(Self(caught))
     }
 
+    /// The next signal. One that is merely fatal counts as TERM: it was not meant for a command.
     pub(crate) async fn next(&mut self) -> Signal {
+        let named = Signal::from_named_raw(self.next_number().await);
+        let meant = named.filter(|signal| !OTHER_FATAL.contains(signal));
+        meant.unwrap_or(Signal::TERM)
+    }
+
+    pub(crate) async fn next_number(&mut self) -> i32 {
         std::future::poll_fn(|context| {
-            for (signal, stream) in &mut self.0 {
+            for (number, stream) in &mut self.0 {
                 if stream.poll_recv(context) == Poll::Ready(Some(())) {
-                    return Poll::Ready(*signal);
+                    return Poll::Ready(*number);
                 }
             }
             Poll::Pending
@@ -96,8 +133,8 @@ fn ignored(status: &str) -> u64 {
         .unwrap_or(0)
 }
 
-fn bit(signal: Signal) -> u64 {
-    1 << (signal.as_raw() - 1)
+fn bit(number: i32) -> u64 {
+    1 << (number - 1)
 }
 
 #[cfg(test)]
@@ -127,7 +164,7 @@ mod tests {
     #[test]
     fn ignored_signals_are_read_from_the_status() {
         let mask = ignored("SigBlk:\t0000000000004000\nSigIgn:\t0000000000000003\nSigCgt:\t0\n");
-        let is_ignored = |signal| mask & bit(signal) != 0;
+        let is_ignored = |signal: Signal| mask & bit(signal.as_raw()) != 0;
         assert!(is_ignored(Signal::HUP) && is_ignored(Signal::INT));
         assert!(!is_ignored(Signal::QUIT) && !is_ignored(Signal::TERM));
         assert_eq!(ignored(""), 0);

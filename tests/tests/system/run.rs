@@ -1,12 +1,14 @@
 //! `epochctl run`: a command that holds a scope.
 
+mod descendants;
 mod job;
 mod loss;
 mod signals;
+mod watchdog;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::Cluster;
-use epoch_tests::command_line::run;
+use epoch_tests::command_line::{Subprocess, run};
 use epoch_tests::proxy::{Pass, Proxies};
 use epoch_tests::shell::Shell;
 use epoch_tests::wait;
@@ -45,6 +47,14 @@ async fn the_command_gets_the_grant_but_no_secret_and_its_exit_code_is_passed_on
         ensure!(!output.stdout.contains(secret), "{name} was passed on");
     }
     job.is_released().await?;
+
+    // It gets the input of `run`, and none of its other descriptors.
+    let input = job.folder.join("input");
+    std::fs::write(&input, "text\n")?;
+    let mut command = job.command("", "cat; ls -l /proc/$$/fd | grep -c socket; kill -KILL $$")?;
+    let reading = Subprocess::spawn(command.stdin(std::fs::File::open(input)?))?;
+    let output = reading.output().await?;
+    assert_eq!((output.code, &*output.stdout), (Some(137), "text\n0\n"));
 
     for (program, code) in [("no-such-command", 127), ("/", 126)] {
         let output = shell.run(format!("run job --holder h --ttl 5s -- {program}"));

@@ -33,6 +33,11 @@ impl LeaseDeadline {
         }
     }
 
+    /// So long from now.
+    pub(super) fn after(time: Duration) -> Self {
+        Self(now_ms().saturating_add(ms(time)))
+    }
+
     pub(super) fn to_text(self) -> String {
         format!("{FORMAT} {}\n", self.0)
     }

@@ -1,4 +1,4 @@
-//! Supervises a command until its whole process group has exited.
+//! Supervises a command until it and all its descendants have exited.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::grace::GracePeriod;
-use super::group::{GroupEvent, ProcessGroup};
+use super::tree::{ProcessTree, TreeEvent};
 use crate::output::note;
 use crate::signals::{self, CaughtSignals};
 use crate::{stderr, times};
@@ -21,19 +21,20 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CommandExit {
-    pub(super) code: u8,
-    /// Whether the command got TERM because its lease was running out.
+    /// `None` if the command was killed because its watchdog had died.
+    pub(super) code: Option<u8>,
+    /// Whether the command was ended because its lease was running out.
     pub(super) ran_out: bool,
 }
 
-/// Returns once the whole group has exited.
+/// Returns once the whole tree has exited.
 ///
-/// The group gets TERM if the lease runs out, if the grant is lost, if the command exits and leaves
-/// children behind, or if it blocks on the terminal. Terminating `signals` are forwarded unchanged.
-/// The first of these events starts the grace period, after which the group is killed. Of the
-/// `other_signals`, TSTP pauses the group, and the rest are only forwarded.
+/// The tree gets TERM if the lease runs out, if the grant is lost, if the command exits and leaves
+/// children behind, or if it blocks on the terminal. Terminating `signals` are forwarded.
+/// The first of these events starts the grace period, after which the tree is killed. Of the
+/// `other_signals`, TSTP pauses the tree, and the rest go to the command's process group.
 pub(super) async fn supervise(
-    group: &mut ProcessGroup,
+    tree: &mut ProcessTree<'_>,
     grant: &Grant,
     signals: &mut CaughtSignals,
     other_signals: &mut CaughtSignals,
@@ -45,16 +46,18 @@ pub(super) async fn supervise(
     loop {
         tokio::select! {
             biased;
-            event = group.next_event() => match event {
-                GroupEvent::AllExited(code) => return CommandExit { code, ran_out },
-                GroupEvent::CommandExited => {
-                    group.end(Signal::TERM);
+            event = tree.next_event() => match event {
+                TreeEvent::AllExited(code) => return CommandExit { code, ran_out },
+                TreeEvent::CommandExited => {
+                    tree.end(Signal::TERM);
                     note("the command has ended; what it left behind is told to stop");
                     kill.within(grace.while_held());
                 }
-                GroupEvent::StoppedByTerminal => {
+                TreeEvent::Paused => tree.pause(),
+                TreeEvent::Expired => ran_out = true,
+                TreeEvent::StoppedByTerminal => {
                     // It would hold the scope forever without doing anything.
-                    group.end(Signal::TERM);
+                    tree.end(Signal::TERM);
                     note(
                         "the command was stopped as it used the terminal (/dev/tty), which it does \
                          not have under `run`; it is told to stop",
@@ -64,22 +67,22 @@ pub(super) async fn supervise(
             },
             () = lost(grant), if !is_lost => {
                 is_lost = true;
-                if ran_out || group.is_paused() {
+                if ran_out || tree.is_paused() {
                     // It has had its grace, or would resume beside the next holder.
-                    group.end(Signal::KILL);
+                    tree.kill();
                     note("the grant is lost; the command is killed");
                     kill = KillTimer::Done;
                 } else {
-                    group.end(Signal::TERM);
+                    tree.end(Signal::TERM);
                     note("the grant is lost; the command is told to stop");
                     kill.within(grace.after_loss());
                 }
             }
             () = runs_out(session, grace.before_expiry()),
-                if !ran_out && !is_lost && !group.is_paused() =>
+                if !ran_out && !is_lost && !tree.is_paused() =>
             {
                 ran_out = true;
-                group.end(Signal::TERM);
+                tree.end(Signal::TERM);
                 let left = session.left();
                 let why = match session.is_stalled() {
                     true => ", as the command did not touch its progress file within the stall limit",
@@ -94,7 +97,7 @@ pub(super) async fn supervise(
             }
             signal = other_signals.next() => match signal {
                 Signal::TSTP => {
-                    group.pause();
+                    tree.pause();
                     note(format!(
                         "stopped, with the command; without `fg` or `bg` the scope is lost in {}",
                         times::human(session.left())
@@ -102,17 +105,17 @@ pub(super) async fn supervise(
                     stderr::flush();
                     signals::stop_this_process();
                 }
-                signal => group.signal(signal),
+                signal => tree.signal_group(signal),
             },
-            () = confirmed(grant, grace.before_expiry()), if group.is_paused() && !is_lost => {
-                group.resume();
+            () = confirmed(grant, grace.before_expiry()), if tree.is_paused() && !is_lost => {
+                tree.resume();
             }
             signal = signals.next() => {
-                group.end(signal);
+                tree.end(signal);
                 kill.within(grace.while_held());
             }
             () = kill.due() => {
-                group.end(Signal::KILL);
+                tree.kill();
                 note("the grace is over; the command is killed");
                 kill = KillTimer::Done;
             }
@@ -120,7 +123,7 @@ pub(super) async fn supervise(
     }
 }
 
-/// When the group is killed.
+/// When the tree is killed.
 #[derive(Debug, Clone, Copy, Default)]
 enum KillTimer {
     #[default]

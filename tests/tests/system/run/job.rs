@@ -67,6 +67,8 @@ impl<'a> RunJob<'a> {
         let line = format!("run {} --holder runner {ttl} {flags} -- sh -c", self.scope);
         let mut command = self.shell.command_under(env, line)?;
         command.arg(script).current_dir(&self.folder);
+        // A `run` that is killed leaves its folder.
+        command.env("TMPDIR", &self.folder);
         Ok(command)
     }
 
@@ -80,15 +82,18 @@ impl<'a> RunJob<'a> {
         self.read("ready").await.map(|_pid| run)
     }
 
-    /// Starts a script that keeps writing `beat`, and suspends its `run` as Ctrl-Z does.
-    pub(super) async fn suspended(&self, flags: &str) -> Result<Subprocess> {
+    /// Starts a script that keeps writing `beat` from another session, and stops its `run` with a
+    /// signal.
+    pub(super) async fn suspended(&self, flags: &str, signal: Signal) -> Result<Subprocess> {
         // `sleep &` forks. A shell that is stopped in the middle of a vfork never shows state `T`.
-        let script = "echo $$ > ready; echo $EPOCH_CERT_FILE > certificate
-            until test -e go; do echo > beat; sleep 0.02 & wait; done; exit 7";
+        let script = "echo $EPOCH_CERT_FILE > certificate
+            setsid sh -c 'echo $$ > ready
+                until test -e go; do echo > beat; sleep 0.02 & wait; done' &
+            wait; exit 7";
         // As a shell with job control starts it. Otherwise the kernel may discard SIGTSTP.
         let run = Subprocess::spawn(self.command(flags, script)?.process_group(0))?;
         self.read("beat").await?;
-        run.signal(Signal::TSTP)?;
+        run.signal(signal)?;
         until_state(self.read("ready").await?, 'T').await?;
         until_state(run.id()?, 'T').await?;
         fs::remove_file(self.folder.join("beat"))?;
@@ -116,6 +121,11 @@ impl<'a> RunJob<'a> {
             "{name} is in {state:?}"
         );
         Ok(())
+    }
+
+    /// Waits until that process has ended.
+    pub(super) async fn ends(&self, name: &str) -> Result<()> {
+        wait::until(&format!("{name} ends"), async || self.has_ended(name).await).await
     }
 
     /// Checks that the scope was released, not left to expire.

@@ -3,7 +3,6 @@
 use std::process::Stdio;
 
 use anyhow::{Result, ensure};
-use epoch_tests::binaries::binary;
 use epoch_tests::command_line::Subprocess;
 use epoch_tests::pipe::FullPipe;
 use epoch_tests::proxy::Pass;
@@ -11,20 +10,20 @@ use epoch_tests::shell::Shell;
 use rustix::process::Signal;
 
 use super::behind_a_proxy;
-use super::job::{RunJob, UNTIL_GO, until_state};
+use super::job::{RunJob, UNTIL_GO};
 
 /// The exit code of `run` after a loss.
-const LOST: i32 = 124;
+pub(super) const LOST: i32 = 124;
 
-/// A command that handles TERM, with a child that ignores it.
-const FAMILY: &str = r#"
+/// A command that handles TERM, with a child in another session that ignores it.
+pub(super) const FAMILY: &str = r#"
     trap 'echo > terminated; exit 0' TERM
-    sh -c 'trap "" TERM; echo $$ > child; exec sleep 600' &
+    setsid sh -c 'trap "" TERM; echo $$ > child; exec sleep 600' &
     until test -s child; do sleep 0.02; done
     echo $$ > ready; while :; do sleep 0.05; done"#;
 
 /// Checks that [`FAMILY`] got TERM, and that neither of its processes is left.
-async fn family_has_ended(job: &RunJob<'_>) -> Result<()> {
+pub(super) async fn family_has_ended(job: &RunJob<'_>) -> Result<()> {
     job.has_ended("ready").await?;
     job.has_ended("child").await?;
     ensure!(
@@ -36,28 +35,15 @@ async fn family_has_ended(job: &RunJob<'_>) -> Result<()> {
 }
 
 /// Continues a [`RunJob::suspended`] after the loss. The command must not run again.
-async fn never_resumes(job: &RunJob<'_>, run: Subprocess, reason: &str) -> Result<()> {
+pub(super) async fn never_resumes(job: &RunJob<'_>, run: Subprocess, reason: &str) -> Result<()> {
     run.signal(Signal::CONT)?;
     run.output().await?.exits(LOST, &[reason])?;
     ensure!(!job.folder.join("beat").exists(), "the command has resumed");
     Ok(())
 }
 
-/// Starts a script that runs `epochctl held` now, and again after [`RunJob::go`].
-async fn start_checking(job: &RunJob<'_>, flags: &str) -> Result<Subprocess> {
-    let epochctl = std::path::absolute(binary("epochctl")?)?;
-    let script = format!(
-        r#"check() {{ answer=$('{}' held); echo "$? $answer" > $1; }}
-        check first; {UNTIL_GO}; check second"#,
-        epochctl.display()
-    );
-    let run = job.start(flags, &script).await?;
-    assert_eq!(job.read("first").await?, "0 held");
-    Ok(run)
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoke_ends_the_whole_group_and_a_killed_run_counts_as_a_loss() -> Result<()> {
+async fn a_revoke_ends_the_command_even_if_nobody_reads_the_messages() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     // After a loss the grace is short, whatever was asked for.
     let job = RunJob::new(&shell, "long-grace")?;
@@ -74,19 +60,6 @@ async fn a_revoke_ends_the_whole_group_and_a_killed_run_counts_as_a_loss() -> Re
     shell.json("revoke full-stderr").await?;
     run.output().await?.exits(LOST, &[])?;
     family_has_ended(&job).await?;
-
-    // No clock shows a revoke, so `run` has to ask the cluster.
-    let job = RunJob::new(&shell, "suspended")?;
-    let run = job.suspended("").await?;
-    shell.json("revoke suspended").await?;
-    never_resumes(&job, run, "EPOCH_SUPERSEDED").await?;
-
-    let job = RunJob::new(&shell, "killed")?;
-    let run = start_checking(&job, "").await?;
-    run.signal(Signal::KILL)?;
-    until_state(run.id()?, 'Z').await?;
-    job.go()?;
-    assert_eq!(job.read("second").await?, "4 lost");
     shell.cluster.unharmed()
 }
 
@@ -100,33 +73,11 @@ async fn a_command_that_stalls_or_whose_run_is_stopped_loses_its_scope() -> Resu
     let flags = format!("{TTL} --stall-limit 1s");
     let stalls_run = stalls.spawn(&flags, &format!("{work}; {UNTIL_GO}"))?;
 
-    let family = RunJob::new(&shell, "family")?;
-    let family_run = family.start(TTL, FAMILY).await?;
-    family_run.signal(Signal::STOP)?;
-    let checks = RunJob::new(&shell, "checks")?;
-    let checks_run = start_checking(&checks, TTL).await?;
-    checks_run.signal(Signal::STOP)?;
-    let suspended = RunJob::new(&shell, "suspended")?;
-    let suspended_run = suspended.suspended(TTL).await?;
-    for job in [&family, &checks, &suspended] {
-        shell.until(job.scope, "held", false).await?;
-    }
-
-    family_run.signal(Signal::CONT)?;
-    family_run
-        .output()
-        .await?
-        .exits(LOST, &["SESSION_EXPIRED"])?;
-    family_has_ended(&family).await?;
-
-    // `held` sees the loss without help from `run`. That the script then succeeds does not count.
-    checks.go()?;
-    assert_eq!(checks.read("second").await?, "4 lost");
-    until_state(checks.read("ready").await?, 'Z').await?;
-    checks_run.signal(Signal::CONT)?;
-    checks_run.output().await?.exits(LOST, &[])?;
-
-    never_resumes(&suspended, suspended_run, "SESSION_EXPIRED").await?;
+    // It is killed when its lease ends, while `run` is still stopped.
+    let stopped = RunJob::new(&shell, "stopped")?;
+    let stopped_run = stopped.suspended(TTL, Signal::STOP).await?;
+    stopped.ends("ready").await?;
+    never_resumes(&stopped, stopped_run, "SESSION_EXPIRED").await?;
 
     stalls_run.output().await?.exits(LOST, &["stall limit"])?;
     ensure!(

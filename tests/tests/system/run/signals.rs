@@ -1,14 +1,16 @@
-//! Signals and child processes, while the scope is held.
+//! Signals, while the scope is held.
 
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_tests::command_line::Subprocess;
+use epoch_tests::command_line::{self, Subprocess};
 use epoch_tests::shell::Shell;
 use epoch_tests::wait;
 use rustix::process::Signal;
+use tokio::process::Command;
 
 use super::job::{RunJob, UNTIL_GO, until_state};
+use super::loss::never_resumes;
 
 /// Sends signals to `run`, and checks its exit code and that it released the scope.
 async fn ends(job: &RunJob<'_>, run: Subprocess, signals: &[Signal], code: i32) -> Result<()> {
@@ -40,6 +42,17 @@ async fn signals_reach_the_command_and_the_scope_is_released_after_it() -> Resul
     let run = job.spawn("--grace 10m", "echo $$ > ready; kill -STOP $$")?;
     until_state(job.read("ready").await?, 'T').await?;
     ends(&job, run, &[term], 143).await?;
+
+    // The command never gets the terminal, so it would stay stopped.
+    for name in ["TTIN", "TTOU"] {
+        let job = RunJob::new(&shell, name)?;
+        let run = job.spawn("", &format!("echo $$ > ready; kill -{name} $$"))?;
+        ends(&job, run, &[], 143).await?;
+    }
+
+    let job = RunJob::new(&shell, "signals-its-parent")?;
+    let run = job.spawn("", "echo $$ > ready; kill -TERM $PPID; exec sleep 600")?;
+    ends(&job, run, &[], 143).await?;
 
     // User signals start no grace: their handlers take longer than it.
     let job = RunJob::new(&shell, "user-signals")?;
@@ -83,12 +96,14 @@ async fn signals_reach_the_command_and_the_scope_is_released_after_it() -> Resul
         ends(&job, run, signals, code).await?;
     }
 
-    a_suspended_command_resumes(&RunJob::new(&shell, "suspended")?).await?;
+    for (name, signal) in [("TSTP", Signal::TSTP), ("STOP", Signal::STOP)] {
+        a_suspended_command_resumes(&RunJob::new(&shell, name)?, signal).await?;
+    }
     shell.cluster.unharmed()
 }
 
-async fn a_suspended_command_resumes(job: &RunJob<'_>) -> Result<()> {
-    let run = job.suspended("").await?;
+async fn a_suspended_command_resumes(job: &RunJob<'_>, signal: Signal) -> Result<()> {
+    let run = job.suspended("", signal).await?;
     let certificate = job.read("certificate").await?;
     let before = fs::read_to_string(&certificate)?;
     run.signal(Signal::CONT)?;
@@ -105,25 +120,55 @@ async fn a_suspended_command_resumes(job: &RunJob<'_>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn children_that_outlive_the_command_end_before_the_scope_is_released() -> Result<()> {
+async fn no_signal_to_run_leaves_the_command_running() -> Result<()> {
+    use Signal as S;
     let mut shell = Shell::with_nodes(1).await?;
-    let job = RunJob::new(&shell, "job")?;
-    // One that ends on TERM, one that ignores it, and one whose parent has ended.
-    let children = r#"
-        sleep 600 & echo $! > plain
-        sh -c 'trap "" TERM; echo $$ > stubborn; exec sleep 600' &
-        (sleep 600 & echo $! > orphan)"#;
-    let first = job
-        .start("--grace 200ms", &format!("{children}; {UNTIL_GO}; exit 3"))
-        .await?;
-    job.read("stubborn").await?;
-    // A child that init has not reaped yet has ended too.
-    let none_is_left = "for pid in $(cat plain stubborn orphan); do
-        ! grep -qs '^State:.[^ZX]' /proc/$pid/status || exit 9; done";
-    let next = job.spawn("--wait 10m", none_is_left)?;
-    shell.until("job", "waiting", 1).await?;
-    job.go()?;
-    first.output().await?.exits(3, &[])?;
-    next.output().await?.exits(0, &[])?;
+    let harmless = [S::CHILD, S::CONT, S::URG, S::WINCH, S::PIPE];
+    let stopping = [S::STOP, S::TSTP, S::TTIN, S::TTOU];
+    let forwarded = [S::TERM, S::INT, S::HUP, S::QUIT, S::USR1, S::USR2];
+    // Rust's handler for stack overflows takes the first SEGV or BUS.
+    let crashing = [S::KILL, S::ILL, S::TRAP, S::FPE, S::SYS, S::SEGV, S::BUS];
+    let check = async |number: i32| {
+        let is_in = |signals: &[Signal]| signals.iter().any(|it| it.as_raw() == number);
+        let name = format!("signal-{number}");
+        let job = RunJob::new(&shell, &name)?;
+        if let Some(signal) = stopping.into_iter().find(|it| it.as_raw() == number) {
+            let run = job.suspended("", signal).await?;
+            shell.json(["revoke", &name]).await?;
+            return never_resumes(&job, run, "EPOCH_SUPERSEDED").await;
+        }
+        let script = "setsid sleep 600 & echo $! > daemon; echo $$ > ready; exec sleep 600";
+        let run = job.start("--grace 200ms", script).await?;
+        let id = run.id()?;
+        let send = async || {
+            let kill = format!("kill -{number} {id}");
+            command_line::run(Command::new("sh").args(["-c", &kill])).await
+        };
+        send().await?.exits(0, &[])?;
+        if is_in(&harmless) {
+            ends(&job, run, &[S::INT], 128 + S::INT.as_raw()).await?;
+        } else if is_in(&forwarded) {
+            ends(&job, run, &[], 128 + number).await?;
+        } else if is_in(&crashing) {
+            wait::until("run has died", async || {
+                send().await?;
+                job.has_ended("ready").await
+            })
+            .await?;
+            assert_eq!(run.output().await?.code, None);
+        } else {
+            ends(&job, run, &[], 128 + S::TERM.as_raw()).await?;
+        }
+        job.has_ended("daemon").await
+    };
+    // The C library keeps 32 and 33 for itself. They crash `run`, or are ignored.
+    let numbers: Vec<_> = (1..=31).chain(34..=64).collect();
+    for numbers in numbers.chunks(8) {
+        let checks = numbers.iter().map(async |&number| {
+            let checked = Box::pin(check(number)).await;
+            checked.with_context(|| format!("signal {number}"))
+        });
+        futures::future::try_join_all(checks).await?;
+    }
     shell.cluster.unharmed()
 }

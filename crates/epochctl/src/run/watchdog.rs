@@ -1,0 +1,250 @@
+//! The process between `run` and its command. It acts when `run` cannot: it ends the command if
+//! `run` dies or the lease ends, and stops it while `run` is stopped.
+//!
+//! It is the subreaper of the command's orphans. So all descendants stay in its tree, and the kernel
+//! tells it when the last one is gone. It never writes to standard error, which may block.
+
+pub(super) mod link;
+
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Lines};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, kill_process, set_child_subreaper, wait,
+};
+
+use self::link::{Assignment, Report};
+use super::LeaseDeadline;
+use super::descendants::{Descendants, is_stopped};
+use crate::exit::{CliResult, RUN_FAILED};
+use crate::signals::CaughtSignals;
+
+/// The watchdog's `argv[0]` and process name. It lacks "epochctl", so that a kill by that name
+/// spares it.
+const NAME: &str = "epoch-watchdog";
+
+/// How often `run` sends the deadline, and the watchdog checks the clock and that `run` is not
+/// stopped. Timers stop while the machine is suspended, but the lease keeps running.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often KILL is repeated, for a descendant that was forked while the others were killed.
+pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The command line that starts a watchdog. `socket` is its end of the [`link`].
+pub(super) fn command(socket: UnixStream) -> Command {
+    // This works even after an upgrade has replaced the file.
+    let own = "/proc/self/exe";
+    let program = match fs::exists(own) {
+        Ok(true) => own.into(),
+        Ok(false) | Err(_) => env::args_os().next().unwrap_or_default(),
+    };
+    let mut command = Command::new(program);
+    // In a group of its own, it survives a KILL to the group of `run`.
+    command.arg0(NAME).process_group(0);
+    command.stdin(OwnedFd::from(socket));
+    command
+}
+
+/// If this process was started as a watchdog, does that job and returns its exit code.
+pub(crate) fn main() -> Option<ExitCode> {
+    (env::args_os().next()? == NAME).then(|| match watch() {
+        Ok(()) => ExitCode::SUCCESS,
+        // `run` sees that the last report is missing, and kills what is left.
+        Err(_error) => ExitCode::from(RUN_FAILED),
+    })
+}
+
+enum Event {
+    Deadline(LeaseDeadline),
+    RunDied,
+    Report(Report),
+}
+
+fn watch() -> io::Result<()> {
+    drop(fs::write("/proc/self/comm", NAME));
+    let run = getppid();
+    forward_signals(run)?;
+    let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let input = link::receive_file(&socket)?;
+    let mut lines = BufReader::new(socket.try_clone()?).lines();
+    let assignment = lines.next().ok_or(ErrorKind::UnexpectedEof)??;
+    let assignment: Assignment = serde_json::from_str(&assignment)?;
+    let deadline = LeaseDeadline(assignment.deadline_ms);
+    if deadline.left().is_zero() {
+        link::send(&socket, &Report::Expired);
+        return Ok(());
+    }
+
+    set_child_subreaper(Some(getpid()))?;
+    let started = Command::new(assignment.program)
+        .args(assignment.arguments)
+        .stdin(input)
+        .process_group(0)
+        .spawn();
+    let command = match started {
+        Ok(child) => Pid::from_child(&child),
+        Err(error) => {
+            let (is_missing, why) = (error.kind() == ErrorKind::NotFound, error.to_string());
+            link::send(&socket, &Report::NotStarted { is_missing, why });
+            return Ok(());
+        }
+    };
+    link::send(&socket, &Report::Started(command.as_raw_pid()));
+
+    let (reaped, events) = mpsc::channel();
+    let received = reaped.clone();
+    thread::Builder::new().spawn(move || reap(command, &reaped))?;
+    thread::Builder::new().spawn(move || receive_deadlines(lines, &received))?;
+    let watchdog = Watchdog {
+        descendants: Descendants::new(getpid(), command, Vec::new()),
+        socket,
+        run,
+        deadline,
+        grace: assignment.grace,
+    };
+    watchdog.until_all_exited(&events);
+    Ok(())
+}
+
+struct Watchdog {
+    descendants: Descendants,
+    socket: UnixStream,
+    /// `None` if it has died.
+    run: Option<Pid>,
+    /// When all descendants are killed.
+    deadline: LeaseDeadline,
+    grace: Duration,
+}
+
+impl Watchdog {
+    fn until_all_exited(mut self, events: &Receiver<Event>) {
+        let (mut has_paused, mut has_expired) = (false, false);
+        loop {
+            let timeout = match has_expired {
+                true => KILL_INTERVAL,
+                false => self.deadline.left().min(POLL_INTERVAL),
+            };
+            let first = events.recv_timeout(timeout).ok();
+            for event in first.into_iter().chain(events.try_iter()) {
+                match event {
+                    Event::Deadline(deadline) => {
+                        // A lost grant has none, and then `run` gives the command its grace.
+                        self.deadline = self.deadline.max(deadline);
+                        has_paused = false;
+                    }
+                    Event::RunDied => {
+                        self.run = None;
+                        // Without CONT: a paused command may have lost its scope long ago.
+                        self.descendants.signal(Signal::TERM);
+                        self.deadline = self.deadline.min(LeaseDeadline::after(self.grace));
+                    }
+                    Event::Report(report) => {
+                        link::send(&self.socket, &report);
+                        if matches!(report, Report::AllExited(_)) {
+                            return;
+                        }
+                    }
+                }
+            }
+            if !has_expired && self.deadline.left().is_zero() {
+                has_expired = true;
+                link::send(&self.socket, &Report::Expired);
+            }
+            if has_expired {
+                self.descendants.signal(Signal::KILL);
+            } else if !has_paused && self.run.is_some_and(is_stopped) {
+                // `run` would not notice a revoke. The report comes last, so that `run` resumes the
+                // descendants only after they were stopped.
+                has_paused = true;
+                self.descendants.signal(Signal::STOP);
+                link::send(&self.socket, &Report::Paused);
+            }
+        }
+    }
+}
+
+/// Reaps the command and all orphans, until this process has no child.
+fn reap(command: Pid, events: &Sender<Event>) {
+    let report = |report| drop(events.send(Event::Report(report)));
+    let (mut code, mut used_terminal) = (None, false);
+    let mut options = WaitOptions::UNTRACED;
+    loop {
+        match wait(options) {
+            Ok(Some((id, status))) if id == command && code.is_none() => {
+                if !status.stopped() {
+                    code = Some(exit_code(status));
+                    // To see whether anything else still runs.
+                    options = WaitOptions::NOHANG;
+                } else if !used_terminal && is_terminal_stop(status) {
+                    used_terminal = true;
+                    report(Report::StoppedByTerminal);
+                }
+            }
+            Ok(Some(_)) | Err(Errno::INTR) => {}
+            Ok(None) => {
+                report(Report::CommandExited);
+                options = WaitOptions::empty();
+            }
+            Err(_no_child) => return report(Report::AllExited(code.unwrap_or(RUN_FAILED))),
+        }
+    }
+}
+
+/// Whether a background process was stopped for using the terminal.
+fn is_terminal_stop(status: WaitStatus) -> bool {
+    let signal = status.stopping_signal().and_then(Signal::from_named_raw);
+    matches!(signal, Some(Signal::TTIN | Signal::TTOU))
+}
+
+fn exit_code(status: WaitStatus) -> u8 {
+    let code = status
+        .exit_status()
+        .or_else(|| status.terminating_signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok())
+        .unwrap_or(RUN_FAILED)
+}
+
+/// The socket closes when `run` dies, however it does.
+fn receive_deadlines(lines: Lines<BufReader<UnixStream>>, events: &Sender<Event>) {
+    for deadline_ms in lines.map_while(|line| line.ok()?.parse().ok()) {
+        drop(events.send(Event::Deadline(LeaseDeadline(deadline_ms))));
+    }
+    drop(events.send(Event::RunDied));
+}
+
+/// From now on, passes this process's signals to `run`: a command that signals its parent means that.
+///
+/// They are caught and not blocked, because the command would inherit a mask.
+fn forward_signals(run: Option<Pid>) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()?;
+    let catching = async {
+        let terminating = CaughtSignals::terminating()?;
+        CliResult::Ok((terminating, CaughtSignals::user_defined_and_stop()?))
+    };
+    let caught = runtime.block_on(catching);
+    let (mut terminating, mut others) = caught.map_err(|error| io::Error::other(error.message))?;
+    let forwarding = async move {
+        loop {
+            let signal = tokio::select! {
+                signal = terminating.next() => signal,
+                signal = others.next() => signal,
+            };
+            match run.filter(|run| getppid() == Some(*run)) {
+                Some(run) => _ = kill_process(run, signal),
+                // The handlers stay.
+                None => return,
+            }
+        }
+    };
+    let thread = thread::Builder::new().spawn(move || runtime.block_on(forwarding));
+    thread.map(drop)
+}
