@@ -1,9 +1,12 @@
 //! `status`, `leader transfer` and `version`.
 
+mod removal;
 mod status;
 
 use epoch_proto::v1;
 
+use self::removal::Removal;
+pub(crate) use self::removal::explain;
 pub(crate) use self::status::status;
 use crate::args::Globals;
 use crate::exit::CliResult;
@@ -50,6 +53,7 @@ pub(crate) enum VersionCommand {
 pub(crate) async fn version(cli: &Globals, command: Option<VersionCommand>) -> CliResult {
     let client = cli.client()?;
     let status = client.status().await?;
+    Removal::refuse(cli, &status).await?;
     if let Some(VersionCommand::Raise { to }) = command {
         let format = to
             .unwrap_or(status.format.saturating_add(1))

@@ -42,7 +42,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory as _;
 
-use crate::args::{CtlArgs, CtlCommand};
+use crate::args::{CtlArgs, CtlCommand, Globals};
 use crate::exit::{CliError, CliResult};
 
 fn main() -> ExitCode {
@@ -64,14 +64,22 @@ fn main() -> ExitCode {
 fn execute(args: CtlArgs) -> CliResult<ExitCode> {
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| CliError::local(format!("cannot start: {error}"), "try again"))?;
-    let result = runtime.block_on(Box::pin(dispatch(args)));
+    let CtlArgs { globals, command } = args;
+    // `status` has looked already, and the other two may use clusters of their own.
+    let explains = !matches!(
+        command,
+        CtlCommand::Status | CtlCommand::Drill(_) | CtlCommand::Bench(_)
+    );
+    let result = match runtime.block_on(Box::pin(dispatch(&globals, command))) {
+        Err(error) if explains => Err(runtime.block_on(cluster::explain(&globals, error))),
+        result => result,
+    };
     // Do not wait for background work, such as closing a dropped session.
     runtime.shutdown_background();
     result
 }
 
-async fn dispatch(CtlArgs { globals, command }: CtlArgs) -> CliResult<ExitCode> {
-    let cli = &globals;
+async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
     match command {
         CtlCommand::Session(command) => command.run(cli).await?,
         CtlCommand::Acquire(args) => args.run(cli).await?,

@@ -189,7 +189,10 @@ impl Seed {
                 "{dir} has been a node's folder, but its {SEED_FILE} is gone: put it back, {REPAIR}"
             ),
             Err(_) => bail!(
-                "{dir} has no {SEED_FILE}: it is not a node's data folder; make one with `epochd init`"
+                "{dir} has no {SEED_FILE}: it is not a node's data folder. Check the path, and that \
+                 its disk is mounted. If a member has lost its data, replace that member: `epochctl \
+                 member replace --help`. (`epochd init` would make another cluster: use it only if \
+                 you have none yet.)"
             ),
         };
         // An operator's editor may have added a byte-order mark.

@@ -130,7 +130,8 @@ async fn dev_names_a_port_that_is_taken_and_leaves_nothing_behind() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_join_and_leave_at_once_without_asking_for_the_root_key() -> Result<()> {
+async fn nodes_join_and_leave_without_asking_for_the_root_key_and_a_removed_one_is_named()
+-> Result<()> {
     let mut shell = Shell::with_nodes(3).await?;
     // Two nodes are left to sign the next bundle only if the new one counts.
     let mut leaving = shell.cluster.all_but(shell.cluster.leader().await?);
@@ -153,9 +154,40 @@ async fn nodes_join_and_leave_at_once_without_asking_for_the_root_key() -> Resul
         for message in [promoted.stderr, removed.stderr, shell.cluster.raw_log(new)?] {
             ensure!(!message.contains("root key"), "{message}");
         }
+        if leaving.is_empty() {
+            a_removed_node_is_named(&shell.cluster, old).await?;
+        }
         shell.cluster.forget(old).await?;
     }
     shell.cluster.unharmed()
+}
+
+/// Commands that are sent to a removed node name the removal, and the members to use instead.
+async fn a_removed_node_is_named(cluster: &Cluster, old: u64) -> Result<()> {
+    let removed = format!("node {old} was removed");
+    let status = status_with(cluster, old, &removed).await?;
+    ensure!(!status.stdout.contains("start node"), "{status:?}");
+    let member = cluster.leader_among(&cluster.all_but(old)).await?;
+    let member = cluster.client(member)?.url().trim_start_matches("http://");
+    let endpoint = cluster.client(old)?.url();
+    let commands = [
+        ("status", 6),
+        ("version", 6),
+        ("get a", 6),
+        ("member list", 6),
+        ("run a --holder h --ttl 10s -- true", 125),
+    ];
+    let checks = commands.map(async |(command, code)| {
+        let line = format!("--deadline 500ms {command}");
+        let words: Vec<_> = line.split(' ').collect();
+        // On a busy machine, the leader may not confirm the removal in time.
+        wait::until(&format!("{command} names the removal"), async || {
+            let output = run_epochctl(endpoint, &words).await?;
+            output.exits(code, &[&removed, "leave it off", member, "NO_LEADER"])
+        })
+        .await
+    });
+    futures::future::try_join_all(checks).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -69,7 +69,10 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
         let down = down.map(|node| format!("node {} ({})", node.id, node.peer));
         let action = match down.collect::<Vec<_>>().join(" and ").as_str() {
             "" => "restore a backup: `epochd restore --help`".to_owned(),
-            down => format!("start {down}, or check the network"),
+            down => format!(
+                "start {down}, or check the network; if they run, ask them whether this node was \
+                 removed"
+            ),
         };
         let problem = "a majority of the voters is down or out of reach";
         finding("no_majority", problem, action)

@@ -7,17 +7,21 @@ use epoch_core::Reason;
 use epoch_proto::health::{self, ClockSummary};
 use epoch_proto::v1;
 
+use super::removal::Removal;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{aligned, joined, or_dash, table};
 
 const SCREEN_COLUMNS: usize = 80;
 /// How long the leader has to give its own view. Followers still name one that has just failed.
-const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Shows one node's view. Fails without a leader.
 pub(crate) async fn status(cli: &Globals) -> CliResult {
     let mut status = best_view(cli).await?;
+    if let Some(removal) = Removal::of(cli, &status).await {
+        removal.correct(&mut status);
+    }
     // Older nodes send no verdict.
     let health = status.health.take();
     let health = health.unwrap_or_else(|| health::assess(&status));
@@ -34,7 +38,7 @@ pub(crate) async fn status(cli: &Globals) -> CliResult {
 
 /// With one endpoint, that node's view. With several, the leader's, because only the leader learns
 /// of a rollback. Failing that, the view of a node that knows the leader, or of the first to answer.
-async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
+pub(super) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
     let mut client = cli.connect(cli.endpoints())?;
     let mut status = without_retries(&client).await?;
     for endpoint in cli.endpoints() {
@@ -61,7 +65,7 @@ async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
     Ok(status)
 }
 
-async fn without_retries(client: &Client) -> Result<v1::StatusResponse, Error> {
+pub(super) async fn without_retries(client: &Client) -> Result<v1::StatusResponse, Error> {
     tokio::select! {
         biased;
         unreachable = client.unreachable() => Err(unreachable),
