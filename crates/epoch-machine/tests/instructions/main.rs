@@ -11,6 +11,7 @@
 
 mod operations;
 
+use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
@@ -97,7 +98,12 @@ fn instruction_counts_stay_within_a_tenth_of_the_recorded_ones() {
     let recorded = fs::read_to_string(RECORDED).unwrap();
     let (recorded_build, recorded) = recorded.split_once('\n').unwrap();
     if recorded_build != build {
-        return eprintln!("not compared: the counts are of `{recorded_build}`, this is `{build}`");
+        // Not `eprintln!`, whose output `cargo test` hides when the test passes.
+        let skipped = format!(
+            "SKIPPED: no instruction count was compared. They were recorded with \
+             `{recorded_build}`, and this is `{build}`. To record them again: {RECORD}\n"
+        );
+        return std::io::stderr().write_all(skipped.as_bytes()).unwrap();
     }
     let moved = measure().into_iter().filter_map(|(name, count)| {
         let mut lines = recorded.lines().filter_map(|line| line.split_once(' '));
@@ -113,4 +119,18 @@ fn instruction_counts_stay_within_a_tenth_of_the_recorded_ones() {
          callgrind_annotate --inclusive=yes --threshold=100 target/tmp/instructions/counts.N\n\
          If the change is intended, record the counts again:\n  {RECORD}"
     );
+}
+
+#[test]
+fn with_another_compiler_the_comparison_says_that_it_skipped() {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("another-compiler");
+    let recorded = folder.join(RECORDED);
+    fs::create_dir_all(recorded.parent().unwrap()).unwrap();
+    fs::write(recorded, "rustc 1.0.0\napply 1\n").unwrap();
+    let mut test = Command::new(env::current_exe().unwrap());
+    test.args(["--exact", TEST]).env_remove("EPOCHD_RECORD");
+    let output = test.current_dir(folder).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{output:?}");
+    assert!(stderr.starts_with("SKIPPED: ") && stderr.contains("rustc 1.0.0"));
 }
