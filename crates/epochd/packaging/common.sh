@@ -31,12 +31,15 @@ release_build() {
         echo "$2/release"
 }
 
-# Prints the absolute path of a folder, if it has both programs and they run here.
+# Prints the absolute path of a folder, if it has both programs, they run here, and they have no
+# planted bugs. Only a build with those has their names (epoch-lab/src/planted.rs).
 checked_binaries() {
     local program
     for program in epochd epochctl; do
         "$1/$program" --version >/dev/null ||
             fail "$1/$program does not run: give a folder with epochd and epochctl, built for this host" 2
+        ! grep -q --fixed-strings fence-outside-transaction "$1/$program" ||
+            fail "$1/$program was built with the tests, and has their planted bugs. Build it with: cargo build --release --bin epochd --bin epochctl" 2
     done
     realpath "$1"
 }

@@ -23,6 +23,7 @@ mod connections;
 pub mod dev;
 pub mod drills;
 pub mod fatal;
+pub mod listen_addresses;
 pub mod log;
 mod metrics;
 mod node;

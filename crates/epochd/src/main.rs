@@ -68,8 +68,14 @@ struct ServeArgs {
     node: NodeArgs,
 }
 
-/// Exit code for wrong arguments, as clap's.
+/// Exit code for wrong arguments or settings, as clap's. It is the only one after which systemd does
+/// not restart the node, so nothing that may pass by itself gets it.
 const EXIT_USAGE: u8 = 2;
+
+/// Marks an error as one for [`EXIT_USAGE`].
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct UsageError(anyhow::Error);
 
 fn main() -> ExitCode {
     let matches = without_empty_variables(EpochdCli::command()).get_matches();
@@ -78,7 +84,7 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             epochd::log::write_plain(&format!("epochd: {error:#}"));
-            if error.is::<SettingsError>() {
+            if error.is::<SettingsError>() || error.is::<UsageError>() {
                 ExitCode::from(EXIT_USAGE)
             } else {
                 ExitCode::FAILURE
@@ -111,7 +117,7 @@ fn run(mut cli: EpochdCli) -> anyhow::Result<ExitCode> {
 
 #[tokio::main]
 async fn run_command(cli: EpochdCli) -> anyhow::Result<ExitCode> {
-    epochd::log::start(&cli.log)?;
+    epochd::log::start(&cli.log).map_err(UsageError)?;
     // With a handler for SIGXFSZ, exceeding the file size limit is a write error, as on a full
     // disk, and does not kill the process.
     drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);
@@ -155,10 +161,12 @@ fn prepare_to_serve() {
 }
 
 async fn serve(args: ServeArgs) -> anyhow::Result<()> {
-    let settings = match &args.config {
-        Some(path) => args.node.or_from_file(path)?.settings()?,
-        None => args.node.settings()?,
+    let given = match &args.config {
+        Some(path) => args.node.or_from_file(path).map_err(UsageError)?,
+        None => args.node,
     };
+    let mut settings = given.settings()?;
+    epochd::listen_addresses::check(&mut settings)?;
     let mut stopping = pin!(stop_signal()?);
     let hangup = signal(SignalKind::hangup())?;
     // A signal may end the start at any point, just as a crash may.

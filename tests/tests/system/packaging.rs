@@ -2,6 +2,7 @@
 //! with the shell scripts in `packaging/`.
 
 mod pods;
+mod start_failures;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use tokio::process::Command;
 
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package");
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epochd/packaging");
+const PROGRAMS: [&str; 2] = ["epochd", "epochctl"];
 const DATA_DIR: &str = "/var/lib/epochd";
 
 /// Runs `epochd init` into `folder/cluster`.
@@ -37,18 +39,31 @@ async fn shell(folder: &Path, line: &str) -> Result<ProcessOutput> {
 
 /// Builds the Debian package of the binaries under test, and unpacks it into `folder/root`.
 async fn unpacked_deb(folder: &Path) -> Result<PathBuf> {
-    for program in ["epochd", "epochctl"] {
-        std::os::unix::fs::symlink(fs::canonicalize(binary(program)?)?, folder.join(program))?;
-    }
     let mut package = Command::new(PACKAGE);
     package.args(["--binaries", ".", "--out", ".", "deb"]);
-    run(package.current_dir(folder)).await?.exits(0, &[])?;
+    package.current_dir(folder);
+    for program in PROGRAMS {
+        std::os::unix::fs::symlink(fs::canonicalize(binary(program)?)?, folder.join(program))?;
+    }
+    for program in PROGRAMS {
+        // EPOCHD_BIN and EPOCHCTL_BIN may name a release build.
+        if std::env::var_os(format!("{}_BIN", program.to_uppercase())).is_none() {
+            let cause = format!("./{program} was built with the tests");
+            run(&mut package).await?.exits(2, &[&cause])?;
+        }
+        // This replaces the link by a copy that lacks the name by which the script knows such a build.
+        let rename = "s/fence-outside-transaction/FENCE-OUTSIDE-TRANSACTION/g";
+        let renamed = shell(folder, &format!("LC_ALL=C sed -i {rename} {program}")).await?;
+        renamed.exits(0, &[])?;
+    }
+    run(&mut package).await?.exits(0, &[])?;
     let unpacked = shell(folder, "dpkg-deb --raw-extract epochd_*.deb root").await?;
     unpacked.exits(0, &[]).map(|()| folder.join("root"))
 }
 
 #[tokio::test]
-async fn the_packaged_unit_serves_once_seeded_and_is_not_restarted_in_vain() -> Result<()> {
+async fn the_package_has_no_planted_bugs_names_its_own_files_and_serves_once_seeded() -> Result<()>
+{
     let (folder, ports) = (tempfile::tempdir()?, Ports::claim()?);
     let folder = folder.path();
     let root = unpacked_deb(folder).await?;
@@ -73,13 +88,15 @@ async fn the_packaged_unit_serves_once_seeded_and_is_not_restarted_in_vain() -> 
     service.args(start[1..].iter().map(|word| in_root(word)));
     service.current_dir(&root);
 
-    let final_codes: Vec<_> = setting("RestartPreventExitStatus=")?.split(' ').collect();
-    for (added, cause) in [("", "no seed.json"), ("tuning.heartbeat_ms = 1", "is 1")] {
-        fs::write(&settings_file, format!("{settings}{added}"))?;
-        let ended = run(&mut service).await?;
-        let code = ended.code.context("it was killed")?.to_string();
-        let is_final = final_codes.contains(&code.as_str());
-        ensure!(is_final && ended.stderr.contains(cause), "{ended:?}");
+    let manual =
+        "grep -rho '/usr/share/doc/[^ ]*md' root/usr/lib root/usr/sbin root/etc root/DEBIAN";
+    let manual = shell(folder, manual).await?;
+    manual.exits(0, &[])?;
+    for page in manual.stdout.lines() {
+        ensure!(
+            root.join(in_root(page)).is_file(),
+            "{page} is not installed"
+        );
     }
 
     fs::write(&settings_file, settings)?;

@@ -65,13 +65,22 @@ step "systemd restarts a killed node, but not one with wrong settings"
 inside systemctl kill --signal KILL epochd
 await unit_has NRestarts 1
 check_data
-for wrong in '1:unknown = 1' '2:tuning.heartbeat_ms = 1'; do
-    echo "${wrong#*:}" >>root/etc/epochd/epochd.toml
+for wrong in 'unknown = 1' 'tuning.heartbeat_ms = 1'; do
+    echo "$wrong" >>root/etc/epochd/epochd.toml
     inside systemctl restart epochd
     await unit_has ActiveState failed
-    unit_has ExecMainStatus "${wrong%%:*}"
+    unit_has ExecMainStatus 2
     sed -i '$d' root/etc/epochd/epochd.toml
 done
+
+step "the node starts by itself once its address is up"
+echo 'peer_listen = "192.0.2.1:7610"' >>root/etc/epochd/epochd.toml
+inside systemctl restart epochd
+await unit_has SubState auto-restart
+unit_has ExecMainStatus 1
+ip address add 192.0.2.1/32 dev lo
+check_data
+sed -i '$d' root/etc/epochd/epochd.toml
 
 step "the node comes back after a reboot"
 shut_down

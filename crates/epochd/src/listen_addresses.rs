@@ -1,0 +1,51 @@
+//! Tells a mistyped listen address from one that the host does not have yet. A supervisor restarts
+//! the node only for the second.
+
+use crate::seed::Seed;
+use crate::settings::{Settings, SettingsError};
+
+/// Trims the listen addresses of the settings, and checks them without touching the network.
+///
+/// # Errors
+/// An address is not `host:port`, or two listeners have the same one.
+pub fn check(settings: &mut Settings) -> Result<(), SettingsError> {
+    // The start reports a seed that cannot be read.
+    let own = Seed::read(&settings.data_dir).map(|seed| seed.addresses());
+    let own = own.unwrap_or_default();
+    let mut taken = Vec::new();
+    for (name, given, own) in [
+        ("client_listen", &mut settings.client_listen, own.client),
+        ("peer_listen", &mut settings.peer_listen, own.peer),
+        ("admin_listen", &mut settings.admin_listen, own.admin),
+    ] {
+        if let Some(given) = given {
+            *given = given.trim().to_owned();
+        }
+        let address = given.clone().unwrap_or(own);
+        match port_of(&address) {
+            None if given.is_some() => {
+                return Err(SettingsError(format!(
+                    "{name} is {address:?}; write host:port, as in 0.0.0.0:7600 or [::]:7600"
+                )));
+            }
+            // Port 0 is any free port.
+            None | Some(0) => continue,
+            Some(_) => {}
+        }
+        if let Some((other, _)) = taken.iter().find(|(_, other)| *other == address) {
+            return Err(SettingsError(format!(
+                "{other} and {name} would both be {address}: give each its own port"
+            )));
+        }
+        taken.push((name, address));
+    }
+    Ok(())
+}
+
+/// Laxer than for an address that others dial: the resolver also takes `0:7600` and `::1:7600`.
+fn port_of(address: &str) -> Option<u16> {
+    let (host, port) = address.rsplit_once(':')?;
+    let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.:[]%".contains(letter);
+    let is_host = host == "*" || !host.is_empty() && host.chars().all(fits);
+    port.parse().ok().filter(|_| is_host)
+}
