@@ -1,26 +1,22 @@
 //! `backup save` and `backup status`.
 
+mod source;
 mod target;
 
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use epoch_client::Client;
 use epoch_core::error_chain;
-use epoch_proto::v1;
 use epoch_store::snapshot::Backup;
 use serde::Serialize;
 
+use self::source::{behind, most_advanced_node, reach_current_node};
 use self::target::BackupTarget;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{note, pairs, progress_bar};
 use crate::times;
-
-/// How often `save` checks whether a node has caught up.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum BackupCommand {
@@ -30,6 +26,10 @@ pub(crate) enum BackupCommand {
         /// A new file, or `-` for stdout. An existing file is never overwritten. Keep the backup
         /// secret: it holds session ids.
         file: PathBuf,
+        /// If the quorum is lost: save what the most advanced of the endpoints has, and say how old
+        /// that is. It may lack acknowledged writes.
+        #[arg(long)]
+        stale: bool,
     },
     /// Check every byte of a backup and show what it holds, offline. Fails if it is damaged.
     Status {
@@ -41,7 +41,7 @@ pub(crate) enum BackupCommand {
 impl BackupCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         match self {
-            Self::Save { file } => save(cli, &file).await,
+            Self::Save { file, stale } => save(cli, &file, stale).await,
             Self::Status { file } => {
                 let backup = Backup::named(&file).map_err(|damage| {
                     let why = error_chain(&damage);
@@ -56,11 +56,16 @@ impl BackupCommand {
 
 /// Nothing is written until the whole backup is checked. Meanwhile it is in memory, where its state
 /// takes several times as much.
-async fn save(cli: &Globals, path: &Path) -> CliResult {
-    let client = cli.client()?;
+async fn save(cli: &Globals, path: &Path, stale: bool) -> CliResult {
     let target = BackupTarget::open(path)?;
-    let acknowledged = reach_current_node(&client, cli.deadline).await?;
-    let bytes = download(&client).await?;
+    let (acknowledged, parts) = if stale {
+        (0, most_advanced_node(cli).await?.stale_backup().await?)
+    } else {
+        let client = cli.client()?;
+        let acknowledged = reach_current_node(&client, cli.deadline).await?;
+        (acknowledged, client.backup().await?)
+    };
+    let bytes = download(parts).await?;
     let backup = Backup::read(Cursor::new(Arc::clone(&bytes))).map_err(|damage| {
         let message = format!("the node's backup is not intact: {}", error_chain(&damage));
         CliError::local(message, "nothing was saved: try again")
@@ -71,6 +76,12 @@ async fn save(cli: &Globals, path: &Path) -> CliResult {
     }
     let is_stdout = target.is_stdout();
     target.write(&bytes)?;
+    if stale {
+        let time = times::moment(status.time_ms, times::now_ms());
+        note(format!(
+            "this backup may be stale: it has no write after {time}"
+        ));
+    }
     if !is_stdout {
         return status.show(cli, path);
     }
@@ -79,47 +90,8 @@ async fn save(cli: &Globals, path: &Path) -> CliResult {
     Ok(())
 }
 
-/// Returns a log index that covers everything acknowledged so far, once the client is at a node
-/// that has applied it.
-///
-/// Older nodes send a backup of whatever they have. And the backup call would wait ten minutes for
-/// a quorum, while these calls end at the deadline.
-async fn reach_current_node(client: &Client, deadline: Duration) -> CliResult<u64> {
-    // Every version answers this only after a quorum has confirmed the leader.
-    let confirmed = v1::ListPermissionsRequest {
-        limit: 1,
-        page: None,
-    };
-    client.list_permissions(confirmed).await.map_err(|error| {
-        let has_answered = error.reason().is_some();
-        match CliError::from(error) {
-            error if has_answered && error.code == crate::exit::UNAVAILABLE => {
-                error.with_next_step("if the quorum is lost, stop a node and run `epochd backup`")
-            }
-            error => error,
-        }
-    })?;
-    let last = client.members().await?.last;
-    let ends = tokio::time::Instant::now().checked_add(deadline);
-    loop {
-        let applied = client.status().await?.applied;
-        if applied >= last {
-            return Ok(last);
-        }
-        if ends.is_some_and(|ends| tokio::time::Instant::now() >= ends) {
-            return Err(behind(applied, last));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn behind(index: u64, acknowledged: u64) -> CliError {
-    let message = format!("the node is at log index {index}, and the leader at {acknowledged}");
-    CliError::unavailable(message, "nothing was saved: try again, or another node")
-}
-
-async fn download(client: &Client) -> CliResult<Arc<[u8]>> {
-    let (mut parts, mut bytes) = (client.backup().await?, Vec::new());
+async fn download(mut parts: epoch_client::Backup) -> CliResult<Arc<[u8]>> {
+    let mut bytes = Vec::new();
     let bar = progress_bar("{wide_bar} {bytes}/{total_bytes} {eta}");
     while let Some(part) = parts.next().await? {
         bar.set_length(part.total_bytes);
@@ -138,6 +110,8 @@ struct BackupStatus {
     index: u64,
     /// The cluster's time, in milliseconds since 1970.
     time_ms: u64,
+    /// How long ago that was, by this machine's clock.
+    age_ms: u64,
     hash: String,
     bytes: u64,
     sessions: usize,
@@ -153,6 +127,7 @@ impl BackupStatus {
             incarnation: state.incarnation().to_string(),
             index: meta.index,
             time_ms: state.now_ms(),
+            age_ms: times::now_ms().saturating_sub(state.now_ms()),
             hash: state.hash().to_string(),
             bytes: *bytes,
             sessions: counts.sessions,

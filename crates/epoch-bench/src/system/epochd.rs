@@ -120,7 +120,10 @@ impl EpochdConnection {
 
     /// Makes the node write a snapshot, by asking for a backup. Returns when it is written.
     pub(crate) async fn snapshot(mut self) -> Result<()> {
-        let mut chunks = self.0.answers(BACKUP, v1::BackupRequest {}).await?;
+        let mut chunks = self
+            .0
+            .answers(BACKUP, v1::BackupRequest { stale: true })
+            .await?;
         let first = chunks.next::<v1::BackupResponse>().await?;
         first.map(drop).context("a backup is empty")
     }

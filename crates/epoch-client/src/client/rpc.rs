@@ -311,7 +311,17 @@ impl Client {
     /// tries for ten minutes. The backup is complete only after [`Backup::next`] has returned
     /// `None`; `epochctl backup status` checks that.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        let request = |_left| v1::BackupRequest {};
+        self.backup_with(v1::BackupRequest { stale: false }).await
+    }
+
+    /// Like [`backup`](Self::backup), with whatever the first node that answers has applied. It
+    /// needs no quorum, and may lack acknowledged writes.
+    pub async fn stale_backup(&self) -> Result<Backup, Error> {
+        self.backup_with(v1::BackupRequest { stale: true }).await
+    }
+
+    async fn backup_with(&self, request: v1::BackupRequest) -> Result<Backup, Error> {
+        let request = |_left| request;
         call!(self, CallEffect::Read, Cluster.backup, request, wait: BACKUP_WAIT).map(Backup)
     }
 }

@@ -162,7 +162,7 @@ async fn purge_log(own: &OwnCluster, id: u64) -> Result<()> {
         let lines = own.log(id)?;
         let mut purges = lines.iter().filter(|line| line["message"] == "log purged");
         if !purges.any(|line| line["index"].as_u64() >= Some(applied)) {
-            node.backup(v1::BackupRequest {})
+            node.backup(v1::BackupRequest { stale: true })
                 .await?
                 .into_inner()
                 .message()

@@ -138,14 +138,20 @@ impl Api {
     }
 
     /// Returns the size and the bytes of a snapshot with everything that was acknowledged before
-    /// the call. Any node answers that can catch up with the leader.
-    pub(super) async fn backup(&self) -> Result<(u64, ReceiverStream<io::Result<Bytes>>)> {
+    /// the call. Any node answers that can catch up with the leader. With `stale`, any node answers
+    /// with what it has: after the loss of a majority, that may be the best state left.
+    pub(super) async fn backup(
+        &self,
+        request: v1::BackupRequest,
+    ) -> Result<(u64, ReceiverStream<io::Result<Bytes>>)> {
         self.admit_locally(rpcs::BACKUP, AccessTarget::Nothing)
             .await?;
-        let asking = self.credential.forwarded_with(v1::StatusRequest {});
-        self.node.catch_up(asking).await.map_err(not_current)?;
-        // The caller may have lost its permission in the entries that this node lacked.
-        self.readmit(rpcs::BACKUP, AccessTarget::Nothing)?;
+        if !request.stale {
+            let asking = self.credential.forwarded_with(v1::StatusRequest {});
+            self.node.catch_up(asking).await.map_err(not_current)?;
+            // The caller may have lost its permission in the entries that this node lacked.
+            self.readmit(rpcs::BACKUP, AccessTarget::Nothing)?;
+        }
         let stored = self.node.consensus.backup().await?;
         let opened = tokio::task::spawn_blocking(move || stored.chunks()).await;
         let mut chunks = opened
@@ -166,9 +172,9 @@ impl Api {
 
     pub(super) async fn backup_stream(
         &self,
-        _request: v1::BackupRequest,
+        request: v1::BackupRequest,
     ) -> Result<ReplyStream<v1::BackupResponse>> {
-        let (total_bytes, chunks) = self.backup().await?;
+        let (total_bytes, chunks) = self.backup(request).await?;
         Ok(Box::pin(chunks.map(move |chunk| match chunk {
             Ok(data) => Ok(v1::BackupResponse {
                 data: data.into(),

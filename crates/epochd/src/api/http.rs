@@ -208,8 +208,9 @@ pub(super) async fn watch(api: Api, uri: Uri) -> Result<impl IntoResponse> {
 }
 
 /// Streams the snapshot file. A read error cuts the body short of its `Content-Length`.
-pub(super) async fn backup(api: Api) -> Result<impl IntoResponse> {
-    let (total_bytes, chunks) = api.count_refusal(api.backup().await)?;
+pub(super) async fn backup(api: Api, uri: Uri) -> Result<impl IntoResponse> {
+    let backup = async { api.backup(query(&uri)?).await };
+    let (total_bytes, chunks) = api.count_refusal(backup.await)?;
     let content_type = [(header::CONTENT_TYPE, "application/octet-stream")];
     let length = [(header::CONTENT_LENGTH, total_bytes)];
     Ok((content_type, length, Body::from_stream(chunks)))

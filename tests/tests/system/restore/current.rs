@@ -49,7 +49,17 @@ async fn a_backup_has_all_that_was_acknowledged_though_its_first_node_is_cut_off
     let file = cluster.path().join("backup");
     let save = ["-o", "json", "backup", "save", &file.to_string_lossy()];
     let alone = run_epochctl(node.url(), &[&save[..], &["--deadline", "1s"]].concat()).await?;
-    ensure!(alone.code == Some(6) && !file.exists(), "{alone:?}");
+    alone.exits(6, &["--stale"])?;
+    ensure!(!file.exists());
+    for (endpoints, grants) in [(node.url(), 1), (&cut_first, 51)] {
+        let stale = run_epochctl(endpoints, &[&save[..], &["--stale"]].concat()).await?;
+        stale.exits(0, &["may be stale", " ago)"])?;
+        assert_eq!(number(&stale.json()?, "grants")?, grants);
+        std::fs::remove_file(&file)?;
+    }
+    node.get("/v1/backup", &[("stale", "true")])
+        .await?
+        .ok_text()?;
     let saved = run_epochctl(&cut_first, &save).await?.json()?;
     assert_eq!(number(&saved, "grants")?, 51);
     cluster.unharmed()
