@@ -8,6 +8,7 @@
 //!   it returns only once the change is on the disk.
 //!   [`inspect_log`] reads one without changing it.
 //! - [`snapshot`]: the whole state as a file, for starts, lagging peers and purging the log.
+//! - [`BackupFolder`]: copies of snapshots, of which the newest are kept.
 //! - [`checkpoint`]: what has changed since a snapshot, in a table, for fast starts.
 //! - [`recovery`]: finds the newest state at start, and checks that the log continues it.
 //! - [`readable`]: the formats of all this that can be read.
@@ -17,6 +18,7 @@
 //! Architecture invariant: this crate knows no consensus library and no async runtime. Calls block.
 //! Votes and log ids are opaque bytes, and rows are bytes with keys: their form is `epoch-machine`'s.
 
+mod backup_folder;
 pub mod checkpoint;
 mod durable_file;
 mod folder_lock;
@@ -31,6 +33,7 @@ pub mod snapshot;
 #[cfg(test)]
 mod testing;
 
+pub use backup_folder::{AddBackupError, BackupFolder};
 pub use durable_file::{TEMP_SUFFIX, read_bounded, read_sealed, write_durably, write_sealed};
 pub use folder_lock::{FolderLock, LockError};
 pub use format::{read_drill_format, readable};

@@ -53,6 +53,22 @@ tests:
           - { labels: '{alertname="EpochdTargetsVanished"}', value: 2 }
           - { labels: '{alertname="EpochdNoTargets"}', value: 1 }
 
+  - name: backups stop on node 2, go on on node 1, and are not scheduled on node 3
+    interval: 5m
+    input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x8 }
+      - { series: 'epochd_backup_interval_seconds{job="epochd",node="1"}', values: 600x8 }
+      - { series: 'epochd_backup_age_seconds{job="epochd",node="1"}', values: 0 300 600 300 600 900 1200 300 600 }
+      - { series: 'epochd_backup_interval_seconds{job="epochd",node="2"}', values: 600x8 }
+      - { series: 'epochd_backup_age_seconds{job="epochd",node="2"}', values: 0+300x8 }
+      - { series: 'epochd_backup_interval_seconds{job="epochd",node="3"}', values: 0x8 }
+      - { series: 'epochd_backup_age_seconds{job="epochd",node="3"}', values: 0x8 }
+    promql_expr_test:
+      - { eval_time: 20m, expr: *firing, exp_samples: [] }
+      - eval_time: 40m
+        expr: *firing
+        exp_samples: [{ labels: '{alertname="EpochdBackupTooOld",node="2"}', value: 1 }]
+
   - name: every other rule is silent for 20 minutes, and fires when its fault lasts
     interval: 1m
     input_series:

@@ -195,6 +195,16 @@ groups:
           summary: "Node {{ $labels.node }} drops log lines."
           description: "Check the program that reads its standard error, or the disk that it goes to."
 
+      - alert: EpochdBackupTooOld
+        expr: epochd_backup_age_seconds > 2 * epochd_backup_interval_seconds
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backup folder of node {{ $labels.node }} has no backup from the last two intervals."
+          description: "Read the node's log. Check the folder's space, permissions and mount."
+          runbook: runbook.md#schedule-backups
+
       - alert: EpochdKeyDoesNotSign
         expr: epochd_key_signs == 0
         for: 20m

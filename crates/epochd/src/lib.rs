@@ -17,6 +17,7 @@
 
 mod addresses;
 mod api;
+mod backup_schedule;
 mod catch_up;
 mod clock;
 mod connections;

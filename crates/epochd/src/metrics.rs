@@ -83,6 +83,10 @@ metrics_table! {
         checkpoint_index "epochd_checkpoint_index"
             "The log index of the last checkpoint, or of the state this process started with";
         purged_index "epochd_purged_index" "The index up to which the log is purged";
+        backup_age "epochd_backup_age_seconds"
+            "Age of the newest backup in this node's backup folder; 0 without a schedule";
+        backup_interval "epochd_backup_interval_seconds"
+            "Time between scheduled backups; 0 without a schedule";
         followers_stalled "epochd_followers_stalled"
             "On the leader: followers that are behind and have made no progress for 10 s";
         disk_lost "epochd_disk_lost"
@@ -107,6 +111,7 @@ metrics_table! {
     Counter by counter, describe_counter {
         grants "epochd_grants_total" "New grants applied";
         sessions_expired "epochd_sessions_expired_total" "Sessions that expired";
+        backups_failed "epochd_backups_failed_total" "Attempts at a scheduled backup that failed";
         certificates "epochd_certificates_total" "Certificates signed";
         handshakes_failed "epochd_tls_handshakes_failed_total"
             "Connections that were refused in the TLS handshake, or did not finish it";

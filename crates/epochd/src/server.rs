@@ -130,6 +130,12 @@ impl Server {
             Http2Limits::CLIENT,
             move |client, request| operators.clone().respond_to(client, request),
         );
+        if let Some(backups) = settings.backups.clone() {
+            server.spawn(crate::backup_schedule::run(
+                Arc::clone(&server.node),
+                backups,
+            ));
+        }
         server.tasks.close();
         Ok(server)
     }

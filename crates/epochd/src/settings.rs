@@ -1,5 +1,7 @@
 //! Settings. A flag overrides the environment (`EPOCHD_*`), which overrides the file.
 
+mod backups;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -7,6 +9,8 @@ use clap::Args;
 use epoch_store::LogOptions;
 use serde::Deserialize;
 
+use self::backups::BackupArgs;
+pub use self::backups::BackupSettings;
 use crate::raft::{QUIET, SILENCE_AFTER};
 use crate::tls::TlsFiles;
 use crate::traces::Collector;
@@ -55,6 +59,9 @@ pub struct NodeArgs {
     #[command(flatten)]
     #[serde(default)]
     traces: TraceArgs,
+    #[command(flatten)]
+    #[serde(default)]
+    backup: BackupArgs,
 }
 
 /// Where traces go.
@@ -139,6 +146,8 @@ pub struct Settings {
     pub allow_plaintext: bool,
     /// Where to send traces; `None` turns them off.
     pub collector: Option<Collector>,
+    /// The schedule of backups, if there is one.
+    pub backups: Option<BackupSettings>,
 }
 
 /// Sizes of the log and snapshots, in bytes.
@@ -191,6 +200,7 @@ impl NodeArgs {
             traces: TraceArgs {
                 otlp_endpoint: self.traces.otlp_endpoint.or(file.traces.otlp_endpoint),
             },
+            backup: self.backup.or(file.backup),
         }
     }
 
@@ -224,6 +234,7 @@ impl NodeArgs {
             tls: self.tls.files()?,
             allow_plaintext: self.allow_plaintext.unwrap_or(false),
             collector: self.traces.collector()?,
+            backups: self.backup.settings()?,
         })
     }
 }
@@ -325,6 +336,20 @@ mod tests {
     }
 
     #[test]
+    fn a_folder_is_enough_for_a_day_of_hourly_backups() {
+        let file = "data_dir = '/d'\nbackup.dir = '/b'";
+        let of = |flags| {
+            let backups = parse(flags).or(parse(file)).settings().unwrap().backups;
+            backups.map(|it| (it.interval.as_secs(), it.keep))
+        };
+        assert_eq!(of(""), Some((3_600, 24)));
+        assert_eq!(
+            of("backup = { interval = '1h 30m', keep = 3 }"),
+            Some((5_400, 3))
+        );
+    }
+
+    #[test]
     fn invalid_incomplete_and_unknown_settings_are_refused() {
         let settings = |text| parse(&format!("data_dir = '/d'\n{text}")).settings();
         assert_eq!(settings("").unwrap().tls, None);
@@ -338,6 +363,14 @@ mod tests {
             "tls.key = '/k'",
             "tls.client_ca = '/a'",
             "traces.otlp_endpoint = 'collector'",
+            "backup.interval = '1h'",
+            "backup.keep = 3",
+            "backup.dir = ''",
+            "backup = { dir = '/b', keep = 0 }",
+            "backup = { dir = '/b', interval = '0s' }",
+            "backup = { dir = '/b', interval = '1.5s' }",
+            "backup = { dir = '/b', interval = '367d' }",
+            "backup = { dir = '/b', interval = '60' }",
         ] {
             assert!(settings(text).is_err(), "{text}");
         }

@@ -46,6 +46,7 @@ impl LoneNode {
             tls: None,
             allow_plaintext: false,
             collector: None,
+            backups: None,
         };
         let (server, service) = runtime.block_on(async {
             let server = Server::start(&settings, None).await?;

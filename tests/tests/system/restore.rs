@@ -2,6 +2,7 @@
 
 mod current;
 mod files;
+mod schedule;
 
 use std::fs;
 use std::path::PathBuf;

@@ -39,12 +39,18 @@ pub fn load(
 /// Any byte is not as it was written.
 pub fn verify(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotMeta, ReadSnapshotError> {
     named(path, || {
-        let (mut body, _, meta) = begin(HashedReader::of_file(fs.open_to_read(path)?)?)?;
+        let meta = check_hash(fs.open_to_read(path)?)?;
         check_name(path, &meta)?;
-        io::copy(&mut body, &mut io::sink())?;
-        body.finish()?;
         Ok(meta)
     })
+}
+
+/// As [`verify`], for a file of any name.
+pub(crate) fn check_hash(file: Arc<dyn File>) -> Result<SnapshotMeta, DamageKind> {
+    let (mut body, _, meta) = begin(HashedReader::of_file(file)?)?;
+    io::copy(&mut body, &mut io::sink())?;
+    body.finish()?;
+    Ok(meta)
 }
 
 fn named<T>(

@@ -212,6 +212,7 @@ mod tests {
             tls: None,
             allow_plaintext: false,
             collector: None,
+            backups: None,
         };
         let node = Node::start(&settings, tasks, stop).await.unwrap();
         node.consensus.serve_peers(peers);

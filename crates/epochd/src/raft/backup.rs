@@ -15,6 +15,11 @@ pub(crate) enum BackupError {
 }
 
 impl Consensus {
+    /// Has the newest snapshot checked, and replaced if it has gone bad.
+    pub(crate) fn doubt_snapshot(&self) {
+        self.snapshots.want_another();
+    }
+
     /// A snapshot with everything that this node had applied at the call. Writes one if necessary.
     pub(crate) async fn backup(&self) -> Result<StoredSnapshot, BackupError> {
         if let Some(why) = self.liveness.own_loss() {

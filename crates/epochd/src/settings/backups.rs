@@ -1,0 +1,88 @@
+//! The settings of scheduled backups.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use serde::Deserialize;
+
+use super::SettingsError;
+
+const INTERVAL_DEFAULT: Duration = Duration::from_hours(1);
+/// A backup's name has its time in seconds.
+const INTERVAL_S: std::ops::RangeInclusive<u64> = 1..=366 * 86_400;
+const KEEP_DEFAULT: usize = 24;
+
+/// Scheduled backups.
+#[derive(Debug, Clone, Default, Args, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BackupArgs {
+    /// Write backups into this folder, on a schedule. Nodes may share it [default: no backups].
+    #[arg(long = "backup-dir", env = "EPOCHD_BACKUP_DIR", value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// The time between two backups, from 1s to 366d [default: 1h].
+    #[arg(
+        long = "backup-interval",
+        env = "EPOCHD_BACKUP_INTERVAL",
+        value_name = "DURATION"
+    )]
+    interval: Option<String>,
+    /// How many backups to keep in the folder [default: 24].
+    #[arg(long = "backup-keep", env = "EPOCHD_BACKUP_KEEP", value_name = "COUNT")]
+    keep: Option<usize>,
+}
+
+/// Where and how often a node writes backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupSettings {
+    pub(crate) dir: PathBuf,
+    /// Whole seconds, and at least one.
+    pub(crate) interval: Duration,
+    /// At least one.
+    pub(crate) keep: usize,
+}
+
+impl BackupArgs {
+    pub(super) fn or(self, file: Self) -> Self {
+        Self {
+            dir: self.dir.or(file.dir),
+            interval: self.interval.or(file.interval),
+            keep: self.keep.or(file.keep),
+        }
+    }
+
+    pub(super) fn settings(self) -> Result<Option<BackupSettings>, SettingsError> {
+        if self.dir.is_none() && self.interval.is_none() && self.keep.is_none() {
+            return Ok(None);
+        }
+        let Some(dir) = self.dir.filter(|dir| !dir.as_os_str().is_empty()) else {
+            let why = "backups have no folder: give --backup-dir, EPOCHD_BACKUP_DIR, or dir under \
+                       [backup] in the file";
+            return Err(SettingsError(why.to_owned()));
+        };
+        let keep = self.keep.unwrap_or(KEEP_DEFAULT);
+        if keep == 0 {
+            let why = "the number of backups to keep is 0; it must be at least 1";
+            return Err(SettingsError(why.to_owned()));
+        }
+        let interval = self.interval.as_deref().map(interval).transpose()?;
+        Ok(Some(BackupSettings {
+            dir,
+            interval: interval.unwrap_or(INTERVAL_DEFAULT),
+            keep,
+        }))
+    }
+}
+
+fn interval(text: &str) -> Result<Duration, SettingsError> {
+    let why = match epoch_proto::duration::parse(text) {
+        Ok(time) if time.subsec_nanos() == 0 && INTERVAL_S.contains(&time.as_secs()) => {
+            return Ok(time);
+        }
+        Ok(_) => "it must be from 1s to 366d, in whole seconds".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(SettingsError(format!(
+        "the backup interval is {text:?}; {why}"
+    )))
+}
