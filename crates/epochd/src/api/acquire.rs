@@ -48,8 +48,14 @@ impl Api {
         } else {
             Urgency::Now
         };
+        // A long wait is a series of calls. Only the first one changes the state.
+        let is_queued = will_queue && self.is_queued(&acquire);
         let grant = loop {
-            match self.propose_with(acquire.clone().into(), urgency).await? {
+            let outcome = match is_queued {
+                true => Outcome::Waiting,
+                false => self.propose_with(acquire.clone().into(), urgency).await?,
+            };
+            match outcome {
                 Outcome::Granted { grant, .. } if self.claim(&grant) => break grant,
                 // The grant timed out unclaimed and is being released. Propose again to learn the
                 // outcome.
@@ -65,6 +71,13 @@ impl Api {
             .await
     }
 
+    fn is_queued(&self, acquire: &Acquire) -> bool {
+        let (session, request_id) = (&acquire.session, acquire.request_id);
+        let state = self.node.state.read();
+        let status = state.request(&acquire.scope, session, request_id, &acquire.terms);
+        matches!(status, Ok(RequestStatus::Waiting))
+    }
+
     /// Waits until the queued acquire is granted, cancelled or timed out. If the call is cut off,
     /// the wait keeps its position in the queue for the retry.
     async fn wait_in_queue(
@@ -77,7 +90,7 @@ impl Api {
     ) -> Result<IssuedGrant> {
         let leadership = self.node.serving();
         let id = (SessionKey::from(session), request_id);
-        let attached = Attached::new(&self.node, id, wait);
+        let attached = Attached::new(&self.node, id, wait, self.keeps_wait_deadline);
         loop {
             let mut woken = std::pin::pin!(attached.woken());
             woken.as_mut().enable();

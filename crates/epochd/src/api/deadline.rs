@@ -1,12 +1,15 @@
-//! Replying `DEADLINE_EXCEEDED`, as gRPC specifies, when a call's `grpc-timeout` passes.
+//! Replying `DEADLINE_EXCEEDED`, as gRPC specifies, when a call's `grpc-timeout` passes, and
+//! sending a long call's head before a proxy gives up.
 
 use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
 use tonic::Status;
 
-use super::dispatch::Response;
+use super::ApiError;
+use super::dispatch::{Request, Response};
 use super::http::is_grpc;
+use super::proxies::{BadTimeout, EarlyHead, early_reply};
 use super::rpcs::Call;
 
 /// How long a caller waits for the head of its reply.
@@ -14,6 +17,7 @@ use super::rpcs::Call;
 pub(super) struct Deadline {
     within: Option<Duration>,
     is_grpc: bool,
+    early_head: Option<Result<EarlyHead, BadTimeout>>,
 }
 
 impl Deadline {
@@ -22,20 +26,48 @@ impl Deadline {
         Self {
             within: header.and_then(|value| timeout(value.to_str().ok()?)),
             is_grpc: is_grpc(headers),
+            early_head: None,
+        }
+    }
+
+    /// For a client's request, which may have come through a proxy.
+    pub(super) fn of_client(request: &Request) -> Self {
+        Self {
+            early_head: EarlyHead::of(request),
+            ..Self::of(request.headers())
         }
     }
 
     /// Runs the call, and drops it at the deadline.
-    pub(super) async fn limit(self, call: Call) -> Response {
-        let answered = match self.within {
-            None => Ok(call.await),
-            Some(within) => tokio::time::timeout(within, call).await,
+    pub(super) async fn limit(self, mut call: Call) -> Response {
+        let head = match self.early_head.transpose() {
+            Ok(head) => head.filter(|head| self.within.is_none_or(|within| head.after < within)),
+            Err(bad) => return Status::from(ApiError::from(bad)).into_http(),
         };
-        match answered {
-            Ok(Ok(response)) => response,
-            Err(_elapsed) => expired(self.is_grpc),
+        // One timer, for whichever comes first.
+        let first = head.map(|head| head.after).or(self.within);
+        match (run(first, &mut call).await, head) {
+            (Some(response), _) => response,
+            (None, None) => expired(self.is_grpc),
+            (None, Some(head)) => {
+                let left = self.within.map(|within| within - head.after);
+                let rest = async move {
+                    let response = run(left, &mut call).await;
+                    response.unwrap_or_else(|| expired(true))
+                };
+                early_reply(head, Box::pin(rest))
+            }
         }
     }
+}
+
+/// `None` if the call is still running after that time.
+async fn run(within: Option<Duration>, call: &mut Call) -> Option<Response> {
+    let Ok(response) = match within {
+        None => call.await,
+        Some(within) => tokio::time::timeout(within, call).await.ok()?,
+    };
+    Some(response)
 }
 
 fn expired(is_grpc: bool) -> Response {

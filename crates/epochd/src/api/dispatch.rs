@@ -19,7 +19,7 @@ use tonic::service::Routes;
 use tower::{Service as _, ServiceExt as _};
 
 use super::deadline::Deadline;
-use super::{Api, ApiError, Credential, http, rpcs};
+use super::{Api, ApiError, Credential, http, proxies, rpcs};
 use crate::connections::{LargeReply, ReplyBody};
 use crate::node::Node;
 use crate::raft::PeerServer;
@@ -169,8 +169,9 @@ async fn answer_client(
         credential,
         connection,
         large_reply: large_reply.clone(),
+        keeps_wait_deadline: false,
     };
-    let deadline = Deadline::of(request.headers());
+    let deadline = Deadline::of_client(&request);
     let call = match grpc {
         Some(service) => service(api, request),
         None => Box::pin(async move {
@@ -214,6 +215,7 @@ impl PeerService {
             let api = Api {
                 forwarded: true,
                 credential: Credential::of_peer(request.headers()),
+                keeps_wait_deadline: proxies::keeps_wait_deadline(request.headers()),
                 ..Api::new(&self.node)
             };
             service(api, request)

@@ -8,7 +8,7 @@ use epoch_proto::v1::session_service_client::SessionServiceClient;
 use tonic::transport::Channel;
 
 use super::rpcs::Unary;
-use super::{Api, ApiError, Result};
+use super::{Api, ApiError, Result, proxies};
 use crate::raft::Traffic;
 
 /// Longer than a proposal may take on the leader, so that the leader's own reply arrives.
@@ -61,6 +61,9 @@ impl RemoteLeader<'_> {
     pub(super) async fn forward<R: Unary>(self, request: R) -> Result<R::Reply> {
         let mut request = self.api.credential.forwarded_with(request);
         request.set_timeout(self.timeout);
+        if self.api.keeps_wait_deadline {
+            proxies::keep_wait_deadline(request.metadata_mut());
+        }
         self.api.node.traces.propagate(request.metadata_mut());
         // Boxed, like the other rare paths of a handler: its future is copied for every call.
         let reply = Box::pin(R::send(request, self.channel)).await;

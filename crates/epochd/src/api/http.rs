@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
@@ -12,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use epoch_core::Reason;
 use epoch_machine::Verb;
-use epoch_proto::v1;
+use epoch_proto::{duration, v1};
 use futures::StreamExt as _;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -22,6 +23,7 @@ use tonic::service::Routes;
 
 use super::access::{AccessTarget, Needs};
 use super::body::JsonBody;
+use super::proxies::JsonProxy;
 use super::rpcs::{self, Rpc, Unary};
 use super::{Api, ApiError, Result, ui};
 use crate::node::Node;
@@ -30,6 +32,9 @@ const METRICS: Rpc = Rpc {
     name: "/metrics",
     needs: Needs::Verb(Verb::Metrics),
 };
+
+/// For a stream. Without this header, nginx holds it back until a buffer is full.
+pub(super) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 /// The JSON routes, and the gRPC services in `others`.
 pub(super) fn client_router(node: &Arc<Node>, others: Routes) -> Router {
@@ -124,6 +129,20 @@ fn set_from_url(name: &str, field: &mut String, in_url: String) -> Result<()> {
     Ok(())
 }
 
+/// Behind a proxy, a long wait takes several calls.
+pub(super) async fn acquire(mut api: Api, proxy: JsonProxy, body: JsonBody) -> Response {
+    let request = body.parse::<v1::AcquireRequest>();
+    let wait = request.as_ref().ok().and_then(|it| it.wait.as_ref());
+    let wait = Duration::from_millis(wait.and_then(duration::to_ms).unwrap_or(0));
+    if !proxy.cuts(wait) {
+        return reply(&api, request).await;
+    }
+    api.keeps_wait_deadline = true;
+    let detail = "the wait goes on, but a proxy would now end this call; send the same call again \
+                  at once, to keep the place in the queue";
+    Box::pin(proxy.limit(reply(&api, request), detail)).await
+}
+
 /// The session id is in the path, and the body may be empty.
 pub(super) async fn keep_alive(api: Api, path: SessionPath, body: JsonBody) -> Response {
     let reply = async {
@@ -204,11 +223,18 @@ pub(super) async fn watch(api: Api, uri: Uri) -> Result<impl IntoResponse> {
         line.map(|line| line + "\n")
     });
     let content_type = [(header::CONTENT_TYPE, "application/x-ndjson")];
-    Ok((content_type, Body::from_stream(lines)))
+    Ok((content_type, UNBUFFERED, Body::from_stream(lines)))
+}
+
+pub(super) async fn backup(api: Api, proxy: JsonProxy, uri: Uri) -> Response {
+    let detail = "the snapshot takes longer than a proxy waits; use `epochctl backup save`, or \
+                  call a node directly";
+    let file = async { backup_file(api, uri).await.into_response() };
+    proxy.limit(file, detail).await
 }
 
 /// Streams the snapshot file. A read error cuts the body short of its `Content-Length`.
-pub(super) async fn backup(api: Api, uri: Uri) -> Result<impl IntoResponse> {
+async fn backup_file(api: Api, uri: Uri) -> Result<impl IntoResponse> {
     let backup = async { api.backup(query(&uri)?).await };
     let (total_bytes, chunks) = api.count_refusal(backup.await)?;
     let content_type = [(header::CONTENT_TYPE, "application/octet-stream")];

@@ -37,6 +37,7 @@ mod members;
 mod page;
 mod parse;
 mod permissions;
+mod proxies;
 mod records;
 mod rollback;
 mod rpcs;
@@ -76,6 +77,9 @@ struct Api {
     /// `None` for a forwarded request.
     connection: Option<Arc<ConnectionHandle>>,
     large_reply: LargeReply,
+    /// Whether an acquire leaves its wait's deadline as it is. Set if the node itself makes the
+    /// caller retry, as behind a proxy: the wait would otherwise never time out.
+    keeps_wait_deadline: bool,
 }
 
 impl Api {
@@ -86,6 +90,7 @@ impl Api {
             credential: Credential::None,
             connection: None,
             large_reply: LargeReply::default(),
+            keeps_wait_deadline: false,
         }
     }
 

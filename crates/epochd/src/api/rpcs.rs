@@ -143,7 +143,7 @@ rpcs! {
         epoch_service_client::EpochServiceClient<_>
     {
         ACQUIRE "Acquire" acquire(AcquireRequest) -> Grant
-            => acquire, Verb(Acquire), post "/v1/acquire" body;
+            => acquire, Verb(Acquire), post "/v1/acquire" acquire;
         ACQUIRE_MANY "AcquireMany" acquire_many(AcquireManyRequest) -> AcquireManyResponse
             => acquire_many, Verb(Acquire), post "/v1/acquire-many" body;
         CANCEL_WAIT "CancelWait" cancel_wait(CancelWaitRequest) -> CancelWaitResponse

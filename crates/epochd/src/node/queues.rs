@@ -123,6 +123,16 @@ impl Queues {
         Arc::clone(&callers.wake)
     }
 
+    /// Attaches a call to a wait, whose time-out can only come nearer.
+    fn resume(&mut self, id: WaitId, wait: Wait, now: Duration) -> Arc<Notify> {
+        let before = self.deadlines.get(&id);
+        let wake = self.attach(id, wait, now);
+        if let Some((timeout, _)) = before.min(self.deadlines.get(&id)) {
+            self.deadlines.set(id, timeout);
+        }
+        wake
+    }
+
     /// Detaches a call. `answered` means that it delivers the wait's result to its caller.
     fn detach(&mut self, id: WaitId, answered: bool, now: Duration) {
         let Some(callers) = self.callers.get_mut(&id) else {
@@ -177,8 +187,11 @@ pub(crate) struct Attached<'a> {
 }
 
 impl<'a> Attached<'a> {
-    pub(crate) fn new(node: &'a Node, id: WaitId, wait: Wait) -> Self {
-        let wake = node.queues().attach(id, wait, clock::boot());
+    pub(crate) fn new(node: &'a Node, id: WaitId, wait: Wait, keeps_deadline: bool) -> Self {
+        let wake = match keeps_deadline {
+            true => node.queues().resume(id, wait, clock::boot()),
+            false => node.queues().attach(id, wait, clock::boot()),
+        };
         Self {
             node,
             id,
@@ -257,6 +270,16 @@ mod tests {
         let _wake = queues.attach(ID, minute(), s(130));
         assert_eq!(queues.tick(s(189), GAP_MAX), (vec![], vec![]));
         assert_eq!(queues.tick(s(190), GAP_MAX), (vec![ID], vec![]));
+    }
+
+    #[test]
+    fn a_resumed_wait_times_out_counted_from_its_first_call() {
+        let mut queues = queues();
+        for at in [100, 155] {
+            let _wake = queues.resume(ID, minute(), s(at));
+        }
+        assert_eq!(queues.tick(s(159), GAP_MAX), (vec![], vec![]));
+        assert_eq!(queues.tick(s(160), GAP_MAX), (vec![ID], vec![]));
     }
 
     #[test]

@@ -18,6 +18,7 @@ use super::selection::Selection;
 use super::sign_in::Viewer;
 use super::{PAGE, Ui, render};
 use crate::api::access::AccessTarget;
+use crate::api::http::UNBUFFERED;
 use crate::api::{Api, ApiError, Result};
 use crate::quotas::QuotaPermit;
 use crate::raft::ticks;
@@ -50,8 +51,7 @@ pub(super) async fn events(
         Some((Ok::<_, Infallible>(event), rest))
     });
     let events = events.take_until(ui.stop.clone().cancelled_owned());
-    // Without this header, nginx holds the events back.
-    Ok(([("x-accel-buffering", "no")], Sse::new(events)))
+    Ok((UNBUFFERED, Sse::new(events)))
 }
 
 impl PageStream {
