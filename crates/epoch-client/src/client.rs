@@ -1,6 +1,7 @@
 //! The client of one cluster.
 
 mod rpc;
+mod wait;
 
 use std::sync::Arc;
 

@@ -9,6 +9,7 @@ mod clusters;
 mod fake_node;
 mod grants;
 mod lease;
+mod proxies;
 mod reconcile;
 mod sessions;
 mod threads;

@@ -210,7 +210,9 @@ impl Client {
             }
             attempt
         };
-        call!(self, CallEffect::Repeatable, Epochs.acquire, attempt, wait: wait)
+        self.transport()
+            .call_waiting(CallEffect::Repeatable, wait, attempt, super::wait::acquire)
+            .await
     }
 
     /// Cancels a wait, and releases the grant if the wait had already got one.

@@ -18,7 +18,7 @@ use tonic::Status;
 
 use self::handle::KeepaliveCommand;
 use self::schedule::{KeepaliveSchedule, KeepaliveStage, SentKeepalive};
-use self::stream::{KeepaliveStreams, StreamEvent};
+use self::stream::{KeepaliveStreams, PROXIED_REQUESTS_MAX, StreamEvent};
 use super::lease::KeepalivePace;
 use super::shared::SharedSession;
 use super::signers::{CHECK_INTERVAL, SignerCheck};
@@ -120,6 +120,10 @@ impl KeepaliveTask {
                 }
             }
             self.work_due(now_ms);
+            if let Some((old, _)) = self.streams.expiry().filter(|(_, ms)| *ms <= now_ms) {
+                self.drain(old);
+                self.ready_all_idle();
+            }
             self.send_ready(now_ms);
         }
     }
@@ -143,15 +147,18 @@ impl KeepaliveTask {
     fn wake_ms(&self) -> Option<u64> {
         let sending = self.schedule.has_ready() && self.room() > 0;
         let resume_ms = sending.then_some(self.resume_ms);
-        self.schedule.next_ms().into_iter().chain(resume_ms).min()
+        let expiry_ms = self.streams.expiry().map(|(_, ms)| ms);
+        let times = [self.schedule.next_ms(), resume_ms, expiry_ms];
+        times.into_iter().flatten().min()
     }
 
     /// How many keepalives may go out now.
     fn room(&self) -> usize {
-        match self.pauses {
+        let room = match self.pauses {
             None => usize::MAX,
             Some(_) => self.streams.room(PROBES),
-        }
+        };
+        room.min(self.streams.proxy_room())
     }
 
     fn command(&mut self, command: KeepaliveCommand) {
@@ -397,10 +404,12 @@ impl KeepaliveTask {
         if !self.schedule.has_ready() || now_ms < self.resume_ms {
             return;
         }
-        if let Some(old) = self.streams.outdated(now_ms) {
+        // A keepalive for each of so many sessions would use up the next stream too.
+        let only_due = self.streams.is_used_up() && self.sessions.len() > PROXIED_REQUESTS_MAX / 2;
+        if let Some(old) = self.streams.outdated() {
             self.drain(old);
         }
-        if !self.streams.is_open() {
+        if !self.streams.is_open() && !only_due {
             self.ready_all_idle();
         }
         let stream = self.streams.current(now_ms);

@@ -164,12 +164,27 @@ async fn retries_of_a_wait_keep_its_id_and_send_the_remaining_time_until_it_expi
 #[tokio::test(start_paused = true)]
 async fn a_wait_outlasts_the_attempt_timeout_and_the_deadline_but_not_forever() {
     let (node, session) = node_and_session().await;
-    node.reply::<AcquireRequest>(&[Late(59_000), Silence]);
-    let acquire = session.request(&scope("s")).wait(WAIT);
+    node.reply::<AcquireRequest>(&[Late(29_000), Silence]);
+    let acquire = session.request(&scope("s")).wait(WAIT / 2);
     acquire.clone().send().await.unwrap();
+    for acquire in [acquire.clone(), acquire.wait(WAIT * 10)] {
+        let error = acquire.send().await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unavailable(None));
+        assert!(error.outcome_unknown());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_wait_repeats_its_call_before_a_proxy_ends_it_and_that_is_no_failure() {
+    let [node, other] = nodes();
+    let session = open(&client(&[&node, &other])).await;
+    node.reply::<AcquireRequest>(&[Silence, Silence, Refuse(Reason::WaitExpired)]);
+    let acquire = session.request(&scope("s")).wait(SECOND * 100);
     let error = acquire.send().await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable(None));
-    assert!(error.outcome_unknown());
+    assert_eq!(error.reason(), Some(Reason::WaitExpired));
+    assert!(!error.outcome_unknown());
+    let waits = node.each(|request: AcquireRequest| request.wait.unwrap().seconds);
+    assert_eq!((waits, request_ids(&node)), (vec![100, 60, 20], vec![1; 3]));
 }
 
 #[tokio::test(start_paused = true)]

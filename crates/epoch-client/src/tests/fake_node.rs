@@ -74,6 +74,10 @@ pub(super) struct NodeScript {
     /// Closes the open connections.
     hang_up: CancellationToken,
     pub(super) connects: usize,
+    /// Whether answers have nginx's `server` header.
+    pub(super) behind_nginx: bool,
+    /// How many requests each keepalive stream has had.
+    pub(super) stream_requests: Vec<usize>,
     /// The epoch and the certificate of the next grant.
     pub(super) epoch: u64,
     pub(super) certificate: String,
@@ -263,6 +267,10 @@ impl FakeNode {
 
     fn respond<T>(&self, message: T) -> Response<T> {
         let mut response = Response::new(message);
+        if self.script().behind_nginx {
+            let name = "nginx".parse().unwrap();
+            response.metadata_mut().insert("server", name);
+        }
         if let Some(leader) = &self.script().leader {
             let leader = leader.authority().parse().unwrap();
             response.metadata_mut().insert(LEADER_KEY, leader);
@@ -337,7 +345,10 @@ impl FakeNode {
         mut requests: Streaming<KeepAliveRequest>,
         answers: AnswerSender<v1::KeepAliveResponse>,
     ) {
+        let stream = self.script().stream_requests.len();
+        self.script().stream_requests.push(0);
         while let Ok(Some(request)) = requests.message().await {
+            self.script().stream_requests[stream] += 1;
             if let Some((answer, late_ms)) = self.keepalive(request) {
                 let answers = answers.clone();
                 tokio::spawn(async move {

@@ -268,6 +268,13 @@ pub(crate) fn to_error(status: &Status) -> Error {
 
 /// A status with its chain of causes: the transport's own messages say almost nothing.
 pub(crate) fn describe(status: &Status) -> String {
+    // tonic reads a proxy's error page as gRPC, and blames its first byte.
+    if let Some((_, http_status)) = status.message().split_once("response with status: ")
+        && !epoch_proto::is_refusal(status)
+        && !http_status.starts_with("200")
+    {
+        return format!("a proxy or web server answered {http_status}");
+    }
     let mut text = match status.message() {
         "" => status.code().description().to_owned(),
         message => message.to_owned(),

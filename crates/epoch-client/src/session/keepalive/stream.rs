@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use epoch_core::SessionId;
 use epoch_proto::v1::session_service_client::SessionServiceClient;
@@ -16,8 +17,12 @@ use crate::client::keepalive_stream_ended;
 use crate::transport::pool::{NodePool, RemoteNode};
 
 /// How long a stream is used. Only its first metadata names the leader, so this bounds how long
-/// keepalives are forwarded by a former leader.
+/// keepalives are forwarded by a former leader. It also bounds a stream's silence under a long TTL:
+/// HAProxy ends a stream after 50 s without a message, and nginx after 60 s.
 const AGE_MS_MAX: u64 = 30_000;
+/// The most requests of a stream through a proxy. nginx ends a stream after 1 MiB of requests, and
+/// one takes less than 128 bytes.
+pub(super) const PROXIED_REQUESTS_MAX: usize = 8_192;
 /// Answers queued for the task. More wait in the connection.
 const ANSWERS_MAX: usize = 1_024;
 /// How many old streams are still read. An answer may take as long as a few attempts.
@@ -31,6 +36,8 @@ pub(super) enum StreamEvent {
 
 pub(super) struct KeepaliveStreams {
     pool: Arc<NodePool>,
+    /// Whether the latest stream to answer went through a proxy that names itself, as nginx does.
+    is_proxied: Arc<AtomicBool>,
     next_number: u64,
     current: Option<KeepaliveStream>,
     /// The oldest first.
@@ -44,6 +51,7 @@ struct KeepaliveStream {
     number: u64,
     node: Arc<RemoteNode>,
     opened_ms: u64,
+    sent: usize,
     /// `None` once the stream is draining. Bounded by the sessions: each has one request in flight.
     requests: Option<mpsc::UnboundedSender<KeepAliveRequest>>,
     /// Each session's unanswered request. There is at most one, so an answer always belongs to it:
@@ -64,6 +72,7 @@ impl KeepaliveStreams {
         let (sender, events) = mpsc::channel(ANSWERS_MAX);
         Self {
             pool,
+            is_proxied: Arc::default(),
             next_number: 0,
             current: None,
             draining: VecDeque::new(),
@@ -89,8 +98,9 @@ impl KeepaliveStreams {
             Arc::clone(&node),
             self.sender.clone(),
         );
+        let is_proxied = Arc::clone(&self.is_proxied);
         let reader = tokio::spawn(async move {
-            let read = read_answers(number, &pool, &to, receiver, &events).await;
+            let read = read_answers(number, &pool, &to, receiver, &events, &is_proxied).await;
             let status = read.err().unwrap_or_else(keepalive_stream_ended);
             // This fails only if the keepalive task has ended.
             drop(events.send((number, StreamEvent::Ended(status))).await);
@@ -99,6 +109,7 @@ impl KeepaliveStreams {
             number,
             node,
             opened_ms: now_ms,
+            sent: 0,
             requests: Some(requests),
             in_flight: BTreeMap::new(),
             served_ms: None,
@@ -117,10 +128,38 @@ impl KeepaliveStreams {
         }
     }
 
+    /// How many more requests a proxy accepts on the stream in use, or on the one that replaces it.
+    pub(super) fn proxy_room(&self) -> usize {
+        match &self.current {
+            _ if !self.is_proxied.load(Ordering::Relaxed) => usize::MAX,
+            Some(current) if !self.is_used_up() => {
+                PROXIED_REQUESTS_MAX.saturating_sub(current.sent)
+            }
+            Some(_) | None => PROXIED_REQUESTS_MAX,
+        }
+    }
+
+    /// Whether the stream in use is at a proxy's limit, and can be replaced. While many streams are
+    /// draining, it first gets its answers: replacing it would drop one of them.
+    pub(super) fn is_used_up(&self) -> bool {
+        let can_drain = self.draining.len() < DRAINING_MAX;
+        self.is_proxied.load(Ordering::Relaxed)
+            && self.current.as_ref().is_some_and(|current| {
+                current.sent >= PROXIED_REQUESTS_MAX && (can_drain || current.in_flight.is_empty())
+            })
+    }
+
+    /// The stream in use, and when it is too old.
+    pub(super) fn expiry(&self) -> Option<(u64, u64)> {
+        let current = self.current.as_ref()?;
+        Some((current.number, current.opened_ms.saturating_add(AGE_MS_MAX)))
+    }
+
     /// Sends on the stream in use.
     pub(super) fn send(&mut self, id: SessionId, sent: SentKeepalive, request: KeepAliveRequest) {
         if let Some(current) = &mut self.current {
             current.in_flight.insert(id, sent);
+            current.sent += 1;
             if let Some(requests) = &current.requests {
                 // A closed stream is reported by its `Ended` event.
                 drop(requests.send(request));
@@ -153,13 +192,12 @@ impl KeepaliveStreams {
         served_ms.is_some_and(|served_ms| served_ms > sent_ms)
     }
 
-    /// The stream in use, if it is too old or does not lead to the leader.
-    pub(super) fn outdated(&self, now_ms: u64) -> Option<u64> {
+    /// The stream in use, if it is used up or does not lead to the leader.
+    pub(super) fn outdated(&self) -> Option<u64> {
         let current = self.current.as_ref()?;
-        let aged = now_ms.saturating_sub(current.opened_ms) > AGE_MS_MAX;
         // A forwarded keepalive costs one more hop.
         let elsewhere = || self.pool.pick().endpoint != current.node.endpoint;
-        (aged || elsewhere()).then_some(current.number)
+        (self.is_used_up() || elsewhere()).then_some(current.number)
     }
 
     /// Stops sending on that stream, but keeps reading it. Returns the oldest draining stream if
@@ -212,11 +250,17 @@ async fn read_answers(
     node: &RemoteNode,
     requests: mpsc::UnboundedReceiver<KeepAliveRequest>,
     events: &mpsc::Sender<(u64, StreamEvent)>,
+    is_proxied: &AtomicBool,
 ) -> Result<(), Status> {
     let requests = UnboundedReceiverStream::new(requests);
     let mut service = SessionServiceClient::new(node.channel.clone());
     let response = service.keep_alive(requests).await?;
     pool.answered(node, response.metadata());
+    // A node sends no such header.
+    is_proxied.store(
+        response.metadata().contains_key("server"),
+        Ordering::Relaxed,
+    );
     let mut answers = response.into_inner();
     while let Some(answer) = answers.message().await? {
         if events

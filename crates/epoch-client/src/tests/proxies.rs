@@ -1,0 +1,32 @@
+//! Keepalive streams stay within the default limits of nginx and HAProxy.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_is_never_silent_for_long_whatever_the_ttl() {
+    let node = FakeNode::start();
+    let _sessions = open_many(&client(&[&node]), 1, SECOND * 86_400).await;
+    sleep(SECOND * 301).await;
+    let sent = node.timed::<KeepAliveRequest>();
+    let times: Vec<_> = sent
+        .iter()
+        .map(|(at, _)| *at)
+        .chain([Instant::now()])
+        .collect();
+    let longest = times.windows(2).map(|pair| pair[1] - pair[0]).max();
+    assert!(longest.unwrap() < SECOND * 40, "{longest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn behind_nginx_a_stream_is_replaced_before_it_has_sent_a_mebibyte() {
+    const SESSIONS: usize = 4_200;
+    let node = FakeNode::start();
+    node.script().behind_nginx = true;
+    let sessions = open_many(&client(&[&node]), SESSIONS, TTL).await;
+    sleep(TTL).await;
+    assert!(sessions.iter().all(|session| session.loss().is_none()));
+    let streams = node.script().stream_requests.clone();
+    assert_eq!(streams[..2], [8_192; 2], "{streams:?}");
+    // One at the start, and four in a TTL: a new stream has not made all sessions send again.
+    assert!(streams.iter().sum::<usize>() <= SESSIONS * 5, "{streams:?}");
+}
