@@ -29,6 +29,7 @@ mod operators;
 mod ordinary_input;
 mod packaging;
 mod postgres;
+mod proxies;
 mod python;
 mod queue;
 mod restore;

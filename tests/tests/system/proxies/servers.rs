@@ -1,0 +1,173 @@
+//! A cluster that clients reach only through real proxies, which run the manual's configurations.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_tests::cluster::Cluster;
+use epoch_tests::eventually;
+use epoch_tests::json_client::JsonClient;
+use epoch_tests::ports::Ports;
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+
+const PAGE: &str = include_str!("../../../../crates/epochd/docs/proxies.md");
+/// The mode and the time-outs of Debian's `haproxy.cfg`.
+const HAPROXY_DEFAULTS: &str = "defaults
+    mode http
+    timeout connect 5000
+    timeout client 50000
+    timeout server 50000
+";
+
+/// One way to the cluster.
+#[derive(Debug, Clone)]
+pub(super) struct Front {
+    pub(super) name: &'static str,
+    pub(super) grpc: String,
+    pub(super) json: String,
+    pub(super) page: String,
+}
+
+/// Stopped when dropped.
+struct ProxyProcess(Child);
+
+impl ProxyProcess {
+    fn start(program: &str, arguments: &[&str], config: &Path) -> Result<Self> {
+        let in_sbin = Path::new("/usr/sbin").join(program);
+        let path = in_sbin.exists().then_some(in_sbin);
+        let mut command = Command::new(path.unwrap_or_else(|| program.into()));
+        let log = File::create(config.with_extension("log"))?;
+        command.args(arguments).arg(config).stdin(Stdio::null());
+        let child = command.stdout(log.try_clone()?).stderr(log).spawn();
+        let advice = || format!("starting {program}: run scripts/prerequisites");
+        Ok(Self(child.with_context(advice)?))
+    }
+
+    fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.0), signal)?)
+    }
+}
+
+impl Drop for ProxyProcess {
+    fn drop(&mut self) {
+        // SIGKILL would leave nginx's worker running.
+        if self.signal(Signal::TERM).is_ok() {
+            drop(self.0.wait());
+        }
+    }
+}
+
+pub(super) struct ProxiedCluster {
+    nginx: ProxyProcess,
+    _haproxy: ProxyProcess,
+    nginx_log: PathBuf,
+    pub(super) cluster: Cluster,
+    /// Past the proxies, for the test's own calls.
+    pub(super) direct: JsonClient,
+    /// nginx comes first.
+    pub(super) fronts: [Front; 3],
+    _ports: Ports,
+}
+
+impl ProxiedCluster {
+    pub(super) async fn start() -> Result<Self> {
+        let (mut cluster, ports) = (Cluster::init()?, Ports::claim()?);
+        let at = |offset: u16| format!("127.0.0.1:{}", ports.client() + offset);
+        let mut page = PAGE.replace("node1:7620", &cluster.addresses(1)?[2]);
+        // Nothing listens at the advertised addresses, so no client can follow a leader hint.
+        for id in 1..=3_u16 {
+            cluster.set_environment(id.into(), "EPOCHD_CLIENT_LISTEN", at(id))?;
+            cluster.start_node(id.into())?;
+            page = page.replace(&format!("node{id}:7600"), &at(id));
+        }
+        for (port, offset) in [(8600, 4), (8601, 5), (8602, 6), (8620, 7)] {
+            page = page
+                .replace(&format!("listen {port}"), &format!("listen {}", at(offset)))
+                .replace(
+                    &format!("bind :{port}"),
+                    &format!("bind {}", at(offset + 4)),
+                );
+        }
+        let front = |name, [grpc, json, page]: [u16; 3]| Front {
+            name,
+            grpc: at(grpc),
+            json: at(json),
+            page: at(page),
+        };
+        let fronts = [
+            front("nginx", [4, 5, 7]),
+            front("haproxy-http", [8, 9, 11]),
+            front("haproxy-tcp", [10, 10, 11]),
+        ];
+        for id in 1..=3 {
+            ready(&at(id)).await?;
+        }
+
+        let [nginx, haproxy] = ["nginx.conf", "haproxy.cfg"].map(|it| cluster.path().join(it));
+        fs::write(
+            &nginx,
+            nginx_config(cluster.path(), &blocks(&page, "nginx")),
+        )?;
+        fs::write(
+            &haproxy,
+            HAPROXY_DEFAULTS.to_owned() + &blocks(&page, "haproxy"),
+        )?;
+        let started = Self {
+            nginx: ProxyProcess::start("nginx", &["-c"], &nginx)?,
+            _haproxy: ProxyProcess::start("haproxy", &["-db", "-f"], &haproxy)?,
+            nginx_log: nginx.with_extension("log"),
+            cluster,
+            direct: JsonClient::new(&at(1))?,
+            fronts,
+            _ports: ports,
+        };
+        for front in &started.fronts {
+            ready(&front.json).await?;
+        }
+        Ok(started)
+    }
+
+    /// Returns once the old worker has begun to close its connections.
+    pub(super) async fn reload_nginx(&self) -> Result<()> {
+        self.nginx.signal(Signal::HUP)?;
+        eventually!(fs::read_to_string(&self.nginx_log)?.contains("gracefully shutting down"));
+        Ok(())
+    }
+
+    /// nginx logs an error for each call that it ends, and for each failure that it counts.
+    pub(super) fn check_nginx_log(&self) -> Result<()> {
+        let log = fs::read_to_string(&self.nginx_log)?;
+        let errors: Vec<_> = log.lines().filter(|it| it.contains("[error]")).collect();
+        ensure!(errors.is_empty(), "{:#?}", &errors[..errors.len().min(5)]);
+        Ok(())
+    }
+}
+
+async fn ready(address: &str) -> Result<()> {
+    let client = JsonClient::new(address)?.without_retries();
+    eventually!(client.get("/readyz", &[]).await?.status == 200);
+    Ok(())
+}
+
+fn blocks(page: &str, kind: &str) -> String {
+    let blocks = page.split("```").skip(1).step_by(2);
+    blocks.filter_map(|it| it.strip_prefix(kind)).collect()
+}
+
+/// Adds only what keeps nginx in the foreground, and its files in `folder`.
+fn nginx_config(folder: &Path, servers: &str) -> String {
+    let folder = folder.display();
+    let user = if geteuid().is_root() {
+        "user root;"
+    } else {
+        ""
+    };
+    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path \"{folder}/{kind}\";"))
+        .concat();
+    format!(
+        "daemon off; {user} pid \"{folder}/nginx.pid\"; error_log stderr notice; events {{}}
+        http {{ access_log off; {paths} {servers} }}"
+    )
+}
