@@ -55,7 +55,10 @@ impl KeyCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         match self {
             Self::List => {
-                let answer = cli.client()?.keys(v1::KeysRequest {}).await?;
+                let answer = cli
+                    .client()?
+                    .keys(v1::KeysRequest { current: true })
+                    .await?;
                 cli.printer.result(&answer, || keys_text(&answer))
             }
             Self::Rotate { node } => rotate(cli, node.unwrap_or_default()).await,

@@ -141,5 +141,15 @@ async fn the_gauges_that_alerts_read_follow_the_loss_of_nodes() -> Result<()> {
     eventually!(gauges(&cluster).await? == [0, 1, 2, 3]);
     cluster.kill(2)?;
     eventually!(gauges(&cluster).await? == [0, 0, 1, 3]);
+    // A node without a quorum gives its keys only as its own view.
+    let keys = async |query| {
+        cluster
+            .client(1)?
+            .without_retries()
+            .get("/v1/keys", query)
+            .await
+    };
+    keys(&[]).await?.ok()?;
+    assert_eq!(keys(&[("current", "true")]).await?.status, 503);
     cluster.unharmed()
 }

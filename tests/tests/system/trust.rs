@@ -46,7 +46,7 @@ async fn write(
 
 /// The ids of the keys in a state.
 async fn keys(client: &Client, state: &str) -> Result<BTreeSet<KeyId>> {
-    let keys = client.keys(v1::KeysRequest {}).await?.keys;
+    let keys = client.keys(v1::KeysRequest::default()).await?.keys;
     let keys = keys.iter().filter(|key| key.state == state);
     keys.map(|key| Ok(key.kid.parse()?)).collect()
 }
@@ -64,7 +64,7 @@ async fn start_job(cluster: &Cluster) -> Result<(Subprocess, String)> {
 /// After a rotation, a node has two keys.
 async fn all_keys_of_a_node_are_retired(cluster: &Cluster, client: &Client) -> Result<()> {
     let nodes = async || {
-        let keys = client.keys(v1::KeysRequest {}).await?.keys;
+        let keys = client.keys(v1::KeysRequest::default()).await?.keys;
         anyhow::Ok(
             keys.iter()
                 .filter(|key| key.state != "unendorsed")

@@ -98,7 +98,7 @@ pub(super) async fn replace(run: &mut Run, own: &mut OwnCluster, old: u64) -> Re
         let is_own = |key: &v1::NodeSigningKey| key.node == node && key.state == "signing";
         eventually!(
             run.client()
-                .keys(v1::KeysRequest {})
+                .keys(v1::KeysRequest::default())
                 .await?
                 .keys
                 .iter()
@@ -136,7 +136,7 @@ async fn retire(client: &Client, is_old: impl Fn(&v1::NodeSigningKey) -> bool) -
     let old = async || {
         anyhow::Ok(
             client
-                .keys(v1::KeysRequest {})
+                .keys(v1::KeysRequest::default())
                 .await?
                 .keys
                 .into_iter()
@@ -153,7 +153,11 @@ async fn retire(client: &Client, is_old: impl Fn(&v1::NodeSigningKey) -> bool) -
 }
 
 async fn signing_keys(client: &Client) -> Result<BTreeSet<String>> {
-    let keys = client.keys(v1::KeysRequest {}).await?.keys.into_iter();
+    let keys = client
+        .keys(v1::KeysRequest::default())
+        .await?
+        .keys
+        .into_iter();
     Ok(keys
         .filter(|key| key.state == "signing")
         .map(|key| key.kid)

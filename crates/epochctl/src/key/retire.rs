@@ -79,7 +79,11 @@ impl KeyRetireArgs {
 }
 
 async fn keys_of(client: &Client, node: u64) -> CliResult<Vec<String>> {
-    let keys = client.keys(v1::KeysRequest {}).await?.keys.into_iter();
+    let keys = client
+        .keys(v1::KeysRequest { current: true })
+        .await?
+        .keys
+        .into_iter();
     let kids: Vec<_> = keys
         .filter(|key| key.node == node)
         .map(|key| key.kid)
@@ -93,7 +97,7 @@ async fn keys_of(client: &Client, node: u64) -> CliResult<Vec<String>> {
 }
 
 async fn warn_of_nodes_without_keys(client: &Client, retired: &[&str]) -> CliResult {
-    let keys = client.keys(v1::KeysRequest {}).await?.keys;
+    let keys = client.keys(v1::KeysRequest { current: true }).await?.keys;
     let nodes = retired
         .iter()
         .filter_map(|kid| left_without_key(&keys, kid));

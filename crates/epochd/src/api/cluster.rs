@@ -12,8 +12,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::access::AccessTarget;
+use super::rpcs::Rpc;
 use super::{Api, ApiError, ReplyStream, Result, page, parse, rpcs};
-use crate::catch_up::NotCurrent;
+use crate::node::BACKUPS_MAX;
 
 /// Chunks of a backup, 256 KiB each, that are read ahead of the connection.
 const BACKUP_READ_AHEAD: usize = 4;
@@ -33,6 +34,17 @@ impl Api {
         }
         let admitted = self.admit_locally(rpcs::STATUS, AccessTarget::Nothing);
         Ok(self.node.status(admitted.await?.as_ref()))
+    }
+
+    /// Waits until this node has all that the cluster has acknowledged, for an admitted call.
+    pub(super) async fn catch_up_for(&self, rpc: Rpc) -> Result<()> {
+        let asking = self.credential.forwarded_with(v1::StatusRequest {});
+        self.node.catch_up(asking).await.map_err(|why| {
+            let message = format!("this node may lack acknowledged writes: {why}");
+            ApiError::new(why.reason(), message)
+        })?;
+        // The caller may have lost its permission in the entries that this node lacked.
+        self.readmit(rpc, AccessTarget::Nothing).map(drop)
     }
 
     pub(super) async fn transfer_leader(
@@ -147,11 +159,12 @@ impl Api {
         self.admit_locally(rpcs::BACKUP, AccessTarget::Nothing)
             .await?;
         if !request.stale {
-            let asking = self.credential.forwarded_with(v1::StatusRequest {});
-            self.node.catch_up(asking).await.map_err(not_current)?;
-            // The caller may have lost its permission in the entries that this node lacked.
-            self.readmit(rpcs::BACKUP, AccessTarget::Nothing)?;
+            self.catch_up_for(rpcs::BACKUP).await?;
         }
+        let Some(place) = self.node.backup_quota.try_acquire(None) else {
+            let why = format!("this node is sending {BACKUPS_MAX} backups already");
+            return Err(ApiError::new(Reason::Overloaded, why));
+        };
         let stored = self.node.consensus.backup().await?;
         let opened = tokio::task::spawn_blocking(move || stored.chunks()).await;
         let mut chunks = opened
@@ -165,6 +178,7 @@ impl Api {
         let (sender, receiver) = tokio::sync::mpsc::channel(BACKUP_READ_AHEAD);
         // Stops early if the caller disconnects.
         tokio::task::spawn_blocking(move || {
+            let _place = place;
             chunks.all(|chunk| sender.blocking_send(chunk).is_ok())
         });
         Ok((total_bytes, ReceiverStream::new(receiver)))
@@ -183,9 +197,4 @@ impl Api {
             Err(error) => Err(Status::internal(error.to_string())),
         })))
     }
-}
-
-fn not_current(why: NotCurrent) -> ApiError {
-    let message = format!("this node may lack acknowledged writes: {why}");
-    ApiError::new(why.reason(), message)
 }

@@ -32,6 +32,7 @@ impl Api {
     pub(super) async fn members(&self, request: v1::MembersRequest) -> Result<v1::MembersResponse> {
         forward_unless_leader!(self, request);
         self.admit(rpcs::MEMBERS, AccessTarget::Nothing)?;
+        self.node.reads.confirm().await?;
         let consensus = &self.node.consensus;
         let progress = consensus.progress().ok_or_else(ApiError::not_leader)?;
         let member = |(id, member): (NodeId, Member)| {

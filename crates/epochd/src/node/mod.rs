@@ -66,6 +66,8 @@ pub(crate) use status::role;
 
 /// Watches on one node at most.
 pub(crate) const WATCHES_MAX: usize = 10_000;
+/// Backups that one node sends at once, at most. Each holds a file and a thread.
+pub(crate) const BACKUPS_MAX: usize = 16;
 
 /// Everything that the services of one node share.
 #[derive(Debug)]
@@ -88,6 +90,7 @@ pub(crate) struct Node {
     /// Notifies keepalive streams of lost grants.
     pub(crate) notices: Notices,
     pub(crate) watch_quota: Quota,
+    pub(crate) backup_quota: Quota,
     /// Serializes reads of many rows, so that they cannot starve heartbeats.
     pub(crate) scans: Semaphore,
     leases: Mutex<Leases>,
@@ -152,6 +155,7 @@ impl Node {
             watches,
             notices,
             watch_quota: Quota::new(WATCHES_MAX),
+            backup_quota: Quota::new(BACKUPS_MAX),
             scans: Semaphore::new(1),
             leases: Mutex::default(),
             renewals: Mutex::new(RenewalTable::new(begun)),
