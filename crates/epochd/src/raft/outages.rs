@@ -18,6 +18,10 @@ const UNREACHABLE: &str =
 const REFUSED: &str =
     "this node and a peer do not accept each other: check the seeds and certificates of both";
 
+/// Part of a peer's refusal of a removed node.
+pub(super) const WAS_REMOVED: &str = "was removed from the cluster";
+const REMOVED: &str = "this node was removed from the cluster: stop it, and delete its folder";
+
 /// Why a ping failed.
 #[derive(Debug)]
 pub(super) enum PingFailure {
@@ -72,6 +76,7 @@ impl Outages {
         outage.reported = Some((now, is_refusal));
         let (why, advice) = match failure {
             PingFailure::Unreachable(why) => (why, UNREACHABLE),
+            PingFailure::Refused(why) if why.contains(WAS_REMOVED) => (why, REMOVED),
             PingFailure::Refused(why) => (why, REFUSED),
         };
         tracing::warn!(node, peer, address, why, "{advice}");

@@ -21,6 +21,7 @@ use serde::de::DeserializeOwned;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::outages::WAS_REMOVED;
 use super::peer_link::{AppendRequest, last_log_id};
 use super::rollback_detection::UntrustedPeer;
 use super::snapshot_receive::{receive, stored_or_stop};
@@ -38,7 +39,7 @@ impl Consensus {
     /// A removed node is refused, whatever its certificate.
     pub(crate) fn check_not_removed(&self, sender: NodeId) -> Result<(), Status> {
         if self.state.read().is_removed(sender) {
-            let why = format!("node {sender} was removed from the cluster: leave it off");
+            let why = format!("node {sender} {WAS_REMOVED}: leave it off");
             return Err(Status::permission_denied(why));
         }
         Ok(())
