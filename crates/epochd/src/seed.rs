@@ -195,8 +195,9 @@ impl Seed {
                  you have none yet.)"
             ),
         };
-        // An operator's editor may have added a byte-order mark.
-        let bytes = epoch_core::without_bom(&bytes);
+        // An operator's editor may have added a byte-order mark, or saved it as UTF-16.
+        let bytes =
+            &*epoch_core::to_utf8(&bytes).with_context(|| format!("{file} cannot be read"))?;
         ensure!(
             !matches!(serde_json::from_slice(bytes), Ok(SeedHeader { format: 1 })),
             "{file} was made by a version without trust bundles, and its cluster cannot be taken \

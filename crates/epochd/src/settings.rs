@@ -171,7 +171,13 @@ impl NodeArgs {
     /// # Errors
     /// The file cannot be read, is not TOML, or names an unknown setting.
     pub fn or_from_file(self, path: &Path) -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(path)
+        let read = || {
+            let bytes = std::fs::read(path)?;
+            anyhow::Ok(String::from_utf8(
+                epoch_core::to_utf8(&bytes)?.into_owned(),
+            )?)
+        };
+        let text = read()
             .with_context(|| format!("the settings file {} cannot be read", path.display()))?;
         let file =
             toml::from_str(&text).with_context(|| format!("{} is not valid", path.display()))?;

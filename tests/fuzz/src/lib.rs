@@ -25,10 +25,11 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 13] = [
+pub const TARGETS: [(&str, FuzzTarget); 15] = [
     ("batch", stored::batch),
     ("bundle", signed::bundle),
     ("certificate", signed::certificate),
+    ("cluster_name", stored::cluster_name),
     ("database_url", stored::database_url),
     ("grpc", requests::grpc),
     ("http", requests::http),
@@ -39,6 +40,7 @@ pub const TARGETS: [(&str, FuzzTarget); 13] = [
     ("root_key", stored::root_key),
     ("statement", signed::statement),
     ("stored_trust", stored::stored_trust),
+    ("text_file", stored::text_file),
 ];
 
 /// Runs the input through one target.

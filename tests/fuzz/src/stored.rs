@@ -1,8 +1,11 @@
 //! Inputs from files and from the log: keys, stored trust, settings and commands.
 
-use epoch_core::{KeySet, RootKey, Trust};
+use std::borrow::Cow;
+
+use epoch_core::{KeySet, RootKey, Trust, to_utf8};
 use epoch_guard::postgres::split_hosts;
 use epoch_machine::{Batch, Format};
+use epoch_proto::ClusterName;
 use epoch_store::readable;
 
 use crate::world::pin;
@@ -48,6 +51,30 @@ pub(crate) fn database_url(input: &[u8]) -> bool {
     for url in urls {
         assert_eq!(split_hosts(&url, "", "").map(|again| again.len()), Ok(1));
     }
+    true
+}
+
+/// A token, a certificate or settings, in any encoding. Only UTF-16 counts as accepted.
+pub(crate) fn text_file(input: &[u8]) -> bool {
+    let Ok(Cow::Owned(converted)) = to_utf8(input) else {
+        return false;
+    };
+    let text = str::from_utf8(&converted).expect("what was converted");
+    // Nothing but a byte-order mark was dropped.
+    let dropped = input.len() - 2 * text.encode_utf16().count();
+    assert!(dropped == 0 || dropped == 2);
+    true
+}
+
+/// The header that names a cluster.
+pub(crate) fn cluster_name(input: &[u8]) -> bool {
+    let Some(name) = str::from_utf8(input)
+        .ok()
+        .and_then(|it| it.parse::<ClusterName>().ok())
+    else {
+        return false;
+    };
+    assert_eq!(name.to_string().parse().ok(), Some(name));
     true
 }
 

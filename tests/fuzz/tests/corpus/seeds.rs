@@ -36,7 +36,16 @@ pub(crate) fn all() -> Vec<Seed> {
     all.extend(statements());
     all.extend(proofs());
     all.extend(files());
+    let (cluster, incarnation) = (Uuid::from_u128(1), Uuid::from_u128(2));
+    let name = epoch_proto::ClusterName {
+        cluster: epoch_core::ClusterId(cluster),
+        incarnation: epoch_core::Incarnation(incarnation),
+    };
     all.extend([
+        seed("cluster_name", "valid-header", name.to_string()),
+        seed("cluster_name", "refused-half", cluster.to_string()),
+        seed("text_file", "valid-utf16", b"\xff\xfeo\0k\0\r\0\n\0"),
+        seed("text_file", "refused-surrogate", b"\xfe\xff\xd8\0\0k"),
         seed(
             "database_url",
             "valid-hosts",
