@@ -13,7 +13,8 @@ from typing import Any, Callable
 import psycopg
 import pytest
 
-pytest.importorskip("langgraph", reason="LangGraph needs Python 3.11")
+if sys.version_info < (3, 11):
+    pytest.skip("LangGraph needs Python 3.11", allow_module_level=True)
 
 from langchain_core.runnables import RunnableConfig
 from langgraph.checkpoint.base import empty_checkpoint

@@ -6,6 +6,7 @@ import asyncio
 import functools
 import operator
 import runpy
+import sys
 import threading
 import uuid
 from collections.abc import AsyncGenerator, Sequence
@@ -15,7 +16,8 @@ from typing import Annotated, Any, TypedDict
 
 import pytest
 
-pytest.importorskip("langgraph", reason="LangGraph needs Python 3.11")
+if sys.version_info < (3, 11):
+    pytest.skip("LangGraph needs Python 3.11", allow_module_level=True)
 
 from langchain_core.language_models import FakeListChatModel
 from langchain_core.runnables import RunnableConfig

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import gzip
+import importlib
 import os
 import random
 import re
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -170,7 +172,9 @@ def test_a_new_guard_with_another_databases_rows_accepts_no_ended_grant(
 def test_a_successor_of_a_paused_langgraph_worker_goes_on(
     servers: Servers, workers: Workers, report_id: str
 ) -> None:
-    saver = pytest.importorskip("epochd.langgraph", exc_type=ImportError).FencedSaver
+    if sys.version_info < (3, 11):
+        pytest.skip("LangGraph needs Python 3.11")
+    saver = importlib.import_module("epochd.langgraph").FencedSaver
     ttl, patience, pauses = (2, 3.0, 100) if IS_LONG else (1, 0.2, 4)
     server = servers.guarded(f"--set=patience={patience}s")
     with saver.from_conn_string(server.url()) as owner:
