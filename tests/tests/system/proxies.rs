@@ -290,7 +290,7 @@ async fn the_library_outlasts_the_connections_of_nginx(proxied: &ProxiedCluster)
     eventually!(waiter::queue(direct, SCOPE).await? == ["next"]);
 
     proxied.reload_nginx().await?;
-    let calls = stream::iter(0..1_050).map(|_| client.keys(v1::KeysRequest {}));
+    let calls = stream::iter(0..1_050).map(|_| client.keys(v1::KeysRequest::default()));
     calls.buffer_unordered(32).try_collect::<Vec<_>>().await?;
     // On a busy machine, the successor may be too slow at first.
     let transfer = async || {

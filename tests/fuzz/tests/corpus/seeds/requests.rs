@@ -117,7 +117,7 @@ fn of_operators() -> Vec<Seed> {
     let hash = holder().thumbprint().to_string();
     requests! {
         "TrustService/Bundle" "GET bundle?after={NOW_S}" BundleRequest {"after": NOW_S};
-        "TrustService/Keys" "GET keys" KeysRequest { current: false };
+        "TrustService/Keys" "GET keys" KeysRequest {};
         "TrustService/Rotate" "POST keys/rotate" RotateRequest {"node": 2};
         "TrustService/Retire" "POST keys/retire" RetireRequest {"kid": key(4).id().to_string()};
         "TrustService/PutBundle" "POST bundle" PutBundleRequest {"bundle": bundle};
