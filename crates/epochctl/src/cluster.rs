@@ -55,8 +55,11 @@ pub(crate) async fn version(cli: &Globals, command: Option<VersionCommand>) -> C
     let status = client.status().await?;
     Removal::refuse(cli, &status).await?;
     if let Some(VersionCommand::Raise { to }) = command {
+        let is_newest =
+            |node: &v1::Node| node.formats.is_some_and(|it| it.highest == status.format);
+        let steps = u32::from(!status.nodes.iter().all(is_newest));
         let format = to
-            .unwrap_or(status.format.saturating_add(1))
+            .unwrap_or(status.format.saturating_add(steps))
             .max(status.format);
         let cannot_read = |node: &&v1::Node| node.formats.is_some_and(|it| it.highest < format);
         // No step can be undone, so none is taken unless the last one is possible too.
@@ -72,6 +75,7 @@ pub(crate) async fn version(cli: &Globals, command: Option<VersionCommand>) -> C
         }
         return cli.printer.result(&answer, || match answer.raised {
             true => format!("raised to format {format}"),
+            false if steps == 0 => format!("at format {format} already: no node reads a newer one"),
             false => format!("at format {format} already"),
         });
     }

@@ -29,7 +29,18 @@ async fn raise_to_newest(cluster: &Cluster) -> Result<()> {
     let raise = ["version", "raise", "--to", "3"];
     // The leader refuses until every node has pinged.
     eventually!(cluster.epochctl_ok(&raise).await?.contains("format 3"));
-    eventually!(cluster.epochctl_ok(&raise).await?.contains("already"));
+    // Set-up scripts that raise a new cluster keep working.
+    eventually!(
+        cluster
+            .epochctl_ok(&raise[..2])
+            .await?
+            .contains("3 already")
+    );
+    let (client, second) = (cluster.client(1)?, json!({"format": 2}));
+    assert_eq!(
+        client.post("/v1/format/raise", &second).await?.ok()?["raised"],
+        false
+    );
     Ok(())
 }
 
@@ -68,7 +79,8 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
         if id == 3 && cluster.leader().await? == id {
             cluster.change_leader(LeaderChange::Transfer).await?;
         }
-        let refused = cluster.epochctl(&["version", "raise"]).await?.stderr;
+        let raise = ["version", "raise", "--to", "4"];
+        let refused = cluster.epochctl(&raise).await?.stderr;
         let is_named = refused.contains(&format!("node {id} reads 1 to 3"));
         ensure!(refused.contains("NOT_READY") && is_named, "{refused}");
         set_limits_and_restart(&mut cluster, id, "before").await?;

@@ -80,12 +80,11 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     Ok(findings)
 }
 
-/// Raises the cluster to [`FORMAT`], unless this epochd is too old for it, or began above it.
+/// Raises the cluster to [`FORMAT`], unless this epochd is too old for it.
 async fn allow_more_grants(cluster: &Cluster<Epochd>) -> Result<()> {
     let mut leader = EpochdConnection::over(cluster.channel(cluster.leader).await?);
     match leader.raise_format(FORMAT).await {
         Err(error) if is_refusal(&error, Reason::NotReady) => Ok(()),
-        Err(error) if is_refusal(&error, Reason::InvalidArgument) => Ok(()),
         raised => raised,
     }
 }

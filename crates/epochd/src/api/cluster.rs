@@ -79,6 +79,10 @@ impl Api {
         let to = to.ok_or_else(|| ApiError::field("format", "it is from 1 to 255"))?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::RAISE_FORMAT, AccessTarget::Nothing)?;
+        // A new cluster has passed the formats that older set-up scripts ask for.
+        if to < self.node.state.read().format() {
+            return Ok(v1::RaiseFormatResponse { raised: false });
+        }
         self.check_readable_by_all(to)?;
         let raised = self.operate(RaiseFormat { by, to }).await?;
         Ok(v1::RaiseFormatResponse { raised })
