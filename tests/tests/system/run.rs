@@ -86,7 +86,7 @@ async fn a_signal_before_the_command_starts_leaves_no_session_and_no_wait() -> R
         .await
     };
     // The session opens, and the response is held back.
-    proxies.pass(Pass::Requests);
+    proxies.hold_responses_after("runner");
     let opening = job.spawn(&format!("--endpoints {}", proxies.endpoints()), "true")?;
     sessions_are(1).await?;
     opening.signal(Signal::TERM)?;

@@ -51,12 +51,18 @@ struct Rules {
     all: Pass,
     /// Exceptions, by the id of the calling process.
     from: BTreeMap<u32, Pass>,
+    /// Traffic that contains this text changes the rules to [`Pass::Requests`].
+    trigger: Option<&'static str>,
 }
 
 impl From<Pass> for Rules {
     fn from(all: Pass) -> Self {
         let from = BTreeMap::new();
-        Self { all, from }
+        Self {
+            all,
+            from,
+            trigger: None,
+        }
     }
 }
 
@@ -116,6 +122,14 @@ impl Proxies {
     pub fn pass(&self, pass: Pass) {
         for proxy in self.proxies.values() {
             proxy.rules.send_replace(pass.into());
+        }
+    }
+
+    /// Holds back responses from the first plaintext request on that contains `text`. So a client's
+    /// greeting is still answered.
+    pub fn hold_responses_after(&self, text: &'static str) {
+        for proxy in self.proxies.values() {
+            proxy.rules.send_modify(|rules| rules.trigger = Some(text));
         }
     }
 
@@ -190,8 +204,16 @@ impl Proxy {
         let mut rules = self.rules.subscribe();
         let mut buffer = vec![0; 16 << 10];
         while let read @ 1.. = from.read(&mut buffer).await? {
+            let contains = |text: &str| {
+                buffer[..read]
+                    .windows(text.len())
+                    .any(|it| it == text.as_bytes())
+            };
+            if rules.borrow().trigger.is_some_and(contains) {
+                self.rules.send_replace(Pass::Requests.into());
+            }
             let pass = loop {
-                let Rules { all, from } = rules.borrow_and_update().clone();
+                let Rules { all, from, .. } = rules.borrow_and_update().clone();
                 let exception = from.into_iter().find(|(pid, _)| caller.is(*pid));
                 let pass = exception.map_or(all, |(_, pass)| pass);
                 if pass != opposite && pass != Pass::Nothing {

@@ -120,7 +120,7 @@ mod tests {
         }
         for at in [0, 8, 12, 13, 21] {
             let mut changed = good.clone();
-            changed[at] ^= 2;
+            changed[at] ^= 0x40;
             CheckpointHead::decode(&changed).unwrap_err();
         }
         let mut beyond = good.clone();

@@ -51,7 +51,10 @@ async fn serves_status(cluster: &Cluster, id: u64) -> Result<()> {
     let nodes = status["nodes"].as_array().context("no nodes")?;
     assert_eq!(nodes.len(), 3);
     for node in nodes {
-        assert_fields(node, "id client peer admin role formats stalled state");
+        assert_fields(
+            node,
+            "id client peer admin role formats stalled state tls_certificates",
+        );
         let leads = node["id"] == number(&status, "leader")?;
         assert_eq!(node["role"], if leads { "leader" } else { "voter" });
     }
