@@ -5,7 +5,7 @@
 //! with the certificate to attach to each write.
 //!
 //! Choose a TTL of at least three round trips to the cluster. If round trips take less than a tenth
-//! of the TTL, two keepalives in a row may be lost. On a new connection the first answer takes three
+//! of the TTL, at least two keepalives in a row may be lost. On a new connection the first answer takes three
 //! round trips, and each must be shorter than [`Options::attempt_timeout`].
 //!
 //! # Depend on it

@@ -19,7 +19,7 @@ use tonic::Status;
 use self::handle::KeepaliveCommand;
 use self::schedule::{KeepaliveSchedule, KeepaliveStage, SentKeepalive};
 use self::stream::{KeepaliveStreams, PROXIED_REQUESTS_MAX, StreamEvent};
-use super::lease::KeepalivePace;
+use super::lease::{KeepalivePace, LocalLease};
 use super::shared::SharedSession;
 use super::signers::{CHECK_INTERVAL, SignerCheck};
 use super::{holdings, refresh};
@@ -218,7 +218,8 @@ impl KeepaliveTask {
         };
         session.stage = stage;
         let lease = session.shared.lease();
-        let stage_ms = stage.ends_ms(lease, self.attempt_ms);
+        let attempt_ms_max = attempt_ms_max(self.attempt_ms, self.pauses.is_some(), lease);
+        let stage_ms = stage.ends_ms(lease, attempt_ms_max);
         let refresh_ms = session.shared.registry().refresh_ms();
         let times = stage_ms.into_iter().chain(refresh_ms);
         let wake_ms = times.fold(lease.ends_ms(), u64::min);
@@ -364,9 +365,9 @@ impl KeepaliveTask {
                 let shared = Arc::clone(&session.shared);
                 tokio::spawn(refresh::refresh(self.client.clone(), shared, due));
             }
-            let ends_ms = session
-                .stage
-                .ends_ms(session.shared.lease(), self.attempt_ms);
+            let lease = session.shared.lease();
+            let attempt_ms_max = attempt_ms_max(self.attempt_ms, self.pauses.is_some(), lease);
+            let ends_ms = session.stage.ends_ms(lease, attempt_ms_max);
             let over = ends_ms.is_some_and(|ms| ms <= now_ms);
             let stage = if over {
                 KeepaliveStage::Ready
@@ -451,5 +452,13 @@ impl Drop for KeepaliveTask {
         for session in self.sessions.values() {
             session.shared.lose(Loss::Lapsed);
         }
+    }
+}
+
+/// The longest wait for a keepalive's answer.
+fn attempt_ms_max(configured_ms: u64, has_failed: bool, lease: LocalLease) -> u64 {
+    match has_failed {
+        true => configured_ms.min(lease.retry_ms()),
+        false => configured_ms,
     }
 }

@@ -5,8 +5,13 @@
 const MARGIN_PART: u64 = 50;
 const MARGIN_MS_MIN: u64 = 20;
 const MARGIN_MS_MAX: u64 = 500;
-/// Each keepalive is awaited until the next one is due, so two in a row may be lost.
+/// A keepalive is awaited until the next one is due.
 const KEEPALIVES_PER_TTL: u64 = 4;
+/// After a failure, keepalives follow each other faster. A load balancer picks a node for each by
+/// itself, and may pick a frozen one several times in a row.
+const RETRIES_PER_TTL: u64 = 16;
+/// A working node answers within this time, even if the keepalive has just missed a leadership check.
+const RETRY_MS_MIN: u64 = 250;
 /// Keepalives are due at multiples of this, so that those of many sessions are sent together.
 const SLOT_MS: u64 = 100;
 
@@ -33,6 +38,11 @@ impl LocalLease {
     /// it arrives before the lease ends.
     pub(super) fn attempt_ms(&self) -> u64 {
         self.ttl_ms / KEEPALIVES_PER_TTL
+    }
+
+    /// As [`attempt_ms`](Self::attempt_ms), from a failure until a node serves again.
+    pub(super) fn retry_ms(&self) -> u64 {
+        (self.ttl_ms / RETRIES_PER_TTL).max(RETRY_MS_MIN)
     }
 
     /// When the session counts as lost.

@@ -30,3 +30,12 @@ async fn behind_nginx_a_stream_is_replaced_before_it_has_sent_a_mebibyte() {
     // One at the start, and four in a TTL: a new stream has not made all sessions send again.
     assert!(streams.iter().sum::<usize>() <= SESSIONS * 5, "{streams:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_outlasts_a_balancer_that_picks_a_frozen_node_seven_times_in_a_row() {
+    let node = FakeNode::start();
+    node.reply::<KeepAliveRequest>(&[&[Silence; 7][..], &[Serve]].concat());
+    let session = open(&client(&[&node])).await;
+    sleep(TTL * 2).await;
+    assert_eq!(session.loss(), None);
+}

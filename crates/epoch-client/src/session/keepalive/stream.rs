@@ -25,8 +25,9 @@ const AGE_MS_MAX: u64 = 30_000;
 pub(super) const PROXIED_REQUESTS_MAX: usize = 8_192;
 /// Answers queued for the task. More wait in the connection.
 const ANSWERS_MAX: usize = 1_024;
-/// How many old streams are still read. An answer may take as long as a few attempts.
-const DRAINING_MAX: usize = 3;
+/// How many old streams are still read. That covers the retries in three quarters of a TTL, so any
+/// answer in time counts.
+const DRAINING_MAX: usize = 12;
 
 #[derive(Debug)]
 pub(super) enum StreamEvent {
