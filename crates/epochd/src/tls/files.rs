@@ -42,6 +42,11 @@ pub(crate) enum TlsError {
         ca: PathBuf,
         why: String,
     },
+    #[error(
+        "{0} has expired, or is not valid yet and will be used once it is; check its dates and this \
+         machine's clock"
+    )]
+    OutOfDate(PathBuf),
     #[error("{0} cannot be used to verify clients")]
     Verifier(PathBuf, #[source] rustls::server::VerifierBuilderError),
     #[error("TLS 1.3 cannot be set up")]

@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -32,6 +33,9 @@ pub(super) struct Reloading<T> {
     validity: Mutex<Option<TlsValidity>>,
     /// Taken just before the last load, so that a write during that load counts as a change.
     stamps: Mutex<Vec<FileStamp>>,
+    /// Set while the files are unusable. They are then tried at every poll: a new owner or the time
+    /// may mend them without changing their stamps.
+    has_failed: AtomicBool,
 }
 
 impl<T> fmt::Debug for Reloading<T> {
@@ -51,6 +55,7 @@ impl<T> Reloading<T> {
         Ok(Arc::new(Self {
             what,
             stamps,
+            has_failed: AtomicBool::new(false),
             validity: Mutex::new(validity::of_chain(what, &pair.0)),
             current: ArcSwap::from_pointee(load(&files, pair)?),
             files,
@@ -66,9 +71,13 @@ impl<T> Reloading<T> {
     fn load_again(&self) -> Result<(), TlsError> {
         let pair = self.files.read_pair()?;
         let validity = validity::of_chain(self.what, &pair.0);
-        self.current
-            .store(Arc::new((self.load)(&self.files, pair)?));
-        *self.validity.lock().unwrap_or_else(PoisonError::into_inner) = validity;
+        let config = (self.load)(&self.files, pair)?;
+        let mut in_use = self.validity.lock().unwrap_or_else(PoisonError::into_inner);
+        if !validity::holds_now(validity.as_ref()) && validity::holds_now(in_use.as_ref()) {
+            return Err(TlsError::OutOfDate(self.files.cert.clone()));
+        }
+        self.current.store(Arc::new(config));
+        *in_use = validity;
         Ok(())
     }
 }
@@ -86,17 +95,21 @@ impl<T: Send + Sync> Reload for Reloading<T> {
     fn reload(&self, force: bool) {
         let mut loaded = self.stamps.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.files);
-        if *loaded == stamps && !force {
+        let is_news = *loaded != stamps || force;
+        if !is_news && !self.has_failed.load(Ordering::Relaxed) {
             return;
         }
         *loaded = stamps;
-        match self.load_again() {
+        let result = self.load_again();
+        self.has_failed.store(result.is_err(), Ordering::Relaxed);
+        match result {
             Ok(()) => {
                 tracing::info!(
                     what = self.what,
                     "new certificates: new connections use them"
                 );
             }
+            Err(_as_logged_before) if !is_news => {}
             Err(error) => tracing::error!(
                 what = self.what,
                 why = error_chain(&error),

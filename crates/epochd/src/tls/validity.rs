@@ -24,6 +24,12 @@ pub(super) fn of_chain(listener: &str, chain: &[CertificateDer<'_>]) -> Option<T
         .min_by_key(|it| it.not_after_s)
 }
 
+/// Whether this host's time is within the dates, if they are known.
+pub(super) fn holds_now(dates: Option<&TlsValidity>) -> bool {
+    let now_s = crate::clock::wall_ms() / 1_000;
+    dates.is_none_or(|it| (it.not_before_s..=it.not_after_s).contains(&now_s))
+}
+
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};

@@ -8,6 +8,7 @@ use epoch_tests::cluster::{Cluster, array};
 use epoch_tests::eventually;
 use rcgen::{CertificateParams, Issuer, KeyPair};
 
+const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Gives node 2's client listener a certificate that is valid for 100 hours.
@@ -19,7 +20,8 @@ fn replace_certificate(cluster: &Cluster, not_after: SystemTime) -> Result<()> {
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()])?;
     (params.not_before, params.not_after) = ((not_after - 100 * HOUR).into(), not_after.into());
     let signed = params.signed_by(&key(tls.join("server-key.pem"))?, &ca)?;
-    fs::write(tls.join("server.pem"), signed.pem())?;
+    fs::write(tls.join("new.pem"), signed.pem())?;
+    fs::rename(tls.join("new.pem"), tls.join("server.pem"))?;
     cluster.hang_up(2)
 }
 
@@ -47,7 +49,16 @@ async fn an_expiring_and_an_expired_certificate_are_findings_until_it_is_renewed
         10
     );
     assert_eq!(cluster.metric(2, "epochd_healthy").await?, 0);
-    replace_certificate(&cluster, now - HOUR)?;
+    // Neither an expired certificate nor a future one replaces a valid one.
+    for (refused, not_after) in [(1, now - HOUR), (2, now + 101 * HOUR)] {
+        replace_certificate(&cluster, not_after)?;
+        eventually!(cluster.raw_log(2)?.matches("or is not valid yet").count() >= refused);
+        cluster.client(2)?.get("/livez", &[]).await?.ok_text()?;
+    }
+    // One that becomes valid in two seconds is used then, though its file has not changed again.
+    replace_certificate(&cluster, SystemTime::now() + 100 * HOUR + 2 * SECOND)?;
+    eventually!(findings().await?.is_empty());
+    replace_certificate(&cluster, SystemTime::now() + 3 * SECOND)?;
     eventually!(findings().await? == ["tls_expired"]);
     replace_certificate(&cluster, now + 50 * HOUR)?;
     eventually!(cluster.client(1)?.cluster().await?["health"]["verdict"] == "healthy");
