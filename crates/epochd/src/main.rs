@@ -152,6 +152,10 @@ async fn run_command(cli: EpochdCli) -> anyhow::Result<ExitCode> {
 
 fn prepare_to_serve() {
     epochd::fatal::stop_on_panic();
+    // Log rotation scripts send these, and by default they end a process. The handlers stay.
+    for kind in [SignalKind::user_defined1(), SignalKind::user_defined2()] {
+        drop(signal(kind));
+    }
     // Running out of file descriptors would fail the log and snapshots, not only connections.
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;

@@ -27,7 +27,10 @@ async fn serve(cluster: &Cluster, arguments: &[&str]) -> Result<Child> {
 
 async fn stop(mut node: Child) -> Result<()> {
     let pid = Pid::from_raw(node.id().context("it has exited")?.try_into()?);
-    kill_process(pid.context("no pid")?, Signal::TERM)?;
+    // The first two must not end it.
+    for signal in [Signal::USR1, Signal::USR2, Signal::TERM] {
+        kill_process(pid.context("no pid")?, signal)?;
+    }
     let status = wait::bounded("the node has exited", node.wait()).await??;
     ensure!(status.success(), "{status}");
     Ok(())

@@ -62,7 +62,7 @@ pub enum DamageKind {
     #[error("it cannot be read to its end")]
     Io(#[from] io::Error),
     /// The magic is missing.
-    #[error("it is not a snapshot")]
+    #[error("it is not a snapshot (if it is compressed, unpack it first, as with gunzip)")]
     Magic,
     /// It is whole, and of a format that cannot be read.
     #[error("it is of another format")]

@@ -5,27 +5,31 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use tempfile::NamedTempFile;
-
 use crate::exit::{CliError, CliResult};
 use crate::files;
 
 #[derive(Debug)]
 pub(super) enum BackupTarget<'a> {
-    File(&'a Path, NamedTempFile),
+    File(&'a Path),
     Stdout,
 }
 
 impl<'a> BackupTarget<'a> {
     /// Finds the mistakes that can be found before a node makes a backup.
     pub(super) fn open(path: &'a Path) -> CliResult<Self> {
+        if path == Path::new("/dev/stdout") {
+            return Err(CliError::usage("/dev/stdout is not a new file", "give `-`"));
+        }
         if path != Path::new("-") {
             // A link to nothing takes the name too.
-            let file = match path.symlink_metadata() {
+            let writable = match path.symlink_metadata() {
                 Ok(_taken) => Err(io::ErrorKind::AlreadyExists.into()),
-                Err(_) => files::temporary_for(path),
+                // Not kept: a signal during the download would leave it behind.
+                Err(_) => files::temporary_for(path).map(drop),
             };
-            return Ok(Self::File(path, file.map_err(unwritable(path))?));
+            return writable
+                .map(|()| Self::File(path))
+                .map_err(unwritable(path));
         }
         if io::stdout().is_terminal() {
             let message = "stdout is a terminal, and a backup is binary and secret";
@@ -40,9 +44,9 @@ impl<'a> BackupTarget<'a> {
 
     pub(super) fn write(self, bytes: &[u8]) -> CliResult {
         match self {
-            Self::File(path, mut file) => file
-                .write_all(bytes)
-                .and_then(|()| files::persist_new(file, path))
+            Self::File(path) => files::temporary_for(path)
+                .and_then(|mut file| file.write_all(bytes).map(|()| file))
+                .and_then(|file| files::persist_new(file, path))
                 .map_err(unwritable(path)),
             // Unlike for other results, a closed pipe is an error: the reader has no backup.
             Self::Stdout => write_stdout(bytes).map_err(|error| {

@@ -131,6 +131,7 @@ impl<'a> RunSession<'a> {
 
 fn not_acquired(error: Error) -> CliError {
     let next_step = match error.reason() {
+        Some(Reason::WrongCluster) => return run_failed(error.into()),
         // The session's end undoes an unanswered call, and the user has no ids to retry with.
         Some(reason) if error.outcome_unknown() || reason == Reason::SessionExpired => {
             "check that a majority of the nodes runs, then run it again"

@@ -59,8 +59,8 @@ pub(super) async fn supervise(
                     // It would hold the scope forever without doing anything.
                     tree.end(Signal::TERM);
                     note(
-                        "the command was stopped as it used the terminal (/dev/tty), which it does \
-                         not have under `run`; it is told to stop",
+                        "the command was stopped as it used the terminal (/dev/tty, or output under \
+                         `stty tostop`), which it does not have under `run`; it is told to stop",
                     );
                     kill.within(grace.while_held());
                 }

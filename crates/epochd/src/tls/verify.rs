@@ -13,8 +13,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError,
+    PeerIncompatible, RootCertStore, SignatureScheme,
 };
 
 use super::name::{PeerName, PeerNameError, looks_like_peer, uris};
@@ -46,6 +46,12 @@ pub(super) fn describe(error: &Error) -> String {
         Error::InvalidCertificate(CertificateError::Other(OtherError(why))) => {
             format!("the certificate is refused: {why}")
         }
+        Error::PeerIncompatible(
+            PeerIncompatible::SupportedVersionsExtensionRequired
+            | PeerIncompatible::Tls12NotOfferedOrEnabled,
+        ) => "the caller does not offer TLS 1.3: enable it there (nginx: grpc_ssl_protocols and \
+              proxy_ssl_protocols)"
+            .to_owned(),
         error => error.to_string(),
     }
 }

@@ -7,9 +7,11 @@ use anyhow::{Result, ensure};
 use epoch_core::RootKey;
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::Cluster;
-use epoch_tests::command_line::{ProcessOutput, run};
+use epoch_tests::command_line::{ProcessOutput, epochctl, run};
 use epoch_tests::grants::take;
 use epoch_tests::shell::Shell;
+use epoch_tests::wait;
+use tokio::net::TcpListener;
 use tokio::process::Command;
 
 /// Runs a line of bash in the cluster's folder. `$ctl` and `$epochd` are the programs.
@@ -51,6 +53,21 @@ async fn pipes_carry_a_whole_backup_or_fail(shell: &Shell) -> Result<()> {
     let mut save = shell.command("backup save -")?;
     let unread = save.stdout(writer).spawn()?.wait_with_output().await?;
     assert_eq!(unread.status.code(), Some(1), "{unread:?}");
+    Ok(())
+}
+
+async fn an_interrupted_save_leaves_no_file(cluster: &Cluster) -> Result<()> {
+    let (silent, folder) = (
+        TcpListener::bind("127.0.0.1:0").await?,
+        cluster.path().join("empty"),
+    );
+    fs::create_dir(&folder)?;
+    let file = folder.join("backup").display().to_string();
+    let mut save = epochctl(&silent.local_addr()?.to_string(), ["backup", "save", &file])?;
+    let mut save = save.spawn()?;
+    let _connected = wait::bounded("it connects", silent.accept()).await??;
+    save.kill().await?;
+    assert_eq!(fs::read_dir(folder)?.count(), 0);
     Ok(())
 }
 
@@ -96,5 +113,10 @@ async fn backups_pass_through_pipes_and_no_link_is_replaced() -> Result<()> {
     let line = "mkdir own && echo kept >own/client-ca.pem && ! $epochd init --dev-certs --out own \
                 && cat own/*";
     assert_eq!(bash(cluster, line).await?.stdout, "kept\n");
+    an_interrupted_save_leaves_no_file(cluster).await?;
+    let line = "$ctl backup save /dev/stdout";
+    bash(cluster, line).await?.exits(2, &["give `-`"])?;
+    let line = "echo text | gzip | $ctl backup status -";
+    bash(cluster, line).await?.exits(1, &["gunzip"])?;
     cluster.unharmed()
 }
