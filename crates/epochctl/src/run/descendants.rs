@@ -22,6 +22,8 @@ pub(super) struct Descendants {
     group: Pid,
     /// Children of the root that do not descend from the command.
     strangers: Vec<Pid>,
+    /// The latest request to end, and the process groups that have got it.
+    asked: Option<(Signal, Vec<Pid>)>,
 }
 
 impl Descendants {
@@ -30,27 +32,62 @@ impl Descendants {
             root,
             group,
             strangers,
+            asked: None,
         }
     }
 
-    /// Sends a signal to each descendant once. Failures are ignored: the process has ended, or
+    /// Sends KILL, STOP or CONT to each descendant. Failures are ignored: the process has ended, or
     /// belongs to another user.
     pub(super) fn signal(&self, signal: Signal) {
-        if signal == Signal::KILL || signal == Signal::STOP {
-            // After either, a process forks no more, so the list of its children is complete.
+        if signal != Signal::CONT {
+            // After KILL or STOP, a process forks no more, so the list of its children is complete.
             let found = self.walk(|process| _ = kill_process(process, signal));
             return self.signal_group_of(&found, signal);
         }
-        // List them first: what a handler starts for its cleanup must not get the signal.
-        let mut found = self.walk(|_process| {});
-        if signal == Signal::CONT {
-            // A shell with job control that woke first would give up its stopped children.
-            found.reverse();
-        }
-        for &process in found.iter().filter(|process| !self.is_in_group(**process)) {
+        let found = self.walk(|_process| {});
+        // A shell with job control that woke first would give up its stopped children.
+        for &process in found
+            .iter()
+            .rev()
+            .filter(|process| !self.is_in_group(**process))
+        {
             _ = kill_process(process, signal);
         }
         self.signal_group_of(&found, signal);
+    }
+
+    /// Asks the command's process group to end, and [the orphans](Self::ask_orphans).
+    ///
+    /// Other groups are left to their parents. An init process or another `run` passes the signal on,
+    /// and a second one would abort its child's cleanup.
+    pub(super) fn ask_to_end(&mut self, signal: Signal) {
+        self.signal_group(signal);
+        self.asked = Some((signal, vec![self.group]));
+        self.ask_orphans();
+    }
+
+    pub(super) fn asked_with(&self) -> Option<Signal> {
+        self.asked.as_ref().map(|(signal, _)| *signal)
+    }
+
+    /// Passes the request to end on to each group in which a process has lost its parent since.
+    pub(super) fn ask_orphans(&mut self) {
+        let Some((signal, mut asked)) = self.asked.take() else {
+            return;
+        };
+        let orphans = children(self.root).into_iter();
+        let groups = orphans.filter_map(|orphan| getpgid(Some(orphan)).ok());
+        let new: Vec<_> = groups.filter(|group| !asked.contains(group)).collect();
+        if !new.is_empty() {
+            // List them first: what a handler starts for its cleanup must not get the signal.
+            for process in self.walk(|_process| {}) {
+                if getpgid(Some(process)).is_ok_and(|group| new.contains(&group)) {
+                    _ = kill_process(process, signal);
+                }
+            }
+        }
+        asked.extend(new);
+        self.asked = Some((signal, asked));
     }
 
     /// Sends a signal to the command's process group only.

@@ -48,6 +48,8 @@ pub(super) async fn supervise(
             biased;
             event = tree.next_event() => match event {
                 TreeEvent::AllExited(code) => return CommandExit { code, ran_out },
+                // A second TERM would abort the cleanup that the first has begun.
+                TreeEvent::CommandExited if tree.was_sent_term() => {}
                 TreeEvent::CommandExited => {
                     tree.end(Signal::TERM);
                     note("the command has ended; what it left behind is told to stop");

@@ -141,6 +141,7 @@ impl<'a> ProcessTree<'a> {
                     return TreeEvent::AllExited(None);
                 }
             }
+            self.descendants.ask_orphans();
             let mut interval = POLL_INTERVAL;
             if self.is_killed && self.code.is_none() {
                 self.descendants.signal(Signal::KILL);
@@ -191,10 +192,15 @@ impl<'a> ProcessTree<'a> {
         self.descendants.signal_group(signal);
     }
 
-    /// Sends a terminating signal to all, and wakes the stopped ones so that they handle it. In a
-    /// paused tree, they handle it when the tree is resumed.
-    pub(crate) fn end(&self, signal: Signal) {
-        self.descendants.signal(signal);
+    /// Whether the tree was last [asked to end](Self::end) with TERM.
+    pub(crate) fn was_sent_term(&self) -> bool {
+        self.descendants.asked_with() == Some(Signal::TERM)
+    }
+
+    /// Asks the tree to end with this signal, and wakes the stopped processes so that they handle it.
+    /// In a paused tree, they handle it when the tree is resumed.
+    pub(crate) fn end(&mut self, signal: Signal) {
+        self.descendants.ask_to_end(signal);
         if !self.is_paused {
             self.descendants.signal(Signal::CONT);
         }

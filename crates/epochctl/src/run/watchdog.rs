@@ -142,7 +142,7 @@ impl Watchdog {
                     Event::RunDied => {
                         self.run = None;
                         // Without CONT: a paused command may have lost its scope long ago.
-                        self.descendants.signal(Signal::TERM);
+                        self.descendants.ask_to_end(Signal::TERM);
                         self.deadline = self.deadline.min(LeaseDeadline::after(self.grace));
                     }
                     Event::Report(report) => {
@@ -153,6 +153,7 @@ impl Watchdog {
                     }
                 }
             }
+            self.descendants.ask_orphans();
             if !has_expired && self.deadline.left().is_zero() {
                 has_expired = true;
                 link::send(&self.socket, &Report::Expired);

@@ -60,6 +60,7 @@ async fn no_descendant_outlives_a_revoke_the_command_or_run() -> Result<()> {
     none_is_left(&job)?;
 
     a_child_from_before_run_is_left_alone(&shell).await?;
+    a_command_under_a_second_run_gets_one_term(&shell).await?;
     shell.cluster.unharmed()
 }
 
@@ -78,4 +79,36 @@ async fn a_child_from_before_run_is_left_alone(shell: &Shell) -> Result<()> {
     output.exits(0, &[])?;
     job.go()?;
     job.read("survived").await.map(drop)
+}
+
+/// A second TERM would abort its cleanup.
+async fn a_command_under_a_second_run_gets_one_term(shell: &Shell) -> Result<()> {
+    const COUNTER: &str = r#"
+import os, signal
+read, write = os.pipe()
+os.set_blocking(write, False)
+signal.set_wakeup_fd(write)
+for number in (signal.SIGTERM, signal.SIGUSR1):
+    signal.signal(number, lambda *_: None)
+open("counting", "w").write("yes\n")
+seen = os.read(read, 1)
+open("terminated", "w").write("yes\n")
+while signal.SIGUSR1 not in seen:
+    seen += os.read(read, 1)
+print("terms:", seen.count(signal.SIGTERM))
+"#;
+    let job = RunJob::new(shell, "outer")?;
+    std::fs::write(job.folder.join("counter.py"), COUNTER)?;
+    let epochctl = std::path::absolute(binary("epochctl")?)?;
+    let inner = "run inner --holder h --ttl 10m -- python3 counter.py";
+    let run = job
+        .start("", &format!("exec {} {inner}", epochctl.display()))
+        .await?;
+    job.read("counting").await?;
+    run.signal(Signal::TERM)?;
+    job.read("terminated").await?;
+    // USR1 takes the same way, so it arrives after any copy of TERM.
+    run.signal(Signal::USR1)?;
+    assert_eq!(run.output().await?.stdout, "terms: 1\n");
+    Ok(())
 }
