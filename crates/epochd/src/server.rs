@@ -185,6 +185,8 @@ impl Server {
     /// Stops accepting calls, stops consensus, and closes the log.
     pub async fn stop(self) {
         self.stop.cancel();
+        // Keepalive streams end with a refusal, as waits and watches do.
+        self.node.notices.end_all();
         self.node.consensus.stop().await;
         let ended = tokio::time::timeout(STOP_WITHIN, self.tasks.wait()).await;
         if ended.is_err() {

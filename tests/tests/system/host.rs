@@ -1,4 +1,4 @@
-//! A node on an unhelpful host: nobody reads its log, or it may open few files.
+//! A node on an unhelpful host: nobody reads its log, it may open few files, or it is stopped.
 
 use std::process::Stdio;
 
@@ -8,8 +8,10 @@ use epoch_tests::binaries::binary;
 use epoch_tests::cluster::Cluster;
 use epoch_tests::grants::{JsonGrant, take};
 use epoch_tests::json_client::JsonClient;
-use epoch_tests::{eventually, wait};
+use epoch_tests::keepalive_stream::RawKeepalives;
+use epoch_tests::{caller, eventually, wait};
 use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
+use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
@@ -121,5 +123,27 @@ async fn connections_on_every_listener_leave_files_for_the_log_and_room_for_a_pr
     }
     drop(open);
     stop(node).await?;
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_refuses_its_long_calls_and_cuts_none_off() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let [leader, follower, _] = cluster.roles().await?;
+    let client = cluster.client(follower)?.without_retries();
+    JsonGrant::acquire(cluster.client(leader)?, "a").await?;
+    let session = cluster.client(leader)?.open("waiter", "1h").await?;
+    let mut keepalives = RawKeepalives::open(caller::channel(client.url())?, None).await?;
+    keepalives.renew(&session, true).await?;
+    let watch = client.request("GET", "/v1/watch?scope=a")?.send().await?;
+    let wait = json!({"scope": "a", "session_id": session, "request_id": 1, "wait": "1h"});
+    let stop = async {
+        eventually!(cluster.client(leader)?.scope("a").await?["waiting"] == 1);
+        cluster.terminate(follower).await
+    };
+    let (refused, _status) = tokio::try_join!(client.post("/v1/acquire", &wait), stop)?;
+    refused.is_problem(503, "NO_LEADER")?;
+    ensure!(watch.text().await?.contains("this node is stopping"));
+    ensure!(cluster.log_line(follower, "were cut off")?.is_null());
     cluster.unharmed()
 }

@@ -23,7 +23,10 @@ impl Api {
         parse::audience(&request.audience)?;
         let signatures = self.signer_count(request.signatures)?;
         if let Some(leader) = self.remote_leader(Duration::from_millis(wait.ms()))? {
-            return leader.forward(request).await;
+            return match wait.ms() {
+                0 => leader.forward(request).await,
+                _ => Box::pin(self.unless_stopping(leader.forward(request))).await,
+            };
         }
         self.admit_in(&session, rpcs::ACQUIRE, AccessTarget::Scope(&scope))?;
         self.node.check_signer_reachable()?;
@@ -62,7 +65,7 @@ impl Api {
                 Outcome::Granted { .. } => {}
                 Outcome::Waiting => {
                     let wait = self.wait_in_queue(&scope, &session, request_id, &terms, wait);
-                    break Box::pin(wait).await?;
+                    break Box::pin(self.unless_stopping(wait)).await?;
                 }
                 other => return Err(unexpected(&other)),
             }

@@ -132,6 +132,13 @@ impl Api {
         }
     }
 
+    /// Ends a long call with a refusal when the node stops. A proxy counts a call that is cut off
+    /// as the node's failure, and avoids the node after its restart.
+    async fn unless_stopping<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
+        let ended = self.node.stopping.run_until_cancelled(call).await;
+        ended.unwrap_or_else(|| Err(ApiError::new(Reason::NoLeader, "this node is stopping")))
+    }
+
     fn count_refusal<T>(&self, result: Result<T>) -> Result<T> {
         result.inspect_err(|error| self.node.metrics.refused(error.reason))
     }

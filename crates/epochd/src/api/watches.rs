@@ -70,7 +70,8 @@ impl Api {
         };
         Ok(futures::stream::unfold(Some(call), |call| async {
             let mut call = call?;
-            let reply = call.next_reply().await;
+            let api = call.api.clone();
+            let reply = api.unless_stopping(call.next_reply()).await;
             let reply = call.api.count_refusal(reply);
             let call = reply.is_ok().then_some(call);
             Some((reply, call))

@@ -104,6 +104,8 @@ pub(crate) struct Node {
     rollback: Mutex<Option<String>>,
     /// This node's own leadership, once it serves.
     serving: watch::Sender<Option<Leadership>>,
+    /// Cancelled when the node stops.
+    pub(crate) stopping: CancellationToken,
     _lock: FolderLock,
 }
 
@@ -164,6 +166,7 @@ impl Node {
             members: tokio::sync::Mutex::default(),
             rollback: Mutex::default(),
             serving,
+            stopping: stop.clone(),
             _lock: lock,
         });
         let (consensus, metrics) = (|| node.consensus.clone(), node.metrics.clone());

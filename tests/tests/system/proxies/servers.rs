@@ -107,7 +107,11 @@ impl ProxiedCluster {
         let [nginx, haproxy] = ["nginx.conf", "haproxy.cfg"].map(|it| cluster.path().join(it));
         fs::write(
             &nginx,
-            nginx_config(cluster.path(), &blocks(&page, "nginx")),
+            // Long calls must not need even this setting.
+            nginx_config(
+                cluster.path(),
+                &blocks(&page, "nginx").replace(" max_fails=0", ""),
+            ),
         )?;
         fs::write(
             &haproxy,
