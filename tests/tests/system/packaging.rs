@@ -80,7 +80,8 @@ async fn the_package_has_no_planted_bugs_names_its_own_files_and_serves_once_see
     // The same paths, relative to the unpacked package.
     let in_root = |path: &str| path.trim_start_matches('/').to_owned();
     let settings_file = root.join(in_root(conffile));
-    let writable = format!("/var/lib/{}", setting("StateDirectory=")?);
+    let data = setting("StateDirectory=")?.split(' ').next();
+    let writable = format!("/var/lib/{}", data.unwrap_or_default());
     let settings = fs::read_to_string(&settings_file)?;
     let settings = settings.replace(&format!("\"{writable}\""), "\"../data\"");
     ensure!(settings.contains("../data"), "only {writable} is writable");

@@ -63,7 +63,12 @@ impl Descendants {
     pub(super) fn ask_to_end(&mut self, signal: Signal) {
         self.signal_group(signal);
         self.asked = Some((signal, vec![self.group]));
-        self.ask_orphans();
+        // These are woken next, and must not go on with their work.
+        let stopped = self
+            .walk(|_process| {})
+            .into_iter()
+            .filter(|it| is_stopped(*it));
+        self.ask_groups_of(stopped.chain(children(self.root)).collect());
     }
 
     pub(super) fn asked_with(&self) -> Option<Signal> {
@@ -72,11 +77,18 @@ impl Descendants {
 
     /// Passes the request to end on to each group in which a process has lost its parent since.
     pub(super) fn ask_orphans(&mut self) {
+        if self.asked.is_some() {
+            self.ask_groups_of(children(self.root));
+        }
+    }
+
+    fn ask_groups_of(&mut self, processes: Vec<Pid>) {
         let Some((signal, mut asked)) = self.asked.take() else {
             return;
         };
-        let orphans = children(self.root).into_iter();
-        let groups = orphans.filter_map(|orphan| getpgid(Some(orphan)).ok());
+        let groups = processes
+            .into_iter()
+            .filter_map(|it| getpgid(Some(it)).ok());
         let new: Vec<_> = groups.filter(|group| !asked.contains(group)).collect();
         if !new.is_empty() {
             // List them first: what a handler starts for its cleanup must not get the signal.

@@ -116,7 +116,7 @@ async fn backups_pass_through_pipes_and_no_link_is_replaced() -> Result<()> {
     an_interrupted_save_leaves_no_file(cluster).await?;
     let line = "$ctl backup save /dev/stdout";
     bash(cluster, line).await?.exits(2, &["give `-`"])?;
-    let line = "echo text | gzip | $ctl backup status -";
+    let line = "seq 1000 | gzip | $ctl backup status -";
     bash(cluster, line).await?.exits(1, &["gunzip"])?;
     cluster.unharmed()
 }
