@@ -101,9 +101,7 @@ print("terms:", seen.count(signal.SIGTERM))
     std::fs::write(job.folder.join("counter.py"), COUNTER)?;
     let epochctl = std::path::absolute(binary("epochctl")?)?;
     let inner = "run inner --holder h --ttl 10m -- python3 counter.py";
-    let run = job
-        .start("", &format!("exec {} {inner}", epochctl.display()))
-        .await?;
+    let run = job.spawn("", &format!("exec {} {inner}", epochctl.display()))?;
     job.read("counting").await?;
     run.signal(Signal::TERM)?;
     job.read("terminated").await?;
