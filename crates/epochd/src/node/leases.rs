@@ -62,7 +62,10 @@ impl Leases {
         sessions: impl Iterator<Item = (SessionKey, Ttl, Option<Duration>)>,
     ) {
         #[cfg(feature = "planted-bugs")]
-        let stale = std::mem::take(&mut self.deadlines);
+        let stale = match epoch_lab::planted::Bug::WokenLeaderExpires.is_planted() {
+            true => std::mem::take(&mut self.deadlines),
+            false => Deadlines::default(),
+        };
         self.end();
         self.leadership = Some(leadership);
         self.deadlines.begin(now);
@@ -237,6 +240,15 @@ mod tests {
     fn a_new_leader_gives_a_ttl_and_a_second_but_at_most_one_and_a_half_ttls_after_the_renewal() {
         assert_eq!(expiry(&mut leases(None)), Some(12_000));
         assert_eq!(expiry(&mut leases(Some(9_200))), Some(10_700));
+    }
+
+    #[test]
+    fn a_leadership_inherits_no_deadline_from_an_earlier_one() {
+        let mut leases = leases(Some(9_200));
+        let later = Leadership { term: 5, node: 1 };
+        let sessions = [(SESSION, ttl(1_000), Some(ms(10_000)))];
+        leases.begin(later, ms(10_000), sessions.into_iter());
+        assert_eq!(expiry(&mut leases), Some(11_500));
     }
 
     #[test]
