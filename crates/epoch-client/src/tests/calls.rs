@@ -1,6 +1,6 @@
 //! Single calls: leader following, retries and deadlines.
 
-use tokio::net::TcpListener;
+use tokio::net::TcpSocket;
 use tonic::Code;
 
 use super::fake_node::{STREAMS_MAX, WatchStep};
@@ -133,10 +133,43 @@ async fn the_deadline_ends_a_call_even_in_the_middle_of_an_attempt() {
     assert!(error.outcome_unknown());
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_attempt_that_ends_while_it_connects_leaves_no_unknown_outcome_and_hides_no_cause() {
+    let node = FakeNode::start();
+    node.script().down = true;
+    let options = Options {
+        attempt_timeout: DEADLINE_DEFAULT,
+        ..Options::default()
+    };
+    let client = client_with(&[&node], options);
+    let last_attempt_hangs = async {
+        sleep(SECOND).await;
+        node.script().drops_packets = true;
+    };
+    let (acquired, ()) = tokio::join!(client.acquire(request()), last_attempt_hangs);
+    let error = acquired.unwrap_err();
+    assert!(!error.outcome_unknown(), "{error}");
+    assert!(error.to_string().contains("connection refused"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revoke_without_an_epoch_goes_on_to_the_next_node_if_it_was_not_sent() {
+    let [unreachable, node] = nodes();
+    unreachable.script().drops_packets = true;
+    node.reply::<v1::RevokeRequest>(&[Refuse(Reason::NotFound)]);
+    let client = client(&[&unreachable, &node]);
+    let error = client.revoke(v1::RevokeRequest::default()).await;
+    let error = error.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Refused(Reason::NotFound));
+    assert!(!error.outcome_unknown());
+}
+
 #[tokio::test]
 async fn a_closed_port_is_skipped_and_leaves_no_unknown_outcome() {
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr();
-    let closed: Endpoint = closed.unwrap().to_string().parse().unwrap();
+    // Bound without listening, so that no other test gets the port.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let closed: Endpoint = socket.local_addr().unwrap().to_string().parse().unwrap();
     let options = Options {
         deadline: Duration::from_millis(300),
         ..Options::default()

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::{Code, Request, Response, Status};
 
 use super::ClientTransport;
+use super::channel::SentMark;
 use super::dialer::Channel;
 use super::endpoint::Endpoint;
 use super::greeting::is_wrong_cluster;
@@ -76,7 +77,8 @@ impl ClientTransport {
             let mut attempt = Request::new(request(left));
             attempt.set_timeout(attempt_end.saturating_duration_since(now));
             let long = (!wait.is_zero()).then(|| node.long_call_channel());
-            let channel = long.as_deref().unwrap_or(&node.channel).clone();
+            let sent = SentMark::default();
+            let channel = long.as_deref().unwrap_or(&node.channel).marking(&sent);
             let answer = tokio::select! {
                 biased;
                 answer = timeout_at(attempt_end, send(channel, attempt)) => Some(answer),
@@ -92,10 +94,10 @@ impl ClientTransport {
                     let outcome = pool.failed(&node, &status);
                     attempts.failed(&node.endpoint, outcome, status)?;
                 }
-                None => attempts.failed(&node.endpoint, AttemptOutcome::Unknown, timed_out())?,
+                None => attempts.abandoned(&node.endpoint, &sent, true)?,
                 Some(Err(_elapsed)) => {
                     pool.unanswered(&node);
-                    attempts.failed(&node.endpoint, AttemptOutcome::Unknown, timed_out())?;
+                    attempts.abandoned(&node.endpoint, &sent, attempt_end == deadline)?;
                 }
             }
             if attempts.reached_nobody(self) {
@@ -174,6 +176,21 @@ impl Attempts {
             self.failures.insert(at.clone(), status);
         }
         Ok(())
+    }
+
+    /// Counts an attempt that got no answer. One that was cut short before it was sent says nothing
+    /// new about its endpoint.
+    fn abandoned(
+        &mut self,
+        at: &Endpoint,
+        sent: &SentMark,
+        was_cut_short: bool,
+    ) -> Result<(), Error> {
+        match sent.is_set() {
+            true => self.failed(at, AttemptOutcome::Unknown, timed_out()),
+            false if was_cut_short && self.failures.contains_key(at) => Ok(()),
+            false => self.failed(at, AttemptOutcome::NotDone, timed_out()),
+        }
     }
 
     /// Whether every endpoint was tried, and no node has answered.

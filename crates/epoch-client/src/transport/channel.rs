@@ -1,6 +1,7 @@
 //! The way of calls to one node: a connection that is opened on demand, and carries no call before
 //! the node has named the client's own cluster.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
@@ -32,7 +33,20 @@ pub(super) struct ChannelTarget {
 /// A connection to a node. It connects on first use, and reconnects when it breaks. Every call on
 /// it carries the client's token. Clones share the connection.
 #[derive(Debug, Clone)]
-pub(crate) struct Channel(Arc<SharedChannel>);
+pub(crate) struct Channel {
+    shared: Arc<SharedChannel>,
+    sent: Option<SentMark>,
+}
+
+/// Set once a call was handed to a connection. A call that is dropped before that has no effect.
+#[derive(Debug, Clone, Default)]
+pub(super) struct SentMark(Arc<AtomicBool>);
+
+impl SentMark {
+    pub(super) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 #[derive(Debug)]
 struct SharedChannel {
@@ -56,10 +70,19 @@ struct GreetedConnection {
 
 impl Channel {
     pub(super) fn new(target: &Arc<ChannelTarget>) -> Self {
-        Self(Arc::new(SharedChannel {
+        let shared = Arc::new(SharedChannel {
             target: Arc::clone(target),
             latest: Mutex::default(),
-        }))
+        });
+        Self { shared, sent: None }
+    }
+
+    /// A clone whose calls set `sent`.
+    pub(super) fn marking(&self, sent: &SentMark) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            sent: Some(sent.clone()),
+        }
     }
 }
 
@@ -67,6 +90,7 @@ impl SharedChannel {
     async fn send(
         self: Arc<Self>,
         mut request: Request<Body>,
+        sent: Option<SentMark>,
     ) -> Result<Response<Incoming>, Status> {
         // A proxy closes a connection after so many calls. The call that finds out is sent again.
         let mut may_resend = true;
@@ -81,6 +105,9 @@ impl SharedChannel {
             }
             if let Some(token) = &self.target.dialer.options.token {
                 headers.insert(AUTHORIZATION, token.header());
+            }
+            if let Some(sent) = &sent {
+                sent.0.store(true, Ordering::Relaxed);
             }
             let mut error = match greeted.connection.send(request).await {
                 Ok(response) => return Ok(response),
@@ -160,6 +187,6 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(Arc::clone(&self.0).send(request))
+        Box::pin(Arc::clone(&self.shared).send(request, self.sent.clone()))
     }
 }
