@@ -25,7 +25,8 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 15] = [
+pub const TARGETS: [(&str, FuzzTarget); 16] = [
+    ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
     ("certificate", signed::certificate),

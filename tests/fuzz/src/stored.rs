@@ -6,9 +6,9 @@ use epoch_core::{KeySet, RootKey, Trust, to_utf8};
 use epoch_guard::postgres::split_hosts;
 use epoch_machine::{Batch, Format};
 use epoch_proto::ClusterName;
-use epoch_store::readable;
+use epoch_store::{BackupFolder, RealFs, readable};
 
-use crate::world::pin;
+use crate::world::{incarnation, pin};
 
 /// A resource's trust file.
 pub(crate) fn stored_trust(input: &[u8]) -> bool {
@@ -76,6 +76,23 @@ pub(crate) fn cluster_name(input: &[u8]) -> bool {
     };
     assert_eq!(name.to_string().parse().ok(), Some(name));
     true
+}
+
+/// The name of a file in the folder of scheduled backups. Only a backup may be pruned.
+pub(crate) fn backup_name(input: &[u8]) -> bool {
+    let Some(name) = str::from_utf8(input).ok().filter(|it| !it.contains('/')) else {
+        return false;
+    };
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join(name);
+    if std::fs::File::create_new(&path).is_err() {
+        return false;
+    }
+    let backups = BackupFolder::new(RealFs::shared(), folder.path(), incarnation(), 1);
+    let is_backup = !backups.times(u64::MAX).expect("a listing").is_empty();
+    backups.prune(0, u64::MAX).expect("a removal");
+    assert_eq!(path.exists(), !is_backup);
+    is_backup
 }
 
 /// A log entry.

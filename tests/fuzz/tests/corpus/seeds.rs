@@ -41,7 +41,10 @@ pub(crate) fn all() -> Vec<Seed> {
         cluster: epoch_core::ClusterId(cluster),
         incarnation: epoch_core::Incarnation(incarnation),
     };
+    let backup = |time| format!("epochd-{time}-{}.backup", world::incarnation());
     all.extend([
+        seed("backup_name", "valid-noon", backup("20260131T120000Z")),
+        seed("backup_name", "refused-leap", backup("20261231T235960Z")),
         seed("cluster_name", "valid-header", name.to_string()),
         seed("cluster_name", "refused-half", cluster.to_string()),
         seed("text_file", "valid-utf16", b"\xff\xfeo\0k\0\r\0\n\0"),
