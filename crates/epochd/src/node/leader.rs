@@ -3,10 +3,11 @@
 //! A leadership serves only once an empty batch of its own is applied and the state has a trust
 //! bundle. Leaderships are compared by the whole leader id, never by role or term alone.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_machine::{Leadership, Outcome};
+use epoch_machine::{Leadership, Outcome, SessionKey};
 
 use super::renewals::NoteSource;
 use super::{Node, renewal_service};
@@ -68,6 +69,7 @@ pub(super) async fn run(node: Arc<Node>) {
 }
 
 fn stop_serving(node: &Node) {
+    let _not_starting = node.renewals();
     node.serving.send_replace(None);
     node.leases().end();
     node.queues().end();
@@ -97,12 +99,23 @@ async fn start_serving(node: Arc<Node>, leadership: Leadership) {
         return;
     }
     let known = renewal_service::recall(&node, leadership).await;
+    serve(&node, leadership, &known);
+    finish_change(&node, leadership).await;
+}
+
+/// Starts the timers and serves, unless the leadership has ended. `known` has the sessions' last
+/// renewals.
+fn serve(node: &Node, leadership: Leadership, known: &BTreeMap<SessionKey, Duration>) {
+    // `stop_serving` takes this lock too, so it cannot come between the check and the start.
+    let mut renewals = node.renewals();
+    if !still_leads(node, leadership) {
+        return;
+    }
     let source = NoteSource {
         leadership,
         membership: node.consensus.view_now().membership,
     };
     {
-        let mut renewals = node.renewals();
         let state = node.state.read();
         let now = clock::boot();
         let sessions = || state.sessions();
@@ -114,15 +127,8 @@ async fn start_serving(node: Arc<Node>, leadership: Leadership) {
         node.delays().begin(now, state.delays());
     }
     node.serving.send_replace(Some(leadership));
-    // If the leadership ended just now, `run` has already given up, before it was marked as
-    // serving.
-    if !still_leads(&node, leadership) {
-        stop_serving(&node);
-        return;
-    }
     node.metrics.is_leader.set(1.0);
     tracing::info!(node = node.id, term = leadership.term, "serving");
-    finish_change(&node, leadership).await;
 }
 
 /// Completes a change of voters that the previous leader left half done. Until then, majorities of
@@ -183,93 +189,4 @@ async fn establish(node: &Node, leadership: Leadership) {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
-    use tokio::net::TcpListener;
-    use tokio_util::sync::CancellationToken;
-    use tokio_util::task::TaskTracker;
-
-    use super::*;
-    use crate::addresses::Addresses;
-    use crate::offline::init::{InitOptions, write_seeds};
-    use crate::settings::{Settings, Tuning};
-
-    async fn start(
-        data_dir: std::path::PathBuf,
-        peers: TcpListener,
-        tasks: &TaskTracker,
-        stop: &CancellationToken,
-    ) -> Arc<Node> {
-        let tuning = Tuning::default();
-        let settings = Settings {
-            data_dir,
-            client_listen: None,
-            peer_listen: None,
-            admin_listen: None,
-            timing: tuning.timing().unwrap(),
-            storage: tuning.storage().unwrap(),
-            tls: None,
-            allow_plaintext: false,
-            collector: None,
-            backups: None,
-        };
-        let node = Node::start(&settings, tasks, stop).await.unwrap();
-        node.consensus.serve_peers(peers);
-        node
-    }
-
-    /// Waits until `is_so` holds for one of the nodes, and returns that node.
-    async fn one_of(nodes: &[Arc<Node>], is_so: impl Fn(&Node) -> bool) -> Arc<Node> {
-        loop {
-            if let Some(node) = nodes.iter().find(|node| is_so(node)) {
-                return Arc::clone(node);
-            }
-            tokio::time::sleep(TICK).await;
-        }
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn the_next_leader_finishes_a_change_of_the_voters() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut listeners = Vec::new();
-        let mut seeds = BTreeMap::new();
-        for id in 1..=3 {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let addresses = Addresses {
-                client: format!("127.0.0.1:{id}"),
-                peer: listener.local_addr().unwrap().to_string(),
-                admin: format!("127.0.0.1:1{id}"),
-            };
-            seeds.insert(id, addresses);
-            listeners.push(listener);
-        }
-        let folders = write_seeds(folder.path(), &seeds, &InitOptions::default()).unwrap();
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let mut nodes = Vec::new();
-        for (folder, listener) in folders.into_iter().zip(listeners) {
-            nodes.push(start(folder, listener, &tasks, &stop).await);
-        }
-        let serves = |node: &Node| node.serving.borrow().is_some();
-        let leader = one_of(&nodes, serves).await;
-        let leadership = leader.consensus.leading().unwrap();
-        let others: Vec<_> = nodes.iter().filter(|it| it.id != leader.id).collect();
-        let voters = BTreeSet::from([leader.id, others[0].id]);
-        leader.consensus.half_change_voters(voters.clone());
-        let sets = |node: &Node| node.consensus.view_now().voters.sets().to_vec();
-        // Whichever node leads next must have the joint configuration.
-        for other in others {
-            one_of(&[Arc::clone(other)], |node| sets(node).len() == 2).await;
-        }
-        leader.consensus.step_down(leadership).await;
-        one_of(&[leader], |node| sets(node) == [voters.clone()]).await;
-
-        // A node that still runs when its folder is removed ends the process.
-        stop.cancel();
-        for node in nodes {
-            node.consensus.stop().await;
-        }
-        tasks.close();
-        tasks.wait().await;
-    }
-}
+mod tests;

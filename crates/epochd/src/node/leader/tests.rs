@@ -1,0 +1,125 @@
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use epoch_core::NodeId;
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::*;
+use crate::addresses::Addresses;
+use crate::offline::init::{InitOptions, write_seeds};
+use crate::settings::{Settings, Tuning};
+
+/// Nodes in this process, with peer listeners only.
+struct Cluster {
+    nodes: Vec<Arc<Node>>,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+    folder: TempDir,
+}
+
+impl Cluster {
+    async fn start(size: NodeId) -> Self {
+        let mut cluster = Self {
+            nodes: Vec::new(),
+            tasks: TaskTracker::new(),
+            stop: CancellationToken::new(),
+            folder: tempfile::tempdir().unwrap(),
+        };
+        let mut listeners = Vec::new();
+        let mut seeds = BTreeMap::new();
+        for id in 1..=size {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let addresses = Addresses {
+                client: format!("127.0.0.1:{id}"),
+                peer: listener.local_addr().unwrap().to_string(),
+                admin: format!("127.0.0.1:1{id}"),
+            };
+            seeds.insert(id, addresses);
+            listeners.push(listener);
+        }
+        let folders = write_seeds(cluster.folder.path(), &seeds, &InitOptions::default()).unwrap();
+        for (folder, listener) in folders.into_iter().zip(listeners) {
+            cluster.start_node(folder, listener).await;
+        }
+        cluster
+    }
+
+    async fn start_node(&mut self, data_dir: PathBuf, peers: TcpListener) {
+        let tuning = Tuning::default();
+        let settings = Settings {
+            data_dir,
+            client_listen: None,
+            peer_listen: None,
+            admin_listen: None,
+            timing: tuning.timing().unwrap(),
+            storage: tuning.storage().unwrap(),
+            tls: None,
+            allow_plaintext: false,
+            collector: None,
+            backups: None,
+        };
+        let node = Node::start(&settings, &self.tasks, &self.stop).await;
+        let node = node.unwrap();
+        node.consensus.serve_peers(peers);
+        self.nodes.push(node);
+    }
+
+    /// Waits until `find` finds something on one of the nodes.
+    async fn wait_for<T>(&self, find: impl Fn(&Node) -> Option<T>) -> (&Node, T) {
+        loop {
+            for node in &self.nodes {
+                if let Some(found) = find(node) {
+                    return (node, found);
+                }
+            }
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    /// A node that still runs when its folder is removed ends the process.
+    async fn stop(self) {
+        self.stop.cancel();
+        for node in &self.nodes {
+            node.consensus.stop().await;
+        }
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_leader_finishes_a_change_of_the_voters() {
+    let cluster = Cluster::start(3).await;
+    let (leader, leadership) = cluster.wait_for(Node::serving).await;
+    let others = cluster.nodes.iter().filter(|it| it.id != leader.id);
+    let others: Vec<_> = others.map(|it| it.id).collect();
+    let voters = BTreeSet::from([leader.id, others[0]]);
+    leader.consensus.half_change_voters(voters.clone());
+    let sets = |node: &Node| node.consensus.view_now().voters.sets().to_vec();
+    // Whichever node leads next must have the joint configuration.
+    for other in others {
+        let is_joint = |node: &Node| (node.id == other && sets(node).len() == 2).then_some(());
+        cluster.wait_for(is_joint).await;
+    }
+    leader.consensus.step_down(leadership).await;
+    let is_finished = |node: &Node| node.id == leader.id && sets(node) == [voters.clone()];
+    cluster.wait_for(|it| is_finished(it).then_some(())).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recall_that_outlasts_its_leadership_does_not_stop_the_next() {
+    let cluster = Cluster::start(1).await;
+    let (node, ended) = cluster.wait_for(Node::serving).await;
+    node.consensus.step_down(ended).await;
+    let later = |node: &Node| node.serving().filter(|it| *it > ended);
+    let (_, current) = cluster.wait_for(later).await;
+
+    serve(node, ended, &BTreeMap::new());
+
+    assert_eq!(node.serving(), Some(current));
+    cluster.stop().await;
+}
