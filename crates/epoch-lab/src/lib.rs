@@ -21,6 +21,7 @@ mod judge;
 pub mod planted;
 mod promise;
 mod record;
+mod seeds;
 mod verdict;
 
 pub use entry::{Answer, Call, Entry, Event, LoggedKind, NodeState, Request, Start, seconds};
@@ -34,4 +35,5 @@ pub use record::{
     AdmissionKind, AdmittedWrite, AnsweredGrant, AppliedEntry, CommittedGrant, KeepaliveAck,
     LoggedGrant, ObservedExpiry,
 };
+pub use seeds::seeds;
 pub use verdict::{Check, Verdict};

@@ -1,7 +1,7 @@
 //! Bugs that a test build can switch on, to prove that the drills find them.
 //!
-//! Their code is behind the feature `planted-bugs` of `epochd` and `epoch-guard`, which only the
-//! tests enable. A process of such a build has the bug that [`VARIABLE`] names at its start.
+//! Their code is behind the feature `planted-bugs` of the node and the guard, which only the tests
+//! enable. A process of such a build has the bug that [`VARIABLE`] names at its start.
 
 use std::sync::LazyLock;
 

@@ -1,57 +1,42 @@
-//! Where a node can be reached.
+//! Parsing and checking a node's addresses.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;
 
-use serde::{Deserialize, Serialize};
+use epoch_consensus::Addresses;
 
 const IN_BRACKETS: &str = "put an IPv6 address in brackets, as in [::1]:7600";
 /// Longest host name, as in DNS.
 const HOST_BYTES_MAX: usize = 253;
 
-/// Where a node can be reached, each as `host:port`. The node also listens on these, unless its
-/// settings give other addresses.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Addresses {
-    /// gRPC, JSON, JWKS and health for clients.
-    pub client: String,
-    /// For the other nodes.
-    pub peer: String,
-    /// Metrics and the page.
-    pub admin: String,
+pub(crate) fn all(addresses: &Addresses) -> [&String; 3] {
+    [&addresses.client, &addresses.peer, &addresses.admin]
 }
 
-impl Addresses {
-    pub(crate) fn all(&self) -> [&String; 3] {
-        [&self.client, &self.peer, &self.admin]
-    }
+/// Parses the addresses of a new node, as an operator typed them. Each must be dialable, and
+/// all must differ.
+pub(crate) fn parse(client: &str, peer: &str, admin: &str) -> Result<Addresses, String> {
+    let addresses = Addresses {
+        client: dialable(client)?,
+        peer: dialable(peer)?,
+        admin: dialable(admin)?,
+    };
+    check_stored(&addresses)?;
+    Ok(addresses)
+}
 
-    /// Parses the addresses of a new node, as an operator typed them. Each must be dialable, and
-    /// all must differ.
-    pub(crate) fn parse(client: &str, peer: &str, admin: &str) -> Result<Self, String> {
-        let addresses = Self {
-            client: dialable(client)?,
-            peer: dialable(peer)?,
-            admin: dialable(admin)?,
-        };
-        addresses.check_stored()?;
-        Ok(addresses)
+/// Checks the addresses of a seed. This is laxer than [`parse`]: the first release stored
+/// addresses that can only be listened on, and its folders must still open.
+pub(crate) fn check_stored(addresses: &Addresses) -> Result<(), String> {
+    let all = all(addresses);
+    if let Some(address) = all.iter().find(|address| host_of(address).is_none()) {
+        return Err(format!("{address:?} is not of the form host:port"));
     }
-
-    /// Checks the addresses of a seed. This is laxer than [`Self::parse`]: the first release stored
-    /// addresses that can only be listened on, and its folders must still open.
-    pub(crate) fn check_stored(&self) -> Result<(), String> {
-        let all = self.all();
-        if let Some(address) = all.iter().find(|address| host_of(address).is_none()) {
-            return Err(format!("{address:?} is not of the form host:port"));
-        }
-        if BTreeSet::from(all).len() < all.len() {
-            return Err("the client, peer and admin addresses must differ".to_owned());
-        }
-        Ok(())
+    if BTreeSet::from(all).len() < all.len() {
+        return Err("the client, peer and admin addresses must differ".to_owned());
     }
+    Ok(())
 }
 
 /// Refuses a peer address such as `0.0.0.0:7610` in a cluster on several hosts: each node that
@@ -138,8 +123,7 @@ mod tests {
     #[test]
     fn a_wildcard_is_refused_only_where_a_peer_is_on_another_host() {
         let check = |other: &str| {
-            let nodes =
-                ["0.0.0.0:2", other].map(|peer| Addresses::parse("a:1", peer, "a:3").unwrap());
+            let nodes = ["0.0.0.0:2", other].map(|peer| parse("a:1", peer, "a:3").unwrap());
             check_wildcards(nodes.iter())
         };
         for here in ["0.0.0.0:5", "[::1]:5", "localhost:5"] {
@@ -152,8 +136,8 @@ mod tests {
     fn addresses_that_the_first_release_stored_are_still_accepted() {
         let stored = Addresses {
             admin: "::1:7620".to_owned(),
-            ..Addresses::parse("a:1", "a:2", "a:3").unwrap()
+            ..parse("a:1", "a:2", "a:3").unwrap()
         };
-        assert_eq!(stored.check_stored(), Ok(()));
+        assert_eq!(check_stored(&stored), Ok(()));
     }
 }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use epoch_consensus::Traffic;
 use epoch_core::{NodeId, Reason};
 use epoch_proto::v1::StatusRequest;
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -12,7 +13,6 @@ use tokio::time::{sleep, timeout};
 use tonic::Request;
 
 use crate::node::{CheckError, Node, Unready};
-use crate::raft::Traffic;
 
 /// How long the leader has to answer. A leader without a quorum falls silent much sooner.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

@@ -8,13 +8,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use epoch_consensus::drills::{CLOCK_OFFSET_MS, FLUSH_DELAY_MS};
 use epoch_machine::Format;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
-/// Added to the wall clock.
-static CLOCK_OFFSET_MS: AtomicI64 = AtomicI64::new(0);
-/// Added to each flush of the log.
-static FLUSH_DELAY_MS: AtomicI64 = AtomicI64::new(0);
 /// How often the files of `--bend-clock` and `--slow-disk` are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -102,23 +99,6 @@ fn follow(file: PathBuf, value: &'static AtomicI64, message: &'static str) -> st
         .name("drill".to_owned())
         .spawn(poll)
         .map(drop)
-}
-
-/// Blocks for the delay of `--slow-disk`.
-pub(crate) fn delay_flush() {
-    if let Ok(ms @ 1..) = u64::try_from(FLUSH_DELAY_MS.load(Ordering::Relaxed)) {
-        std::thread::sleep(Duration::from_millis(ms));
-    }
-}
-
-/// Applies the offset of `--bend-clock` to a reading of the wall clock.
-pub(crate) fn bend(wall: Duration) -> Duration {
-    let ms = CLOCK_OFFSET_MS.load(Ordering::Relaxed);
-    let offset = Duration::from_millis(ms.unsigned_abs());
-    match ms < 0 {
-        true => wall.saturating_sub(offset),
-        false => wall.saturating_add(offset),
-    }
 }
 
 /// The extra field of a principal's limits in the made-up format, so that drills write data that

@@ -2,8 +2,7 @@
 //!
 //! - [`server`]: the listeners. [`tls`] and [`connections`] guard them.
 //! - [`api`]: the RPCs, over gRPC and JSON, and the page for operators.
-//! - [`node`]: what a node does besides consensus: batching, leases, timers, signing keys.
-//! - [`raft`]: the narrow interface to consensus, and the only user of openraft.
+//! - [`node`]: what a node does besides [consensus](epoch_consensus): batching, leases, timers, signing keys.
 //! - [`watch`] and [`notices`]: events for watches and for keepalive streams.
 //! - [`metrics`](mod@metrics) and [`traces`]: what monitoring systems get.
 //! - [`offline`]: `init`, `join`, `restore`, `backup` and `inspect`.
@@ -19,7 +18,6 @@ mod addresses;
 mod api;
 mod backup_schedule;
 mod catch_up;
-mod clock;
 mod connections;
 pub mod dev;
 pub mod drills;
@@ -31,15 +29,16 @@ mod node;
 mod notices;
 pub mod offline;
 mod quotas;
-mod raft;
 mod seed;
 pub mod server;
 pub mod settings;
 mod tls;
 mod token;
 mod traces;
+mod vm_generation;
 mod watch;
 
-pub use addresses::Addresses;
+pub use epoch_consensus::Addresses;
+use epoch_consensus::clock;
 pub use tls::TlsFiles;
 pub use traces::Collector;

@@ -98,6 +98,8 @@ fn directives(given: &str) -> String {
             None => level(part).to_owned(),
         })
         .collect();
+    let of_consensus = parts.iter().filter_map(|part| consensus_directive(part));
+    parts.splice(0..0, of_consensus.collect::<Vec<_>>());
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
         parts.push(if parts.is_empty() { "info" } else { "warn" }.to_owned());
     }
@@ -106,6 +108,13 @@ fn directives(given: &str) -> String {
         parts.push("openraft=off".to_owned());
     }
     parts.join(",")
+}
+
+/// A directive for `epochd` also covers `epoch_consensus`, and `epochd::raft` is an alias of that.
+fn consensus_directive(part: &str) -> Option<String> {
+    let (module, level) = part.split_once('=').unwrap_or((part, "trace"));
+    let covers = module == "epochd" || module.starts_with("epochd::raft");
+    covers.then(|| format!("epoch_consensus={level}"))
 }
 
 /// Translates the level names of syslog and Python, and leaves other words unchanged.
@@ -129,7 +138,14 @@ mod tests {
             ("WARNING", "warn,openraft=off"),
             ("err", "error,openraft=off"),
             ("wran", "wran,warn,openraft=off"),
-            ("epochd=debug", "epochd=debug,warn,openraft=off"),
+            (
+                "epochd=debug",
+                "epoch_consensus=debug,epochd=debug,warn,openraft=off",
+            ),
+            (
+                "info,epochd::raft=debug",
+                "epoch_consensus=debug,info,epochd::raft=debug,openraft=off",
+            ),
             ("info, openraft=warning", "info,openraft=warn"),
             ("off", "off,openraft=off"),
         ] {

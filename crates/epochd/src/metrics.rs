@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use epoch_consensus::Consensus;
 use epoch_core::{NodeId, Reason};
 use epoch_proto::{health, v1};
 use metrics::{
@@ -210,14 +211,13 @@ impl Metrics {
     }
 
     /// Sets the gauges that are read only for a scrape, and so cost nothing otherwise.
-    pub(crate) fn set_status(&self, status: &v1::StatusResponse, waits: usize) {
+    pub(crate) fn set_status(&self, status: &v1::StatusResponse) {
         let verdict = status.health.as_ref().map(|health| health.verdict.as_str());
         self.healthy.set(u8::from(verdict == Some(health::HEALTHY)));
         self.ready.set(u8::from(status.not_ready.is_none()));
         let voters = health::VoterCount::of(status);
         self.voters.set(voters.all as f64);
         self.voters_reachable.set(voters.reachable as f64);
-        self.waits.set(waits as f64);
         if let Some(bundle) = status.bundle {
             self.bundle_left.set(bundle.left_s as f64);
             self.bundle_lifetime.set(bundle.lifetime_s as f64);
@@ -227,6 +227,33 @@ impl Metrics {
         for certificate in own.flat_map(|node| &node.tls_certificates) {
             self.set_tls_certificate(certificate);
         }
+    }
+
+    /// The same for the replicated state and its storage.
+    pub(crate) fn set_consensus(&self, consensus: &Consensus) {
+        let (counts, applied) = {
+            let state = consensus.state.read();
+            (state.counts(), state.index())
+        };
+        let figures = consensus.figures();
+        for (gauge, count) in [
+            (&self.grants_held, counts.grants),
+            (&self.sessions, counts.sessions),
+            (&self.scope_rows, counts.rows),
+            (&self.waits, counts.waits),
+            (&self.followers_stalled, figures.stalled),
+        ] {
+            gauge.set(count as f64);
+        }
+        for (gauge, index) in [
+            (&self.applied_index, Some(applied)),
+            (&self.snapshot_index, figures.snapshot),
+            (&self.checkpoint_index, figures.checkpoint),
+            (&self.purged_index, figures.purged),
+        ] {
+            gauge.set(index.unwrap_or(0) as f64);
+        }
+        self.disk_lost.set(u8::from(consensus.own_loss().is_some()));
     }
 
     /// Registered here, because a listener without TLS has no series.

@@ -12,13 +12,14 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use epoch_consensus::Addresses;
 use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
 use epoch_machine::commands::{AddToken, GrantPermission, PutBundle, RaiseFormat};
 use epoch_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verb, Verbs};
 use epoch_store::{RealFs, read_bounded};
 use serde::{Deserialize, Serialize};
 
-use crate::addresses::Addresses;
+use crate::tls::PeerName;
 
 const SEED_FILE: &str = "seed.json";
 const SEED_BYTES_MAX: usize = 64 << 10;
@@ -115,9 +116,23 @@ impl Seed {
         }
     }
 
-    /// Whether this node may begin the cluster's log.
-    pub(crate) fn may_begin(&self) -> bool {
-        self.bundle.is_some()
+    /// What consensus needs of it.
+    pub(crate) fn bootstrap(&self) -> epoch_consensus::Bootstrap {
+        epoch_consensus::Bootstrap {
+            cluster_id: self.cluster_id,
+            incarnation: self.incarnation,
+            node: self.node,
+            nodes: self.nodes.clone(),
+            may_begin: self.bundle.is_some(),
+        }
+    }
+
+    /// The name in this node's certificate.
+    pub(crate) fn peer_name(&self) -> PeerName {
+        PeerName {
+            cluster_id: self.cluster_id,
+            node: self.node,
+        }
     }
 
     /// The first trust bundle, if there is one. [`read`](Self::read) has checked it.
@@ -185,7 +200,7 @@ impl Seed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(error).context(format!("{file} cannot be read"));
             }
-            Err(_) if crate::raft::has_been_served(folder) => bail!(
+            Err(_) if epoch_consensus::offline::has_been_served(folder) => bail!(
                 "{dir} has been a node's folder, but its {SEED_FILE} is gone: put it back, {REPAIR}"
             ),
             Err(_) => bail!(
@@ -216,7 +231,7 @@ impl Seed {
         let is_member = node != 0 && seed.nodes.contains_key(&node);
         ensure!(is_member, "node {node} is not among the nodes");
         for addresses in seed.nodes.values() {
-            addresses.check_stored().map_err(anyhow::Error::msg)?;
+            crate::addresses::check_stored(addresses).map_err(anyhow::Error::msg)?;
         }
         if let Some(signed) = seed.bundle()? {
             let terms = signed.bundle().terms();
@@ -280,34 +295,6 @@ impl JoinToken {
         let encoded = text.trim().strip_prefix(JOIN_PREFIX).context(wrong)?;
         let json = URL_SAFE_NO_PAD.decode(encoded).context(wrong)?;
         serde_json::from_slice(&json).context(wrong)
-    }
-}
-
-#[cfg(test)]
-impl FirstTrust {
-    /// A bundle of made-up public keys.
-    pub(crate) fn of_test(
-        cluster_id: ClusterId,
-        incarnation: Incarnation,
-        nodes: impl IntoIterator<Item = NodeId>,
-    ) -> Self {
-        use epoch_core::{BundleKey, FirstTerms, RootKey};
-        let root = RootKey::from_seed(cluster_id, incarnation, &[9; 32]).unwrap();
-        let key = |node: NodeId| BundleKey {
-            node,
-            key: epoch_core::VerifyingKey::new([u8::try_from(node).unwrap(); 32]),
-            since_s: 0,
-        };
-        let terms = FirstTerms {
-            issued_at_s: 1,
-            lifetime_s: 60,
-            max_age_s: 10,
-        };
-        let keys = nodes.into_iter().map(key).collect();
-        Self {
-            bundle: root.sign_first(terms, keys).unwrap(),
-            operator: None,
-        }
     }
 }
 

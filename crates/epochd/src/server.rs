@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::http::{Request, Response};
+use epoch_consensus::PEER_MESSAGE_BYTES_MAX;
 use epoch_proto::raft::lease_service_server::LeaseServiceServer;
 use epoch_proto::raft::vouch_service_server::VouchServiceServer;
 use tokio::net::TcpListener;
@@ -21,7 +22,6 @@ pub use crate::api::ClientService;
 use crate::api::{AdminService, PeerService};
 use crate::connections::{self, Connections, FileBudget, Http2Limits};
 use crate::node::{Cosigner, Node, RenewalServer};
-use crate::raft::PEER_MESSAGE_BYTES_MAX;
 use crate::seed::Seed;
 use crate::settings::{Settings, SettingsError};
 use crate::tls::{self, ClientTls, ListenerTls};
@@ -108,10 +108,11 @@ impl Server {
             tasks,
             stop: unless_started.disarm(),
         };
-        let mut reloadable = vec![server.node.consensus.tls().reloadable()];
+        let mut reloadable = vec![server.node.tls.reloadable()];
         reloadable.extend(tls.reloadable());
-        let liveness = server.node.consensus.liveness().clone();
-        let report = move |in_use| liveness.set_tls_certificates(in_use);
+        let consensus = server.node.consensus.clone();
+        server.spawn(crate::vm_generation::run(consensus.clone()));
+        let report = move |in_use| consensus.set_tls_certificates(in_use);
         server.spawn(tls::reload_on_change(reloadable, hangup, report));
         server.serve_peers(peer, files.peer);
         let (metrics, clients) = (&server.node.metrics, server.client_service()?);
@@ -196,12 +197,9 @@ impl Server {
     }
 
     fn serve_peers(&self, listener: TcpListener, sockets: usize) {
-        let voucher = VouchServiceServer::new(Cosigner(Arc::clone(&self.node)));
-        let notes = LeaseServiceServer::new(RenewalServer(Arc::clone(&self.node)))
-            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
-        let peers = PeerService::new(&self.node, Routes::new(voucher).add_service(notes));
+        let peers = peer_service(&self.node);
         let respond = move |peer, request| peers.clone().respond_to(peer, request);
-        let tls = self.node.consensus.tls().clone();
+        let tls = self.node.tls.clone();
         let connections = Connections::new(self.node.metrics.peer_connections.clone(), sockets);
         self.serve(connections, listener, tls, Http2Limits::PEER, respond);
     }
@@ -242,6 +240,14 @@ impl Server {
         self.tasks
             .spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
+}
+
+/// What the peer listener serves.
+pub(crate) fn peer_service(node: &Arc<Node>) -> PeerService {
+    let voucher = VouchServiceServer::new(Cosigner(Arc::clone(node)));
+    let notes = LeaseServiceServer::new(RenewalServer(Arc::clone(node)))
+        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
+    PeerService::new(node, Routes::new(voucher).add_service(notes))
 }
 
 /// Allows plaintext on a loopback address, or if the operator asked for it.

@@ -11,14 +11,10 @@ use serde::Deserialize;
 
 use self::backups::BackupArgs;
 pub use self::backups::BackupSettings;
-use crate::raft::{QUIET, SILENCE_AFTER};
 use crate::tls::TlsFiles;
 use crate::traces::Collector;
-
-const _: () = assert!(
-    SILENCE_AFTER.as_millis() < QUIET.as_millis(),
-    "a leader must fall silent within the quiet second"
-);
+pub use epoch_consensus::Storage;
+pub use epoch_consensus::timing::Timing;
 
 /// A setting is invalid, or conflicts with another.
 #[derive(Debug, thiserror::Error)]
@@ -114,17 +110,6 @@ pub(crate) struct Tuning {
     log_segment_bytes: Option<u64>,
 }
 
-/// Heartbeats and elections, in milliseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing {
-    /// Between heartbeats; also how long one append may take.
-    pub heartbeat_ms: u64,
-    /// Shortest election time-out.
-    pub election_min_ms: u64,
-    /// Longest election time-out, and the leader's lease at its followers.
-    pub election_max_ms: u64,
-}
-
 /// A node's complete and validated settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
@@ -148,21 +133,6 @@ pub struct Settings {
     pub collector: Option<Collector>,
     /// The schedule of backups, if there is one.
     pub backups: Option<BackupSettings>,
-}
-
-/// Sizes of the log and snapshots, in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Storage {
-    /// Log growth after which a snapshot is taken. The default is the size of the state, but at
-    /// least [`Storage::SNAPSHOT_LOG_BYTES_MIN`].
-    pub snapshot_log_bytes: Option<u64>,
-    /// Size of a log file.
-    pub log_segment_bytes: u64,
-}
-
-impl Storage {
-    /// Log growth after which a snapshot of a small state is made.
-    pub const SNAPSHOT_LOG_BYTES_MIN: u64 = 64 << 20;
 }
 
 impl NodeArgs {
@@ -293,27 +263,9 @@ impl Tuning {
     }
 
     pub(crate) fn timing(&self) -> Result<Timing, SettingsError> {
-        let heartbeat_ms = self.heartbeat_ms.unwrap_or(60);
-        let election_min_ms = self.election_ms.unwrap_or(300);
-        if !(10..=200).contains(&heartbeat_ms) {
-            return Err(SettingsError(format!(
-                "heartbeat_ms is {heartbeat_ms}; it must be from 10 to 200, so that a leader is \
-                 acknowledged several times before it falls silent at {} ms",
-                SILENCE_AFTER.as_millis()
-            )));
-        }
-        if election_min_ms < heartbeat_ms.saturating_mul(3) || election_min_ms > 60_000 {
-            return Err(SettingsError(format!(
-                "election_ms is {election_min_ms}; it must be at least three heartbeats \
-                 ({heartbeat_ms} ms each), and at most a minute"
-            )));
-        }
-
-        Ok(Timing {
-            heartbeat_ms,
-            election_min_ms,
-            election_max_ms: election_min_ms.saturating_mul(2),
-        })
+        let heartbeat_ms = self.heartbeat_ms.unwrap_or(Timing::HEARTBEAT_MS);
+        let election_ms = self.election_ms.unwrap_or(Timing::ELECTION_MS);
+        Timing::new(heartbeat_ms, election_ms).map_err(SettingsError)
     }
 }
 

@@ -14,13 +14,14 @@ const LEVELS: &[(&str, u32)] = &[
     ("epoch-store", 2),
     ("epoch-guard", 2),
     ("epoch-client", 2),
-    ("epochd", 3),
+    ("epoch-consensus", 3),
     ("epoch-python", 3),
-    ("epoch-drill", 4),
-    ("epoch-bench", 5),
-    ("epochctl", 6),
-    ("epoch-tests", 7),
-    ("epoch-fuzz", 7),
+    ("epoch-drill", 3),
+    ("epochd", 4),
+    ("epoch-bench", 4),
+    ("epochctl", 5),
+    ("epoch-tests", 6),
+    ("epoch-fuzz", 6),
 ];
 
 /// The one exception: the state machine's tests, but not its library, use the promise checkers.
@@ -28,13 +29,19 @@ const TESTS_ONLY: (&str, &str) = ("epoch-machine", "epoch-lab");
 
 /// Who may depend on a crate directly: everyone else goes through those.
 const WALLS: &[(&str, &[&str])] = &[
-    ("openraft", &["epochd"]),
+    ("openraft", &["epoch-consensus"]),
     ("sled", &["epoch-store"]),
     ("raft-engine", &[]),
     // The log's owner: nobody else opens a log. epochctl reads backups.
     (
         "epoch-store",
-        &["epochd", "epochctl", "epoch-tests", "epoch-fuzz"],
+        &[
+            "epoch-consensus",
+            "epochd",
+            "epochctl",
+            "epoch-tests",
+            "epoch-fuzz",
+        ],
     ),
 ];
 
@@ -183,7 +190,10 @@ fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<(
     assert_eq!(violations(&sound), Vec::<String>::new());
     // A wall around a misspelt name would hold nothing back.
     for name in ["openraft", "epoch-store", "epoch-machine"] {
-        assert!(sound.direct("epochd").any(|found| found == name), "{name}");
+        assert!(
+            sound.direct("epoch-consensus").any(|found| found == name),
+            "{name}"
+        );
     }
     for (from, to, expected) in [
         ("epoch-core", "epoch-machine", "not below it"),
@@ -192,7 +202,7 @@ fn crates_depend_downward_only_and_each_kind_of_violation_is_found() -> Result<(
         ("epoch-lab", "epoch-machine", "not below it"),
         ("epoch-store", "openraft", "behind a wall"),
         ("epochd", "sled", "behind a wall"),
-        ("epochctl", "openraft", "behind a wall"),
+        ("epochd", "openraft", "behind a wall"),
         ("epoch-machine", "tokio", "reaches tokio"),
         ("siphasher", "mio", "reaches mio"),
         ("epoch-core", "rand", "names rand"),

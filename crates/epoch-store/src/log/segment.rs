@@ -8,7 +8,6 @@ use super::DiskError;
 use super::error::DiskContext as _;
 use super::format::{FrameKind, FrameLink, NUMBER_MAX, encode_frame, frame_bytes};
 use super::record::SegmentHead;
-use crate::RealFs;
 use crate::durable_file::create_durably;
 use crate::fs::{File, FileSystem};
 
@@ -29,8 +28,8 @@ pub(super) fn segment_number(name: &str) -> Option<u64> {
 
 /// Whether `folder` holds a segment. It does if a log was ever opened there.
 #[must_use]
-pub fn has_log(folder: &Path) -> bool {
-    let names = RealFs.list(folder).unwrap_or_default();
+pub fn has_log(fs: &dyn FileSystem, folder: &Path) -> bool {
+    let names = fs.list(folder).unwrap_or_default();
     names.iter().any(|name| segment_number(name).is_some())
 }
 

@@ -171,7 +171,9 @@ impl Snapshots {
             .map_err(in_folder)
     }
 
-    pub(super) fn fs(&self) -> &Arc<dyn FileSystem> {
+    /// The file system that they are on.
+    #[must_use]
+    pub fn fs(&self) -> &Arc<dyn FileSystem> {
         &self.shared.fs
     }
 

@@ -41,8 +41,7 @@ impl Api {
             wait,
             reissue: request.reissue,
         };
-        #[cfg(feature = "planted-bugs")]
-        let acquire = crate::drills::planted::retry(acquire, &self.node);
+        let acquire = epoch_consensus::plant!(RetryReissues, acquire => crate::drills::planted::retry(acquire, &self.node));
         // A request that will only join the queue must not hold up the release that it waits for.
         let will_queue =
             wait.ms() > 0 && !request.reissue && self.node.state.read().held(&scope).is_some();

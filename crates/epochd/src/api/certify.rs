@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use epoch_consensus::plant;
 use epoch_core::{
     Claims, Fence, GrantHash, KeyId, NodeId, Position, Reason, Scope, Signature, SigningKey,
     TextKind, Thumbprint, Validity, compose,
@@ -48,16 +49,12 @@ pub(super) async fn grant(
         holder: grant.holder.clone(),
         hash: GrantHash::of(&grant.session, grant.request_id),
     };
+    let position = grant.position;
     let fence = Fence {
         incarnation: node.seed.incarnation,
         epoch: grant.epoch,
-        position: grant.position,
+        position: plant!(WrongPosition, position => Position { index: node.state.read().index(), ..position }),
         grant: Some(holder),
-    };
-    #[cfg(feature = "planted-bugs")]
-    let fence = Fence {
-        position: crate::drills::planted::position(fence.position, node),
-        ..fence
     };
     let holder_key = {
         let state = node.state.read();

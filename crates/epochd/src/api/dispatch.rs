@@ -9,6 +9,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::IntoResponse as _;
+use epoch_consensus::{PeerServer, Sender};
 use epoch_core::Reason;
 use epoch_proto::ClusterName;
 use epoch_proto::raft::peer_service_server::{self, PeerServiceServer};
@@ -22,7 +23,6 @@ use super::deadline::Deadline;
 use super::{Api, ApiError, Credential, http, proxies, rpcs};
 use crate::connections::{LargeReply, ReplyBody};
 use crate::node::Node;
-use crate::raft::PeerServer;
 use crate::tls::{ClientIdentity, PeerName};
 use crate::traces;
 
@@ -205,7 +205,7 @@ impl PeerService {
         if let Err(refusal) = self.node.consensus.check_not_removed(peer.node) {
             return refusal.into_http();
         }
-        request.extensions_mut().insert(peer);
+        request.extensions_mut().insert(Sender(peer.node));
         let deadline = Deadline::of(request.headers());
         let parent = self.node.traces.parent(request.headers());
         let name = service_name(&request);

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use epoch_consensus::{BackupError, ChangeError, HandOverError, NoSuccessor};
 use epoch_core::Reason;
 use epoch_machine::CommandError;
 use epoch_proto::{http_status, reason_of, refusal};
@@ -12,7 +13,6 @@ use tonic::Status;
 use tonic_types::StatusExt as _;
 
 use crate::node::{CheckError, ProposeError, RenewError, Unready};
-use crate::raft::{BackupError, ChangeError, HandOverError, NoSuccessor};
 
 /// The longest message, not counting the next step.
 const MESSAGE_BYTES_MAX: usize = 512;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use epoch_consensus::Traffic;
 use epoch_core::Reason;
 use epoch_proto::v1;
 use epoch_proto::v1::session_service_client::SessionServiceClient;
@@ -9,7 +10,6 @@ use tonic::transport::Channel;
 
 use super::rpcs::Unary;
 use super::{Api, ApiError, Result, proxies};
-use crate::raft::Traffic;
 
 /// Longer than a proposal may take on the leader, so that the leader's own reply arrives.
 const TIMEOUT: Duration = Duration::from_secs(6);

@@ -272,7 +272,7 @@ pub(super) async fn ready(api: Api) -> Result<&'static str> {
 async fn metrics(api: Api) -> Result<String> {
     let caller = api.count_refusal(api.admit(METRICS, AccessTarget::Nothing))?;
     let status = api.node.status(caller.as_ref());
-    let waits = api.node.state.read().counts().waits;
-    api.node.metrics.set_status(&status, waits);
+    api.node.metrics.set_status(&status);
+    api.node.metrics.set_consensus(&api.node.consensus);
     Ok(api.node.metrics.render())
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use epoch_consensus::Member;
 use epoch_core::{NodeId, Principal, Reason};
 use epoch_machine::commands::ChangeNode;
 use epoch_machine::{NodeChange, NodeNeeded, Outcome, State};
@@ -13,10 +14,10 @@ use epoch_proto::v1;
 
 use super::access::AccessTarget;
 use super::{Api, ApiError, Result, rpcs, unexpected};
-use crate::addresses::{Addresses, check_wildcards};
+use crate::Addresses;
+use crate::addresses::check_wildcards;
 use crate::clock;
 use crate::node::role;
-use crate::raft::Member;
 use crate::seed::JoinToken;
 
 /// A trust bundle holds the keys of at most this many nodes.
@@ -60,7 +61,7 @@ impl Api {
         &self,
         request: v1::AddMemberRequest,
     ) -> Result<v1::AddMemberResponse> {
-        let addresses = Addresses::parse(&request.client, &request.peer, &request.admin)
+        let addresses = crate::addresses::parse(&request.client, &request.peer, &request.admin)
             .map_err(ApiError::invalid)?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::ADD_MEMBER, AccessTarget::Nothing)?;
@@ -115,7 +116,7 @@ impl Api {
         let all = members.values().map(|member| &member.addresses);
         check_wildcards(all.chain([&addresses])).map_err(ApiError::invalid)?;
         let node = match added_before(&members, &addresses)? {
-            Some(node) if self.node.consensus.liveness().is_lost(node) => {
+            Some(node) if self.node.consensus.is_lost(node) => {
                 return Err(lost_log(node));
             }
             Some(node) => node,
@@ -255,11 +256,11 @@ impl Api {
     /// Checks that a learner is ready to vote.
     fn check_promotable(&self, node: NodeId) -> Result<()> {
         let consensus = &self.node.consensus;
-        if consensus.liveness().is_lost(node) {
+        if consensus.is_lost(node) {
             return Err(lost_log(node));
         }
         let not_yet = |why: String| Err(ApiError::new(Reason::NotReady, why));
-        if !consensus.liveness().is_reachable(node) {
+        if !consensus.is_reachable(node) {
             return not_yet(format!(
                 "node {node} is unreachable: start it with the folder that epochd join made"
             ));
@@ -302,7 +303,7 @@ impl Api {
             let matched = progress.matched.get(id);
             let near =
                 matched.is_some_and(|matched| matched.saturating_add(LAG_MAX) >= progress.last);
-            *id == self.node.id || near && consensus.liveness().answered_since(*id, since)
+            *id == self.node.id || near && consensus.answered_since(*id, since)
         };
         let following = || voters.iter().filter(|id| follows(id)).count();
         if eventually(|| following() * 2 > voters.len()).await {
@@ -319,7 +320,7 @@ impl Api {
     /// Refuses to remove a running node whose signatures are still needed; waiting or retiring old
     /// keys resolves that. A node that is down signs nothing anyway.
     fn check_signers_without(&self, node: NodeId) -> Result<()> {
-        if node != self.node.id && !self.node.consensus.liveness().is_reachable(node) {
+        if node != self.node.id && !self.node.consensus.is_reachable(node) {
             return Ok(());
         }
         let why = match self.node.state.read().needed_of(node) {
@@ -388,8 +389,11 @@ fn added_before(members: &BTreeMap<NodeId, Member>, new: &Addresses) -> Result<O
         if member.addresses == *new && !member.voter {
             return Ok(Some(*id));
         }
-        let used = member.addresses.all();
-        if let Some(taken) = new.all().iter().find(|address| used.contains(address)) {
+        let used = crate::addresses::all(&member.addresses);
+        if let Some(taken) = crate::addresses::all(new)
+            .iter()
+            .find(|address| used.contains(address))
+        {
             let why = format!(
                 "{taken} is an address of node {id}: give another one, or remove that node first, \
                  with epochctl member remove {id}"

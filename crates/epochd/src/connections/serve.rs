@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::http::{Request, Response};
+use epoch_consensus::PEER_WINDOW_BYTES;
 use epoch_machine::WAITS_MAX;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use hyper::body::Incoming;
@@ -19,7 +20,6 @@ use tonic::body::Body;
 
 use super::Coalescing;
 use crate::node::WATCHES_MAX;
-use crate::raft::PEER_WINDOW_BYTES;
 use crate::tls::AcceptedConnection;
 
 /// The most concurrent calls on one connection. HTTP/2 silently delays calls beyond this, so it

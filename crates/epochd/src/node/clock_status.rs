@@ -3,18 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use epoch_consensus::timing::QUIET;
+use epoch_consensus::{ClockAgreement, TimeEstimate};
 use epoch_proto::v1;
 
 use super::Node;
 use crate::clock;
-use crate::raft::{ClockAgreement, QUIET, TimeEstimate, ticks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Node {
     /// How this node's clock compares with the others', and what that means for epochs.
     pub(crate) fn clock_status(&self) -> v1::Clock {
-        let (time, peers_ahead_ms) = self.consensus.liveness().clock_report();
+        let (time, peers_ahead_ms) = (self.consensus.time(), self.consensus.peers_ahead_ms());
         let state = self.state.read();
         let real_ms = real_ms(&time);
         // Even agreeing clocks differ, but by less than the quiet second, which covers that.
@@ -47,7 +48,7 @@ pub(super) fn real_ms(time: &TimeEstimate) -> Option<u64> {
 
 /// Updates the metrics, and logs changes. Never returns.
 pub(super) async fn run(node: Arc<Node>) {
-    let mut tick = ticks(INTERVAL);
+    let mut tick = clock::ticks(INTERVAL);
     let mut logged = v1::Clock {
         guards: true,
         ..v1::Clock::default()
@@ -55,7 +56,7 @@ pub(super) async fn run(node: Arc<Node>) {
     loop {
         tick.tick().await;
         // Peers may not have answered yet.
-        if node.consensus.liveness().quiet_left().is_some() {
+        if node.consensus.is_quiet() {
             continue;
         }
         let clock = node.clock_status();

@@ -53,14 +53,9 @@ pub(super) async fn run(node: Arc<Node>) {
             }
             current = view.leading;
         }
-        #[cfg(feature = "planted-bugs")]
-        if epoch_lab::planted::Bug::LeaderWithoutElection.is_planted()
-            && node.consensus.liveness().quiet_left().is_some()
-        {
-            continue;
-        }
+        epoch_consensus::plant!(LeaderWithoutElection => if node.consensus.is_quiet() { continue });
         if let Some(leadership) = current
-            && !node.consensus.liveness().may_lead(leadership)
+            && !node.consensus.may_lead(leadership)
         {
             stop_serving(&node);
             node.consensus.step_down(leadership).await;
@@ -153,12 +148,7 @@ async fn wait_for_standstill(node: &Node) {
     let mut since = clock::boot();
     while let Some(left) = (since + SERVE_WITHIN).checked_sub(clock::boot()) {
         tokio::time::sleep(left.max(TICK)).await;
-        since = since.max(
-            node.consensus
-                .liveness()
-                .last_progress()
-                .unwrap_or_default(),
-        );
+        since = since.max(node.consensus.last_progress().unwrap_or_default());
     }
 }
 

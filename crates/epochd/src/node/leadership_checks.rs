@@ -1,9 +1,8 @@
 //! Shared leadership checks: one check answers all callers that were waiting when it began.
 
+use epoch_consensus::Consensus;
 use epoch_machine::Leadership;
 use tokio::sync::{mpsc, oneshot, watch};
-
-use crate::raft::Consensus;
 
 /// Waiting callers at most.
 pub(super) const QUEUE_MAX: usize = 65_536;

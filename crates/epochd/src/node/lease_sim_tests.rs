@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_client::{Client, Clock, Connector, OpenOptions, Options};
+use epoch_lab::seeds;
 use epoch_proto::v1::session_service_server::SessionServiceServer;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -31,8 +32,6 @@ use faults::{FaultPlan, RunFaults};
 use history::LeaseHistory;
 use service::{SimService, address};
 use world::{LeaseWorld, SimHandle};
-
-use crate::node::test_values::seeds;
 
 /// How long a run lasts, in simulated time.
 const RUN_MS: u64 = 25_000;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use epoch_consensus::plant;
 use epoch_machine::{Leadership, SessionKey, StateEvent, Ttl};
 
 use super::deadlines::Deadlines;
@@ -61,30 +62,20 @@ impl Leases {
         now: Duration,
         sessions: impl Iterator<Item = (SessionKey, Ttl, Option<Duration>)>,
     ) {
-        #[cfg(feature = "planted-bugs")]
-        let stale = match epoch_lab::planted::Bug::WokenLeaderExpires.is_planted() {
-            true => std::mem::take(&mut self.deadlines),
-            false => Deadlines::default(),
-        };
         self.end();
         self.leadership = Some(leadership);
-        self.deadlines.begin(now);
+        plant!(WokenLeaderExpires, self.deadlines.begin(now) => ());
         for (session, ttl, renewed) in sessions {
             let ttl = ttl_of(ttl);
             let full = now + ttl + NEW_LEADER_GRACE;
             let deadline = renewed.map_or(full, |renewed| full.min(renewed + ttl + ttl / 2));
-            #[cfg(feature = "planted-bugs")]
-            let deadline = stale.get(&session).map_or(deadline, |(stale, _)| stale);
+            plant!(WokenLeaderExpires => if self.deadlines.get(&session).is_some() { continue });
             self.deadlines.set(session, deadline);
         }
     }
 
     pub(crate) fn end(&mut self) {
-        #[cfg(feature = "planted-bugs")]
-        if epoch_lab::planted::Bug::WokenLeaderExpires.is_planted() {
-            self.leadership = None;
-            return;
-        }
+        plant!(WokenLeaderExpires => return self.leadership = None);
         *self = Self::default();
     }
 
@@ -133,10 +124,7 @@ impl Leases {
         if self.is_stalled(session, renewal) {
             return Err(RenewError::Stalled);
         }
-        #[cfg(feature = "planted-bugs")]
-        if epoch_lab::planted::Bug::KeepaliveIgnored.is_planted() {
-            return Ok(());
-        }
+        plant!(KeepaliveIgnored => return Ok(()));
         let deadline = old.max(renewal.arrived + ttl_of(renewal.ttl));
         self.deadlines.set(session, deadline);
         Ok(())
@@ -171,8 +159,7 @@ impl Leases {
         if self.leadership.is_none() {
             return Vec::new();
         }
-        #[cfg(feature = "planted-bugs")]
-        let gap_max = crate::drills::planted::gap_max(gap_max);
+        let gap_max = plant!(WokenLeaderExpires, gap_max => Duration::MAX);
         let (due, paused) = self.deadlines.tick(now, gap_max);
         if let Some(gap) = paused {
             tracing::warn!(

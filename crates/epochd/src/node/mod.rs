@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod denials;
+mod host;
 mod keepalives;
 mod keys;
 mod leader;
@@ -29,12 +30,14 @@ mod trust;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
+use epoch_consensus::{CommitError, Config, Consensus, SharedState, Traffic};
 use epoch_core::NodeId;
 use epoch_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome};
 use epoch_proto::raft::vouch_service_client::VouchServiceClient;
+use epoch_store::recovery::StorePaths;
 use epoch_store::{FolderLock, RealFs};
 use futures::FutureExt as _;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::{Channel, Error as ChannelError};
@@ -43,13 +46,14 @@ use crate::clock;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
 use crate::quotas::Quota;
-use crate::raft::{CommitError, Consensus, EventSink, SharedState, Traffic};
 use crate::seed::Seed;
 use crate::settings::Settings;
+use crate::tls::PeerTls;
 use crate::traces::Traces;
 use crate::watch::Watches;
 
 pub(crate) use denials::Denials;
+use host::NodeHost;
 pub(crate) use leadership_checks::{CheckError, LeadershipChecks};
 use lock_delays::LockDelays;
 
@@ -75,6 +79,8 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) seed: Seed,
     pub(crate) consensus: Consensus,
+    /// The TLS settings for connections between nodes.
+    pub(crate) tls: PeerTls,
     pub(crate) state: SharedState,
     pub(crate) keys: Keys,
     pub(crate) denials: Denials,
@@ -125,18 +131,25 @@ impl Node {
         let traces = Traces::start(settings.collector.as_ref(), &seed, &metrics).await?;
         let watches = Watches::default();
         let notices = Notices::default();
-        let (event_sink, events) = EventSink::new(watches.clone(), notices.clone());
-        let (consensus, consensus_tasks) = Consensus::start(
-            folder,
-            seed.clone(),
-            settings.timing,
-            settings.storage,
-            metrics.clone(),
-            event_sink,
+        let (timers, events) = mpsc::unbounded_channel();
+        let host = NodeHost {
+            timers,
+            watches: watches.clone(),
+            notices: notices.clone(),
+            metrics: metrics.clone(),
+        };
+        let place = || format!("node {} in {}", seed.node, folder.display());
+        let tls = peer_tls(folder, &seed).with_context(place)?;
+        let starting = Consensus::start(Config {
+            bootstrap: seed.bootstrap(),
+            paths: StorePaths::real(folder),
             begun,
-        )
-        .await
-        .with_context(|| format!("node {} in {}", seed.node, folder.display()))?;
+            timing: settings.timing,
+            storage: settings.storage,
+            host: Arc::new(host),
+            dialer: Arc::new(tls.clone()),
+        });
+        let (consensus, consensus_tasks) = starting.await.with_context(place)?;
         let (serving, is_serving) = watch::channel(None);
         let (proposer, proposals) = Proposer::new();
         let (reads, read_queue) = LeadershipChecks::new();
@@ -146,6 +159,7 @@ impl Node {
             seed,
             state: consensus.state.clone(),
             consensus,
+            tls,
             keys,
             denials: Denials::default(),
             rates: Rates::default(),
@@ -226,12 +240,12 @@ impl Node {
 
     /// The best guess of real time, in milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.consensus.liveness().likely_ms()
+        clock::ms(self.consensus.time().likely)
     }
 
     /// Real time in milliseconds since 1970, if this node knows it.
     pub(crate) fn known_ms(&self) -> Option<u64> {
-        self.consensus.liveness().known_ms()
+        self.consensus.time().known_ms()
     }
 
     /// This node's own leadership, once it serves.
@@ -275,4 +289,10 @@ impl Node {
     fn delays(&self) -> MutexGuard<'_, LockDelays> {
         self.delays.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn peer_tls(folder: &std::path::Path, seed: &Seed) -> anyhow::Result<PeerTls> {
+    // A swapped seed does not match the certificate either, but this error names the cause.
+    epoch_consensus::offline::check_owner(folder, &seed.bootstrap(), true)?;
+    PeerTls::open(folder, seed.peer_name()).context("TLS to the other nodes cannot be set up")
 }

@@ -5,8 +5,7 @@
 
 use std::time::Duration;
 
-#[cfg(feature = "planted-bugs")]
-use epoch_lab::planted::Bug;
+use epoch_consensus::{CommitError, Consensus, plant};
 use epoch_machine::{
     BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, Batch, Command, EncodedCommand, Leadership, Outcome,
 };
@@ -15,7 +14,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 #[cfg(feature = "planted-bugs")]
 use crate::drills::planted;
 use crate::metrics::Metrics;
-use crate::raft::{CommitError, Consensus};
 
 /// Most queued commands. More are refused at once, rather than after their callers have given up.
 const QUEUE_MAX: usize = 16_384;
@@ -156,17 +154,17 @@ async fn commit(
     let queued = queued
         .into_iter()
         .map(|(command, caller, _)| (command, caller));
-    let (commands, callers): (Vec<_>, Vec<_>) = queued.unzip();
+    let (commands, mut callers): (Vec<_>, Vec<_>) = queued.unzip();
     let batch = Batch {
         leadership,
-        wall_ms: consensus.liveness().known_ms(),
+        wall_ms: consensus.time().known_ms(),
         commands,
     };
-    #[cfg(feature = "planted-bugs")]
-    let callers = answer_early(consensus, &batch, callers);
-    let writing = consensus.write(&batch);
-    #[cfg(feature = "planted-bugs")]
-    let writing = planted::impatient(writing);
+    let writing = async {
+        plant!(GrantBeforeApply => return planted::answer_and_write(consensus, &batch, &mut callers).await);
+        plant!(UnknownAsGranted => return planted::write_or_pretend(consensus, &batch).await);
+        consensus.write(&batch).await
+    };
     let written = tokio::select! {
         written = writing => written,
         // On a deposed leader a proposal can hang. The next leader may still commit it.
@@ -184,32 +182,11 @@ async fn commit(
         Err(CommitError::NotLeader) => (Vec::new(), ProposeError::NotLeader),
         Err(CommitError::Unknown) => (Vec::new(), ProposeError::Unknown),
     };
-    #[cfg(feature = "planted-bugs")]
-    let outcomes = match outcomes.is_empty() {
-        true => planted::foreseen(Bug::UnknownAsGranted, consensus, &batch),
-        false => outcomes,
-    };
     let mut outcomes = outcomes.into_iter();
-    for caller in callers {
+    for caller in callers.drain(..) {
         drop(caller.send(outcomes.next().ok_or(error)));
     }
     Vec::new()
-}
-
-/// Answers the callers whose commands will be granted. Returns the callers that still wait.
-#[cfg(feature = "planted-bugs")]
-fn answer_early(
-    consensus: &Consensus,
-    batch: &Batch<EncodedCommand>,
-    mut callers: Vec<Caller>,
-) -> Vec<Caller> {
-    let outcomes = planted::foreseen(Bug::GrantBeforeApply, consensus, batch);
-    for (caller, outcome) in callers.iter_mut().zip(outcomes) {
-        if matches!(outcome, Outcome::Granted { .. }) {
-            drop(std::mem::replace(caller, oneshot::channel().0).send(Ok(outcome)));
-        }
-    }
-    callers
 }
 
 #[cfg(test)]

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use epoch_consensus::CannotLead;
 use epoch_core::{NodeId, Reason};
 
 use super::Node;
 use super::clock_status::real_ms;
 use crate::clock;
-use crate::raft::CannotLead;
 
 /// A node counts as unreachable after this long without answering a ping. Pings go out ten times a
 /// second; a busy node misses some, and readiness must not flap with that.
@@ -58,11 +58,10 @@ impl Node {
     /// Whether an acquire through this node would succeed now, judged without contacting a peer.
     pub(crate) fn readiness(&self) -> Result<(), Unready> {
         let leader = self.leader()?;
-        let liveness = self.consensus.liveness();
-        let time = liveness.time();
+        let time = self.consensus.time();
         if leader != self.id {
             let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
-            match liveness.could_lead(leader, answered) {
+            match self.consensus.could_lead(leader, answered) {
                 Ok(()) => {}
                 Err(CannotLead::Clock) => return Err(Unready::TimeUnknown),
                 Err(CannotLead::Silent | CannotLead::Quiet | CannotLead::Lost) => {
@@ -94,17 +93,16 @@ impl Node {
     pub(crate) fn why_no_leader(&self) -> Unready {
         match self.check_active() {
             Err(why) => why,
-            Ok(()) if self.consensus.liveness().reaches_quorum() => Unready::NoLeader,
+            Ok(()) if self.consensus.reaches_quorum() => Unready::NoLeader,
             Ok(()) => Unready::NoMajority,
         }
     }
 
     fn check_active(&self) -> Result<(), Unready> {
-        let liveness = self.consensus.liveness();
-        if liveness.quiet_left().is_some() {
+        if self.consensus.is_quiet() {
             return Err(Unready::Quiet);
         }
-        liveness
+        self.consensus
             .own_loss()
             .map_or(Ok(()), |_why| Err(Unready::Lost))
     }
@@ -115,7 +113,7 @@ impl Node {
             return Ok(());
         }
         let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
-        let signs = self.consensus.liveness().a_peer_signs(answered);
+        let signs = self.consensus.a_peer_signs(answered);
         signs.then_some(()).ok_or(Unready::NobodySigns)
     }
 }

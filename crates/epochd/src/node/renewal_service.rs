@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use epoch_consensus::{ClusterView, PEER_MESSAGE_BYTES_MAX, Traffic};
 use epoch_core::{Epoch, NodeId};
 use epoch_machine::{Leadership, SessionKey};
 use epoch_proto::raft::lease_service_client::LeaseServiceClient;
@@ -20,7 +21,6 @@ use super::Node;
 use super::note_sequence::{CompleteSpan, NoteSequence, SentNotes};
 use super::renewals::{NoteResult, NoteSource, RecallAnswer, RenewalTimes, last_renewed};
 use crate::clock;
-use crate::raft::{ClusterView, PEER_MESSAGE_BYTES_MAX, Traffic};
 
 /// A leader that no majority has answered for this long is silenced anyway.
 const NOTE_WITHIN: Duration = Duration::from_secs(1);
@@ -113,7 +113,7 @@ pub(super) async fn note(
     renewed: RenewalTimes,
 ) -> bool {
     // A paused leader may have been replaced, and must not claim that it served until now.
-    if !node.consensus.liveness().may_lead(leadership) {
+    if !node.consensus.may_lead(leadership) {
         return false;
     }
     let view = node.consensus.view_now();

@@ -18,7 +18,7 @@ impl Node {
             peer: member.addresses.peer.clone(),
             admin: member.addresses.admin.clone(),
             role: role(view.leader == Some(*id), member.voter),
-            stalled: consensus.liveness().is_stalled(*id),
+            stalled: consensus.is_stalled(*id),
             state: consensus.state_of(*id).to_owned(),
             formats: consensus.readable_by(*id).map(|readable| v1::FormatRange {
                 lowest: readable.lowest.0.into(),
@@ -58,7 +58,7 @@ impl Node {
     fn tls_certificates(&self, node: NodeId) -> Vec<v1::TlsCertificate> {
         // TLS goes by the host's clock, not by the cluster's time.
         let now_s = clock::wall_ms() / 1_000;
-        let reported = self.consensus.liveness().tls_certificates(node).into_iter();
+        let reported = self.consensus.tls_certificates(node).into_iter();
         let status = |it: TlsValidity| v1::TlsCertificate {
             listener: it.listener,
             left_s: it.not_after_s.saturating_sub(now_s),

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use epoch_core::OpenId;
+use epoch_core::{ClusterId, Incarnation, OpenId};
 use epoch_machine::commands::Open;
-use epoch_machine::{Command, SessionKey, Ttl};
+use epoch_machine::{Command, SessionKey, State, Ttl};
 use uuid::Uuid;
 
 pub(crate) const SESSION: SessionKey = SessionKey {
@@ -36,11 +36,7 @@ pub(crate) fn open(open_id: u128, ttl_ms: u64, stall_limit: Option<Ttl>) -> Comm
     })
 }
 
-/// The seeds of a randomized test, and their number. They begin at `EPOCH_SEED` or at random, and
-/// the variable `count_name` says how many there are.
-pub(crate) fn seeds(count_name: &str, default: u64) -> (impl Iterator<Item = u64> + use<>, u64) {
-    let setting = |name| Some(std::env::var(name).ok()?.parse::<u64>().expect("a number"));
-    let first = setting("EPOCH_SEED").unwrap_or_else(rand::random);
-    let count = setting(count_name).unwrap_or(default);
-    ((0..count).map(move |n| first.wrapping_add(n)), count)
+pub(crate) fn empty_state() -> State {
+    let id = Uuid::from_u128;
+    State::new(ClusterId(id(1)), Incarnation(id(2)), 0)
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use epoch_consensus::clock::ticks;
 use epoch_machine::commands::{EndDelay, EndWait, Expire, Release};
 use epoch_machine::{Command, Leadership, SessionKey, StateEvent};
 use tokio::sync::mpsc;
@@ -11,7 +12,6 @@ use tokio::sync::mpsc;
 use super::Node;
 use super::queues::WaitId;
 use crate::clock;
-use crate::raft::ticks;
 
 const TICK: Duration = Duration::from_millis(50);
 /// A longer gap between ticks means that the process was paused. Well below the silence after which

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use epoch_consensus::clock::ticks;
 use epoch_core::{Bundle, KeyId, KeyOffer, NodeId, Signature, SignedBundle, TextKind};
 use epoch_machine::commands::{OfferKey, PutBundle};
 use epoch_machine::{BUNDLES_MAX, Command, Leadership, Outcome};
@@ -18,7 +19,6 @@ use futures::stream::FuturesUnordered;
 use super::Node;
 use super::cosigning::{own_signature, verified};
 use super::proposer::Urgency;
-use crate::raft::ticks;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long peers have to sign.
@@ -33,7 +33,7 @@ pub(super) async fn run(node: Arc<Node>) {
         tick.tick().await;
         let signs = node.keys.signer(&node.state.read()).is_some();
         node.metrics.key_signs.set(u8::from(signs));
-        node.consensus.liveness().set_signs(signs);
+        node.consensus.set_signs(signs);
         let why = maintain(&node).await.err().map(|it| format!("{it:#}"));
         if let Some(why) = why.as_ref().filter(|why| logged.as_ref() != Some(*why)) {
             tracing::warn!(node = node.id, "trust: {why}");

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use epoch_core::{ClusterId, NodeId};
 
-use crate::addresses::{Addresses, check_wildcards};
+use crate::Addresses;
+use crate::addresses::check_wildcards;
 use crate::seed::{FirstTrust, Seed};
 use crate::tls::{self, DevCertificates, PeerCa, PeerCertificates};
 
@@ -31,7 +32,7 @@ pub(super) fn parse_node(text: &str) -> Result<(NodeId, Addresses), String> {
     let [client, peer, admin] = addresses[..] else {
         return Err(wrong());
     };
-    Ok((id, Addresses::parse(client, peer, admin)?))
+    Ok((id, crate::addresses::parse(client, peer, admin)?))
 }
 
 /// Collects the `--node` flags. Fails if two have one id, or the others could not dial one.
@@ -54,7 +55,7 @@ pub(super) fn check_count(count: usize) -> Result<()> {
 pub(super) fn check_unused(folder: &Path) -> Result<()> {
     Seed::check_absent(folder)?;
     ensure!(
-        !crate::raft::has_been_served(folder),
+        !epoch_consensus::offline::has_been_served(folder),
         "{} has been a node's folder: put its seed.json back, or choose another folder",
         folder.display()
     );
@@ -80,7 +81,7 @@ impl<'a> NewFolders<'a> {
     pub(super) fn plan(out: &'a Path, nodes: &'a BTreeMap<NodeId, Addresses>) -> Result<Self> {
         check_count(nodes.len())?;
         let mut seen = BTreeSet::new();
-        for address in nodes.values().flat_map(Addresses::all) {
+        for address in nodes.values().flat_map(crate::addresses::all) {
             ensure!(
                 seen.insert(address),
                 "{address} is given twice; every listener needs its own address"

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::Args;
+use epoch_consensus::Addresses;
 use epoch_core::{ClusterId, Incarnation, NodeId, RootKey};
 use epoch_machine::Format;
 use uuid::Uuid;
@@ -14,7 +15,6 @@ use uuid::Uuid;
 use super::CreatedFolders;
 use super::first_trust::{OPERATOR_TOKEN_FILE, ROOT_KEY_FILE, TrustArgs};
 use super::folders::{self, NewFolders, parse_node};
-use crate::addresses::Addresses;
 use crate::tls::PeerCa;
 
 /// The ports of node 1. Node n listens n - 1 ports higher. The seeds fix the ports.
@@ -102,7 +102,7 @@ pub fn on_one_host(
     };
     (0..count)
         .map(|n| {
-            let addresses = Addresses::parse(
+            let addresses = crate::addresses::parse(
                 &address(ports.client_port.unwrap_or(7600), n)?,
                 &address(ports.peer_port.unwrap_or(7610), n)?,
                 &address(ports.admin_port.unwrap_or(7620), n)?,

@@ -9,6 +9,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
+use epoch_consensus::Addresses;
+use epoch_consensus::offline::{voters_of, write_restored_folder};
 use epoch_core::{Epoch, FirstTerms, Incarnation, NodeId, ROOT_KEY_BYTES_MAX, RootKey};
 use epoch_machine::{AHEAD_MS_MAX, NewIncarnation, State};
 use epoch_store::snapshot::Backup;
@@ -18,9 +20,8 @@ use super::CreatedFolders;
 use super::first_trust::{first_trust, random};
 use super::folders::{self, NewFolders};
 use super::rewrite::rewrite;
-use crate::addresses::Addresses;
+use crate::clock;
 use crate::tls::PeerCa;
-use crate::{clock, raft};
 
 /// The command line of `epochd restore`.
 #[derive(Debug, Clone, Args)]
@@ -66,7 +67,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         format!("nothing was restored: the backup {file} is damaged or unreadable")
     })?;
     let nodes = if args.node.is_empty() {
-        raft::voters_of(&meta).context("the backup's members do not decode: give each --node")?
+        voters_of(&meta).context("the backup's members do not decode: give each --node")?
     } else {
         folders::by_id(&args.node)?
     };
@@ -116,9 +117,9 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
     };
     let restored = state.restored(&start)?;
     let folders = folders.write_seeds(&trust, |folder, seed| {
-        Ok(raft::write_restored_folder(
+        Ok(write_restored_folder(
             folder,
-            seed,
+            &seed.bootstrap(),
             &restored,
             start.index,
         )?)

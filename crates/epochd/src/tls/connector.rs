@@ -3,8 +3,9 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
+use epoch_consensus::Dialer;
+use epoch_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
 use epoch_core::NodeId;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -12,32 +13,36 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tonic::Status;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
+use tonic::transport::{Channel, Endpoint};
 
 use super::peer::PeerTls;
-use super::verify::dial_name;
+use super::verify::{dial_name, refusal};
 use crate::connections::Coalescing;
 
 type PeerStream = TokioIo<Coalescing<TlsStream<TcpStream>>>;
 
-/// For one address, after the DNS lookup.
-const CONNECT_WITHIN: Duration = Duration::from_millis(250);
-/// One round trip, and a moment for the signatures.
-const HANDSHAKE_WITHIN: Duration = Duration::from_millis(500);
+impl Dialer for PeerTls {
+    fn dial(&self, node: NodeId, endpoint: Endpoint) -> Channel {
+        let tls = self.clone();
+        endpoint.connect_with_connector_lazy(PeerConnector { tls, node })
+    }
+
+    fn refusal(&self, status: &Status) -> Option<String> {
+        refusal(status)
+    }
+}
 
 /// Connects to one peer, and refuses any other server at its address.
 #[derive(Debug, Clone)]
-pub(crate) struct PeerConnector {
+struct PeerConnector {
     tls: PeerTls,
     node: NodeId,
 }
 
 impl PeerConnector {
-    pub(crate) fn new(tls: PeerTls, node: NodeId) -> Self {
-        Self { tls, node }
-    }
-
     async fn connect(self, uri: Uri) -> io::Result<PeerStream> {
         let no_address = || io::Error::other("the peer's address has no host and port");
         let address = uri.authority().ok_or_else(no_address)?.as_str();

@@ -28,7 +28,6 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{ServerConfig, version};
 
 pub(crate) use client::{ClientIdentity, ClientTls};
-pub(crate) use connector::PeerConnector;
 pub(crate) use files::TlsError;
 pub use files::TlsFiles;
 pub(crate) use listener::{AcceptedConnection, ListenerTls, incoming};
@@ -36,7 +35,6 @@ pub(crate) use name::PeerName;
 pub(crate) use peer::PeerTls;
 pub(crate) use provision::{DevCertificates, PeerCa, PeerCertificates, write_private};
 pub(crate) use reload::reload_on_change;
-pub(crate) use verify::refusal;
 
 /// The folder of a node's certificates, in its data folder.
 pub(crate) const FOLDER: &str = "tls";

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use epoch_consensus::Addresses;
 use epoch_core::{ClusterId, NodeId};
 use epoch_store::{RealFs, write_durably};
 
 use super::issue::{CertificateAuthority, IssuedCertificate};
 use super::{FOLDER, PeerName, client, peer};
-use crate::addresses::Addresses;
 
 // These files are written beside the nodes' folders.
 const PEER_CA_FILE: &str = peer::FILES[2];

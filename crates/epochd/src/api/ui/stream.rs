@@ -9,6 +9,7 @@ use axum::Extension;
 use axum::http::Uri;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, Sse};
+use epoch_consensus::clock::ticks;
 use epoch_core::Reason;
 use futures::StreamExt as _;
 use tokio::time::Interval;
@@ -21,7 +22,6 @@ use crate::api::access::AccessTarget;
 use crate::api::http::UNBUFFERED;
 use crate::api::{Api, ApiError, Result};
 use crate::quotas::QuotaPermit;
-use crate::raft::ticks;
 
 /// The most streams of one node. With [`INTERVAL`] this bounds what viewers cost.
 pub(super) const STREAMS_MAX: usize = 32;

@@ -1,16 +1,21 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use epoch_consensus::Addresses;
+use epoch_consensus::{Dialer as _, Traffic};
 use epoch_core::NodeId;
+use epoch_proto::raft::PingRequest;
+use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::addresses::Addresses;
+use crate::connections::{Connections, Http2Limits, serve as serve_all};
 use crate::offline::init::{InitOptions, write_seeds};
 use crate::settings::{Settings, Tuning};
+use crate::tls::incoming;
 
 /// Nodes in this process, with peer listeners only.
 struct Cluster {
@@ -63,7 +68,13 @@ impl Cluster {
         };
         let node = Node::start(&settings, &self.tasks, &self.stop).await;
         let node = node.unwrap();
-        node.consensus.serve_peers(peers);
+        let connections = Connections::new(node.metrics.peer_connections.clone(), 64);
+        let failed = node.metrics.handshakes_failed.clone();
+        let incoming = incoming(peers, node.tls.clone(), connections, failed);
+        let service = crate::server::peer_service(&node);
+        let respond = move |peer, request| service.clone().respond_to(peer, request);
+        let (tasks, stop) = Default::default();
+        tokio::spawn(serve_all(incoming, Http2Limits::PEER, respond, tasks, stop));
         self.nodes.push(node);
     }
 
@@ -121,5 +132,29 @@ async fn a_recall_that_outlasts_its_leadership_does_not_stop_the_next() {
     serve(node, ended, &BTreeMap::new());
 
     assert_eq!(node.serving(), Some(current));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_ends_of_a_peer_connection_are_the_nodes_in_their_certificates() {
+    let cluster = Cluster::start(3).await;
+    let [one, two, three] = &cluster.nodes[..] else {
+        panic!("not three nodes")
+    };
+    // Node 2 calls the address of node 1.
+    let ping = async |dialled, sender: &Node| {
+        let address = one.seed.addresses().peer;
+        let channel = two.consensus.channel(dialled, &address, Traffic::Waits);
+        let ping = PingRequest {
+            envelope: Some(sender.consensus.envelope(dialled)),
+            introduction: None,
+        };
+        PeerServiceClient::new(channel.unwrap()).ping(ping).await
+    };
+    ping(1, two).await.unwrap();
+    let refused = ping(1, three).await.unwrap_err();
+    assert!(refused.message().contains("certificate"), "{refused}");
+    let why = two.tls.refusal(&ping(3, two).await.unwrap_err()).unwrap();
+    assert!(why.contains("of node 1, and not of node 3"), "{why}");
     cluster.stop().await;
 }

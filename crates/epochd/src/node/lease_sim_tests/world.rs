@@ -128,7 +128,7 @@ impl LeaseWorld {
             steps: BTreeMap::new(),
             scheduled: 0,
             nodes,
-            state: crate::raft::test_node::empty_state(),
+            state: crate::node::test_values::empty_state(),
             leading: None,
             log_index: 0,
             led: [None; 2],

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
+use epoch_consensus::GROUP;
+use epoch_consensus::offline::{Replay, check_owner, has_been_served, remembered_loss};
 use epoch_machine::{State, Unreadable};
 use epoch_store::checkpoint::{self, Checkpoint, TableError, Unusable};
 use epoch_store::snapshot::{self, SnapshotFile, SnapshotMeta};
@@ -16,9 +18,8 @@ use epoch_store::{FolderLock, LogReader, LogReport, RealFs, inspect_log};
 pub use self::report::InspectReport;
 use self::report::{LogSummary, StateSummary, StoredState};
 use crate::node::Keys;
-use crate::raft::{self, GROUP, Replay};
 use crate::seed::Seed;
-use crate::tls::{PeerName, PeerTls};
+use crate::tls::PeerTls;
 
 /// The command line of `epochd inspect`.
 #[derive(Debug, Clone, Args)]
@@ -60,7 +61,7 @@ fn read(folder: &Path, index: Option<u64>) -> anyhow::Result<InspectReport> {
     report.node = Some(seed.node);
     report.cluster_id = Some(seed.cluster_id.to_string());
     report.incarnation = Some(seed.incarnation.to_string());
-    if !raft::has_been_served(folder) {
+    if !has_been_served(folder) {
         report.notes.push("it has never been started".to_owned());
         return Ok(report);
     }
@@ -106,13 +107,9 @@ fn inspect_small_files(folder: &Path, seed: &Seed, log_is_new: bool, report: &mu
             "it has no signing key: it will make one, which the root key has to put in a bundle";
         report.notes.push(note.to_owned());
     }
-    let name = PeerName {
-        cluster_id: seed.cluster_id,
-        node: seed.node,
-    };
-    report.check(PeerTls::open(folder, name));
-    report.check(raft::check_owner(folder, seed, log_is_new));
-    if let Some(Some(why)) = report.check(raft::remembered_loss(folder, seed.node)) {
+    report.check(PeerTls::open(folder, seed.peer_name()));
+    report.check(check_owner(folder, &seed.bootstrap(), log_is_new));
+    if let Some(Some(why)) = report.check(remembered_loss(folder)) {
         let note = format!("it neither votes nor leads: {why}");
         report.notes.push(note);
     }

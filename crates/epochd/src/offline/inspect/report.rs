@@ -3,12 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use comfy_table::{Table, presets};
+use epoch_consensus::offline::{describe_log_id, describe_vote};
 use epoch_machine::{State, Unreadable};
 use epoch_store::LogReport;
 use epoch_store::snapshot::SnapshotMeta;
 use serde::Serialize;
-
-use crate::raft::{describe_log_id, describe_vote};
 
 /// What a data folder contains.
 #[derive(Debug, Default, Serialize)]

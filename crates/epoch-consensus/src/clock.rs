@@ -1,0 +1,57 @@
+//! The two clocks, and the only place that reads them.
+
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+use tokio::time::{Interval, MissedTickBehavior};
+
+/// Both clocks, read together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Reading {
+    /// See [`boot`].
+    pub boot: Duration,
+    /// See [`wall`].
+    pub(crate) wall: Duration,
+}
+
+pub(crate) fn read_both() -> Reading {
+    Reading {
+        boot: boot(),
+        wall: wall(),
+    }
+}
+
+/// Time since boot, including suspend. Leases use it: `Instant` stops during suspend, so a lease
+/// measured by it would last longer than its holder believes.
+pub fn boot() -> Duration {
+    read(ClockId::Boottime)
+}
+
+/// Time since 1970; zero for a clock set before it.
+pub fn wall() -> Duration {
+    crate::drills::bend(read(ClockId::Realtime))
+}
+
+/// Milliseconds since 1970.
+pub fn wall_ms() -> u64 {
+    ms(wall())
+}
+
+/// In milliseconds.
+pub fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Ticks every `period`. After a pause it does not catch up on the missed ticks.
+pub fn ticks(period: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+fn read(clock: ClockId) -> Duration {
+    let time = clock_gettime(clock);
+    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
+    let nanos = u32::try_from(time.tv_nsec).unwrap_or(0);
+    Duration::new(seconds, nanos)
+}

@@ -1,0 +1,196 @@
+//! The handle to one node's consensus, and its writes and leadership checks.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use epoch_core::NodeId;
+use epoch_machine::{Batch, EncodedCommand, ForeignLeadership, Leadership, Outcome};
+use epoch_proto::raft::Envelope;
+use epoch_store::LogReader;
+use tokio::sync::{RwLock, watch};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+use crate::peers::identity::NodeIdentity;
+use crate::peers::network::{Peers, Traffic};
+use crate::peers::snapshot_receive::SnapshotInbox;
+use crate::shared_protocol::ProtocolNow;
+use crate::storage::snapshots::SnapshotStore;
+use crate::timing::{OUTCOME_WITHIN, Timing};
+use crate::types::{self, Proposal, Raft};
+use crate::{Bootstrap, Host, SharedState};
+
+/// The only Raft group.
+pub const GROUP: u32 = 0;
+
+/// Why a batch was not applied, as far as this node knows.
+#[derive(Debug, thiserror::Error)]
+pub enum CommitError {
+    /// The batch certainly took no effect.
+    #[error("this node does not lead")]
+    NotLeader,
+    /// The batch may still take effect.
+    #[error("the outcome is unknown")]
+    Unknown,
+}
+
+/// One node's consensus.
+#[derive(Clone)]
+pub struct Consensus {
+    pub(crate) raft: Raft,
+    pub(crate) peers: Peers,
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) timing: Timing,
+    /// The replicated state.
+    pub state: SharedState,
+    pub(crate) log: LogReader,
+    pub(crate) snapshots: SnapshotStore,
+    /// See [`Figures::checkpoint`](crate::Figures::checkpoint).
+    pub(crate) checkpointed: watch::Sender<Option<u64>>,
+    pub(crate) identity: NodeIdentity,
+    /// Each running write holds this shared. A leader transfer holds it exclusively.
+    pub(crate) writes: Arc<RwLock<()>>,
+    pub(crate) inbox: SnapshotInbox,
+    /// Ends the peers' streams of appends.
+    pub(crate) stopped: CancellationToken,
+}
+
+impl std::fmt::Debug for Consensus {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Consensus").finish_non_exhaustive()
+    }
+}
+
+impl Consensus {
+    /// An envelope to another node, without a body.
+    pub fn envelope(&self, to: NodeId) -> Envelope {
+        self.identity.envelope(to, Bytes::new())
+    }
+
+    /// Checks a peer's envelope against this node and the connection's certificate. Returns the
+    /// sender.
+    pub fn check_from<T>(
+        &self,
+        request: &Request<T>,
+        envelope: &Option<Envelope>,
+    ) -> Result<NodeId, Status> {
+        Ok(self.identity.check_from(request, envelope)?.from)
+    }
+
+    pub(crate) fn protocol(&self) -> ProtocolNow<'_> {
+        self.peers.protocol.now()
+    }
+
+    /// The channel to a member's peer listener.
+    pub fn channel(
+        &self,
+        node: NodeId,
+        address: &str,
+        traffic: Traffic,
+    ) -> Result<Channel, tonic::transport::Error> {
+        self.peers.channel(node, address, traffic)
+    }
+
+    /// Waits until no leader transfer is running on this node.
+    pub async fn leadership_settled(&self) {
+        drop(self.writes.read().await);
+    }
+
+    /// Commits a batch under the leadership that it names, applies it, and returns its outcomes.
+    /// Runs to completion even if the returned future is dropped.
+    pub async fn write(
+        &self,
+        batch: &Batch<EncodedCommand>,
+    ) -> Result<Result<Vec<Outcome>, ForeignLeadership>, CommitError> {
+        let _running = self.writes.read().await;
+        if self.leading() != Some(batch.leadership) || !self.may_lead(batch.leadership) {
+            return Err(CommitError::NotLeader);
+        }
+        let format = self.state.read().format();
+        let proposal = Proposal(batch.encode(format).into());
+        // Its first poll hands the proposal to openraft's own task.
+        let writing = self.raft.client_write(proposal);
+        let Ok(Ok(response)) = tokio::time::timeout(OUTCOME_WITHIN, writing).await else {
+            // Even an error from openraft leaves it open. That may come after the entry was
+            // truncated here, while it is still in another node's log.
+            return Err(CommitError::Unknown);
+        };
+        if types::leadership(&response.log_id.leader_id) != batch.leadership {
+            // Another leadership's entry took this index: its outcomes are not this batch's.
+            return Ok(Err(ForeignLeadership));
+        }
+        response.data.outcomes.ok_or(CommitError::Unknown)
+    }
+
+    /// Whether a quorum confirms the leadership, in a round that begins after this call. If so,
+    /// everything committed before is applied on return.
+    pub async fn check_leadership(&self, leadership: Leadership) -> bool {
+        let checking = || tokio::time::timeout(OUTCOME_WITHIN, self.raft.ensure_linearizable());
+        self.may_lead(leadership)
+            && matches!(checking().await, Ok(Ok(_)))
+            // openraft may have confirmed a later leadership of this node.
+            && self.leading() == Some(leadership)
+            && self.may_lead(leadership)
+    }
+
+    /// Tells the followers at once what is committed. Otherwise that waits a moment for more entries.
+    pub async fn announce_commit(&self) {
+        // This fails only when the node stops.
+        drop(self.raft.trigger().heartbeat().await);
+    }
+
+    /// Stops Raft, and closes the log.
+    pub async fn stop(&self) {
+        self.stopped.cancel();
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(%error, "Raft did not stop cleanly");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::error::Fatal;
+
+    use openraft::{EntryPayload, Membership};
+
+    use crate::peers::link::heartbeat;
+    use crate::test_node::{TestNode, blank, log_id};
+    use crate::types::Vote;
+
+    /// The leader task may be past its shutdown check when openraft stops. It must not exit the
+    /// process with a failure then.
+    #[tokio::test]
+    async fn a_requested_stop_is_no_failure() {
+        let node = TestNode::start(1).await;
+        node.consensus.stop().await;
+        let state = node.consensus.raft.metrics().borrow().running_state.clone();
+        assert_eq!(state, Err(Fatal::Stopped));
+        assert_eq!(node.consensus.view_now().fatal, None);
+    }
+
+    #[tokio::test]
+    async fn a_crash_between_storing_a_snapshot_and_truncating_the_log_is_repaired() {
+        let node = TestNode::start(2).await;
+
+        // A deposed leader's membership change, which reached no other node.
+        let mut unconfirmed = heartbeat(Vote::new_committed(1, 1), None);
+        unconfirmed.entries = (0..=100).map(|index| blank(1, index)).collect();
+        let alone = Membership::new(vec![[9].into()], ());
+        unconfirmed.entries[99].payload = EntryPayload::Membership(alone);
+        let raft = &node.consensus.raft;
+        raft.append_entries(unconfirmed).await.unwrap();
+        node.make_snapshot(95);
+        for _ in 0..2 {
+            let node = node.after_a_crash().await;
+            let voters = node.consensus.view_now().voters;
+            assert_eq!(voters, [1, 2, 3].into());
+            let mut next = heartbeat(Vote::new_committed(2, 1), Some(log_id(2, 95)));
+            next.entries.push(blank(2, 96));
+            let appended = node.consensus.raft.append_entries(next).await;
+            assert!(appended.unwrap().is_success());
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Faults that drills inject into a running process. Both are zero otherwise.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+/// Added to the wall clock.
+pub static CLOCK_OFFSET_MS: AtomicI64 = AtomicI64::new(0);
+/// Added to each flush of the log.
+pub static FLUSH_DELAY_MS: AtomicI64 = AtomicI64::new(0);
+
+/// Blocks for [`FLUSH_DELAY_MS`].
+pub(crate) fn delay_flush() {
+    if let Ok(ms @ 1..) = u64::try_from(FLUSH_DELAY_MS.load(Ordering::Relaxed)) {
+        std::thread::sleep(Duration::from_millis(ms));
+    }
+}
+
+/// Applies [`CLOCK_OFFSET_MS`] to a reading of the wall clock.
+pub(crate) fn bend(wall: Duration) -> Duration {
+    let ms = CLOCK_OFFSET_MS.load(Ordering::Relaxed);
+    let offset = Duration::from_millis(ms.unsigned_abs());
+    match ms < 0 {
+        true => wall.saturating_sub(offset),
+        false => wall.saturating_add(offset),
+    }
+}

@@ -1,0 +1,35 @@
+//! What consensus needs from the node around it.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use epoch_core::NodeId;
+use epoch_machine::StateEvent;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+
+/// Learns what consensus does. No method may block.
+pub trait Host: Debug + Send + Sync {
+    /// The entry at `index` was applied. `is_replay` if the log had it when this process started.
+    /// The state is locked meanwhile.
+    fn applied(&self, index: u64, events: Vec<StateEvent>, is_replay: bool);
+
+    /// The state now continues from a snapshot at `index`: the events up to there are not known.
+    fn skipped_to(&self, index: u64);
+
+    /// Entries were flushed to the log.
+    fn flushed(&self, took: Duration);
+
+    /// Ends the process, because continuing would break a promise.
+    fn stop(&self, why: &str) -> !;
+}
+
+/// Connects to other nodes. The listener at the other end names this node as the
+/// [`Sender`](crate::Sender) of each request.
+pub trait Dialer: Debug + Send + Sync {
+    /// A channel that connects on first use, and accepts only `node` at the other end.
+    fn dial(&self, node: NodeId, endpoint: Endpoint) -> Channel;
+
+    /// If a call failed because one side did not accept the other's identity, the reason.
+    fn refusal(&self, status: &Status) -> Option<String>;
+}

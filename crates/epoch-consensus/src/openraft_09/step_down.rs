@@ -1,0 +1,76 @@
+//! Ends a leadership, at the leader or at a follower.
+
+use epoch_machine::Leadership;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+
+use crate::Consensus;
+use crate::types::{LeaderId, LogId, Raft, Vote, leadership};
+
+impl Consensus {
+    /// Ends this node's leadership, without deposing another leader.
+    ///
+    /// Going silent is not enough: an openraft leader never campaigns or steps down by itself, and
+    /// it refuses candidates whose log is shorter.
+    pub async fn step_down(&self, leadership: Leadership) {
+        if let Err(error) = end_leadership(&self.raft, leadership).await {
+            tracing::warn!(%error, "stepping down failed");
+        }
+    }
+
+    /// Lets `candidate` be elected within the lease of a leader that is down. No promise rests on
+    /// that lease: it only protects a live leader from needless elections.
+    pub(crate) async fn end_dead_lease(&self, candidate: &Vote) -> Result<(), String> {
+        let vote = self.raft.metrics().borrow().vote;
+        let followed = leadership(vote.leader_id());
+        let is_dead = self.protocol().is_leader_dead();
+        if is_dead && vote.is_committed() && followed.term < candidate.leader_id().term {
+            end_leadership(&self.raft, followed).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Makes openraft treat a leadership as ended, whether this node leads or follows it. Returns false
+/// if openraft already knows a later one.
+///
+/// openraft has no call for this, and its leaders never step down by themselves. So it is shown the
+/// lowest vote of the next term: that of node 0, which does not exist and ranks below every real
+/// leader. The vote comes in an append, because vote requests are refused during the leader's
+/// lease. The append follows an entry that is in no log, so nothing is appended or truncated.
+pub(crate) async fn end_leadership(raft: &Raft, leadership: Leadership) -> Result<bool, String> {
+    let request = AppendEntriesRequest {
+        vote: Vote::new(leadership.term.saturating_add(1), 0),
+        prev_log_id: Some(LogId::new(LeaderId::new(0, 0), u64::MAX)),
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    let response = raft.append_entries(request).await;
+    let response = response.map_err(|error| error.to_string())?;
+    Ok(matches!(response, AppendEntriesResponse::Conflict))
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::raft::VoteRequest;
+
+    use super::*;
+    use crate::peers::link::heartbeat;
+    use crate::test_node::TestNode;
+
+    #[tokio::test]
+    async fn ending_a_leadership_ends_its_lease() {
+        let node = TestNode::start(2).await;
+        let raft = &node.consensus.raft;
+        let heartbeat = heartbeat(Vote::new_committed(1, 1), None);
+        raft.append_entries(heartbeat).await.unwrap();
+        let grants = async |vote| {
+            let answer = raft.vote(VoteRequest::new(vote, None)).await;
+            answer.unwrap().vote_granted
+        };
+        assert!(!grants(Vote::new(2, 3)).await, "the leader has its lease");
+        let ended = Leadership { term: 1, node: 1 };
+        assert_eq!(end_leadership(raft, ended).await, Ok(true));
+        assert!(grants(Vote::new(2, 3)).await);
+        assert_eq!(end_leadership(raft, ended).await, Ok(false), "it is old");
+    }
+}

@@ -1,0 +1,17 @@
+//! Messages to and from the other nodes.
+
+mod append_stream;
+pub(crate) mod client;
+pub(crate) mod gossip;
+pub(crate) mod identity;
+pub(crate) mod link;
+pub(crate) mod network;
+pub(crate) mod outages;
+mod ping;
+pub(crate) mod progress;
+pub(crate) mod reports;
+pub(crate) mod service;
+pub(crate) mod snapshot_fetch;
+pub(crate) mod snapshot_receive;
+mod snapshot_send;
+mod stalled;

@@ -1,0 +1,126 @@
+//! openraft's network interface, on top of [`PeerLink`].
+
+use epoch_core::{NodeId, error_chain};
+use openraft::error::{
+    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
+};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::storage::Snapshot;
+use openraft::{OptionalSend, RaftNetwork, RaftNetworkFactory};
+
+use crate::Addresses;
+use crate::openraft_09::stream_append::Appends;
+use crate::peers::link::{AppendRequest, AppendResponse, PeerCallError, PeerLink};
+use crate::peers::network::Peers;
+use crate::timing::{ASK_AGAIN_AFTER, RESEND_AFTER};
+use crate::types::{TypeConfig, Vote};
+
+impl RaftNetworkFactory<TypeConfig> for Peers {
+    type Network = PeerClient;
+
+    async fn new_client(&mut self, target: NodeId, node: &Addresses) -> PeerClient {
+        PeerClient {
+            link: PeerLink::new(self.clone(), target, node.peer.clone()),
+            appends: Appends::default(),
+            failing: None,
+        }
+    }
+}
+
+/// openraft's client for one peer.
+#[derive(Debug)]
+pub(crate) struct PeerClient {
+    link: PeerLink,
+    appends: Appends,
+    /// Why the last snapshot was not sent, so that it is logged once.
+    failing: Option<String>,
+}
+
+impl PeerClient {
+    /// Handles a failure to send a snapshot. openraft retries forever, so each cause is logged
+    /// once.
+    fn not_sent(&mut self, error: PeerCallError) -> StreamingError<TypeConfig, Fatal<NodeId>> {
+        let (peers, peer, why) = (&self.link.peers, self.link.target, error_chain(&error));
+        peers.progress.record_error(peer, why.clone());
+        let code = match &error {
+            PeerCallError::Status(status) => Some(status.code()),
+            _ => None,
+        };
+        if matches!(error, PeerCallError::Snapshot(_)) || code == Some(tonic::Code::DataLoss) {
+            peers.snapshots.want_another();
+        }
+        // Failed pings already report an unreachable peer.
+        if code != Some(tonic::Code::Unavailable) && self.failing.as_ref() != Some(&why) {
+            let node = peers.identity.me;
+            tracing::warn!(node, peer, why, "a snapshot was not sent: retrying");
+            self.failing = Some(why);
+        }
+        StreamingError::Unreachable(Unreachable::new(&error))
+    }
+}
+
+type RpcResult<T> = Result<T, RPCError<NodeId, Addresses, RaftError<NodeId>>>;
+
+fn rpc_error(error: PeerCallError) -> RPCError<NodeId, Addresses, RaftError<NodeId>> {
+    match error {
+        PeerCallError::Codec(_) | PeerCallError::Snapshot(_) | PeerCallError::Cancelled => {
+            RPCError::Network(NetworkError::new(&error))
+        }
+        // openraft retries a network error at once: thousands of times a second if the peer is down.
+        _ => RPCError::Unreachable(Unreachable::new(&error)),
+    }
+}
+
+impl RaftNetwork<TypeConfig> for PeerClient {
+    async fn append_entries(
+        &mut self,
+        request: AppendRequest,
+        _option: RPCOption,
+    ) -> RpcResult<AppendResponse> {
+        let answer = self.appends.send(&self.link, request).await;
+        answer.map_err(|error| {
+            let why = error_chain(&error);
+            self.link.peers.progress.record_error(self.link.target, why);
+            rpc_error(error)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<NodeId>,
+        _option: RPCOption,
+    ) -> RpcResult<VoteResponse<NodeId>> {
+        // After a restart, the two nodes verify each other's processes a ping apart. That must not
+        // cost an election time-out. openraft drops this call after the shortest one.
+        loop {
+            match self.link.request_vote(&request).await {
+                Err(error) if error.is_passing() => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+                answer => return answer.map_err(rpc_error),
+            }
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<TypeConfig>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<NodeId>, StreamingError<TypeConfig, Fatal<NodeId>>> {
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = self.link.send_snapshot(vote, snapshot) => match sent {
+                Ok(response) => {
+                    self.failing = None;
+                    Ok(response)
+                }
+                Err(error) => Err(self.not_sent(error)),
+            },
+        }
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(RESEND_AFTER))
+    }
+}

@@ -1,0 +1,244 @@
+//! Calls to one peer: whether this node may send them, and whether their answers count.
+
+use bytes::Bytes;
+use epoch_core::NodeId;
+use epoch_machine::Leadership;
+use epoch_proto::raft::peer_service_client::PeerServiceClient;
+use epoch_proto::raft::{Envelope, Reply};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use crate::clock;
+use crate::peers::append_stream::AppendStream;
+use crate::peers::network::{PEER_MESSAGE_BYTES_MAX, Peers, Traffic};
+use crate::protocol::Forbidden;
+use crate::protocol::rollback::UntrustedPeer;
+use crate::shared_protocol::ProtocolNow;
+use crate::types::{LogId, ProcessId, TypeConfig, Vote, leadership, without_own_leadership};
+
+/// Larger messages use the bulk connection, so that heartbeats never wait behind them.
+const QUICK_BYTES_MAX: usize = 64 << 10;
+
+pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
+pub(crate) type AppendResponse = AppendEntriesResponse<NodeId>;
+
+/// Why a call to a peer has no usable answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerCallError {
+    #[error(transparent)]
+    Forbidden(#[from] Forbidden),
+    #[error("the peer's address does not parse")]
+    Address(#[source] tonic::transport::Error),
+    #[error("the peer cannot be reached")]
+    Status(#[from] Box<Status>),
+    #[error("a message does not encode or decode")]
+    Codec(#[from] postcard::Error),
+    #[error("the snapshot cannot be read")]
+    Snapshot(#[from] std::io::Error),
+    #[error("the call was cancelled")]
+    Cancelled,
+}
+
+impl From<UntrustedPeer> for PeerCallError {
+    fn from(why: UntrustedPeer) -> Self {
+        Self::Forbidden(why.into())
+    }
+}
+
+impl PeerCallError {
+    /// Whether the same call may succeed in a moment.
+    pub(crate) fn is_passing(&self) -> bool {
+        match self {
+            Self::Status(status) => status.code() == tonic::Code::Unavailable,
+            Self::Forbidden(Forbidden::Untrusted(UntrustedPeer::Unverified(_))) => true,
+            _ => false,
+        }
+    }
+}
+
+/// The log id that a follower's log reaches once it has accepted the append.
+pub(crate) fn last_log_id(request: &AppendRequest) -> Option<LogId> {
+    let last = request.entries.last().map(|entry| entry.log_id);
+    last.or(request.prev_log_id)
+}
+
+/// An append without entries: a heartbeat, which also asks whether the peer's log has `last`.
+pub(crate) fn heartbeat(vote: Vote, last: Option<LogId>) -> AppendRequest {
+    AppendEntriesRequest {
+        vote,
+        prev_log_id: last,
+        entries: Vec::new(),
+        leader_commit: None,
+    }
+}
+
+/// Used by openraft's replication and by the extra heartbeats.
+#[derive(Debug, Clone)]
+pub(crate) struct PeerLink {
+    pub(crate) peers: Peers,
+    pub(crate) target: NodeId,
+    address: String,
+    stream: AppendStream,
+}
+
+impl PeerLink {
+    pub(crate) fn new(peers: Peers, target: NodeId, address: String) -> Self {
+        Self {
+            peers,
+            target,
+            address,
+            stream: AppendStream::default(),
+        }
+    }
+
+    pub(crate) fn protocol(&self) -> ProtocolNow<'_> {
+        self.peers.protocol.now()
+    }
+
+    pub(crate) fn envelope(&self, body: Bytes) -> Envelope {
+        self.peers.identity.envelope(self.target, body)
+    }
+
+    pub(crate) fn client(
+        &self,
+        traffic: Traffic,
+    ) -> Result<PeerServiceClient<Channel>, PeerCallError> {
+        let channel = self.peers.channel(self.target, &self.address, traffic);
+        Ok(
+            PeerServiceClient::new(channel.map_err(PeerCallError::Address)?)
+                .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX),
+        )
+    }
+
+    async fn call<A: DeserializeOwned, F: Future<Output = Result<Reply, Status>>>(
+        &self,
+        request: &impl Serialize,
+        call: impl FnOnce(PeerServiceClient<Channel>, Envelope) -> F,
+    ) -> Result<(A, ProcessId), PeerCallError> {
+        self.protocol().check_may_send(self.target)?;
+        let body = Bytes::from(postcard::to_stdvec(request)?);
+        let traffic = if body.len() > QUICK_BYTES_MAX {
+            Traffic::Bulk
+        } else {
+            Traffic::Peer
+        };
+        let reply = call(self.client(traffic)?, self.envelope(body)).await;
+        let reply = reply.map_err(Box::new)?;
+        Ok((postcard::from_bytes(&reply.body)?, ProcessId(reply.process)))
+    }
+
+    /// The leadership that `vote` names, if this node may still send under it.
+    pub(crate) fn leadership_of(&self, vote: &Vote) -> Result<Leadership, Forbidden> {
+        let leadership = leadership(vote.leader_id());
+        let may_lead = self.protocol().may_lead(leadership);
+        may_lead.then_some(leadership).ok_or(Forbidden::Silent)
+    }
+
+    pub(crate) fn received(&self, vote: Vote) -> Vote {
+        without_own_leadership(vote, self.peers.identity.me)
+    }
+
+    /// Sends an append, however long that takes, and records what the answer says about the peer's
+    /// log. A late answer is confirmed with a heartbeat.
+    pub(crate) async fn append(
+        &self,
+        request: AppendRequest,
+    ) -> Result<AppendResponse, PeerCallError> {
+        let _sending =
+            (!request.entries.is_empty()).then(|| self.peers.progress.sending(self.target));
+        let answer = self.append_once(&request).await;
+        if request.entries.is_empty()
+            || !matches!(answer, Err(PeerCallError::Forbidden(Forbidden::Late)))
+        {
+            return answer;
+        }
+        let has = async |last| self.append_once(&heartbeat(request.vote, last)).await;
+        match has(last_log_id(&request)).await? {
+            AppendEntriesResponse::Conflict => {}
+            confirmed => return Ok(confirmed),
+        }
+        // If the peer also lacks the preceding entry, openraft continues its search for the last
+        // common one.
+        match has(request.prev_log_id).await? {
+            AppendEntriesResponse::Conflict => {
+                self.peers.progress.record(self.target);
+                Ok(AppendEntriesResponse::Conflict)
+            }
+            _ => Err(Forbidden::Late.into()),
+        }
+    }
+
+    async fn append_once(&self, request: &AppendRequest) -> Result<AppendResponse, PeerCallError> {
+        let sent = clock::boot();
+        let leadership = self.leadership_of(&request.vote)?;
+        let append = |mut client: PeerServiceClient<_>, envelope: Envelope| async move {
+            // Heartbeats have many senders, and bulk data has its own connection.
+            match request.entries.is_empty() || envelope.body.len() > QUICK_BYTES_MAX {
+                true => Ok(Box::pin(client.append(envelope)).await?.into_inner()),
+                false => self.stream.send(client, envelope).await,
+            }
+        };
+        let (response, process) = self.call(request, append).await?;
+        self.protocol().check_in_time(sent)?;
+        // Before openraft counts it.
+        self.remember(request, &response, process)?;
+        if let AppendEntriesResponse::HigherVote(vote) = response {
+            return Ok(AppendEntriesResponse::HigherVote(self.received(vote)));
+        }
+        self.protocol()
+            .on_acknowledged(leadership, self.target, sent);
+        if response.is_success() && !request.entries.is_empty() {
+            self.peers.progress.record(self.target);
+        }
+        Ok(response)
+    }
+
+    /// Requests the peer's vote, and records a granted one before openraft counts it.
+    pub(crate) async fn request_vote(
+        &self,
+        request: &VoteRequest<NodeId>,
+    ) -> Result<VoteResponse<NodeId>, PeerCallError> {
+        let sent = clock::boot();
+        let vote = |mut client: PeerServiceClient<_>, it| async move {
+            Ok(client.vote(it).await?.into_inner())
+        };
+        let (mut response, process): (VoteResponse<NodeId>, _) = self.call(request, vote).await?;
+        self.protocol().check_in_time(sent)?;
+        let detector = &mut self.protocol().rollback;
+        if response.vote_granted {
+            detector.record(self.target, process, *response.vote.leader_id(), None)?;
+        } else {
+            detector.admit(self.target, process)?;
+        }
+        response.vote = self.received(response.vote);
+        Ok(response)
+    }
+
+    /// Passes what the answer says about the peer's log to rollback detection.
+    fn remember(
+        &self,
+        request: &AppendRequest,
+        response: &AppendResponse,
+        process: ProcessId,
+    ) -> Result<(), UntrustedPeer> {
+        let detector = &mut self.protocol().rollback;
+        let (peer, vote) = (self.target, *request.vote.leader_id());
+        match response {
+            AppendEntriesResponse::Success => {
+                detector.record(peer, process, vote, last_log_id(request))
+            }
+            AppendEntriesResponse::PartialSuccess(matched) => {
+                detector.record(peer, process, vote, *matched)
+            }
+            AppendEntriesResponse::Conflict => match request.prev_log_id {
+                Some(prev) => detector.record_conflict(peer, process, vote, prev.index),
+                None => detector.admit(peer, process),
+            },
+            AppendEntriesResponse::HigherVote(_) => detector.admit(peer, process),
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Pings, sent and answered. Every node pings every other one all the time. Pings show who is
+//! reachable and has a leader, compare the clocks, and carry the `gossip`.
+
+use std::error::Error;
+use std::io;
+
+use epoch_core::{NodeId, error_chain};
+use epoch_proto::raft::peer_service_client::PeerServiceClient;
+use epoch_proto::raft::{Envelope, Introduction, PingRequest, PingResponse};
+use tonic::Status;
+
+use crate::peers::network::Traffic;
+use crate::peers::outages::PingFailure;
+use crate::peers::service::{internal, raft_status};
+use crate::timing::{PING_INTERVAL, ROUND_TRIP_MAX};
+use crate::types::{ProcessId, decode, encode};
+use crate::{Consensus, Dialer, clock};
+
+impl Consensus {
+    /// Pings all members. Never returns.
+    pub(crate) async fn ping_peers(&self) {
+        let mut tick = clock::ticks(PING_INTERVAL);
+        loop {
+            tick.tick().await;
+            self.refresh_voters();
+            for (peer, member) in self.other_members() {
+                let this = self.clone();
+                tokio::spawn(async move { this.ping(peer, &member.addresses.peer).await });
+            }
+        }
+    }
+
+    /// Tells the protocol who votes.
+    pub(crate) fn refresh_voters(&self) {
+        let voters = self.view_now().voters;
+        self.protocol().voters = voters;
+    }
+
+    /// Asks all members for their status, without waiting for the answers.
+    pub(crate) fn refresh_statuses(&self) {
+        for (peer, member) in self.other_members() {
+            let this = self.clone();
+            tokio::spawn(async move { this.ask_status(peer, &member.addresses.peer).await });
+        }
+    }
+
+    /// Pings a peer with this node's introduction, and records the answer.
+    pub(crate) async fn ping(&self, node: NodeId, address: &str) {
+        if let Ok(introduction) = self.peers.gossip.introduction_for(node) {
+            let result = self.call_ping(node, address, Some(introduction)).await;
+            self.peers.outages.pinged(node, address, result);
+        }
+    }
+
+    /// Asks a peer for its status between the regular pings. Carries no handshake, because
+    /// unanswered handshakes are counted to decide that a process has ended.
+    pub(crate) async fn ask_status(&self, node: NodeId, address: &str) {
+        let result = self.call_ping(node, address, None).await;
+        self.peers.outages.pinged(node, address, result);
+    }
+
+    async fn call_ping(
+        &self,
+        node: NodeId,
+        address: &str,
+        introduction: Option<Introduction>,
+    ) -> Result<(), PingFailure> {
+        let channel = self.channel(node, address, Traffic::Peer);
+        let channel = channel.map_err(|error| PingFailure::Unreachable(error_chain(&error)))?;
+        let mut client = PeerServiceClient::new(channel);
+        let request = PingRequest {
+            envelope: Some(self.envelope(node)),
+            introduction,
+        };
+        let sent = clock::boot();
+        let answer = tokio::time::timeout(ROUND_TRIP_MAX, client.ping(request)).await;
+        let late =
+            |_elapsed| PingFailure::Unreachable(format!("no answer within {ROUND_TRIP_MAX:?}"));
+        let answer = answer.map_err(late)?.inspect_err(|status| {
+            if is_port_closed(status) {
+                self.protocol().on_down(node, sent);
+            }
+        });
+        let answer = answer.map_err(|status| failure(&status, &*self.peers.dialer));
+        let answer = answer?.into_inner();
+        if answer.node != node {
+            let why = format!("it answers as node {}", answer.node);
+            return Err(PingFailure::Refused(why));
+        }
+        if let Some(introduction) = &answer.introduction
+            && let Err(error) =
+                self.peers
+                    .gossip
+                    .record(node, ProcessId(answer.process), introduction)
+        {
+            tracing::debug!(peer = node, %error, "an introduction does not parse");
+        }
+        if let Some(Ok(remembered)) = answer.remembered.as_deref().map(decode) {
+            self.protocol().rollback.mark_self_lost(node, &remembered);
+        }
+        self.protocol().on_answer(&answer, sent);
+        self.peers.reports.lock().record_answer(answer);
+        Ok(())
+    }
+
+    /// Answers a ping, also in the quiet second and when this node is lost.
+    pub(crate) async fn answer_ping(
+        &self,
+        envelope: &Envelope,
+        introduction: Option<&Introduction>,
+    ) -> Result<PingResponse, Status> {
+        let (gossip, from) = (&self.peers.gossip, envelope.from);
+        if let Some(introduction) = introduction {
+            let recorded = gossip.record(from, ProcessId(envelope.process), introduction);
+            recorded.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        }
+        let initialized = self.raft.is_initialized().await;
+        let remembered = self.protocol().rollback.remembered_of_lost(from);
+        let remembered = remembered.as_ref().map(encode).transpose();
+        let introduction = introduction
+            .map(|_| gossip.introduction_for(from))
+            .transpose();
+        let (leading, disk) = (self.leading(), self.own_disk());
+        let reports = self.peers.reports.lock();
+        let mut protocol = self.protocol();
+        Ok(PingResponse {
+            node: self.identity.me,
+            initialized: initialized.map_err(raft_status)?,
+            has_leader: protocol.has_leader() || leading.is_some_and(|own| protocol.may_lead(own)),
+            process: self.identity.process.0,
+            introduction: introduction.map_err(internal)?,
+            remembered: remembered.map_err(internal)?,
+            wall_ms: clock::wall_ms(),
+            knows_time: protocol.clock_allows_leading(),
+            quiet: protocol.is_quiet(),
+            stalled: reports.stalled.clone(),
+            cannot_sign: !reports.signs,
+            disk: disk.into(),
+            tls_certificates: reports.tls_certificates.clone(),
+        })
+    }
+}
+
+fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |error| (*error).source())
+}
+
+/// Whether the peer's machine has answered that nothing listens at the address.
+fn is_port_closed(status: &Status) -> bool {
+    let mut errors = sources(status).filter_map(|error| error.downcast_ref::<io::Error>());
+    errors.any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+fn failure(status: &Status, dialer: &dyn Dialer) -> PingFailure {
+    if status.code() == tonic::Code::PermissionDenied {
+        return PingFailure::Refused(status.message().to_owned());
+    }
+    if let Some(why) = dialer.refusal(status) {
+        return PingFailure::Refused(why);
+    }
+    // The errors above the root cause only say "transport error".
+    let root = sources(status).last();
+    PingFailure::Unreachable(root.map_or_else(|| status.message().to_owned(), ToString::to_string))
+}

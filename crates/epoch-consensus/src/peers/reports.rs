@@ -1,0 +1,122 @@
+//! What nodes tell each other in pings that no decision of the protocol depends on.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use epoch_core::NodeId;
+use epoch_machine::Readable;
+use epoch_proto::raft::{PingResponse, TlsValidity};
+
+use crate::clock;
+use crate::timing::ANSWER_VALID_FOR;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Reports(Arc<Mutex<KnownReports>>);
+
+#[derive(Debug, Default)]
+pub(crate) struct KnownReports {
+    /// Whether this node has a key that signs certificates now.
+    pub(crate) signs: bool,
+    /// What this node's listeners present.
+    pub(crate) tls_certificates: Vec<TlsValidity>,
+    /// Whether this node is writing a snapshot or checkpoint. Its peers postpone theirs.
+    pub(crate) saving: bool,
+    /// The followers that this node, as leader, finds stalled.
+    pub(crate) stalled: Vec<NodeId>,
+    /// Each peer's latest answer to a ping, and when it arrived.
+    answers: BTreeMap<NodeId, (Duration, PingResponse)>,
+    /// Each verified peer's latest introduction.
+    introductions: BTreeMap<NodeId, Introduced>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Introduced {
+    at: Duration,
+    saving: bool,
+    readable: Readable,
+}
+
+impl Reports {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, KnownReports> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl KnownReports {
+    pub(crate) fn record_answer(&mut self, answer: PingResponse) {
+        self.answers.insert(answer.node, (clock::boot(), answer));
+    }
+
+    pub(crate) fn record_introduction(&mut self, peer: NodeId, saving: bool, readable: Readable) {
+        let at = clock::boot();
+        let introduced = Introduced {
+            at,
+            saving,
+            readable,
+        };
+        self.introductions.insert(peer, introduced);
+    }
+
+    pub(crate) fn last_answer(&self, peer: NodeId) -> Option<&PingResponse> {
+        self.answers.get(&peer).map(|(_, answer)| answer)
+    }
+
+    /// The answers that arrived at the boot time `since` or later.
+    pub(crate) fn answers_since(&self, since: Duration) -> impl Iterator<Item = &PingResponse> {
+        let recent = self.answers.values().filter(move |(at, _)| *at >= since);
+        recent.map(|(_, answer)| answer)
+    }
+
+    /// Whether this node or a reachable leader reports the follower as stalled.
+    pub(crate) fn is_stalled(&self, follower: NodeId) -> bool {
+        let mut answers = self.answers_since(recently());
+        self.stalled.contains(&follower) || answers.any(|it| it.stalled.contains(&follower))
+    }
+
+    /// Whether any peer has recently reported that it is writing a snapshot or checkpoint.
+    pub(crate) fn a_peer_is_saving(&self) -> bool {
+        self.introductions.keys().any(|peer| self.is_saving(*peer))
+    }
+
+    pub(crate) fn is_saving(&self, peer: NodeId) -> bool {
+        self.recent(peer).is_some_and(|it| it.saving)
+    }
+
+    /// The formats that a peer can read, if it has reported them recently.
+    pub(crate) fn readable_by(&self, peer: NodeId) -> Option<Readable> {
+        Some(self.recent(peer)?.readable)
+    }
+
+    fn recent(&self, peer: NodeId) -> Option<&Introduced> {
+        let introduced = self.introductions.get(&peer);
+        introduced.filter(|it| it.at >= recently())
+    }
+}
+
+/// The boot time since which a peer's report is still valid.
+fn recently() -> Duration {
+    clock::boot().saturating_sub(ANSWER_VALID_FOR)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_counts_as_saving_while_it_keeps_reporting_that() {
+        let mut reports = KnownReports {
+            saving: true,
+            ..KnownReports::default()
+        };
+        assert!(!reports.a_peer_is_saving(), "only peers count");
+        reports.record_introduction(2, true, epoch_store::readable());
+        reports.record_introduction(3, false, epoch_store::readable());
+        assert!(reports.a_peer_is_saving());
+        reports.record_introduction(2, false, epoch_store::readable());
+        assert!(!reports.a_peer_is_saving());
+        reports.record_introduction(2, true, epoch_store::readable());
+        reports.introductions.get_mut(&2).unwrap().at -= ANSWER_VALID_FOR * 2;
+        assert!(!reports.a_peer_is_saving(), "it may have ended");
+    }
+}

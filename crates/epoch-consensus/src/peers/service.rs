@@ -1,0 +1,296 @@
+//! The Raft calls that peers make on this node: checks each sender, and passes the call on.
+
+use std::cmp::Ordering;
+use std::fmt::Display;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use epoch_core::NodeId;
+use epoch_machine::Leadership;
+use epoch_proto::raft::peer_service_server::{PeerService, PeerServiceServer};
+use epoch_proto::raft::{
+    Envelope, HandOverRequest, HandOverResponse, PingRequest, PingResponse, Reply, SnapshotChunk,
+    SnapshotPart, SnapshotProgress, snapshot_part,
+};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio_stream::Stream;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::peers::link::{AppendRequest, last_log_id};
+use crate::peers::outages::WAS_REMOVED;
+use crate::peers::snapshot_receive::receive;
+use crate::peers::snapshot_send;
+use crate::protocol::rollback::UntrustedPeer;
+use crate::types::{self, LogId, ProcessId, RaftSnapshotMeta, Vote, without_own_leadership};
+use crate::{Consensus, PEER_MESSAGE_BYTES_MAX};
+
+pub(crate) type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
+type RpcResponse<T> = Result<Response<T>, Status>;
+
+/// Serves `PeerService`.
+#[derive(Debug, Clone)]
+pub struct PeerServer(Consensus);
+
+impl Consensus {
+    /// A removed node is refused, whatever its certificate.
+    pub fn check_not_removed(&self, sender: NodeId) -> Result<(), Status> {
+        if self.state.read().is_removed(sender) {
+            let why = format!("node {sender} {WAS_REMOVED}: leave it off");
+            return Err(Status::permission_denied(why));
+        }
+        Ok(())
+    }
+
+    /// The service for the peer listener.
+    pub fn peer_service(&self) -> PeerServiceServer<PeerServer> {
+        PeerServiceServer::new(PeerServer(self.clone()))
+            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+    }
+}
+
+impl PeerServer {
+    /// Checks the sender, and that this node may take part in Raft: it is neither lost nor quiet.
+    fn open<'a, T>(
+        &self,
+        request: &Request<T>,
+        envelope: impl Into<Option<&'a Envelope>>,
+    ) -> Result<&'a Envelope, Status> {
+        let envelope = self.0.identity.check_from(request, envelope)?;
+        self.check_not_lost()?;
+        match self.0.is_quiet() {
+            false => Ok(envelope),
+            true => Err(Status::unavailable(
+                "quiet: the process has just started, or its clock has jumped",
+            )),
+        }
+    }
+
+    fn check_not_lost(&self) -> Result<(), Status> {
+        let loss = self.0.own_loss();
+        loss.map_or(Ok(()), |why| Err(Status::failed_precondition(why)))
+    }
+
+    /// Passes the sender's vote and log to rollback detection, before openraft sees the message.
+    /// Returns the vote as openraft may see it.
+    fn admit(&self, from: &Envelope, vote: Vote, last: Option<LogId>) -> Result<Vote, Status> {
+        let id = *vote.leader_id();
+        if id.node_id != from.from {
+            return Err(Status::invalid_argument("the vote is another node's"));
+        }
+        let detector = &mut self.0.protocol().rollback;
+        match detector.record(from.from, ProcessId(from.process), id, last) {
+            Ok(()) => Ok(without_own_leadership(vote, self.0.identity.me)),
+            Err(why @ UntrustedPeer::Unverified(_)) => Err(Status::unavailable(why.to_string())),
+            Err(why @ UntrustedPeer::Lost(_)) => Err(Status::failed_precondition(why.to_string())),
+        }
+    }
+
+    /// The same for the envelope of a snapshot.
+    fn admit_snapshot(&self, envelope: &Envelope) -> Result<(Vote, RaftSnapshotMeta), Status> {
+        let (vote, meta): (Vote, RaftSnapshotMeta) = decode(&envelope.body)?;
+        Ok((self.admit(envelope, vote, meta.last_log_id)?, meta))
+    }
+
+    /// Stops the process if a current leader lacks an entry that this node has applied: its voters
+    /// must have lost that entry. openraft would not notice, because it assumes that applied
+    /// entries match.
+    fn stop_if_contradicted(&self, append: &AppendRequest) {
+        let (applied, vote) = {
+            let metrics = self.0.raft.metrics();
+            let metrics = metrics.borrow();
+            (metrics.last_applied, metrics.vote)
+        };
+        let Some(applied) = applied else {
+            return;
+        };
+        if append.vote.leader_id() >= vote.leader_id() && contradicts(append, &applied) {
+            self.0.host.stop(&format!(
+                "the leader, node {}, lacks entry {applied}, which this node has applied: the disks of a majority \
+                 were rolled back, or lost it. Keep this folder: a backup of it (epochd backup) has what they \
+                 lost. Then either restore the cluster from that backup, or replace this node",
+                append.vote.leader_id().node_id
+            ));
+        }
+    }
+
+    /// Runs one append of the connection that `call` came on.
+    async fn take_append(&self, call: &Request<()>, envelope: &Envelope) -> Result<Reply, Status> {
+        let envelope = self.open(call, envelope)?;
+        let mut append: AppendRequest = decode(&envelope.body)?;
+        append.vote = self.admit(envelope, append.vote, last_log_id(&append))?;
+        self.stop_if_contradicted(&append);
+        let leader = append.vote.leader_id().node_id;
+        let response = self.0.raft.append_entries(append).await;
+        let response = response.map_err(raft_status)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.0.protocol().on_leader_message(leader);
+        }
+        self.reply(&response).map(Response::into_inner)
+    }
+
+    fn reply(&self, value: &impl Serialize) -> RpcResponse<Reply> {
+        Ok(Response::new(Reply {
+            body: encode(value)?,
+            process: self.0.identity.process.0,
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl PeerService for PeerServer {
+    async fn append(&self, request: Request<Envelope>) -> RpcResponse<Reply> {
+        let (this, (call, envelope)) = (self.clone(), split(request));
+        let appending = run(async move { this.take_append(&call, &envelope).await });
+        appending.await.map(Response::new)
+    }
+
+    type AppendStreamStream = BoxStream<'static, Result<Reply, Status>>;
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<Envelope>>,
+    ) -> RpcResponse<Self::AppendStreamStream> {
+        let (call, appends) = split(request);
+        let shared = Arc::new((self.clone(), call));
+        let appends = appends.take_until(self.0.stopped.clone().cancelled_owned());
+        let replies = appends.then(move |envelope| {
+            let shared = Arc::clone(&shared);
+            async move {
+                let ((this, call), envelope) = (&*shared, envelope?);
+                // The listener checks this only when the stream begins.
+                this.0.check_not_removed(envelope.from)?;
+                this.take_append(call, &envelope).await
+            }
+        });
+        Ok(Response::new(replies.boxed()))
+    }
+
+    async fn vote(&self, request: Request<Envelope>) -> RpcResponse<Reply> {
+        let envelope = self.open(&request, request.get_ref())?;
+        let mut vote: VoteRequest<_> = decode(&envelope.body)?;
+        vote.vote = self.admit(envelope, vote.vote, None)?;
+        let this = self.0.clone();
+        let voting = run(async move {
+            this.end_dead_lease(&vote.vote).await.map_err(raft_status)?;
+            let response = this.raft.vote(vote).await.map_err(raft_status)?;
+            if response.vote_granted {
+                this.protocol().on_vote_granted();
+            }
+            Ok(response)
+        });
+        self.reply(&voting.await?)
+    }
+
+    async fn send_snapshot(
+        &self,
+        request: Request<SnapshotChunk>,
+    ) -> RpcResponse<SnapshotProgress> {
+        let envelope = self.open(&request, &request.get_ref().envelope)?;
+        let (from, head) = (envelope.from, self.admit_snapshot(envelope)?);
+        let this = self.0.clone();
+        let storing = async move { this.take_chunk(from, head, request.into_inner()).await };
+        run(storing).await.map(Response::new)
+    }
+
+    async fn install_snapshot(
+        &self,
+        mut request: Request<Streaming<SnapshotPart>>,
+    ) -> RpcResponse<Reply> {
+        let first = request.get_mut().message().await?.and_then(|it| it.part);
+        let Some(snapshot_part::Part::Envelope(envelope)) = first else {
+            return Err(Status::invalid_argument("the envelope must come first"));
+        };
+        let (vote, meta) = self.admit_snapshot(self.open(&request, &envelope)?)?;
+        let this = self.0.clone();
+        let installing = run(async move {
+            let received = receive(&this.snapshots, meta, request.into_inner()).await;
+            this.install(vote, this.stored_or_stop(received)?).await
+        });
+        self.reply(&installing.await?)
+    }
+
+    type FetchSnapshotStream = SnapshotParts;
+
+    async fn fetch_snapshot(&self, request: Request<Envelope>) -> RpcResponse<SnapshotParts> {
+        let (identity, snapshots) = (&self.0.identity, &self.0.snapshots);
+        let envelope = identity.check_from(&request, request.get_ref())?;
+        self.check_not_lost()?;
+        let at_least: u64 = decode(&envelope.body)?;
+        let reaches = |last: LogId| last.index >= at_least;
+        let newest = snapshots.newest();
+        let Some(stored) = newest.filter(|it| it.meta().last_log_id.is_some_and(reaches)) else {
+            // A new snapshot may reach that far.
+            snapshots.want_another();
+            let why = format!("this node has no snapshot that reaches index {at_least}");
+            return Err(Status::not_found(why));
+        };
+        let head = identity.envelope(envelope.from, encode(&stored.meta())?);
+        Ok(Response::new(snapshot_send::stream_parts(head, stored)))
+    }
+
+    async fn hand_over(&self, request: Request<HandOverRequest>) -> RpcResponse<HandOverResponse> {
+        let HandOverRequest { envelope, term, to } = request.get_ref();
+        let envelope = self.open(&request, envelope)?;
+        let (this, term, node, to) = (self.0.clone(), *term, envelope.from, *to);
+        self.admit(envelope, Vote::new(term, node), None)?;
+        run(async move { this.take_over(Leadership { term, node }, to).await }).await?;
+        Ok(Response::new(HandOverResponse {}))
+    }
+
+    async fn ping(&self, request: Request<PingRequest>) -> RpcResponse<PingResponse> {
+        let ping = request.get_ref();
+        let envelope = self.0.identity.check_from(&request, &ping.envelope)?;
+        let answer = self.0.answer_ping(envelope, ping.introduction.as_ref());
+        answer.await.map(Response::new)
+    }
+}
+
+/// Whether an append contradicts the committed entry `applied`: it has another entry at that index,
+/// or a later leader's entry before it.
+fn contradicts(request: &AppendRequest, applied: &LogId) -> bool {
+    let named = request.entries.iter().map(|entry| entry.log_id);
+    let mut named = request.prev_log_id.into_iter().chain(named);
+    named.any(|id| match id.index.cmp(&applied.index) {
+        Ordering::Less => id.leader_id > applied.leader_id,
+        Ordering::Equal => id != *applied,
+        Ordering::Greater => false,
+    })
+}
+
+/// Separates a message from what is known of its connection.
+fn split<T>(request: Request<T>) -> (Request<()>, T) {
+    let (metadata, extensions, message) = request.into_parts();
+    (Request::from_parts(metadata, extensions, ()), message)
+}
+
+/// Runs `work` to completion even if the caller disconnects: a cancelled append would be half done.
+async fn run<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<T, Status> {
+    tokio::spawn(work).await.map_err(internal)?
+}
+
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
+    types::decode(body).map_err(|error| Status::invalid_argument(format!("not a message: {error}")))
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes, Status> {
+    types::encode(value).map_err(|error| internal(format!("the answer does not encode: {error}")))
+}
+
+pub(crate) fn raft_status(error: impl Display) -> Status {
+    Status::unavailable(format!("raft: {error}"))
+}
+
+pub(crate) fn internal(error: impl Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+#[cfg(test)]
+mod tests;

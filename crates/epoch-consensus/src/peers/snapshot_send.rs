@@ -1,0 +1,194 @@
+//! Sends a snapshot: from the leader to a follower, or to a peer that fetches it.
+//!
+//! The leader sends chunks. Each is one call, whose answer says how much of the file the follower
+//! has. So an interrupted transfer resumes where it stopped, even if openraft restarts it.
+
+use bytes::Bytes;
+use epoch_core::NodeId;
+use epoch_proto::raft::{Envelope, SnapshotChunk, SnapshotPart, SnapshotProgress, snapshot_part};
+use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
+use openraft::storage::Snapshot;
+use tonic::{Code, Status};
+
+use crate::clock;
+use crate::peers::link::{PeerCallError, PeerLink, heartbeat};
+use crate::peers::network::Traffic;
+use crate::peers::service::SnapshotParts;
+use crate::protocol::Forbidden;
+use crate::storage::snapshots::StoredSnapshot;
+use crate::timing::{INSTALLING_FOR, RESEND_AFTER, RESUME_WITHIN};
+use crate::types::{ProcessId, RaftSnapshotMeta, TypeConfig, Vote};
+
+impl PeerLink {
+    /// Sends a snapshot, and returns once the peer has installed it.
+    pub(crate) async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot<TypeConfig>,
+    ) -> Result<SnapshotResponse<NodeId>, PeerCallError> {
+        let _sending = self.peers.progress.sending(self.target);
+        let body = Bytes::from(postcard::to_stdvec(&(vote, &snapshot.meta))?);
+        let stored = (*snapshot.snapshot).clone();
+        let mut chunks = blocking(move || stored.chunks()).await??;
+        let file_bytes = chunks.total_bytes();
+        let (mut received, mut answered) = (0, clock::boot());
+        loop {
+            self.protocol().check_may_send(self.target)?;
+            self.leadership_of(&vote)?;
+            let (read, data) = blocking(move || {
+                chunks.seek(received);
+                let data = chunks.next().transpose();
+                (chunks, data)
+            })
+            .await?;
+            chunks = read;
+            let chunk = SnapshotChunk {
+                envelope: Some(self.envelope(body.clone())),
+                file_bytes,
+                offset: received,
+                data: data?.unwrap_or_default(),
+            };
+            match self.send_chunk(chunk).await {
+                Ok(progress) if !progress.answer.is_empty() => {
+                    let (answer, process) = (progress.answer, ProcessId(progress.process));
+                    return self.installed(vote, &snapshot.meta, &answer, process).await;
+                }
+                Ok(progress) => {
+                    answered = clock::boot();
+                    if progress.received > received {
+                        self.peers.progress.record(self.target);
+                    }
+                    received = progress.received;
+                }
+                Err(PeerCallError::Status(status)) if status.code() == Code::Unimplemented => {
+                    return self.stream_snapshot(vote, snapshot).await;
+                }
+                Err(PeerCallError::Status(status))
+                    if may_resume(&status) && clock::boot() < answered + RESUME_WITHIN =>
+                {
+                    tokio::time::sleep(RESEND_AFTER).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn send_chunk(&self, chunk: SnapshotChunk) -> Result<SnapshotProgress, PeerCallError> {
+        let mut client = self.client(Traffic::Bulk)?;
+        let is_last = chunk.offset + chunk.data.len() as u64 == chunk.file_bytes;
+        let mut sending = std::pin::pin!(client.send_snapshot(chunk));
+        loop {
+            match tokio::time::timeout(INSTALLING_FOR, &mut sending).await {
+                Ok(answer) => return Ok(answer.map_err(Box::new)?.into_inner()),
+                Err(_elapsed) if is_last => self.peers.progress.record(self.target),
+                Err(_elapsed) => {}
+            }
+        }
+    }
+
+    /// Records the answer to a snapshot, and confirms it with a heartbeat: the peer may have lost
+    /// the snapshot since.
+    async fn installed(
+        &self,
+        vote: Vote,
+        meta: &RaftSnapshotMeta,
+        answer: &[u8],
+        process: ProcessId,
+    ) -> Result<SnapshotResponse<NodeId>, PeerCallError> {
+        let response: SnapshotResponse<NodeId> = postcard::from_bytes(answer)?;
+        if response.vote.leader_id() == vote.leader_id() {
+            self.protocol().rollback.record(
+                self.target,
+                process,
+                *vote.leader_id(),
+                meta.last_log_id,
+            )?;
+            let has_it = self.append(heartbeat(vote, meta.last_log_id)).await?;
+            if matches!(has_it, AppendEntriesResponse::Conflict) {
+                return Err(Forbidden::Late.into());
+            }
+        } else {
+            self.protocol().rollback.admit(self.target, process)?;
+        }
+        Ok(SnapshotResponse {
+            vote: self.received(response.vote),
+        })
+    }
+
+    /// Sends the snapshot in one streaming call, for a peer of the first release.
+    async fn stream_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot<TypeConfig>,
+    ) -> Result<SnapshotResponse<NodeId>, PeerCallError> {
+        let body = Bytes::from(postcard::to_stdvec(&(vote, &snapshot.meta))?);
+        let first = snapshot_part::Part::Envelope(self.envelope(body));
+        let (parts, receiver) = tokio::sync::mpsc::channel(4);
+        let link = self.clone();
+        let reading = tokio::task::spawn_blocking(move || -> Result<(), PeerCallError> {
+            let send = |part| {
+                let part = SnapshotPart { part: Some(part) };
+                let gone = |_| PeerCallError::Cancelled;
+                parts.blocking_send(part).map_err(gone)
+            };
+            send(first)?;
+            for data in snapshot.snapshot.chunks()? {
+                link.leadership_of(&vote)?;
+                send(snapshot_part::Part::Data(data?))?;
+                link.peers.progress.record(link.target);
+            }
+            Ok(())
+        });
+        let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
+        let answer = self.client(Traffic::Bulk)?.install_snapshot(stream).await;
+        // A read error explains more than the broken stream that it causes.
+        if let Ok(Err(error @ (PeerCallError::Snapshot(_) | PeerCallError::Forbidden(_)))) =
+            reading.await
+        {
+            return Err(error);
+        }
+        let reply = answer.map_err(Box::new)?.into_inner();
+        self.installed(vote, &snapshot.meta, &reply.body, ProcessId(reply.process))
+            .await
+    }
+}
+
+/// Whether a call may have failed only because of the connection.
+fn may_resume(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal
+    )
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, PeerCallError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|_ended| PeerCallError::Cancelled)
+}
+
+/// Streams `head`, then the snapshot's file, to a peer that fetches it.
+pub(crate) fn stream_parts(head: Envelope, stored: StoredSnapshot) -> SnapshotParts {
+    let (parts, receiver) = tokio::sync::mpsc::channel(4);
+    tokio::task::spawn_blocking(move || {
+        // False once the peer has gone away.
+        let send = |part| parts.blocking_send(Ok(SnapshotPart { part })).is_ok();
+        let send_file = || {
+            for data in stored.chunks()? {
+                if !send(Some(snapshot_part::Part::Data(data?))) {
+                    break;
+                }
+            }
+            Ok::<(), std::io::Error>(())
+        };
+        if send(Some(snapshot_part::Part::Envelope(head)))
+            && let Err(error) = send_file()
+        {
+            tracing::warn!(%error, "a snapshot cannot be read");
+            let failed = Status::internal(format!("the snapshot cannot be read: {error}"));
+            drop(parts.blocking_send(Err(failed)));
+        }
+    });
+    Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver))
+}

@@ -1,0 +1,247 @@
+//! Who may lead, vote and campaign. Messages and the time go in, and decisions come out: nothing
+//! here reads a clock, does I/O or takes a lock.
+//!
+//! This file has what is known of the peers. `election` decides when this node campaigns, and
+//! `leading` for how long it leads. `time` has the quiet second, `clocks` the estimate of real time,
+//! and `rollback` finds peers that have lost data.
+
+pub(crate) mod clocks;
+pub(crate) mod election;
+mod leading;
+pub(crate) mod rollback;
+#[cfg(test)]
+mod tests;
+mod time;
+pub(crate) mod voters;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use epoch_core::NodeId;
+use epoch_proto::raft::PingResponse;
+
+use self::clocks::{ClockAgreement, Clocks};
+use self::election::Vacancy;
+use self::leading::OwnLeadership;
+use self::rollback::{RollbackDetector, UntrustedPeer};
+use self::voters::Voters;
+use crate::clock::Reading;
+use crate::timing::{
+    ANSWER_COUNTS_FOR, ANSWER_VALID_FOR, DEFER_FOR, LEADER_LIVE, LEADER_NAMED, QUIET, Timing,
+};
+
+/// One process's part in the protocol. All times are by its boot clock.
+#[derive(Debug)]
+pub(crate) struct Protocol {
+    me: NodeId,
+    timing: Timing,
+    /// As of the last [`Self::advance`].
+    now: Reading,
+    quiet_until: Duration,
+    clocks: Clocks,
+    /// As last logged.
+    agreement: ClockAgreement,
+    pub(crate) voters: Voters,
+    pub(crate) rollback: RollbackDetector,
+    /// Each peer's latest answer to a ping.
+    peers: BTreeMap<NodeId, PeerStatus>,
+    /// When the last ping was sent that found a peer down.
+    found_down: BTreeMap<NodeId, Duration>,
+    leading: Option<OwnLeadership>,
+    /// When a leader's message was last accepted.
+    last_leader_message: Option<Duration>,
+    /// The last leader whose message this process has accepted.
+    followed: Option<NodeId>,
+    /// The last vacancy in which this node campaigned, or voted for another.
+    turn_used: Option<Vacancy>,
+    /// When this node began to defer to voters that know the time. Matters only while it does not.
+    defers_since: Duration,
+    /// How long this node leads without knowing the time before it yields. Doubles with each yield,
+    /// so that peers that cannot win do not keep the cluster without a leader.
+    leads_for: Duration,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct PeerStatus {
+    arrived: Duration,
+    initialized: bool,
+    has_leader: bool,
+    knows_time: bool,
+    quiet: bool,
+}
+
+/// Why a peer cannot lead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum CannotLead {
+    #[error("it does not answer")]
+    Silent,
+    #[error("it has just started, or its clock has jumped")]
+    Quiet,
+    #[error("it has lost what it had acknowledged")]
+    Lost,
+    #[error("its clock is off, or it does not know the time")]
+    Clock,
+}
+
+/// Why a message is not sent, or its answer does not count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Forbidden {
+    #[error("this node has just started, or its clock has jumped")]
+    Quiet,
+    #[error("this node has lost what it had acknowledged")]
+    OwnLoss,
+    #[error("this node has given up that leadership")]
+    Silent,
+    #[error("the answer came too late")]
+    Late,
+    #[error(transparent)]
+    Untrusted(#[from] UntrustedPeer),
+}
+
+impl Protocol {
+    /// The quiet second counts from `begun`, the start of the process, so it overlaps with
+    /// recovery.
+    pub(crate) fn new(rollback: RollbackDetector, timing: Timing, begun: Duration) -> Self {
+        let me = rollback.me();
+        Self {
+            me,
+            timing,
+            now: Reading::default(),
+            quiet_until: begun + QUIET,
+            clocks: Clocks::new(me),
+            agreement: ClockAgreement::default(),
+            voters: Voters::default(),
+            rollback,
+            peers: BTreeMap::new(),
+            found_down: BTreeMap::new(),
+            leading: None,
+            last_leader_message: None,
+            followed: None,
+            turn_used: None,
+            defers_since: begun + QUIET,
+            leads_for: DEFER_FOR,
+        }
+    }
+
+    /// Nothing is sent to or by a lost node, nor in the quiet second.
+    pub(crate) fn check_may_send(&self, peer: NodeId) -> Result<(), Forbidden> {
+        if self.is_quiet() {
+            Err(Forbidden::Quiet)
+        } else if self.rollback.own_loss().is_some() {
+            Err(Forbidden::OwnLoss)
+        } else if self.rollback.is_lost(peer) {
+            Err(UntrustedPeer::Lost(peer).into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks that the answer to an append or a vote request, which arrives now, still counts.
+    pub(crate) fn check_in_time(&self, sent: Duration) -> Result<(), Forbidden> {
+        let is_in_time = self.since(sent) < ANSWER_COUNTS_FOR;
+        is_in_time.then_some(()).ok_or(Forbidden::Late)
+    }
+
+    /// Handles the answer to a ping that was sent at `sent`.
+    pub(crate) fn on_answer(&mut self, answer: &PingResponse, sent: Duration) {
+        let (peer, arrived) = (answer.node, self.now.boot);
+        if answer.quiet {
+            self.on_down(peer, sent);
+        }
+        let wall = Duration::from_millis(answer.wall_ms);
+        self.clocks.record(peer, wall, sent, arrived);
+        let status = PeerStatus {
+            arrived,
+            initialized: answer.initialized,
+            has_leader: answer.has_leader,
+            knows_time: answer.knows_time,
+            quiet: answer.quiet,
+        };
+        self.peers.insert(peer, status);
+    }
+
+    /// A ping that was sent at `sent` found the peer down: its port is closed, or it is in its quiet
+    /// second. Either way it does not lead, and will not campaign soon.
+    pub(crate) fn on_down(&mut self, peer: NodeId, sent: Duration) {
+        self.found_down.insert(peer, sent);
+    }
+
+    /// A leader's message was accepted.
+    pub(crate) fn on_leader_message(&mut self, leader: NodeId) {
+        self.last_leader_message = Some(self.now.boot);
+        self.followed = Some(leader);
+        self.defers_since = self.now.boot;
+    }
+
+    /// The leader has announced that it stepped down: its earlier messages no longer count.
+    pub(crate) fn on_resignation(&mut self) {
+        self.last_leader_message = None;
+    }
+
+    /// Whether `peer` could lead now, judged by an answer that arrived at `asked` or later.
+    pub(crate) fn could_lead(&self, peer: NodeId, asked: Duration) -> Result<(), CannotLead> {
+        match self.answer_since(peer, asked) {
+            None => Err(CannotLead::Silent),
+            Some(answer) if answer.quiet => Err(CannotLead::Quiet),
+            Some(_) if self.rollback.is_lost(peer) => Err(CannotLead::Lost),
+            Some(answer) if !answer.knows_time => Err(CannotLead::Clock),
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Whether a peer has answered a ping recently, and is not lost.
+    pub(crate) fn is_reachable(&self, peer: NodeId) -> bool {
+        self.answered_since(peer, self.recently())
+    }
+
+    /// Whether a peer has answered a ping since `since`, and is not lost.
+    pub(crate) fn answered_since(&self, peer: NodeId, since: Duration) -> bool {
+        self.answer_since(peer, since).is_some() && !self.rollback.is_lost(peer)
+    }
+
+    /// Whether a majority of the voters, this node included, is reachable and may vote.
+    pub(crate) fn reaches_quorum(&self) -> bool {
+        self.is_quorum(|voter| self.is_reachable(voter))
+    }
+
+    /// Whether a leader's message was accepted recently.
+    pub(crate) fn has_leader(&self) -> bool {
+        self.leader_message_within(LEADER_LIVE)
+    }
+
+    /// Whether callers may still be directed to the leader.
+    pub(crate) fn may_name_leader(&self) -> bool {
+        self.leader_message_within(LEADER_NAMED)
+    }
+
+    fn leader_message_within(&self, time: Duration) -> bool {
+        let last = self.last_leader_message;
+        last.is_some_and(|at| self.since(at) <= time)
+    }
+
+    fn answer_since(&self, peer: NodeId, since: Duration) -> Option<&PeerStatus> {
+        self.peers.get(&peer).filter(|it| it.arrived >= since)
+    }
+
+    /// The other voters that are reachable and not lost.
+    fn able_voters(&self) -> impl Iterator<Item = (NodeId, &PeerStatus)> {
+        let peers = self.peers.iter().map(|(peer, status)| (*peer, status));
+        peers.filter(|(peer, _)| self.voters.contains(*peer) && self.is_reachable(*peer))
+    }
+
+    /// Whether this node and the voters for which `counts` is true form a majority.
+    fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        self.voters
+            .has_majority(|voter| voter == self.me || counts(voter))
+    }
+
+    fn since(&self, at: Duration) -> Duration {
+        self.now.boot.saturating_sub(at)
+    }
+
+    /// The time since which a peer's answer is still valid.
+    fn recently(&self) -> Duration {
+        self.now.boot.saturating_sub(ANSWER_VALID_FOR)
+    }
+}

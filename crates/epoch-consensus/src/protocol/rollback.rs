@@ -1,0 +1,309 @@
+//! Detects peers whose disk was wiped or rolled back, by remembering their votes and logs in
+//! `peers.json`. Such a node is *lost*: it could vote twice in a term, or contradict an earlier
+//! acknowledgement.
+//!
+//! Architecture invariant: no message of a peer's process reaches openraft before that process is
+//! verified, and an acknowledgement is recorded here before it is counted.
+
+mod peer;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use epoch_core::NodeId;
+use serde::{Deserialize, Serialize};
+
+use self::peer::{HandshakeResult, PeerRecord};
+use super::voters::Voters;
+use crate::types::{DiskPosition, LeaderId, LogId, ProcessId};
+
+pub(crate) const FORMAT: u32 = 1;
+/// Bounds the node ids remembered, so that invented ones cannot fill the memory and the file.
+const PEERS_MAX: usize = 1_024;
+
+/// Why a peer's message is ignored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum UntrustedPeer {
+    #[error("the process of node {0} is not verified yet")]
+    Unverified(NodeId),
+    #[error("node {0} has lost what it had acknowledged: replace it under a new node id")]
+    Lost(NodeId),
+}
+
+/// The part of a ping that verifies a process.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Handshake {
+    pub(crate) start: DiskPosition,
+    pub(crate) mark: u64,
+    /// The latest mark that the sender has received from the receiver, and from which process.
+    pub(crate) echoed: Option<(ProcessId, u64)>,
+}
+
+/// What one process knows of its peers' disks.
+#[derive(Debug)]
+pub(crate) struct RollbackDetector {
+    me: NodeId,
+    process: ProcessId,
+    /// What was on the disk when this process started.
+    start: DiskPosition,
+    marks: u64,
+    remembered: Remembered,
+    /// Since [`Self::take_changed`].
+    changed: bool,
+    /// Since [`Self::take_verdict`].
+    has_verdict: bool,
+    /// Peers that have been logged as running twice.
+    twice: BTreeSet<NodeId>,
+}
+
+/// The contents of `peers.json`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Remembered {
+    pub(crate) format: u32,
+    /// Why this node itself is lost, if it is.
+    pub(crate) own_loss: Option<String>,
+    peers: BTreeMap<NodeId, PeerRecord>,
+}
+
+impl Default for Remembered {
+    fn default() -> Self {
+        Self {
+            format: FORMAT,
+            own_loss: None,
+            peers: BTreeMap::new(),
+        }
+    }
+}
+
+impl RollbackDetector {
+    pub(crate) fn new(
+        me: NodeId,
+        process: ProcessId,
+        start: DiskPosition,
+        remembered: Remembered,
+    ) -> Self {
+        if let Some(why) = &remembered.own_loss {
+            tracing::error!(node = me, why, "this node neither votes nor leads");
+        }
+        Self {
+            me,
+            process,
+            start,
+            marks: 0,
+            remembered,
+            changed: false,
+            has_verdict: false,
+            twice: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn me(&self) -> NodeId {
+        self.me
+    }
+
+    pub(crate) fn process(&self) -> ProcessId {
+        self.process
+    }
+
+    /// Acts as if the verified process of `peer` had been silent for long enough to count as ended.
+    #[cfg(test)]
+    pub(crate) fn assume_ended(&mut self, peer: NodeId) {
+        for _ in 0..crate::timing::ENDED_AFTER_HANDSHAKES {
+            self.next_handshake(peer);
+        }
+    }
+
+    /// This process's next handshake to `peer`, with a new mark.
+    pub(crate) fn next_handshake(&mut self, peer: NodeId) -> Handshake {
+        self.marks += 1;
+        let mark = self.marks;
+        let mut known = self.remembered.peers.get_mut(&peer);
+        if let Some(known) = &mut known {
+            known.unanswered = known.unanswered.saturating_add(1);
+        }
+        Handshake {
+            start: self.start,
+            mark,
+            echoed: known.and_then(|known| known.echoed),
+        }
+    }
+
+    /// Handles a handshake from a process of `peer`.
+    pub(crate) fn on_handshake(&mut self, peer: NodeId, process: ProcessId, message: Handshake) {
+        let marks = self.marks;
+        let peers = &mut self.remembered.peers;
+        if !peers.contains_key(&peer) && peers.len() >= PEERS_MAX {
+            return;
+        }
+        let known = peers.entry(peer).or_default();
+        known.echoed = Some((process, message.mark));
+        let echo = message.echoed.filter(|(of, _)| *of == self.process);
+        let verdict = known.on_handshake(process, message.start, echo.map(|(_, mark)| mark), marks);
+        let remembered = known.position;
+        match verdict {
+            HandshakeResult::Unchanged => return,
+            HandshakeResult::Twice => {
+                if self.twice.insert(peer) {
+                    tracing::error!(
+                        node = self.me,
+                        peer,
+                        "two processes run under this node id: stop the one on the copied folder, \
+                         which has no say"
+                    );
+                }
+                return;
+            }
+            HandshakeResult::Verified => {
+                tracing::debug!(node = self.me, peer, "peer verified");
+            }
+            HandshakeResult::Lost => {
+                report_loss(self.me, peer, &remembered, &message.start.to_string());
+            }
+        }
+        (self.changed, self.has_verdict) = (true, true);
+    }
+
+    /// Checks that a peer's process is verified, and that the peer is not lost.
+    pub(crate) fn admit(&mut self, peer: NodeId, process: ProcessId) -> Result<(), UntrustedPeer> {
+        self.verified(peer, process).map(drop)
+    }
+
+    /// Records that a peer's process has acknowledged `last` under `vote`, or has sent it as
+    /// leader. Fails like [`Self::admit`]; the message must then be ignored.
+    ///
+    /// A requested or granted vote is recorded without a log id. The candidate may still truncate
+    /// that log once it leads, and the peer would then wrongly count as lost.
+    pub(crate) fn record(
+        &mut self,
+        peer: NodeId,
+        process: ProcessId,
+        vote: LeaderId,
+        last: Option<LogId>,
+    ) -> Result<(), UntrustedPeer> {
+        let known = self.verified(peer, process)?;
+        let vote = Some(vote);
+        let position = DiskPosition { vote, last };
+        if position > known.position {
+            known.position = position;
+            self.changed = true;
+        }
+        Ok(())
+    }
+
+    /// The known positions of the other voters' verified processes.
+    pub(crate) fn positions_of(&self, voters: &Voters) -> Vec<(NodeId, ProcessId, DiskPosition)> {
+        let peers = self.remembered.peers.iter();
+        let voters = peers.filter(|(node, _)| voters.contains(**node));
+        let reached = voters.filter_map(|(node, peer)| Some((*node, peer.process?, peer.position)));
+        reached.collect()
+    }
+
+    /// Records a position that a verified peer reports, its own or another node's. It counts only
+    /// if `process` is verified here too: a later process may rightly have started with less.
+    ///
+    /// Under this node's own leadership only acknowledgements count. Otherwise
+    /// [`Self::record_conflict`] would declare a peer lost for an answer sent before it had the
+    /// entry.
+    pub(crate) fn record_gossip(
+        &mut self,
+        node: NodeId,
+        process: ProcessId,
+        position: DiskPosition,
+    ) {
+        if let Some(vote) = position.vote.filter(|vote| vote.node_id != self.me) {
+            let _counts = self.record(node, process, vote, position.last);
+        }
+    }
+
+    /// Records that a peer's process, under `vote`, lacks the entry at `index`. If it had
+    /// acknowledged that entry under the same vote, it is lost. openraft must not see that answer:
+    /// it would stop this leader for the follower's reverted log. Fails like [`Self::admit`].
+    pub(crate) fn record_conflict(
+        &mut self,
+        peer: NodeId,
+        process: ProcessId,
+        vote: LeaderId,
+        index: u64,
+    ) -> Result<(), UntrustedPeer> {
+        let known = self.verified(peer, process)?;
+        let acknowledged = known.position.last.map(|last| last.index);
+        if known.position.vote != Some(vote) || acknowledged < Some(index) {
+            return Ok(());
+        }
+        known.lost = true;
+        let lacked = format!("no entry at index {index}");
+        let remembered = known.position;
+        report_loss(self.me, peer, &remembered, &lacked);
+        (self.changed, self.has_verdict) = (true, true);
+        Err(UntrustedPeer::Lost(peer))
+    }
+
+    pub(crate) fn is_lost(&self, peer: NodeId) -> bool {
+        self.remembered_of_lost(peer).is_some()
+    }
+
+    /// What a lost peer had acknowledged; `None` if it is not lost.
+    pub(crate) fn remembered_of_lost(&self, peer: NodeId) -> Option<DiskPosition> {
+        let known = self.remembered.peers.get(&peer).filter(|known| known.lost);
+        known.map(|known| known.position)
+    }
+
+    /// `peer` reports that this node has lost what it had acknowledged.
+    pub(crate) fn mark_self_lost(&mut self, peer: NodeId, remembered: &DiskPosition) {
+        if self.remembered.own_loss.is_some() {
+            return;
+        }
+        let why = format!(
+            "node {peer} remembers of this node: {remembered}; this process began with: {}. Its \
+             disk was wiped or rolled back, or another process ran under its id on a copy of its \
+             folder: stop it and replace it under a new node id",
+            self.start
+        );
+        tracing::error!(node = self.me, why, "this node neither votes nor leads");
+        self.remembered.own_loss = Some(why);
+        (self.changed, self.has_verdict) = (true, true);
+    }
+
+    /// Why this node itself is lost, if it is. It then does not vote, lead or acknowledge.
+    pub(crate) fn own_loss(&self) -> Option<&str> {
+        self.remembered.own_loss.as_deref()
+    }
+
+    /// What to store, if it has changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> Option<Remembered> {
+        std::mem::take(&mut self.changed).then(|| self.remembered.clone())
+    }
+
+    /// Whether a process was judged since the last call. That should be stored at once.
+    pub(crate) fn take_verdict(&mut self) -> bool {
+        std::mem::take(&mut self.has_verdict)
+    }
+
+    /// The peer's record, if messages of `process` count. Delayed ones of an earlier process do not:
+    /// the verdict on the current one did not take them into account.
+    fn verified(
+        &mut self,
+        peer: NodeId,
+        process: ProcessId,
+    ) -> Result<&mut PeerRecord, UntrustedPeer> {
+        match self.remembered.peers.get_mut(&peer) {
+            Some(known) if known.lost => Err(UntrustedPeer::Lost(peer)),
+            Some(known) if known.process == Some(process) => Ok(known),
+            Some(_) | None => Err(UntrustedPeer::Unverified(peer)),
+        }
+    }
+}
+
+fn report_loss(node: NodeId, peer: NodeId, remembered: &DiskPosition, has: &str) {
+    tracing::error!(
+        node,
+        peer,
+        %remembered,
+        has,
+        "a peer has lost what it had acknowledged: its disk was wiped or rolled back, or another \
+         process ran under its id on a copy of its folder; stop it and replace it under a new \
+         node id"
+    );
+}

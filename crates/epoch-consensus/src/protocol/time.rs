@@ -1,0 +1,82 @@
+//! The quiet second, and this node's estimate of the time.
+
+use std::collections::BTreeMap;
+
+use epoch_core::NodeId;
+
+use super::Protocol;
+use super::clocks::{ClockAgreement, TimeEstimate};
+use crate::clock::Reading;
+use crate::timing::{APART_MAX, DEFER_FOR, QUIET};
+
+impl Protocol {
+    /// Sets the time of all later calls. A jump of the wall clock restarts the quiet second.
+    pub(crate) fn advance(&mut self, now: Reading) {
+        self.now = now;
+        if self.clocks.has_jumped(now) {
+            self.restart_quiet_second();
+            tracing::warn!(
+                node = self.me,
+                "the wall clock has jumped: this node pauses for {QUIET:?}"
+            );
+        }
+    }
+
+    /// Whether this process is in its quiet second.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.now.boot < self.quiet_until
+    }
+
+    /// Restarts the quiet second and discards the known time: the machine may have been rolled
+    /// back.
+    pub(crate) fn restart_quiet_second(&mut self) {
+        self.clocks.forget();
+        self.quiet_until = self.now.boot + QUIET;
+        self.defers_since = self.quiet_until;
+    }
+
+    /// Whether this node knows the time and its clock is not off: as leader it could issue epochs.
+    pub(crate) fn clock_allows_leading(&mut self) -> bool {
+        let time = self.time();
+        time.known.is_some() && time.agreement != ClockAgreement::Off
+    }
+
+    pub(super) fn another_knows_time(&self) -> bool {
+        self.able_voters().any(|(_, status)| status.knows_time)
+    }
+
+    /// How many milliseconds each peer's clock is ahead of this node's.
+    pub(crate) fn peers_ahead_ms(&self) -> BTreeMap<NodeId, i64> {
+        self.clocks.ahead_ms(self.now)
+    }
+
+    /// Estimates the time, and logs a change in the clocks' agreement.
+    pub(crate) fn time(&mut self) -> TimeEstimate {
+        let time = self.clocks.time(self.now, &self.voters);
+        if time.known.is_some() {
+            self.leads_for = DEFER_FOR;
+        }
+        if time.agreement != self.agreement && !self.is_quiet() {
+            self.agreement = time.agreement;
+            let (node, known) = (self.me, time.known.is_some());
+            match time.agreement {
+                ClockAgreement::Agrees => {
+                    tracing::info!(node, "the clock agrees with those of a majority of voters");
+                }
+                ClockAgreement::Disagrees => tracing::warn!(
+                    node,
+                    known,
+                    "the clocks of a majority cannot be confirmed: too few voters are reachable, or their \
+                     clocks differ by more than {APART_MAX:?}"
+                ),
+                ClockAgreement::Off => tracing::error!(
+                    node,
+                    peers_ahead_ms = ?self.peers_ahead_ms(),
+                    "this node's clock is off from those of a majority of voters by more than \
+                     {APART_MAX:?}: it does not lead; correct its clock"
+                ),
+            }
+        }
+        time
+    }
+}

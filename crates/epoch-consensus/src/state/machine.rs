@@ -1,0 +1,151 @@
+//! openraft's state machine, on top of `epoch_machine`: the apply loop, and snapshots of it.
+
+use std::sync::Arc;
+
+use epoch_machine::Unreadable;
+use openraft::storage::{RaftStateMachine, Snapshot};
+use openraft::{
+    AnyError, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageIOError,
+};
+use tokio::sync::oneshot;
+
+use crate::state::apply::Replicated;
+use crate::state::hashes::StateHashes;
+use crate::state::shared::SharedState;
+use crate::storage::background::BackgroundWriter;
+use crate::storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use crate::types::{
+    ApplyResult, LogEntry, LogId, RaftSnapshotMeta, StorageError, StoredMembership, TypeConfig,
+};
+use crate::{Host, plant};
+
+/// Owned by openraft's apply task.
+#[derive(Debug)]
+pub(crate) struct StateMachine {
+    pub(crate) state: SharedState,
+    pub(crate) snapshots: SnapshotStore,
+    pub(crate) hashes: StateHashes,
+    pub(crate) background: BackgroundWriter,
+    pub(crate) host: Arc<dyn Host>,
+    /// The log's last index at this process's start.
+    pub(crate) replays_to: Option<u64>,
+}
+
+impl StateMachine {
+    /// Applies one entry and publishes its events. The outcomes return to `Consensus::write`.
+    fn apply_entry(
+        &self,
+        into: &mut Replicated,
+        entry: &LogEntry,
+    ) -> Result<ApplyResult, StorageError> {
+        let result = into.apply(entry).map_err(|error| {
+            // This version is too old for the cluster's format.
+            if let Some(unreadable) = Unreadable::behind(&error) {
+                self.host.stop(&unreadable.to_string());
+            }
+            failed(ErrorSubject::Apply(entry.log_id), ErrorVerb::Read, &error)
+        })?;
+        let index = entry.log_id.index;
+        let outcomes = result.map(|result| {
+            let applied = result?;
+            let is_replay = Some(index) <= self.replays_to;
+            self.host.applied(index, applied.events, is_replay);
+            Ok(applied.outcomes)
+        });
+        self.hashes.applied(index, || into.state.hash());
+        Ok(ApplyResult { outcomes })
+    }
+}
+
+fn failed(
+    subject: ErrorSubject<epoch_core::NodeId>,
+    verb: ErrorVerb,
+    error: &(impl std::error::Error + 'static),
+) -> StorageError {
+    StorageIOError::new(subject, verb, AnyError::new(error)).into()
+}
+
+fn not_written(error: &(impl std::error::Error + 'static)) -> StorageError {
+    failed(ErrorSubject::Snapshot(None), ErrorVerb::Write, error)
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+        let applied = self.state.applied();
+        Ok((applied.last_log_id, applied.membership))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ApplyResult>, StorageError>
+    where
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut replicated = self.state.write();
+        let applied = entries
+            .into_iter()
+            .map(|entry| self.apply_entry(&mut replicated, &entry));
+        applied.collect()
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        // The frozen state is a cheap copy, so applying continues while it is written.
+        let background = self.background.clone();
+        let snapshots = self.snapshots.clone();
+        let writing = self
+            .background
+            .run(&self.state, move |frozen, checkpoint, pace| {
+                // Save the checkpoint first. Changes from before the snapshot must not enter the
+                // chain that begins at it, nor be missing from the old chain if the snapshot fails.
+                background.save(&frozen, &snapshots, checkpoint, pace);
+                snapshots.write(&frozen.state, &frozen.applied, pace)
+            });
+        SnapshotBuilder(Some(writing))
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<StoredSnapshot>, StorageError> {
+        // Snapshots arrive as whole files on the peer listener, never in openraft's chunks.
+        let error = std::io::Error::from(std::io::ErrorKind::Unsupported);
+        Err(not_written(&error))
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &RaftSnapshotMeta,
+        snapshot: Box<StoredSnapshot>,
+    ) -> Result<(), StorageError> {
+        let subject = || ErrorSubject::Snapshot(Some(meta.signature()));
+        let loaded = tokio::task::spawn_blocking(move || snapshot.load()).await;
+        let (state, applied) = loaded
+            .map_err(|error| failed(subject(), ErrorVerb::Read, &error))?
+            .map_err(|error| failed(subject(), ErrorVerb::Read, &error))?;
+        let index = applied.index().unwrap_or(0);
+        let state =
+            plant!(SnapshotWithoutQueue, state => crate::planted::without_queues(state, index));
+        self.hashes.clear();
+        let replaced = self.state.install(state, applied);
+        // Dropping a large state is slow, and nothing has to wait for it.
+        tokio::task::spawn_blocking(move || drop(replaced));
+        self.host.skipped_to(index);
+        tracing::info!(index, "snapshot installed");
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+        Ok(self.snapshots.newest().map(Snapshot::from))
+    }
+}
+
+/// A snapshot that the background thread is writing.
+#[derive(Debug)]
+pub(crate) struct SnapshotBuilder(Option<oneshot::Receiver<Result<StoredSnapshot, SnapshotError>>>);
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+        let twice = || not_written(&std::io::Error::other("a snapshot is built once"));
+        let written = self.0.take().ok_or_else(twice)?.await;
+        let written = written.map_err(|error| not_written(&error))?;
+        Ok(written.map_err(|error| not_written(&error))?.into())
+    }
+}

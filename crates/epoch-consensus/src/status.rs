@@ -1,0 +1,193 @@
+//! What the rest of the node may ask about this node and its peers. None of it contacts a peer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use epoch_core::NodeId;
+use epoch_machine::{Format, Leadership, Readable};
+use epoch_proto::raft::{Disk, TlsValidity};
+
+use crate::{CannotLead, Consensus, TimeEstimate};
+
+/// What the metrics show of consensus.
+#[derive(Debug, Clone, Copy)]
+pub struct Figures {
+    /// The log index of the newest snapshot.
+    pub snapshot: Option<u64>,
+    /// The index of the checkpoint's state. Until this process saves one, the index it started at.
+    pub checkpoint: Option<u64>,
+    /// The index up to which the log is purged.
+    pub purged: Option<u64>,
+    /// How many followers this node, as leader, finds stalled.
+    pub stalled: usize,
+}
+
+impl Consensus {
+    /// Whether this node may still act under its own `leadership`. Once it may not, the caller must
+    /// [step down](Self::step_down).
+    pub fn may_lead(&self, leadership: Leadership) -> bool {
+        self.protocol().may_lead(leadership)
+    }
+
+    /// Whether this process is in its quiet second.
+    pub fn is_quiet(&self) -> bool {
+        self.protocol().is_quiet()
+    }
+
+    /// Restarts the quiet second and discards the known time, after a rollback of the machine.
+    pub fn restart_quiet_second(&self) {
+        self.protocol().restart_quiet_second();
+    }
+
+    /// This node's estimate of real time.
+    pub fn time(&self) -> TimeEstimate {
+        self.protocol().time()
+    }
+
+    /// How many milliseconds each peer's clock is ahead of this node's.
+    pub fn peers_ahead_ms(&self) -> BTreeMap<NodeId, i64> {
+        self.protocol().peers_ahead_ms()
+    }
+
+    /// Why this node is lost, if its disk was wiped or rolled back.
+    pub fn own_loss(&self) -> Option<String> {
+        self.protocol().rollback.own_loss().map(str::to_owned)
+    }
+
+    /// Whether a peer has lost what it had acknowledged.
+    pub fn is_lost(&self, peer: NodeId) -> bool {
+        self.protocol().rollback.is_lost(peer)
+    }
+
+    /// Whether a peer has answered a ping recently, and is not lost.
+    pub fn is_reachable(&self, peer: NodeId) -> bool {
+        self.protocol().is_reachable(peer)
+    }
+
+    /// Whether a peer has answered a ping since the boot time `since`, and is not lost.
+    pub fn answered_since(&self, peer: NodeId, since: Duration) -> bool {
+        self.protocol().answered_since(peer, since)
+    }
+
+    /// Whether a majority of the voters, this node included, is reachable and may vote.
+    pub fn reaches_quorum(&self) -> bool {
+        self.protocol().reaches_quorum()
+    }
+
+    /// Whether `peer` could lead now, judged by an answer that arrived at `since` or later.
+    ///
+    /// # Errors
+    /// Why it could not.
+    pub fn could_lead(&self, peer: NodeId, since: Duration) -> Result<(), CannotLead> {
+        self.protocol().could_lead(peer, since)
+    }
+
+    /// Tells the peers whether this node has a key that signs certificates now.
+    pub fn set_signs(&self, signs: bool) {
+        self.peers.reports.lock().signs = signs;
+    }
+
+    /// Whether a peer with such a key has answered a ping since the boot time `since`.
+    pub fn a_peer_signs(&self, since: Duration) -> bool {
+        let reports = self.peers.reports.lock();
+        let mut answers = reports.answers_since(since);
+        answers.any(|answer| !answer.cannot_sign && !self.is_lost(answer.node))
+    }
+
+    /// Tells the peers what this node's listeners present.
+    pub fn set_tls_certificates(&self, in_use: Vec<TlsValidity>) {
+        self.peers.reports.lock().tls_certificates = in_use;
+    }
+
+    /// What this node's listeners present, or a peer's by its last answer.
+    pub fn tls_certificates(&self, node: NodeId) -> Vec<TlsValidity> {
+        let reports = self.peers.reports.lock();
+        match reports.last_answer(node) {
+            _ if node == self.identity.me => reports.tls_certificates.clone(),
+            Some(answer) => answer.tls_certificates.clone(),
+            None => Vec::new(),
+        }
+    }
+
+    /// The formats that a node can read, if it has reported them recently. It need not be a member.
+    pub fn readable_by(&self, node: NodeId) -> Option<Readable> {
+        match node == self.identity.me {
+            true => Some(epoch_store::readable()),
+            false => self.peers.reports.lock().readable_by(node),
+        }
+    }
+
+    /// Those of `nodes` that cannot read `format`, with what they can read, or `None` if they have
+    /// not reported that recently. The leader checks this before it raises the format or adds a
+    /// member.
+    pub fn cannot_read(
+        &self,
+        format: Format,
+        nodes: impl IntoIterator<Item = NodeId>,
+    ) -> BTreeMap<NodeId, Option<Readable>> {
+        let all = nodes.into_iter().map(|node| (node, self.readable_by(node)));
+        all.filter(|(_, known)| known.is_none_or(|it| it.check(format).is_err()))
+            .collect()
+    }
+
+    /// Whether this node or a reachable leader reports the follower as stalled.
+    pub fn is_stalled(&self, follower: NodeId) -> bool {
+        self.peers.reports.lock().is_stalled(follower)
+    }
+
+    /// The boot time at which a voter last accepted entries or a snapshot chunk from this node.
+    pub fn last_progress(&self) -> Option<Duration> {
+        let voters = self.view_now().voters;
+        let voters = voters.sets().iter().flatten();
+        voters.filter_map(|it| self.peers.progress.last(*it)).max()
+    }
+
+    /// The state of this node's own disk, as pings report it.
+    pub(crate) fn own_disk(&self) -> Disk {
+        if self.own_loss().is_some() {
+            Disk::Lost
+        } else if self.raft.metrics().borrow().last_log_index.is_none() {
+            Disk::Empty
+        } else {
+            Disk::Unspecified
+        }
+    }
+
+    /// A node's state as `epochctl status` and `member list` show it.
+    pub fn state_of(&self, node: NodeId) -> &'static str {
+        let reported = || Some(self.peers.reports.lock().last_answer(node)?.disk());
+        let (disk, is_reachable) = match node == self.identity.me {
+            true => (Some(self.own_disk()), true),
+            false => (reported(), self.is_reachable(node)),
+        };
+        if disk == Some(Disk::Lost) || self.is_lost(node) {
+            "lost"
+        } else if !is_reachable {
+            "unheard"
+        } else if self.is_stalled(node) {
+            "stalled"
+        } else if disk == Some(Disk::Empty) {
+            "empty"
+        } else {
+            "up"
+        }
+    }
+
+    /// The random id of a node's last known process.
+    pub fn process_of(&self, node: NodeId) -> Option<u64> {
+        match node == self.identity.me {
+            true => Some(self.identity.process.0),
+            false => Some(self.peers.reports.lock().last_answer(node)?.process),
+        }
+    }
+
+    /// The figures as of now.
+    pub fn figures(&self) -> Figures {
+        Figures {
+            snapshot: self.snapshots.last_log_id().map(|id| id.index),
+            checkpoint: *self.checkpointed.borrow(),
+            purged: self.log.purged().map(|purged| purged.index),
+            stalled: self.peers.reports.lock().stalled.len(),
+        }
+    }
+}

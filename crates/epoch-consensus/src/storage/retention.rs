@@ -1,0 +1,112 @@
+//! Decides when to write a checkpoint or a snapshot, and when to purge the log.
+//!
+//! Architecture invariant: the log is purged only below the older of two complete snapshots.
+
+use epoch_core::error_chain;
+
+use crate::Consensus;
+use crate::Storage;
+use crate::storage::background::BackgroundWriter;
+use crate::timing::UPKEEP_INTERVAL;
+
+/// Checkpoints between two snapshots. With a good checkpoint, a start replays at most this fraction
+/// of the log between them.
+const CHECKPOINTS_PER_SNAPSHOT: u64 = 16;
+/// The approximate size of a row in a snapshot, before compression.
+const ROW_BYTES: u64 = 128;
+
+/// Checks the log's growth every second.
+pub(crate) struct Retention {
+    pub(crate) storage: Storage,
+    pub(crate) consensus: Consensus,
+    pub(crate) background: BackgroundWriter,
+}
+
+impl Retention {
+    /// Never returns.
+    pub(crate) async fn run(self) {
+        loop {
+            tokio::time::sleep(UPKEEP_INTERVAL).await;
+            self.check().await;
+        }
+    }
+
+    async fn check(&self) {
+        if let Some(index) = self.consensus.snapshots.purgeable()
+            && self
+                .consensus
+                .figures()
+                .purged
+                .is_none_or(|purged| purged < index)
+        {
+            drop(self.consensus.raft.trigger().purge_log(index).await);
+        }
+        let checkpoints = self.background.makes_checkpoints();
+        if !checkpoints {
+            // Without checkpoints nothing collects the tracked changes, so they would pile up.
+            drop(self.consensus.state.freeze());
+        }
+        if self.background.is_busy() {
+            return;
+        }
+        if self.consensus.snapshots.take_wanted() {
+            return self.another_snapshot().await;
+        }
+        let growth = self.growth_bytes();
+        let newest = self.consensus.snapshots.last_log_id();
+        let checkpointed = *self.consensus.checkpointed.borrow();
+        if self.is_due(newest.map(|id| id.index), growth) {
+            drop(self.consensus.raft.trigger().snapshot().await);
+        } else if checkpoints && self.is_due(checkpointed, growth / CHECKPOINTS_PER_SNAPSHOT) {
+            self.checkpoint().await;
+        }
+    }
+
+    /// Writes a snapshot for a peer, unless the newest one is current and intact.
+    async fn another_snapshot(&self) {
+        let snapshots = self.consensus.snapshots.clone();
+        let checked = tokio::task::spawn_blocking(move || snapshots.verify_newest()).await;
+        let damage = checked.ok().and_then(Result::err);
+        if let Some(error) = &damage {
+            let error = error_chain(error);
+            tracing::error!(error, "the newest snapshot has gone bad: making another");
+        }
+        let newest = self.consensus.snapshots.last_log_id();
+        if damage.is_some() || newest < self.consensus.state.applied().last_log_id {
+            drop(self.consensus.raft.trigger().snapshot().await);
+        }
+    }
+
+    /// The log growth that triggers a snapshot. By default the size of the state, so that snapshots
+    /// write no more than the log does.
+    fn growth_bytes(&self) -> u64 {
+        let counts = self.consensus.state.read().counts();
+        let rows = counts.sessions + counts.rows + counts.spent + counts.waits + counts.admin;
+        let state_bytes = rows as u64 * ROW_BYTES + counts.record_bytes as u64;
+        let default = state_bytes.max(Storage::SNAPSHOT_LOG_BYTES_MIN);
+        self.storage.snapshot_log_bytes.unwrap_or(default)
+    }
+
+    /// Whether the log has grown by `growth` since `index`. All nodes have the same log and would
+    /// write at once, so a node waits while a peer writes, up to twice that growth.
+    fn is_due(&self, index: Option<u64>, growth: u64) -> bool {
+        let since = index.map_or(0, |index| index.saturating_add(1));
+        let grown = self.consensus.log.bytes_since(since);
+        let waits = self.consensus.peers.reports.lock().a_peer_is_saving();
+        grown >= growth && (!waits || grown / 2 >= growth)
+    }
+
+    async fn checkpoint(&self) {
+        let background = self.background.clone();
+        let snapshots = self.consensus.snapshots.clone();
+        let state = &self.consensus.state;
+        let saving = self.background.run(state, move |frozen, checkpoint, pace| {
+            background.save(&frozen, &snapshots, checkpoint, pace)?;
+            frozen.applied.last_log_id
+        });
+        // Otherwise checkpoints are disabled, or the node is stopping.
+        if let Ok(Some(id)) = saving.await {
+            self.consensus.checkpointed.send_replace(Some(id.index));
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Snapshot files as openraft sees them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use epoch_machine::State;
+use epoch_store::FileSystem;
+use epoch_store::checkpoint::Base;
+use epoch_store::snapshot::{self, Chunks, ReadSnapshotError, SnapshotFile, WriteSnapshotError};
+use openraft::storage::Snapshot;
+
+use crate::clock;
+use crate::types::{AppliedMeta, LogId, RaftSnapshotMeta, TypeConfig};
+
+/// Why a snapshot was not read, written or received.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotError {
+    #[error(transparent)]
+    Read(#[from] ReadSnapshotError),
+    #[error(transparent)]
+    Write(#[from] WriteSnapshotError),
+    #[error("the snapshot's log id and membership do not decode")]
+    Meta(#[from] postcard::Error),
+}
+
+/// A snapshot file, with its state if that is already in memory.
+#[derive(Debug, Clone)]
+pub struct StoredSnapshot {
+    fs: Arc<dyn FileSystem>,
+    file: SnapshotFile,
+    applied: AppliedMeta,
+    state: Option<State>,
+}
+
+impl StoredSnapshot {
+    fn new(
+        fs: &Arc<dyn FileSystem>,
+        file: SnapshotFile,
+        state: Option<State>,
+    ) -> Result<Self, postcard::Error> {
+        let applied = applied_of(&file.meta)?;
+        Ok(Self {
+            fs: Arc::clone(fs),
+            file,
+            applied,
+            state,
+        })
+    }
+
+    pub(crate) fn meta(&self) -> RaftSnapshotMeta {
+        openraft_meta(&self.applied, &self.file.meta)
+    }
+
+    /// The snapshot's state. Blocks.
+    pub(crate) fn load(self) -> Result<(State, AppliedMeta), SnapshotError> {
+        let state = match self.state {
+            Some(state) => state,
+            None => snapshot::load(&*self.fs, &self.file)?.0,
+        };
+        Ok((state, self.applied))
+    }
+
+    /// The file's bytes, for sending. Blocks.
+    pub fn chunks(&self) -> std::io::Result<Chunks> {
+        snapshot::chunks(&*self.fs, &self.file)
+    }
+}
+
+impl From<StoredSnapshot> for Snapshot<TypeConfig> {
+    fn from(stored: StoredSnapshot) -> Self {
+        Self {
+            meta: stored.meta(),
+            snapshot: Box::new(stored),
+        }
+    }
+}
+
+/// Decodes openraft's part of the metadata of a snapshot or checkpoint.
+pub(crate) fn applied_of(meta: &snapshot::SnapshotMeta) -> Result<AppliedMeta, postcard::Error> {
+    postcard::from_bytes(&meta.opaque)
+}
+
+/// The inverse of [`applied_of`].
+pub(crate) fn meta_of(applied: &AppliedMeta) -> Result<snapshot::SnapshotMeta, postcard::Error> {
+    let last = applied.last_log_id;
+    Ok(snapshot::SnapshotMeta {
+        index: last.map_or(0, |id| id.index),
+        term: last.map_or(0, |id| id.leader_id.term),
+        opaque: postcard::to_stdvec(applied)?.into(),
+    })
+}
+
+fn openraft_meta(applied: &AppliedMeta, meta: &snapshot::SnapshotMeta) -> RaftSnapshotMeta {
+    RaftSnapshotMeta {
+        last_log_id: applied.last_log_id,
+        last_membership: applied.membership.clone(),
+        snapshot_id: format!("{:020}-{}", meta.index, meta.term),
+    }
+}
+
+/// The node's snapshots.
+#[derive(Debug, Clone)]
+pub(crate) struct SnapshotStore {
+    stored: snapshot::Snapshots,
+    /// Whether a peer needs a snapshot that does not exist yet.
+    wanted: Arc<AtomicBool>,
+}
+
+impl SnapshotStore {
+    pub(crate) fn new(snapshots: snapshot::Snapshots) -> Self {
+        Self {
+            stored: snapshots,
+            wanted: Arc::default(),
+        }
+    }
+
+    /// The newest snapshot, without its state.
+    pub(crate) fn newest(&self) -> Option<StoredSnapshot> {
+        // The file's hash matched, so the metadata should decode. If it does not, there is no
+        // snapshot, and the log's purge point prevents the start.
+        StoredSnapshot::new(self.stored.fs(), self.stored.newest()?, None).ok()
+    }
+
+    /// The last entry in the newest snapshot.
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.newest()?.applied.last_log_id
+    }
+
+    /// The snapshot that a new chain of checkpoints begins at.
+    pub(crate) fn base(&self) -> Option<Base> {
+        self.stored.newest().map(|file| Base::from(&file.meta))
+    }
+
+    /// Writes a snapshot. Blocks, and calls `pace` between stretches of work.
+    pub(crate) fn write(
+        &self,
+        state: &State,
+        applied: &AppliedMeta,
+        pace: &mut dyn FnMut(),
+    ) -> Result<StoredSnapshot, SnapshotError> {
+        let begun = clock::boot();
+        let written = self.stored.write(state, &meta_of(applied)?, pace)?;
+        tracing::info!(
+            index = written.file.meta.index,
+            bytes = written.plain_bytes,
+            elapsed_ms = clock::ms(clock::boot().saturating_sub(begun)),
+            "snapshot written"
+        );
+        Ok(StoredSnapshot::new(self.stored.fs(), written.file, None)?)
+    }
+
+    /// Requests a new snapshot: a peer needs a newer one, or the newest is damaged.
+    pub(crate) fn want_another(&self) {
+        self.wanted.store(true, Ordering::Release);
+    }
+
+    /// Whether another snapshot was requested since the last call.
+    pub(crate) fn take_wanted(&self) -> bool {
+        self.wanted.swap(false, Ordering::AcqRel)
+    }
+
+    /// Rereads and verifies the newest file. Blocks.
+    pub(crate) fn verify_newest(&self) -> Result<(), ReadSnapshotError> {
+        self.stored.verify_newest()
+    }
+
+    pub(crate) fn receive(&self) -> Result<IncomingSnapshot, SnapshotError> {
+        Ok(IncomingSnapshot(
+            self.stored.receive()?,
+            Arc::clone(self.stored.fs()),
+        ))
+    }
+
+    /// The index up to which the log may be purged.
+    pub(crate) fn purgeable(&self) -> Option<u64> {
+        self.stored.purgeable()
+    }
+}
+
+/// A snapshot that is being received. If it is dropped unfinished, its file is removed.
+#[derive(Debug)]
+pub(crate) struct IncomingSnapshot(snapshot::Incoming, Arc<dyn FileSystem>);
+
+impl IncomingSnapshot {
+    /// Adds bytes. Blocks.
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
+        Ok(self.0.append(bytes)?)
+    }
+
+    /// Verifies every byte and that this is the announced snapshot, and makes it durable. Blocks.
+    pub(crate) fn finish(
+        self,
+        announced: &RaftSnapshotMeta,
+    ) -> Result<StoredSnapshot, SnapshotError> {
+        let is_announced = |meta: &snapshot::SnapshotMeta, _: &State| {
+            applied_of(meta).is_ok_and(|applied| openraft_meta(&applied, meta) == *announced)
+        };
+        let (file, state) = self.0.finish(is_announced)?;
+        Ok(StoredSnapshot::new(&self.1, file, Some(state))?)
+    }
+}

@@ -1,0 +1,187 @@
+//! Every time-out of consensus, and the inequalities between them.
+
+use std::time::Duration;
+
+use epoch_proto::health::CLOCKS_APART_MS_MAX;
+
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+// Safety after a rolled-back disk. The model in `epoch-machine` shows what fails without each.
+
+/// For this long after its start or a wall-clock jump, a process does not grant, campaign, vote or
+/// acknowledge appends.
+pub const QUIET: Duration = ms(1_000);
+/// A leader without a quorum's acknowledgement for this long sends nothing more in that leadership.
+pub const SILENCE_AFTER: Duration = ms(600);
+/// A slower answer counts only once a fresh one confirms it. This process may have been paused
+/// meanwhile, and the peer may have restarted on a rolled-back disk and finished its quiet second.
+pub(crate) const ANSWER_COUNTS_FOR: Duration = ms(400);
+
+const _: () = assert!(
+    SILENCE_AFTER.as_millis() + ANSWER_COUNTS_FOR.as_millis() <= QUIET.as_millis(),
+    "a leader that relied on a node's lost acknowledgement must end within that node's quiet second"
+);
+
+// Clocks.
+
+/// Clocks agree if they differ by no more than this.
+pub(crate) const APART_MAX: Duration = ms(CLOCKS_APART_MS_MAX);
+/// A slower ping counts as failed. A peer's clock is only known to within half the round trip.
+pub(crate) const ROUND_TRIP_MAX: Duration = ms(300);
+/// How long a reading of a peer's clock stays valid.
+pub(crate) const READING_VALID_FOR: Duration = ms(5_000);
+/// The wall clock has jumped if it moves by more than this against the boot clock.
+pub(crate) const JUMP_MIN: Duration = ms(500);
+/// A node that does not know the time defers to one that does for this long before it campaigns. As
+/// a leader it stays at least this long, so that the other node can catch up with its log.
+pub(crate) const DEFER_FOR: Duration = ms(3_000);
+
+const _: () = assert!(
+    APART_MAX.as_millis() + ROUND_TRIP_MAX.as_millis() / 2 < QUIET.as_millis(),
+    "after the quiet second, every agreeing clock must be past the time of a lost batch"
+);
+
+// Pings and elections.
+
+pub(crate) const PING_INTERVAL: Duration = ms(100);
+/// How long a peer's answer to a ping stays valid.
+pub(crate) const ANSWER_VALID_FOR: Duration = ms(500);
+/// A verified process counts as ended after this many handshakes to it went unanswered. There are
+/// two in each [`PING_INTERVAL`]: a ping, and the answer to the next process's ping.
+pub(crate) const ENDED_AFTER_HANDSHAKES: u32 = 8;
+/// A follower reports a live leader for this long after accepting a message from it. A leader that
+/// is found down is replaced after this time.
+pub(crate) const LEADER_LIVE: Duration = ms(300);
+/// Callers are directed to a leader for this long after its last accepted message.
+pub(crate) const LEADER_NAMED: Duration = ms(1_000);
+/// The time between one voter's campaign and the next one's. An election takes less.
+pub(crate) const TURN: Duration = ms(100);
+/// The pause between rounds of asking the peers whether they have a leader.
+pub(crate) const ASK_INTERVAL: Duration = ms(10);
+/// The pause before a request for a vote is repeated.
+pub(crate) const ASK_AGAIN_AFTER: Duration = ms(20);
+
+const _: () = assert!(
+    PING_INTERVAL.as_millis() + ROUND_TRIP_MAX.as_millis() <= ANSWER_VALID_FOR.as_millis(),
+    "a peer that answers every ping in time must stay reachable"
+);
+
+/// The settings for heartbeats and elections, in milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    /// Between heartbeats; also how long one append may take.
+    pub heartbeat_ms: u64,
+    /// Shortest election time-out.
+    pub election_min_ms: u64,
+    /// Longest election time-out, and the leader's lease at its followers.
+    pub election_max_ms: u64,
+}
+
+impl Timing {
+    /// The default of [`Self::heartbeat_ms`].
+    pub const HEARTBEAT_MS: u64 = 60;
+    /// The default of [`Self::election_min_ms`].
+    pub const ELECTION_MS: u64 = 300;
+
+    /// # Errors
+    /// Why these times do not fit together.
+    pub fn new(heartbeat_ms: u64, election_ms: u64) -> Result<Self, String> {
+        if !(10..=200).contains(&heartbeat_ms) {
+            return Err(format!(
+                "heartbeat_ms is {heartbeat_ms}; it must be from 10 to 200, so that a leader is \
+                 acknowledged several times before it falls silent at {} ms",
+                SILENCE_AFTER.as_millis()
+            ));
+        }
+        if !(heartbeat_ms * 3..=60_000).contains(&election_ms) {
+            return Err(format!(
+                "election_ms is {election_ms}; it must be at least three heartbeats \
+                 ({heartbeat_ms} ms each), and at most a minute"
+            ));
+        }
+        Ok(Self {
+            heartbeat_ms,
+            election_min_ms: election_ms,
+            election_max_ms: election_ms * 2,
+        })
+    }
+
+    pub(crate) fn heartbeat(self) -> Duration {
+        ms(self.heartbeat_ms)
+    }
+
+    /// How long voters refuse other candidates after a leader's last message.
+    pub(crate) fn lease(self) -> Duration {
+        ms(self.election_max_ms)
+    }
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self {
+            heartbeat_ms: Self::HEARTBEAT_MS,
+            election_min_ms: Self::ELECTION_MS,
+            election_max_ms: Self::ELECTION_MS * 2,
+        }
+    }
+}
+
+// Leader transfer.
+
+/// How long the successor has to catch up while writes continue.
+pub(crate) const CATCH_UP_WITHIN: Duration = ms(2_000);
+/// How long writes are held back at most.
+pub(crate) const HOLD_BACK_MAX: Duration = ms(1_000);
+/// The successor campaigns within this time, or leaves it to an ordinary election. Well below the
+/// shortest election time-out.
+pub(crate) const CAMPAIGN_WITHIN: Duration = ms(200);
+
+// Replication.
+
+/// A proposal or leadership check that takes longer has an unknown outcome. On a deposed leader
+/// they can hang forever.
+pub(crate) const OUTCOME_WITHIN: Duration = ms(5_000);
+/// How long a new commit index waits for the next entries, which carry it anyway.
+pub(crate) const NOTICE_AFTER: Duration = ms(3);
+/// The pause before a failed append or snapshot chunk is sent again.
+pub(crate) const RESEND_AFTER: Duration = ms(60);
+/// How long an interrupted snapshot transfer is retried. After that openraft restarts it with the
+/// newest snapshot.
+pub(crate) const RESUME_WITHIN: Duration = ms(10_000);
+/// While a follower installs a snapshot, progress is recorded for it at this interval.
+pub(crate) const INSTALLING_FOR: Duration = ms(1_000);
+/// A follower that is behind and accepts nothing for this long is reported as stalled.
+pub(crate) const STALLED_AFTER: Duration = ms(10_000);
+/// The first and the longest pause between rounds of asking the peers for a snapshot.
+pub(crate) const FETCH_PAUSES: (Duration, Duration) = (ms(250), ms(5_000));
+
+// Connections.
+
+/// For a TCP connection to one address, after the DNS lookup.
+pub const CONNECT_WITHIN: Duration = ms(250);
+/// For the TLS handshake: one round trip, and a moment for the signatures.
+pub const HANDSHAKE_WITHIN: Duration = ms(500);
+/// The interval and time-out of HTTP/2 keepalives. A partition breaks a connection silently, and
+/// these detect it.
+pub(crate) const KEEPALIVE: (Duration, Duration) = (ms(250), ms(250));
+/// The same behind bulk data or thousands of simultaneous waits, where an answer takes longer.
+pub(crate) const BULK_KEEPALIVE: (Duration, Duration) = (ms(500), ms(2_000));
+/// Shorter outages of a peer are not logged: nodes start one after another, and a busy one misses a
+/// ping.
+pub(crate) const OUTAGE_LOGGED_AFTER: Duration = ms(1_000);
+/// A lasting outage is logged again, so that the tail of the log shows it.
+pub(crate) const OUTAGE_LOGGED_EVERY: Duration = ms(60_000);
+
+// Upkeep.
+
+/// How often the log's growth and the followers' progress are checked, and the log's mark is synced.
+pub(crate) const UPKEEP_INTERVAL: Duration = ms(1_000);
+/// How often changes to `peers.json` are written. What a crash forgets matters only if a peer's disk
+/// is rolled back within the same second.
+pub(crate) const PEERS_WRITE_INTERVAL: Duration = ms(1_000);
+/// The pause before a full disk is filled ahead again.
+pub(crate) const DISK_FULL_PAUSE: Duration = ms(100);
+/// The longest rest of the background thread between two stretches of work.
+pub(crate) const REST_MAX: Duration = ms(100);

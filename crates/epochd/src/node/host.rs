@@ -1,0 +1,68 @@
+//! The node as consensus sees it. The events of applied entries go to the leader's timers, the
+//! watches and the keepalive streams.
+
+use std::time::Duration;
+
+use epoch_consensus::Host;
+use epoch_machine::{GrantEventKind, StateEvent};
+use tokio::sync::mpsc;
+
+use crate::metrics::Metrics;
+use crate::notices::Notices;
+use crate::watch::Watches;
+
+#[derive(Debug)]
+pub(super) struct NodeHost {
+    /// Events with their log index. Unbounded, because the timer task always drains it, also on a
+    /// follower.
+    pub(super) timers: mpsc::UnboundedSender<(u64, StateEvent)>,
+    pub(super) watches: Watches,
+    pub(super) notices: Notices,
+    pub(super) metrics: Metrics,
+}
+
+impl NodeHost {
+    fn count(&self, event: &StateEvent) {
+        use GrantEventKind::{Granted, Transferred};
+        match event {
+            StateEvent::SessionEnded { expired: true, .. } => {
+                self.metrics.sessions_expired.increment(1);
+            }
+            StateEvent::Grant(grant) if matches!(grant.kind, Granted | Transferred) => {
+                self.metrics.grants.increment(1);
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Host for NodeHost {
+    fn applied(&self, index: u64, events: Vec<StateEvent>, is_replay: bool) {
+        self.notices.publish(&events);
+        let mut grants = Vec::new();
+        for event in events {
+            if !is_replay {
+                self.count(&event);
+            }
+            match event {
+                StateEvent::Grant(grant) => grants.push(grant),
+                // The timer task is gone only when the node stops.
+                other => drop(self.timers.send((index, other))),
+            }
+        }
+        self.watches.publish(index, grants);
+    }
+
+    fn skipped_to(&self, index: u64) {
+        self.watches.skip_to(index);
+        self.notices.end_all();
+    }
+
+    fn flushed(&self, took: Duration) {
+        self.metrics.flush_seconds.record(took);
+    }
+
+    fn stop(&self, why: &str) -> ! {
+        crate::fatal::stop(why)
+    }
+}
