@@ -5,6 +5,8 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Interval, MissedTickBehavior};
 
+use crate::{drills, os};
+
 /// Both clocks, read together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Reading {
@@ -24,12 +26,13 @@ pub(crate) fn read_both() -> Reading {
 /// Time since boot, including suspend. Leases use it: `Instant` stops during suspend, so a lease
 /// measured by it would last longer than its holder believes.
 pub fn boot() -> Duration {
-    read(ClockId::Boottime)
+    os::simulated().map_or_else(|| read(ClockId::Boottime), |machine| machine.boot)
 }
 
 /// Time since 1970; zero for a clock set before it.
 pub fn wall() -> Duration {
-    crate::drills::bend(read(ClockId::Realtime))
+    let real = || drills::bend(read(ClockId::Realtime));
+    os::simulated().map_or_else(real, |machine| machine.wall)
 }
 
 /// Milliseconds since 1970.

@@ -22,6 +22,7 @@ pub mod drills;
 mod host;
 mod members;
 mod openraft_09;
+mod os;
 mod peers;
 mod planted;
 mod protocol;
@@ -40,6 +41,8 @@ pub use consensus::{CommitError, Consensus, GROUP};
 pub use host::{Dialer, Host};
 pub use members::{Addresses, ChangeError, ReplicationProgress};
 pub use openraft_09::leader_transfer::{HandOverError, NoSuccessor};
+#[cfg(feature = "test-util")]
+pub use os::Simulated;
 pub use peers::identity::Sender;
 pub use peers::network::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES, Traffic};
 pub use peers::service::PeerServer;

@@ -3,5 +3,6 @@
 mod heartbeat_worker;
 pub(crate) mod leader_transfer;
 mod pre_vote;
+pub(crate) mod seeded_runtime;
 pub(crate) mod step_down;
 pub(crate) mod stream_append;

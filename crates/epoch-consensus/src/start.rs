@@ -236,8 +236,7 @@ async fn recovered(config: &Config, identity: NodeIdentity) -> Result<Recovered,
     loop {
         let fresh = State::new(identity.cluster_id, identity.incarnation, GROUP);
         let paths = config.paths.clone();
-        let recovering =
-            tokio::task::spawn_blocking(move || recovery::recover(&paths, options, fresh));
+        let recovering = crate::os::blocking(move || recovery::recover(&paths, options, fresh));
         let found = recovering
             .await
             .map_err(|error| StartError::Core(error.to_string()))??;

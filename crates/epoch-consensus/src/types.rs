@@ -21,6 +21,7 @@ openraft::declare_raft_types!(
         Node = Addresses,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = StoredSnapshot,
+        AsyncRuntime = crate::openraft_09::seeded_runtime::SeededRuntime,
 );
 
 pub(crate) type Raft = openraft::Raft<TypeConfig>;
@@ -66,7 +67,7 @@ pub(crate) struct ProcessId(pub(crate) u64);
 
 impl ProcessId {
     pub(crate) fn draw() -> Self {
-        Self(rand::random())
+        Self(crate::os::random())
     }
 }
 

@@ -3,6 +3,7 @@
 //! Their code is behind the feature `planted-bugs` of the node and the guard, which only the tests
 //! enable. A process of such a build has the bug that [`VARIABLE`] names at its start.
 
+use std::cell::Cell;
 use std::sync::LazyLock;
 
 /// The environment variable with a bug's name.
@@ -46,8 +47,17 @@ bugs! {
     SnapshotWithoutQueue = "snapshot-without-queue",
 }
 
+thread_local! {
+    static ON_THIS_THREAD: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
 impl Bug {
-    /// Whether this process has the bug.
+    /// Plants the bug for a simulation, which runs all its nodes on one thread.
+    pub fn plant_on_this_thread(self) {
+        ON_THIS_THREAD.set(Some(self));
+    }
+
+    /// Whether this process or thread has the bug.
     #[must_use]
     pub fn is_planted(self) -> bool {
         static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {
@@ -55,6 +65,6 @@ impl Bug {
             let found = Bug::ALL.iter().find(|(_, name)| *name == chosen);
             found.map(|(bug, _)| *bug)
         });
-        *CHOSEN == Some(self)
+        ON_THIS_THREAD.get().or(*CHOSEN) == Some(self)
     }
 }

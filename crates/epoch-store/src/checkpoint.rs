@@ -196,6 +196,20 @@ impl fmt::Debug for Checkpoint {
 }
 
 impl Checkpoint {
+    /// A checkpoint that holds nothing, and refuses every save.
+    pub(crate) fn off() -> Self {
+        Self {
+            folder: PathBuf::new(),
+            table: None,
+            held: None,
+            next: 0,
+            has_leftovers: false,
+            inherited: false,
+            rebuild_bytes_min: REBUILD_BYTES_MIN,
+            off: true,
+        }
+    }
+
     /// Opens the checkpoint in `folder`, which is created if missing, and reads which chain it
     /// holds. An unusable one, or one of another group than `fresh`, is logged and removed.
     ///
@@ -208,13 +222,8 @@ impl Checkpoint {
     ) -> Result<(Self, Result<Option<Chain>, Unusable>), CheckpointError> {
         let mut checkpoint = Self {
             folder: folder.to_path_buf(),
-            table: None,
-            held: None,
-            next: 0,
-            has_leftovers: false,
-            inherited: false,
-            rebuild_bytes_min: REBUILD_BYTES_MIN,
             off: false,
+            ..Self::off()
         };
         let used = folder::create(folder)?;
         let marker = Marker::beside(folder);

@@ -160,7 +160,8 @@ mod tests {
         fresh.track_changes();
         let mut state = raised(fresh, UNREADABLE);
         let changes = state.take_changes();
-        let (mut checkpoint, _) = Checkpoint::open(&places.checkpoint, &fresh_state()).unwrap();
+        let (mut checkpoint, _) =
+            Checkpoint::open(places.checkpoint.as_ref().unwrap(), &fresh_state()).unwrap();
         let saved = checkpoint.save(&state, &meta(4), None, &changes, None, &mut || ());
         saved.unwrap();
         drop(checkpoint);

@@ -34,7 +34,8 @@ pub struct StorePaths {
     /// The parent of the folders `log` and `snapshots`.
     pub folder: PathBuf,
     /// The checkpoint's folder. It is always on the real file system: sled supports no other.
-    pub checkpoint: PathBuf,
+    /// `None` goes without checkpoints.
+    pub checkpoint: Option<PathBuf>,
 }
 
 impl StorePaths {
@@ -44,7 +45,7 @@ impl StorePaths {
         Self {
             fs: crate::RealFs::shared(),
             folder: folder.to_path_buf(),
-            checkpoint: folder.join("checkpoint"),
+            checkpoint: Some(folder.join("checkpoint")),
         }
     }
 }
@@ -140,7 +141,10 @@ pub fn recover(
     if let Some(unreadable) = damaged.find_map(|error| Unreadable::behind(error)) {
         return Err(RecoverError::Format(unreadable));
     }
-    let (mut checkpoint, _) = Checkpoint::open(&paths.checkpoint, &fresh)?;
+    let mut checkpoint = match &paths.checkpoint {
+        Some(folder) => Checkpoint::open(folder, &fresh)?.0,
+        None => Checkpoint::off(),
+    };
     let found = newest_state(fs.as_ref(), &snapshots, &mut checkpoint, &fresh)?;
     let (state, meta, source) = match found {
         Some((state, meta, source)) => (state, Some(meta), source),

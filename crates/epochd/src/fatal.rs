@@ -9,6 +9,8 @@ const EXIT_FATAL: i32 = 70;
 
 /// Logs the reason and exits the process.
 pub fn stop(why: &str) -> ! {
+    #[cfg(test)]
+    crate::simulation::panic_if_simulated(why);
     if tracing::enabled!(tracing::Level::ERROR) {
         tracing::error!(why, "stopping: restart the node once the cause is fixed");
     } else {

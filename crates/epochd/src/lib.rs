@@ -32,6 +32,8 @@ mod quotas;
 mod seed;
 pub mod server;
 pub mod settings;
+#[cfg(test)]
+mod simulation;
 mod tls;
 mod token;
 mod traces;

@@ -21,10 +21,10 @@ use tonic::service::Routes;
 pub use crate::api::ClientService;
 use crate::api::{AdminService, PeerService};
 use crate::connections::{self, Connections, FileBudget, Http2Limits};
-use crate::node::{Cosigner, Node, RenewalServer};
+use crate::node::{Cosigner, Foundation, Node, RenewalServer};
 use crate::seed::Seed;
 use crate::settings::{Settings, SettingsError};
-use crate::tls::{self, ClientTls, ListenerTls};
+use crate::tls::{self, ClientTls, ListenerTls, PeerTls};
 
 /// How long a stopping leader spends on transferring the leadership.
 const DRAIN_WITHIN: Duration = Duration::from_secs(4);
@@ -72,7 +72,8 @@ impl Server {
                 check_plaintext(address, settings.allow_plaintext).await?;
             }
         }
-        let node = Node::start(settings, &tasks, &stop).await?;
+        let (foundation, peer_tls) = Foundation::open(&settings.data_dir)?;
+        let node = Node::start(foundation, settings, &tasks, &stop).await?;
         // If the caller gives up on the start, the node's tasks must not outlive it.
         let unless_started = stop.clone().drop_guard();
         let listen = async |given: &Option<String>, own: &str| {
@@ -108,13 +109,13 @@ impl Server {
             tasks,
             stop: unless_started.disarm(),
         };
-        let mut reloadable = vec![server.node.tls.reloadable()];
+        let mut reloadable = vec![peer_tls.reloadable()];
         reloadable.extend(tls.reloadable());
         let consensus = server.node.consensus.clone();
         server.spawn(crate::vm_generation::run(consensus.clone()));
         let report = move |in_use| consensus.set_tls_certificates(in_use);
         server.spawn(tls::reload_on_change(reloadable, hangup, report));
-        server.serve_peers(peer, files.peer);
+        server.serve_peers(peer, peer_tls, files.peer);
         let (metrics, clients) = (&server.node.metrics, server.client_service()?);
         server.serve(
             Connections::new(metrics.client_connections.clone(), files.client),
@@ -196,10 +197,9 @@ impl Server {
         self.node.traces.stop().await;
     }
 
-    fn serve_peers(&self, listener: TcpListener, sockets: usize) {
+    fn serve_peers(&self, listener: TcpListener, tls: PeerTls, sockets: usize) {
         let peers = peer_service(&self.node);
         let respond = move |peer, request| peers.clone().respond_to(peer, request);
-        let tls = self.node.tls.clone();
         let connections = Connections::new(self.node.metrics.peer_connections.clone(), sockets);
         self.serve(connections, listener, tls, Http2Limits::PEER, respond);
     }

@@ -9,14 +9,14 @@ use epoch_machine::Unreadable;
 use epoch_proto::raft::{SnapshotChunk, SnapshotPart, SnapshotProgress, snapshot_part};
 use epoch_store::snapshot::WriteSnapshotError;
 use openraft::raft::SnapshotResponse;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
-use crate::Consensus;
 use crate::peers::service::{encode, raft_status};
 use crate::storage::snapshots::{IncomingSnapshot, SnapshotError, SnapshotStore, StoredSnapshot};
 use crate::types::{LogId, RaftSnapshotMeta, Vote};
+use crate::{Consensus, os};
 
 /// The one snapshot that this node is receiving. A partial one is kept so that its transfer can
 /// resume. It is discarded when another one begins, or the node catches up from the log.
@@ -155,7 +155,7 @@ async fn push(
     mut incoming: IncomingSnapshot,
     data: Bytes,
 ) -> Result<IncomingSnapshot, ReceiveError> {
-    let pushing = spawn_blocking(move || incoming.push(&data).map(|()| incoming));
+    let pushing = os::blocking(move || incoming.push(&data).map(|()| incoming));
     Ok(pushing.await.map_err(cancelled)??)
 }
 
@@ -163,7 +163,7 @@ async fn finish(
     incoming: IncomingSnapshot,
     meta: RaftSnapshotMeta,
 ) -> Result<StoredSnapshot, ReceiveError> {
-    let finishing = spawn_blocking(move || incoming.finish(&meta));
+    let finishing = os::flushing(move || incoming.finish(&meta));
     Ok(finishing.await.map_err(cancelled)??)
 }
 

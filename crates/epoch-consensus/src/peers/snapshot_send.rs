@@ -164,30 +164,39 @@ fn may_resume(status: &Status) -> bool {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, PeerCallError> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = crate::os::blocking(work).await;
     done.map_err(|_ended| PeerCallError::Cancelled)
 }
 
 /// Streams `head`, then the snapshot's file, to a peer that fetches it.
 pub(crate) fn stream_parts(head: Envelope, stored: StoredSnapshot) -> SnapshotParts {
     let (parts, receiver) = tokio::sync::mpsc::channel(4);
-    tokio::task::spawn_blocking(move || {
+    tokio::spawn(async move {
         // False once the peer has gone away.
-        let send = |part| parts.blocking_send(Ok(SnapshotPart { part })).is_ok();
-        let send_file = || {
-            for data in stored.chunks()? {
-                if !send(Some(snapshot_part::Part::Data(data?))) {
+        let send = async |part| {
+            parts
+                .send(Ok(SnapshotPart { part: Some(part) }))
+                .await
+                .is_ok()
+        };
+        let send_file = async {
+            let mut chunks = blocking(move || stored.chunks()).await??;
+            loop {
+                let (data, rest) = blocking(move || (chunks.next(), chunks)).await?;
+                chunks = rest;
+                let Some(data) = data else { break };
+                if !send(snapshot_part::Part::Data(data?)).await {
                     break;
                 }
             }
-            Ok::<(), std::io::Error>(())
+            Ok::<(), PeerCallError>(())
         };
-        if send(Some(snapshot_part::Part::Envelope(head)))
-            && let Err(error) = send_file()
+        if send(snapshot_part::Part::Envelope(head)).await
+            && let Err(error) = send_file.await
         {
-            tracing::warn!(%error, "a snapshot cannot be read");
-            let failed = Status::internal(format!("the snapshot cannot be read: {error}"));
-            drop(parts.blocking_send(Err(failed)));
+            let error = epoch_core::error_chain(&error);
+            tracing::warn!(error, "a snapshot was not sent");
+            drop(parts.send(Err(Status::internal(error))).await);
         }
     });
     Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver))

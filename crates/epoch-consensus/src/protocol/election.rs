@@ -38,8 +38,10 @@ impl Protocol {
     /// Decides about a campaign, and says when to call again. A node has one turn in each vacancy.
     pub(crate) fn campaign(&mut self) -> (Campaign, Duration) {
         let (now, turn) = (self.now.boot, self.turn());
-        let pause = turn.checked_sub(now).unwrap_or(PING_INTERVAL);
-        let pause = pause.min(PING_INTERVAL);
+        let pause = match now < turn {
+            true => PING_INTERVAL.min(turn - now),
+            false => PING_INTERVAL,
+        };
         let has_turn = self.turn_used != self.vacancy();
         let is_turn = has_turn && (turn..turn + self.timing.lease()).contains(&now);
         match (is_turn, now >= turn && self.may_campaign()) {

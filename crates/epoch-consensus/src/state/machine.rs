@@ -116,7 +116,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Box<StoredSnapshot>,
     ) -> Result<(), StorageError> {
         let subject = || ErrorSubject::Snapshot(Some(meta.signature()));
-        let loaded = tokio::task::spawn_blocking(move || snapshot.load()).await;
+        let loaded = crate::os::blocking(move || snapshot.load()).await;
         let (state, applied) = loaded
             .map_err(|error| failed(subject(), ErrorVerb::Read, &error))?
             .map_err(|error| failed(subject(), ErrorVerb::Read, &error))?;
@@ -126,7 +126,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.hashes.clear();
         let replaced = self.state.install(state, applied);
         // Dropping a large state is slow, and nothing has to wait for it.
-        tokio::task::spawn_blocking(move || drop(replaced));
+        crate::os::blocking(move || drop(replaced));
         self.host.skipped_to(index);
         tracing::info!(index, "snapshot installed");
         Ok(())

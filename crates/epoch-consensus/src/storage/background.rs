@@ -4,7 +4,7 @@
 mod tests;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
 use epoch_core::error_chain;
@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::Host;
 use crate::clock;
+use crate::os::Worker;
 use crate::peers::reports::Reports;
 use crate::state::shared::{FrozenState, SharedState};
 use crate::storage::snapshots::{SnapshotStore, meta_of};
@@ -25,49 +26,28 @@ const REST_RATIO: u32 = 3;
 /// machine.
 const NICENESS: i32 = 10;
 
-type BackgroundJob = Box<dyn FnOnce(&mut Checkpoint, &mut dyn FnMut()) + Send>;
-
 /// A handle to the thread, which owns the checkpoint.
 #[derive(Debug, Clone)]
 pub(crate) struct BackgroundWriter {
-    jobs: Arc<Mutex<mpsc::Sender<BackgroundJob>>>,
-    busy: Arc<AtomicBool>,
+    jobs: Arc<Mutex<Worker<Checkpoint>>>,
+    reports: Reports,
     /// Set once the checkpoint's table has failed.
     off: Arc<AtomicBool>,
     host: Arc<dyn Host>,
 }
 
 impl BackgroundWriter {
-    pub(crate) fn start(mut checkpoint: Checkpoint, reports: Reports, host: Arc<dyn Host>) -> Self {
-        let (jobs, queue) = mpsc::channel::<BackgroundJob>();
-        let busy = Arc::new(AtomicBool::new(false));
-        let is_busy = Arc::clone(&busy);
-        thread::spawn(move || {
-            lower_priority();
-            // Ends when the last sender is dropped.
-            for job in queue {
-                is_busy.store(true, Ordering::Release);
-                reports.lock().saving = true;
-                let mut begun = clock::boot();
-                job(&mut checkpoint, &mut || {
-                    let worked = clock::boot().saturating_sub(begun);
-                    thread::sleep((worked * REST_RATIO).min(REST_MAX));
-                    begun = clock::boot();
-                });
-                reports.lock().saving = false;
-                is_busy.store(false, Ordering::Release);
-            }
-        });
+    pub(crate) fn start(checkpoint: Checkpoint, reports: Reports, host: Arc<dyn Host>) -> Self {
         Self {
-            jobs: Arc::new(Mutex::new(jobs)),
-            busy,
+            jobs: Arc::new(Mutex::new(Worker::start(checkpoint, lower_priority))),
+            reports,
             off: Arc::default(),
             host,
         }
     }
 
     pub(crate) fn is_busy(&self) -> bool {
-        self.busy.load(Ordering::Acquire)
+        self.reports.lock().saving
     }
 
     /// False once the checkpoint's table has failed.
@@ -89,12 +69,19 @@ impl BackgroundWriter {
         // Held while freezing, to keep that order.
         let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         let frozen = state.freeze();
-        let job: BackgroundJob = Box::new(move |checkpoint, pace| {
+        let reports = self.reports.clone();
+        jobs.send(move |checkpoint| {
+            reports.lock().saving = true;
+            let mut begun = clock::boot();
+            let outcome = work(frozen, checkpoint, &mut || {
+                let worked = clock::boot().saturating_sub(begun);
+                thread::sleep((worked * REST_RATIO).min(REST_MAX));
+                begun = clock::boot();
+            });
+            reports.lock().saving = false;
             // The receiver is gone only when the node stops.
-            drop(done.send(work(frozen, checkpoint, pace)));
+            drop(done.send(outcome));
         });
-        // If the thread is gone, the receiver sees a closed channel.
-        drop(jobs.send(job));
         result
     }
 

@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::thread;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use openraft::{
 use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 
+use crate::os::{self, Worker};
 use crate::timing::{DISK_FULL_PAUSE, UPKEEP_INTERVAL};
 use crate::types::{
     DiskPosition, LogEntry, LogId, StorageError, TypeConfig, Vote, decode, encode,
@@ -30,13 +31,11 @@ use crate::{Host, clock, drills};
 /// while, and progress shows only after each.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
-type LogJob = Box<dyn FnOnce(&mut Log) + Send>;
-
 /// The log of this node.
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
     me: NodeId,
-    jobs: mpsc::Sender<LogJob>,
+    jobs: Arc<Worker<Log>>,
     reader: LogReader,
     was_new: bool,
     /// A committed mark that goes to the log with the next job. It is only written with a flush, so
@@ -50,7 +49,7 @@ pub(crate) struct LogStore {
 impl LogStore {
     /// Starts the thread that owns `log`, and its two helper threads. Fails if the vote or the last
     /// entry cannot be read.
-    pub(crate) fn new(mut log: Log, me: NodeId, host: Arc<dyn Host>) -> Result<Self, StorageError> {
+    pub(crate) fn new(log: Log, me: NodeId, host: Arc<dyn Host>) -> Result<Self, StorageError> {
         let reader = log.reader();
         let vote: Option<Vote> = decode_stored(log.vote(), ErrorSubject::Vote)?;
         let position = DiskPosition {
@@ -60,16 +59,10 @@ impl LogStore {
         let was_new = log.vote().is_none() && log.last_index().is_none() && log.purged().is_none();
         let marks = log.mark_syncer();
         let filler = log.zero_filler();
-        let (jobs, queue) = mpsc::channel::<LogJob>();
-        thread::spawn(move || {
-            // Ends when the last sender is dropped, which releases the log's folder.
-            for job in queue {
-                job(&mut log);
-            }
-        });
+        let jobs = Arc::new(Worker::start(log, || ()));
         let (of_marks, of_filler) = (Arc::clone(&host), Arc::clone(&host));
-        thread::spawn(move || sync_marks(&marks, &*of_marks));
-        thread::spawn(move || fill_ahead(&filler, &*of_filler));
+        os::spawn_helper(move || sync_marks(&marks, &*of_marks));
+        os::spawn_helper(move || fill_ahead(&filler, &*of_filler));
         Ok(Self {
             me,
             jobs,
@@ -117,12 +110,11 @@ impl LogStore {
     ) -> Result<T, AnyError> {
         let (done, result) = oneshot::channel();
         let committed = self.committed.take();
-        let job: LogJob = Box::new(move |log| {
+        self.jobs.send(move |log| {
             let marked = committed.map_or(Ok(()), |committed| log.save_committed(committed));
             // The receiver is gone only if openraft has stopped.
             drop(done.send(marked.and_then(|()| work(log))));
         });
-        self.jobs.send(job).map_err(|_ended| ended())?;
         result
             .await
             .map_err(|_ended| ended())?

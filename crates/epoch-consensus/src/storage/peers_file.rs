@@ -67,7 +67,7 @@ impl PeersFile {
                 continue;
             };
             let file = self.clone();
-            let written = tokio::task::spawn_blocking(move || file.write(&remembered)).await;
+            let written = crate::os::flushing(move || file.write(&remembered)).await;
             if let Err(error) = written.unwrap_or_else(|error| Err(io::Error::other(error))) {
                 let path = self.path.display();
                 host.stop(&format!("{path} cannot be written: {error}"));

@@ -65,7 +65,7 @@ impl Retention {
     /// Writes a snapshot for a peer, unless the newest one is current and intact.
     async fn another_snapshot(&self) {
         let snapshots = self.consensus.snapshots.clone();
-        let checked = tokio::task::spawn_blocking(move || snapshots.verify_newest()).await;
+        let checked = crate::os::blocking(move || snapshots.verify_newest()).await;
         let damage = checked.ok().and_then(Result::err);
         if let Some(error) = &damage {
             let error = error_chain(error);

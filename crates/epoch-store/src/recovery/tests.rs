@@ -30,7 +30,7 @@ fn paths(fs: &SimFs, checkpoint: PathBuf) -> StorePaths {
     StorePaths {
         fs,
         folder,
-        checkpoint,
+        checkpoint: Some(checkpoint),
     }
 }
 

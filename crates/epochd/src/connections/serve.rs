@@ -14,13 +14,13 @@ use futures::{FutureExt as _, Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::body::Body;
 
 use super::Coalescing;
 use crate::node::WATCHES_MAX;
-use crate::tls::AcceptedConnection;
 
 /// The most concurrent calls on one connection. HTTP/2 silently delays calls beyond this, so it
 /// exceeds all long-lived calls together: a cluster's waits and a node's watches. Those have their
@@ -79,7 +79,7 @@ impl Http2Limits {
 /// Serves each connection in a task of its own, until `stop`. Calls that are running then may
 /// finish. `respond` gets each request with its connection's caller.
 pub(crate) async fn serve<I, F>(
-    connections: impl Stream<Item = (AcceptedConnection, I)>,
+    connections: impl Stream<Item = (impl AsyncRead + AsyncWrite + Send + Unpin + 'static, I)>,
     limits: Http2Limits,
     respond: impl Fn(I, Request<Body>) -> F + Clone + Send + 'static,
     tasks: TaskTracker,

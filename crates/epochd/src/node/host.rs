@@ -38,6 +38,8 @@ impl NodeHost {
 
 impl Host for NodeHost {
     fn applied(&self, index: u64, events: Vec<StateEvent>, is_replay: bool) {
+        #[cfg(test)]
+        crate::simulation::observe(&events);
         self.notices.publish(&events);
         let mut grants = Vec::new();
         for event in events {

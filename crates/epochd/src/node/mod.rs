@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod denials;
+mod foundation;
 mod host;
 mod keepalives;
 mod keys;
@@ -34,8 +35,7 @@ use epoch_consensus::{CommitError, Config, Consensus, SharedState, Traffic};
 use epoch_core::NodeId;
 use epoch_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome};
 use epoch_proto::raft::vouch_service_client::VouchServiceClient;
-use epoch_store::recovery::StorePaths;
-use epoch_store::{FolderLock, RealFs};
+use epoch_store::FolderLock;
 use futures::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -48,11 +48,11 @@ use crate::notices::Notices;
 use crate::quotas::Quota;
 use crate::seed::Seed;
 use crate::settings::Settings;
-use crate::tls::PeerTls;
 use crate::traces::Traces;
 use crate::watch::Watches;
 
 pub(crate) use denials::Denials;
+pub(crate) use foundation::Foundation;
 use host::NodeHost;
 pub(crate) use leadership_checks::{CheckError, LeadershipChecks};
 use lock_delays::LockDelays;
@@ -79,8 +79,6 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) seed: Seed,
     pub(crate) consensus: Consensus,
-    /// The TLS settings for connections between nodes.
-    pub(crate) tls: PeerTls,
     pub(crate) state: SharedState,
     pub(crate) keys: Keys,
     pub(crate) denials: Denials,
@@ -116,17 +114,21 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Reads the data folder and starts everything but the listeners.
+    /// Recovers the data folder, and starts everything but the listeners.
     pub(crate) async fn start(
+        foundation: Foundation,
         settings: &Settings,
         tasks: &TaskTracker,
         stop: &CancellationToken,
     ) -> anyhow::Result<Arc<Self>> {
-        let folder = &settings.data_dir;
-        let (seed, lock) = (Seed::read(folder)?, FolderLock::acquire(&RealFs, folder)?);
-        // With the lock held, the previous process is known to have ended.
-        let begun = clock::boot();
-        let keys = Keys::open(folder, seed.node)?;
+        let Foundation {
+            seed,
+            keys,
+            paths,
+            lock,
+            begun,
+            dialer,
+        } = foundation;
         let metrics = Metrics::new(seed.node);
         let traces = Traces::start(settings.collector.as_ref(), &seed, &metrics).await?;
         let watches = Watches::default();
@@ -138,18 +140,17 @@ impl Node {
             notices: notices.clone(),
             metrics: metrics.clone(),
         };
-        let place = || format!("node {} in {}", seed.node, folder.display());
-        let tls = peer_tls(folder, &seed).with_context(place)?;
+        let place = format!("node {} in {}", seed.node, paths.folder.display());
         let starting = Consensus::start(Config {
             bootstrap: seed.bootstrap(),
-            paths: StorePaths::real(folder),
+            paths,
             begun,
             timing: settings.timing,
             storage: settings.storage,
             host: Arc::new(host),
-            dialer: Arc::new(tls.clone()),
+            dialer,
         });
-        let (consensus, consensus_tasks) = starting.await.with_context(place)?;
+        let (consensus, consensus_tasks) = starting.await.context(place)?;
         let (serving, is_serving) = watch::channel(None);
         let (proposer, proposals) = Proposer::new();
         let (reads, read_queue) = LeadershipChecks::new();
@@ -159,7 +160,6 @@ impl Node {
             seed,
             state: consensus.state.clone(),
             consensus,
-            tls,
             keys,
             denials: Denials::default(),
             rates: Rates::default(),
@@ -289,10 +289,4 @@ impl Node {
     fn delays(&self) -> MutexGuard<'_, LockDelays> {
         self.delays.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn peer_tls(folder: &std::path::Path, seed: &Seed) -> anyhow::Result<PeerTls> {
-    // A swapped seed does not match the certificate either, but this error names the cause.
-    epoch_consensus::offline::check_owner(folder, &seed.bootstrap(), true)?;
-    PeerTls::open(folder, seed.peer_name()).context("TLS to the other nodes cannot be set up")
 }

@@ -30,7 +30,7 @@ use rustls::{ServerConfig, version};
 pub(crate) use client::{ClientIdentity, ClientTls};
 pub(crate) use files::TlsError;
 pub use files::TlsFiles;
-pub(crate) use listener::{AcceptedConnection, ListenerTls, incoming};
+pub(crate) use listener::{ListenerTls, incoming};
 pub(crate) use name::PeerName;
 pub(crate) use peer::PeerTls;
 pub(crate) use provision::{DevCertificates, PeerCa, PeerCertificates, write_private};

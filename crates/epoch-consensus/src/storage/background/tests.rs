@@ -1,6 +1,7 @@
 //! Which changes the checkpoint gets, across snapshots, installs and restarts.
 
 use std::path::Path;
+use std::sync::mpsc;
 
 use epoch_core::OpenId;
 use epoch_machine::commands::Open;

@@ -13,13 +13,15 @@ use tokio_util::task::TaskTracker;
 
 use super::*;
 use crate::connections::{Connections, Http2Limits, serve as serve_all};
+use crate::node::Foundation;
 use crate::offline::init::{InitOptions, write_seeds};
 use crate::settings::{Settings, Tuning};
-use crate::tls::incoming;
+use crate::tls::{PeerTls, incoming};
 
 /// Nodes in this process, with peer listeners only.
 struct Cluster {
     nodes: Vec<Arc<Node>>,
+    tls: Vec<PeerTls>,
     tasks: TaskTracker,
     stop: CancellationToken,
     folder: TempDir,
@@ -29,6 +31,7 @@ impl Cluster {
     async fn start(size: NodeId) -> Self {
         let mut cluster = Self {
             nodes: Vec::new(),
+            tls: Vec::new(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
             folder: tempfile::tempdir().unwrap(),
@@ -66,11 +69,13 @@ impl Cluster {
             collector: None,
             backups: None,
         };
-        let node = Node::start(&settings, &self.tasks, &self.stop).await;
+        let (foundation, tls) = Foundation::open(&settings.data_dir).unwrap();
+        self.tls.push(tls.clone());
+        let node = Node::start(foundation, &settings, &self.tasks, &self.stop).await;
         let node = node.unwrap();
         let connections = Connections::new(node.metrics.peer_connections.clone(), 64);
         let failed = node.metrics.handshakes_failed.clone();
-        let incoming = incoming(peers, node.tls.clone(), connections, failed);
+        let incoming = incoming(peers, tls, connections, failed);
         let service = crate::server::peer_service(&node);
         let respond = move |peer, request| service.clone().respond_to(peer, request);
         let (tasks, stop) = Default::default();
@@ -154,7 +159,9 @@ async fn both_ends_of_a_peer_connection_are_the_nodes_in_their_certificates() {
     ping(1, two).await.unwrap();
     let refused = ping(1, three).await.unwrap_err();
     assert!(refused.message().contains("certificate"), "{refused}");
-    let why = two.tls.refusal(&ping(3, two).await.unwrap_err()).unwrap();
+    let why = cluster.tls[1]
+        .refusal(&ping(3, two).await.unwrap_err())
+        .unwrap();
     assert!(why.contains("of node 1, and not of node 3"), "{why}");
     cluster.stop().await;
 }

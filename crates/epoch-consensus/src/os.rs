@@ -1,0 +1,128 @@
+//! Threads and randomness, which a simulation replaces together with the clocks.
+//!
+//! A simulated process has one thread. Work that would block runs in a task there, and sleeps for
+//! as long as the disk would take.
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::task::{JoinHandle, spawn_blocking};
+
+/// What a simulated process finds on its machine at this moment.
+#[derive(Debug, Clone, Copy)]
+#[cfg_attr(
+    not(feature = "test-util"),
+    expect(unreachable_pub, reason = "only for tests")
+)]
+pub struct Simulated {
+    /// The boot clock.
+    pub boot: Duration,
+    /// The wall clock.
+    pub wall: Duration,
+    /// How long a flush takes.
+    pub flush: Duration,
+    /// What the process draws as its id.
+    pub random: u64,
+}
+
+#[cfg(feature = "test-util")]
+thread_local! {
+    static SIMULATED: std::cell::Cell<Option<Simulated>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(feature = "test-util")]
+impl Simulated {
+    /// Replaces the real machine on this thread.
+    pub fn enter(self) {
+        SIMULATED.set(Some(self));
+    }
+}
+
+pub(crate) fn simulated() -> Option<Simulated> {
+    #[cfg(feature = "test-util")]
+    return SIMULATED.get();
+    #[cfg(not(feature = "test-util"))]
+    None
+}
+
+pub(crate) fn random() -> u64 {
+    simulated().map_or_else(rand::random, |machine| machine.random)
+}
+
+/// Runs work that blocks, but does not flush.
+pub(crate) fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    match simulated() {
+        Some(_) => tokio::spawn(async { work() }),
+        None => spawn_blocking(work),
+    }
+}
+
+/// Runs work that flushes.
+pub(crate) fn flushing<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    match simulated() {
+        Some(_) => tokio::spawn(async {
+            wait_for_flush().await;
+            work()
+        }),
+        None => spawn_blocking(work),
+    }
+}
+
+/// A crash during this wait loses the write.
+async fn wait_for_flush() {
+    if let Some(machine) = simulated() {
+        tokio::time::sleep(machine.flush).await;
+    }
+}
+
+/// Starts a thread that only makes things faster. A simulation goes without.
+pub(crate) fn spawn_helper(work: impl FnOnce() + Send + 'static) {
+    if simulated().is_none() {
+        thread::spawn(work);
+    }
+}
+
+type Job<T> = Box<dyn FnOnce(&mut T) + Send>;
+
+/// A thread that owns a `T`, and runs jobs on it in order. It ends with its last handle.
+#[derive(Debug)]
+pub(crate) enum Worker<T> {
+    Thread(mpsc::Sender<Job<T>>),
+    Simulated(UnboundedSender<Job<T>>),
+}
+
+impl<T: Send + 'static> Worker<T> {
+    /// `prepare` runs first on a real thread.
+    pub(crate) fn start(mut owned: T, prepare: fn()) -> Self {
+        if simulated().is_some() {
+            let (jobs, mut queue) = unbounded_channel::<Job<T>>();
+            tokio::spawn(async move {
+                while let Some(job) = queue.recv().await {
+                    wait_for_flush().await;
+                    job(&mut owned);
+                }
+            });
+            return Self::Simulated(jobs);
+        }
+        let (jobs, queue) = mpsc::channel::<Job<T>>();
+        thread::spawn(move || {
+            prepare();
+            queue.iter().for_each(|job| job(&mut owned));
+        });
+        Self::Thread(jobs)
+    }
+
+    /// Queues a job. It is dropped if the thread has ended.
+    pub(crate) fn send(&self, job: impl FnOnce(&mut T) + Send + 'static) {
+        match self {
+            Self::Thread(jobs) => drop(jobs.send(Box::new(job))),
+            Self::Simulated(jobs) => drop(jobs.send(Box::new(job))),
+        }
+    }
+}

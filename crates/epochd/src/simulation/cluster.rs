@@ -1,0 +1,198 @@
+//! The nodes' machines: their disks and clocks, and the real node on each.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use epoch_consensus::{Addresses, Simulated};
+use epoch_core::{BundleKey, ClusterId, FirstTerms, Incarnation, NodeId, RootKey, SigningKey};
+use epoch_store::recovery::StorePaths;
+use epoch_store::{FileSystem as _, FolderLock, SimFs};
+use tempfile::TempDir;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::service::Routes;
+use uuid::Uuid;
+
+use super::Millis;
+use super::network::{Network, SimDialer};
+use super::process::Process;
+use crate::api::ClientService;
+use crate::clock;
+use crate::connections::{Http2Limits, serve};
+use crate::node::{Foundation, Keys, Node};
+use crate::seed::{FirstTrust, Seed};
+use crate::settings::{NodeArgs, Storage, TraceArgs, Tuning};
+use crate::tls::PeerName;
+
+pub(super) const INCARNATION: Incarnation = Incarnation(Uuid::from_u128(2));
+const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
+const FOLDER: &str = "/data";
+/// The wall clock and the boot clock when a run begins.
+const FIRST_WALL: Duration = Duration::from_secs(1_800_000_000);
+const FIRST_BOOT: Duration = Duration::from_secs(1_000);
+/// Small, so that nodes write snapshots, purge their logs and send snapshots within one run.
+const STORAGE: Storage = Storage {
+    snapshot_log_bytes: Some(8 << 10),
+    log_segment_bytes: 16 << 10,
+};
+
+pub(super) fn addresses(node: NodeId) -> Addresses {
+    Addresses {
+        client: format!("node-{node}:7600"),
+        peer: format!("node-{node}:7610"),
+        admin: format!("node-{node}:7620"),
+    }
+}
+
+fn signing_key(node: NodeId) -> SigningKey {
+    SigningKey::from_seed(&[u8::try_from(node).unwrap(); 32]).unwrap()
+}
+
+/// The seeds of a new cluster.
+pub(super) fn seeds(size: NodeId) -> impl Iterator<Item = Seed> {
+    let key = |node| BundleKey {
+        node,
+        key: signing_key(node).verifying_key().clone(),
+        since_s: 0,
+    };
+    let terms = FirstTerms {
+        issued_at_s: FIRST_WALL.as_secs(),
+        lifetime_s: 30 * 86_400,
+        max_age_s: 10,
+    };
+    let root = RootKey::from_seed(CLUSTER, INCARNATION, &[99; 32]).unwrap();
+    let bundle = root.sign_first(terms, (1..=size).map(key).collect());
+    let trust = FirstTrust {
+        bundle: bundle.unwrap(),
+        operator: None,
+    };
+    let nodes: BTreeMap<_, _> = (1..=size).map(|node| (node, addresses(node))).collect();
+    (1..=size).map(move |node| Seed::new(node, nodes.clone(), &trust))
+}
+
+pub(super) struct NodeMachine {
+    seed: Seed,
+    /// On the real disk.
+    keys: TempDir,
+    pub(super) disk: SimFs,
+    pub(super) flush: Millis,
+    pub(super) clock_ahead_ms: i64,
+    /// How much faster than real time both clocks run, in parts per million.
+    pub(super) drift_ppm: u64,
+    pub(super) process: Option<Process>,
+    process_id: u64,
+    node: Arc<OnceLock<Arc<Node>>>,
+}
+
+impl NodeMachine {
+    pub(super) fn new(seed: Seed, flush: Millis) -> Self {
+        let (keys, key) = (tempfile::tempdir().unwrap(), signing_key(seed.node));
+        let file = keys.path().join(format!("keys/{}.p8", key.id()));
+        std::fs::create_dir(file.parent().unwrap()).unwrap();
+        std::fs::write(file, key.to_pkcs8().unwrap()).unwrap();
+        let disk = SimFs::new(seed.node);
+        disk.create_folder(Path::new(FOLDER)).unwrap();
+        Self {
+            seed,
+            keys,
+            disk,
+            flush,
+            clock_ahead_ms: 0,
+            drift_ppm: 0,
+            process: None,
+            process_id: 0,
+            node: Arc::default(),
+        }
+    }
+
+    /// The node, once its process has started it.
+    pub(super) fn node(&self) -> Option<&Arc<Node>> {
+        self.node.get()
+    }
+
+    /// Makes this machine's clocks and disk those of the current thread.
+    pub(super) fn enter(&self, now: Millis) {
+        let elapsed = Duration::from_nanos(now * (1_000_000 + self.drift_ppm));
+        let wall_ms = clock::ms(FIRST_WALL).saturating_add_signed(self.clock_ahead_ms);
+        let machine = Simulated {
+            boot: FIRST_BOOT + elapsed,
+            wall: Duration::from_millis(wall_ms) + elapsed,
+            flush: Duration::from_millis(self.flush),
+            random: self.process_id,
+        };
+        machine.enter();
+    }
+
+    pub(super) fn start(&mut self, network: &Network, process_id: u64) {
+        self.process_id = process_id;
+        self.enter(network.now());
+        let foundation = Foundation {
+            seed: self.seed.clone(),
+            keys: Keys::open(self.keys.path(), self.seed.node).unwrap(),
+            paths: StorePaths {
+                fs: self.disk.shared(),
+                folder: FOLDER.into(),
+                checkpoint: None,
+            },
+            lock: FolderLock::acquire(&self.disk, Path::new(FOLDER)).unwrap(),
+            begun: clock::boot(),
+            dialer: Arc::new(SimDialer(network.clone(), self.seed.node)),
+        };
+        let main = run(foundation, network.clone(), Arc::clone(&self.node));
+        self.process = Some(Process::start(process_id, network.now(), main));
+    }
+
+    /// Ends the process. `disk` is what the next one finds.
+    pub(super) fn crash(&mut self, disk: SimFs) {
+        (self.process, self.node, self.disk) = (None, Arc::default(), disk);
+    }
+
+    /// A copy of the disk, as a snapshot of its volume would be.
+    pub(super) fn copy_disk(&self) -> SimFs {
+        let copy = SimFs::new(self.seed.node);
+        copy.create_folder(Path::new(FOLDER)).unwrap();
+        for file in self.disk.files() {
+            copy.create_folder(file.parent().unwrap()).unwrap();
+            copy.put(&file, &self.disk.read(&file).unwrap()).unwrap();
+        }
+        copy
+    }
+}
+
+/// A node's process, with its listeners for peers and clients.
+async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc<Node>>>) {
+    let args = NodeArgs::new(FOLDER.into(), Tuning::default(), TraceArgs::default());
+    let mut settings = args.settings().unwrap();
+    settings.storage = STORAGE;
+    let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+    let node = Node::start(foundation, &settings, &tasks, &stop)
+        .await
+        .unwrap();
+    let own = addresses(node.id);
+    let listen = |address| UnboundedReceiverStream::new(network.listen(node.id, address));
+
+    let peers = crate::server::peer_service(&node);
+    let respond = move |node, request| {
+        let cluster_id = CLUSTER;
+        peers
+            .clone()
+            .respond_to(PeerName { cluster_id, node }, request)
+    };
+    let (limits, accepted) = (Http2Limits::PEER, listen(&own.peer));
+    tokio::spawn(serve(
+        accepted,
+        limits,
+        respond,
+        tasks.clone(),
+        stop.clone(),
+    ));
+
+    let clients = ClientService::new(&node, Routes::default());
+    let respond = move |_, request| clients.clone().respond(request);
+    let (limits, accepted) = (Http2Limits::CLIENT, listen(&own.client));
+    tokio::spawn(serve(accepted, limits, respond, tasks, stop));
+    started.set(node).unwrap();
+}

@@ -1,0 +1,211 @@
+//! TCP between simulated machines. Bytes arrive in order after a delay. A cut link holds them back
+//! until it heals, as retransmission does.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use epoch_consensus::Dialer;
+use epoch_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
+use epoch_core::NodeId;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead as _, AsyncWrite as _, DuplexStream, ReadBuf, duplex};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint, Uri};
+
+use super::{MachineId, Millis, workers};
+
+/// More than HTTP/2 has in flight, so a delivery never waits for its reader.
+const BUFFER_BYTES: usize = 64 << 20;
+
+pub(super) type Accepted = (DuplexStream, MachineId);
+
+#[derive(Clone, Default)]
+pub(super) struct Network {
+    links: Arc<Mutex<Links>>,
+    now: Arc<AtomicU64>,
+}
+
+#[derive(Default)]
+pub(super) struct Links {
+    /// Between nodes. Workers are next to every node.
+    pub(super) round_trip: Millis,
+    /// Each delivery takes up to this much longer.
+    pub(super) jitter: Millis,
+    /// From one machine to another, nothing arrives.
+    pub(super) cut: BTreeSet<(MachineId, MachineId)>,
+    /// Machines without power.
+    pub(super) off: BTreeSet<MachineId>,
+    listeners: BTreeMap<String, (MachineId, mpsc::UnboundedSender<Accepted>)>,
+    connections: Vec<[ConnectionEnd; 2]>,
+}
+
+/// The network's side of one machine's socket.
+struct ConnectionEnd {
+    machine: MachineId,
+    stream: DuplexStream,
+    is_readable: Arc<Readable>,
+    /// What this machine has sent, and when it arrives. Empty bytes close the connection.
+    in_flight: VecDeque<(Millis, Vec<u8>)>,
+}
+
+struct Readable(AtomicBool);
+
+impl Wake for Readable {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+impl Network {
+    pub(super) fn links(&self) -> MutexGuard<'_, Links> {
+        self.links.lock().unwrap()
+    }
+
+    pub(super) fn now(&self) -> Millis {
+        self.now.load(Relaxed)
+    }
+
+    /// Sends what the machines have written, and delivers what is due at `now`.
+    pub(super) fn step(&self, now: Millis, random: &mut fastrand::Rng) {
+        self.now.store(now, Relaxed);
+        let mut links = self.links();
+        let mut connections = std::mem::take(&mut links.connections);
+        connections.retain_mut(|[one, other]| {
+            links.carry(one, other, now, random) && links.carry(other, one, now, random)
+        });
+        links.connections = connections;
+    }
+
+    /// The port is closed once the receiver is dropped.
+    pub(super) fn listen(
+        &self,
+        machine: MachineId,
+        address: &str,
+    ) -> mpsc::UnboundedReceiver<Accepted> {
+        let (accept, accepted) = mpsc::unbounded_channel();
+        let listeners = &mut self.links().listeners;
+        listeners.insert(address.to_owned(), (machine, accept));
+        accepted
+    }
+
+    pub(super) async fn connect(self, from: MachineId, to: Uri) -> io::Result<DuplexStream> {
+        let address = to.authority().unwrap().as_str();
+        let listener = self.links().listeners.get(address).cloned();
+        let (to, accept) = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
+        self.round_trip(from, to).await;
+        let [(near, from_end), (far, to_end)] = [from, to].map(|machine| {
+            let (socket, stream) = duplex(BUFFER_BYTES);
+            let end = ConnectionEnd {
+                machine,
+                stream,
+                is_readable: Arc::new(Readable(AtomicBool::new(true))),
+                in_flight: VecDeque::new(),
+            };
+            (socket, end)
+        });
+        let accepted = accept.send((far, from));
+        accepted.map_err(|_closed| io::ErrorKind::ConnectionRefused)?;
+        self.links().connections.push([from_end, to_end]);
+        Ok(near)
+    }
+
+    /// Waits for one exchange of packets. A lost one is sent again after a second.
+    async fn round_trip(&self, from: MachineId, to: MachineId) {
+        while self.links().is_cut(from, to) || self.links().is_cut(to, from) {
+            sleep(Duration::from_secs(1)).await;
+        }
+        let delay = self.links().delay(from, to);
+        sleep(Duration::from_millis(delay * 2)).await;
+    }
+}
+
+impl Links {
+    fn is_cut(&self, from: MachineId, to: MachineId) -> bool {
+        self.cut.contains(&(from, to)) || self.off.contains(&from) || self.off.contains(&to)
+    }
+
+    fn delay(&self, from: MachineId, to: MachineId) -> Millis {
+        match from.max(to) < workers::FIRST {
+            true => self.round_trip / 2,
+            false => 0,
+        }
+    }
+
+    /// Moves bytes in one direction. Returns whether the connection is still open.
+    fn carry(
+        &self,
+        from: &mut ConnectionEnd,
+        to: &mut ConnectionEnd,
+        now: Millis,
+        random: &mut fastrand::Rng,
+    ) -> bool {
+        while from.is_readable.0.load(Relaxed) {
+            let Some(bytes) = from.read() else { break };
+            // It was written in the last step, so a millisecond has passed already.
+            let delay = self.delay(from.machine, to.machine).saturating_sub(1);
+            let arrives = now + delay + random.u64(0..=self.jitter);
+            from.in_flight.push_back((arrives, bytes));
+        }
+        while let Some((arrives, bytes)) = from.in_flight.front() {
+            if *arrives > now || self.is_cut(from.machine, to.machine) {
+                break;
+            }
+            if bytes.is_empty() {
+                return false;
+            }
+            // This fails if the receiver has closed its socket, and the sender will learn of that.
+            let context = &mut Context::from_waker(Waker::noop());
+            drop(Pin::new(&mut to.stream).poll_write(context, bytes));
+            from.in_flight.pop_front();
+        }
+        true
+    }
+}
+
+impl ConnectionEnd {
+    fn read(&mut self) -> Option<Vec<u8>> {
+        let waker = Waker::from(Arc::clone(&self.is_readable));
+        let mut buffer = [0; 4 << 10];
+        let mut buffer = ReadBuf::new(&mut buffer);
+        let read =
+            Pin::new(&mut self.stream).poll_read(&mut Context::from_waker(&waker), &mut buffer);
+        let bytes = matches!(read, Poll::Ready(_)).then(|| buffer.filled().to_vec());
+        let has_more = bytes.as_ref().is_some_and(|bytes| !bytes.is_empty());
+        self.is_readable.0.store(has_more, Relaxed);
+        bytes
+    }
+}
+
+/// Connects a node to its peers, with the time limits and the extra round trip of TLS.
+pub(super) struct SimDialer(pub(super) Network, pub(super) NodeId);
+
+impl std::fmt::Debug for SimDialer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SimDialer")
+    }
+}
+
+impl Dialer for SimDialer {
+    fn dial(&self, node: NodeId, endpoint: Endpoint) -> Channel {
+        let (network, me) = (self.0.clone(), self.1);
+        endpoint.connect_with_connector_lazy(tower::service_fn(move |uri| {
+            let network = network.clone();
+            async move {
+                let stream = timeout(CONNECT_WITHIN, network.clone().connect(me, uri)).await??;
+                timeout(HANDSHAKE_WITHIN, network.round_trip(me, node)).await?;
+                io::Result::Ok(TokioIo::new(stream))
+            }
+        }))
+    }
+
+    fn refusal(&self, _: &Status) -> Option<String> {
+        None
+    }
+}

@@ -1,0 +1,82 @@
+//! One simulated process: a runtime of its own, which runs only while the world steps it.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Once;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Runtime};
+
+use super::Millis;
+
+thread_local! {
+    static IS_SIMULATED: Cell<bool> = const { Cell::new(false) };
+    /// The first panic of the current step.
+    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// A simulated node must not exit the test's process.
+pub(crate) fn panic_if_simulated(why: &str) {
+    assert!(!IS_SIMULATED.get(), "{why}");
+}
+
+/// Dropping it is a crash: no task runs again.
+pub(super) struct Process {
+    runtime: Runtime,
+    /// The time that its runtime has reached.
+    reached: Millis,
+    pub(super) paused_until: Millis,
+}
+
+impl Process {
+    pub(super) fn start(
+        seed: u64,
+        now: Millis,
+        main: impl Future<Output = ()> + Send + 'static,
+    ) -> Self {
+        record_panics();
+        let mut builder = Builder::new_current_thread();
+        // Without this, `select!` and `watch` draw at random, and a run does not repeat.
+        #[cfg(tokio_unstable)]
+        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+        #[cfg(not(tokio_unstable))]
+        eprintln!("RUSTFLAGS lacks --cfg tokio_unstable, so process {seed} will not repeat");
+        let runtime = builder.enable_time().start_paused(true).build().unwrap();
+        runtime.spawn(main);
+        Self {
+            runtime,
+            reached: now,
+            paused_until: 0,
+        }
+    }
+
+    /// Runs all that is due at `now`. Fails with the message of a task's panic.
+    pub(super) fn step(&mut self, now: Millis) -> Result<(), String> {
+        if now < self.paused_until {
+            return Ok(());
+        }
+        let pause = Duration::from_millis(now - self.reached);
+        self.reached = now + 1;
+        IS_SIMULATED.set(true);
+        self.runtime.block_on(async {
+            if !pause.is_zero() {
+                tokio::time::advance(pause).await;
+            }
+            // A paused clock advances only once every task is idle.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        });
+        IS_SIMULATED.set(false);
+        PANIC.take().map_or(Ok(()), Err)
+    }
+}
+
+/// tokio catches a task's panic, and the process would go on without that task.
+fn record_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| match IS_SIMULATED.get() {
+            true => PANIC.set(PANIC.take().or(Some(info.to_string()))),
+            false => report(info),
+        }));
+    });
+}

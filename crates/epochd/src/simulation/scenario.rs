@@ -1,0 +1,187 @@
+//! What happens in one run, and when.
+
+use epoch_core::NodeId;
+
+use super::Millis;
+use super::workers::Work;
+
+/// Random faults begin and end between these times.
+const FAULTS: std::ops::Range<Millis> = 3_000..18_000;
+/// The round trips and flush times that a seed picks from.
+const ROUND_TRIPS: &[Millis] = &[0, 0, 0, 2, 20];
+const FLUSHES: &[Millis] = &[0, 0, 2, 2, 10];
+
+/// How slow the network and all disks are.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Pace {
+    pub(super) round_trip: Millis,
+    pub(super) jitter: Millis,
+    pub(super) flush: Millis,
+}
+
+/// Chosen when its fault begins.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Target {
+    Leader,
+    Node(NodeId),
+    /// All nodes.
+    All,
+    Worker(u64),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum FaultKind {
+    /// The process dies, and its ports close.
+    Kill,
+    /// The machine falls silent, and loses what it had not flushed.
+    PowerCut,
+    /// The disk is copied now. At the fault's end the node restarts on that copy.
+    Rollback,
+    Pause,
+    /// From the other nodes, and from every second worker.
+    Isolate,
+    /// Nothing that it sends to the other nodes arrives.
+    Mute,
+    SlowDisk(Millis),
+    ClockJump(i64),
+    /// For all nodes, until the next one.
+    Pace(Pace),
+    TransferLeader,
+    /// An operator replaces it by a new node.
+    Replace,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Fault {
+    pub(super) at: Millis,
+    pub(super) lasts: Millis,
+    pub(super) kind: FaultKind,
+    pub(super) target: Target,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Scenario {
+    pub(super) seed: u64,
+    pub(super) nodes: NodeId,
+    pub(super) pace: Pace,
+    pub(super) workers: u64,
+    pub(super) work: Work,
+    pub(super) faults: Vec<Fault>,
+    /// The run lasts until then, and further until a new acquire has been granted.
+    pub(super) ends: Millis,
+}
+
+impl Scenario {
+    /// Three nodes without faults, and four workers that acquire as fast as they can.
+    pub(super) fn steady(pace: Pace, ends: Millis) -> Self {
+        Self {
+            seed: 0,
+            nodes: 3,
+            pace,
+            workers: 4,
+            work: Work {
+                ttl: 10_000,
+                hold: 0,
+                scopes: 0,
+                until: Millis::MAX,
+            },
+            faults: Vec::new(),
+            ends,
+        }
+    }
+
+    pub(super) fn draw(seed: u64) -> Self {
+        let random = &mut fastrand::Rng::with_seed(seed);
+        let nodes = pick(random, &[3, 3, 5]);
+        let workers = random.u64(2..=4);
+        // Each of these is withstood only alone: see the promises.
+        let rare = random.u8(0..4);
+        let mut faults: Vec<_> = (0..random.u8(2..=8))
+            .map(|_| draw_fault(random, nodes, workers, rare == 0))
+            .collect();
+        let last = match rare {
+            1 => Some(FaultKind::Replace),
+            2 => Some(FaultKind::ClockJump(pick(
+                random,
+                &[-7_200_000, -700, 700, 7_200_000],
+            ))),
+            _ => None,
+        };
+        faults.extend(last.map(|kind| Fault {
+            kind,
+            target: draw_node(random, nodes),
+            ..draw_fault(random, nodes, workers, false)
+        }));
+        faults.sort_by_key(|fault| fault.at);
+        Self {
+            seed,
+            nodes,
+            pace: draw_pace(random),
+            workers,
+            work: Work {
+                ttl: pick(random, &[2_000, 4_000, 10_000]),
+                hold: pick(random, &[100, 300]),
+                scopes: random.u64(1..=4),
+                until: Millis::MAX,
+            },
+            faults,
+            ends: FAULTS.end,
+        }
+    }
+
+    pub(super) fn has_rollback(&self) -> bool {
+        let mut faults = self.faults.iter();
+        faults.any(|fault| matches!(fault.kind, FaultKind::Rollback))
+    }
+}
+
+fn pick<T: Copy>(random: &mut fastrand::Rng, choices: &[T]) -> T {
+    choices[random.usize(0..choices.len())]
+}
+
+fn draw_pace(random: &mut fastrand::Rng) -> Pace {
+    Pace {
+        round_trip: pick(random, ROUND_TRIPS),
+        jitter: pick(random, &[0, 1, 10]),
+        flush: pick(random, FLUSHES),
+    }
+}
+
+fn draw_node(random: &mut fastrand::Rng, nodes: NodeId) -> Target {
+    match random.bool() {
+        true => Target::Leader,
+        false => Target::Node(random.u64(1..=nodes)),
+    }
+}
+
+fn draw_fault(random: &mut fastrand::Rng, nodes: NodeId, workers: u64, rolls_back: bool) -> Fault {
+    let node = draw_node(random, nodes);
+    let some = pick(random, &[node, node, node, Target::All]);
+    let worker = Target::Worker(random.u64(0..workers));
+    let (kind, target) = match random.u8(0..12) {
+        0..4 if rolls_back => (FaultKind::Rollback, some),
+        0 | 4 => (FaultKind::Kill, some),
+        1 => (FaultKind::PowerCut, some),
+        2 | 5 => (FaultKind::Pause, some),
+        3 | 6 => (FaultKind::Isolate, node),
+        7 => (FaultKind::Mute, node),
+        8 => (
+            FaultKind::SlowDisk(pick(random, &[100, 1_000, 5_000])),
+            node,
+        ),
+        9 => (FaultKind::Pace(draw_pace(random)), Target::All),
+        10 => (FaultKind::TransferLeader, Target::Leader),
+        _ => (
+            pick(random, &[FaultKind::Pause, FaultKind::Isolate]),
+            worker,
+        ),
+    };
+    let longest = pick(random, &[100, 1_000, 6_000]);
+    let lasts = random.u64(1..longest);
+    Fault {
+        at: random.u64(FAULTS.start..FAULTS.end - lasts),
+        lasts,
+        kind,
+        target,
+    }
+}

@@ -1,0 +1,147 @@
+//! The clients: workers that take scopes, and an operator who changes the cluster.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use epoch_client::{Client, Clock, Connector, Error, OpenOptions, Options, Session};
+use epoch_core::{NodeId, OpenId, Scope};
+use epoch_lab::{AnsweredGrant, LoggedGrant};
+use epoch_proto::v1;
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use super::cluster::addresses;
+use super::network::Network;
+use super::{MachineId, Millis, history};
+use crate::seed::{JoinToken, Seed};
+
+/// The first machine that is no node.
+pub(super) const FIRST: MachineId = 100;
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// What each worker does.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Work {
+    pub(super) ttl: Millis,
+    /// How long it holds a grant.
+    pub(super) hold: Millis,
+    /// The number of scopes that all workers share. With 0, each acquire is for a new one.
+    pub(super) scopes: u64,
+    /// From then on it only keeps its session.
+    pub(super) until: Millis,
+}
+
+fn connect(network: &Network, machine: MachineId, nodes: NodeId) -> Client {
+    let (links, time) = (network.clone(), network.clone());
+    let options = Options {
+        clock: Clock::given(move || time.now()),
+        connector: Some(Connector::new(move |uri| {
+            links.clone().connect(machine, uri)
+        })),
+        ..Options::default()
+    };
+    let endpoint = |node: NodeId| {
+        addresses((machine + node) % nodes + 1)
+            .client
+            .parse()
+            .unwrap()
+    };
+    Client::connect((0..nodes).map(endpoint), options).unwrap()
+}
+
+/// Works in one session after another, forever.
+pub(super) async fn work(network: Network, machine: MachineId, nodes: NodeId, work: Work) {
+    let (client, holder) = (connect(&network, machine, nodes), "worker".parse().unwrap());
+    for number in 1.. {
+        let open_id = OpenId(Uuid::from_u64_pair(machine, number));
+        let options = OpenOptions::new(Duration::from_millis(work.ttl));
+        let Ok(session) = client.resume_session(open_id, &holder, options).await else {
+            sleep(RETRY_AFTER).await;
+            continue;
+        };
+        history::with(|it| it.sessions.insert((&session.id()).into(), session.clone()));
+        let working = async {
+            while network.now() < work.until {
+                if take_a_scope(&network, &session, work).await.is_err() {
+                    history::with(|it| it.failed_calls += 1);
+                    sleep(RETRY_AFTER).await;
+                }
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = session.lost() => history::with(|it| it.lost_sessions += 1),
+            () = working => {}
+        }
+    }
+}
+
+async fn take_a_scope(network: &Network, session: &Session, work: Work) -> Result<(), Error> {
+    let (name, wait) = match work.scopes {
+        0 => (fastrand::u64(..), 0),
+        shared => (fastrand::u64(0..shared), fastrand::u64(0..2) * 2_000),
+    };
+    let scope = Scope::parse(&format!("work/{name}")).unwrap();
+    let (sent, hash) = (network.now(), session.hash());
+    history::with(|it| *it.acquires.entry((hash, scope.clone())).or_default() += 1);
+    let request = session.request(&scope).wait(Duration::from_millis(wait));
+    let grant = request.send().await?;
+    let answered = AnsweredGrant {
+        grant: LoggedGrant {
+            scope,
+            incarnation: grant.incarnation(),
+            epoch: grant.epoch(),
+            session: hash,
+            request_id: None,
+        },
+        sent,
+        returned: network.now(),
+    };
+    history::with(|it| it.answered.push(answered));
+    sleep(Duration::from_millis(work.hold)).await;
+    match work.scopes {
+        0 => grant.keep(),
+        _ => drop(grant.release().await?),
+    }
+    Ok(())
+}
+
+/// Asks the leader to hand over. It may refuse.
+pub(super) async fn transfer_leader(network: Network, machine: MachineId, nodes: NodeId) {
+    let client = connect(&network, machine, nodes);
+    drop(
+        client
+            .transfer_leader(v1::TransferLeaderRequest { node: 0 })
+            .await,
+    );
+}
+
+/// Replaces a voter by a new node, which the world starts from the seed in `joining`.
+pub(super) async fn replace(
+    network: Network,
+    machine: MachineId,
+    (nodes, old): (NodeId, NodeId),
+    joining: Arc<Mutex<Option<Seed>>>,
+) {
+    let client = connect(&network, machine, nodes);
+    let new = addresses(nodes + 1);
+    let request = v1::AddMemberRequest {
+        client: new.client,
+        peer: new.peer,
+        admin: new.admin,
+    };
+    let added = loop {
+        match client.add_member(request.clone()).await {
+            Ok(added) => break added,
+            Err(_) => sleep(RETRY_AFTER).await,
+        }
+    };
+    let token = JoinToken::parse(&added.join_token).unwrap();
+    *joining.lock().unwrap() = Some(Seed::joining(&token));
+    let (node, replaces) = (added.node, Some(old));
+    let request = v1::PromoteMemberRequest { node, replaces };
+    while client.promote_member(request).await.is_err() {
+        sleep(RETRY_AFTER).await;
+    }
+}
