@@ -60,7 +60,8 @@ pub struct Watch {
 
 impl Client {
     /// Watches scopes, starting right after the cursor of an event or a list. Without a cursor, the
-    /// watch sees everything that happens after this call returns.
+    /// watch sees everything that happens after this call returns, and no write that was
+    /// acknowledged before it began.
     pub async fn watch(&self, watched: Watched, after: Option<Cursor>) -> Result<Watch, Error> {
         let mut watch = Watch {
             client: self.clone(),

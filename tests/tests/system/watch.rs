@@ -1,4 +1,4 @@
-//! Across failovers, every watch delivers every event once and in log order.
+//! A watch delivers every event from its start on, once and in log order, also across failovers.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use epoch_client::{Client, Watched};
 use epoch_proto::v1::{CloseRequest, Event};
 use epoch_tests::cluster::{Cluster, number};
+use epoch_tests::grants::JsonGrant;
 use epoch_tests::raw_watch::RawWatch;
 use epoch_tests::setting::setting;
 use epoch_tests::{caller, eventually, scale, wait};
@@ -133,4 +134,25 @@ async fn every_watch_delivers_every_event_once_across_failovers() -> Result<()> 
         ensure!(cluster.resident_bytes(id)? < RESIDENT_BYTES_MAX);
     }
     cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_watch_on_a_lagging_follower_delivers_nothing_from_before_its_start() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    cluster.make_bendable()?;
+    let cluster = cluster.started().await?;
+    let [leader, lagging, _] = cluster.roles().await?;
+    cluster.slow_disk(lagging, 200)?;
+    let (json, node) = (cluster.client(leader)?, cluster.client(lagging)?);
+    eventually!({
+        JsonGrant::acquire(json, &uuid::Uuid::new_v4().to_string()).await?;
+        cluster.applied(lagging).await? + 2 <= cluster.applied(leader).await?
+    });
+
+    let grant = JsonGrant::acquire(json, LAST).await?;
+    let mut watch = RawWatch::over(vec![caller::channel(node.url())?], PREFIX).await?;
+    grant.release(json).await?;
+    let events = watch.until(|event| event.kind == "released").await?;
+    ensure!(events.len() == 1, "{events:?}");
+    Ok(())
 }

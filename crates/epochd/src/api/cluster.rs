@@ -37,14 +37,14 @@ impl Api {
     }
 
     /// Waits until this node has all that the cluster has acknowledged, for an admitted call.
-    pub(super) async fn catch_up_for(&self, rpc: Rpc) -> Result<()> {
+    pub(super) async fn catch_up_for(&self, rpc: Rpc, target: AccessTarget<'_>) -> Result<()> {
         let asking = self.credential.forwarded_with(v1::StatusRequest {});
         self.node.catch_up(asking).await.map_err(|why| {
             let message = format!("this node may lack acknowledged writes: {why}");
             ApiError::new(why.reason(), message)
         })?;
         // The caller may have lost its permission in the entries that this node lacked.
-        self.readmit(rpc, AccessTarget::Nothing).map(drop)
+        self.readmit(rpc, target).map(drop)
     }
 
     pub(super) async fn transfer_leader(
@@ -163,7 +163,8 @@ impl Api {
         self.admit_locally(rpcs::BACKUP, AccessTarget::Nothing)
             .await?;
         if !request.stale {
-            self.catch_up_for(rpcs::BACKUP).await?;
+            self.catch_up_for(rpcs::BACKUP, AccessTarget::Nothing)
+                .await?;
         }
         let Some(place) = self.node.backup_quota.try_acquire(None) else {
             let why = format!("this node is sending {BACKUPS_MAX} backups already");

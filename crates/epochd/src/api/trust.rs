@@ -38,7 +38,7 @@ impl Api {
         self.admit_locally(rpcs::KEYS, AccessTarget::Nothing)
             .await?;
         if request.current {
-            self.catch_up_for(rpcs::KEYS).await?;
+            self.catch_up_for(rpcs::KEYS, AccessTarget::Nothing).await?;
         }
         let state = self.node.state.read();
         let current = state.bundle().ok_or_else(no_bundle)?;

@@ -60,6 +60,10 @@ impl Api {
             let why = "this node is at its limit of watches, or this principal has half of them";
             return Err(ApiError::new(Reason::WatchLimit, why));
         };
+        if after.is_none() {
+            // On a lagging node, "now" would lie before writes that the caller has seen.
+            self.catch_up_for(rpcs::WATCH, target(&filter)).await?;
+        }
         let call = WatchCall {
             api: self.clone(),
             reader: self.node.watches.watch(filter, after),
@@ -94,7 +98,7 @@ fn target(filter: &WatchFilter) -> AccessTarget<'_> {
 }
 
 impl WatchCall {
-    /// The first reply comes at once, and gives the cursor at which the watch begins.
+    /// The first reply waits for no event, and gives the cursor at which the watch begins.
     async fn next_reply(&mut self) -> Result<v1::WatchResponse> {
         let until = Instant::now() + PROGRESS_INTERVAL;
         if let Some(not_before) = self.not_before {
