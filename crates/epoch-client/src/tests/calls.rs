@@ -46,6 +46,20 @@ async fn after_a_lost_answer_the_next_node_gets_the_same_request_and_a_refusal_p
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cluster_that_is_slower_than_the_attempt_time_out_still_serves() {
+    let [first, second] = nodes();
+    for node in [&first, &second] {
+        node.reply::<AcquireRequest>(&[Late(5_000)]);
+        node.reply::<v1::RevokeRequest>(&[Late(5_000)]);
+    }
+    let client = client(&[&first, &second]);
+    client.acquire(request()).await.unwrap();
+    client.revoke(v1::RevokeRequest::default()).await.unwrap();
+    let revokes = [first, second].map(|node| node.count::<v1::RevokeRequest>());
+    assert_eq!(revokes.iter().sum::<usize>(), 1, "it cannot be repeated");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_call_leaves_a_silent_leader_once_another_node_names_a_new_one() {
     let [old, follower, new] = nodes();
     old.script().leader = Some(old.endpoint.clone());

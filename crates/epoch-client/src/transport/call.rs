@@ -1,11 +1,17 @@
 //! One call: attempts on one node after another, within one deadline.
+//!
+//! An attempt that has timed out is not cancelled, and its answer still counts. So a cluster that is
+//! slower than the attempt time-out still serves the call.
 
 use std::collections::BTreeMap;
-
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use epoch_core::Reason;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Code, Request, Response, Status};
 
 use super::ClientTransport;
@@ -14,6 +20,7 @@ use super::dialer::Channel;
 use super::endpoint::Endpoint;
 use super::greeting::is_wrong_cluster;
 use super::options::DURATION_MAX;
+use super::pool::RemoteNode;
 use super::retry::{AttemptOutcome, call_pauses, classify, sources};
 use super::tls::{self, Tls};
 use crate::error::{Error, ErrorKind};
@@ -68,6 +75,7 @@ impl ClientTransport {
             failures: BTreeMap::new(),
             refusal: None,
         };
+        let mut overdue = Vec::new();
         loop {
             let pool = self.pool();
             let node = pool.pick();
@@ -75,28 +83,44 @@ impl ClientTransport {
             let left = wait_end.saturating_duration_since(now);
             let attempt_end = (now + left + self.options.attempt_timeout).min(deadline);
             let mut attempt = Request::new(request(left));
-            attempt.set_timeout(attempt_end.saturating_duration_since(now));
+            attempt.set_timeout(deadline.saturating_duration_since(now));
             let long = (!wait.is_zero()).then(|| node.long_call_channel());
             let sent = SentMark::default();
             let channel = long.as_deref().unwrap_or(&node.channel).marking(&sent);
-            let answer = tokio::select! {
-                biased;
-                answer = timeout_at(attempt_end, send(channel, attempt)) => Some(answer),
-                // Silence is normal during a wait, so such a call does not ask by itself.
-                () = pool.deposed(&node, wait.is_zero()), if effect != CallEffect::Once => None,
+            let mut running = Box::pin(send(channel, attempt));
+            let timed_out = async {
+                sleep_until(attempt_end).await;
+                if effect == CallEffect::Once && sent.is_set() {
+                    sleep_until(deadline).await;
+                }
             };
-            match answer {
-                Some(Ok(Ok(response))) => {
+            let ended = tokio::select! {
+                biased;
+                answer = &mut running => AttemptEnd::Answer(Arc::clone(&node), answer),
+                (node, answer) = final_answer(&mut overdue) => AttemptEnd::Answer(node, answer),
+                () = timed_out => AttemptEnd::TimedOut,
+                // Silence is normal during a wait, so such a call does not ask by itself.
+                () = pool.deposed(&node, wait.is_zero()), if effect != CallEffect::Once => {
+                    AttemptEnd::Deposed
+                }
+            };
+            match ended {
+                AttemptEnd::Answer(node, Ok(response)) => {
                     pool.answered(&node, response.metadata());
                     return Ok(response.into_inner());
                 }
-                Some(Ok(Err(status))) => {
+                AttemptEnd::Answer(node, Err(status)) => {
                     let outcome = pool.failed(&node, &status);
                     attempts.failed(&node.endpoint, outcome, status)?;
                 }
-                None => attempts.abandoned(&node.endpoint, &sent, true)?,
-                Some(Err(_elapsed)) => {
+                AttemptEnd::Deposed => {
+                    let keeps = sent.is_set() && wait.is_zero();
+                    overdue.extend(keeps.then_some((Arc::clone(&node), running)));
+                    attempts.abandoned(&node.endpoint, &sent, true)?;
+                }
+                AttemptEnd::TimedOut => {
                     pool.unanswered(&node);
+                    overdue.extend(sent.is_set().then_some((Arc::clone(&node), running)));
                     attempts.abandoned(&node.endpoint, &sent, attempt_end == deadline)?;
                 }
             }
@@ -118,6 +142,36 @@ impl ClientTransport {
             sleep_until(next).await;
         }
     }
+}
+
+enum AttemptEnd<T> {
+    Answer(Arc<RemoteNode>, Result<T, Status>),
+    TimedOut,
+    Deposed,
+}
+
+/// The first answer to an overdue attempt that ends the call. Attempts that fail otherwise are dropped.
+async fn final_answer<T>(
+    overdue: &mut Vec<(
+        Arc<RemoteNode>,
+        impl Future<Output = Result<T, Status>> + Unpin,
+    )>,
+) -> (Arc<RemoteNode>, Result<T, Status>) {
+    poll_fn(|context| {
+        let mut found = Poll::Pending;
+        overdue.retain_mut(|(node, attempt)| {
+            let Poll::Ready(answer) = Pin::new(attempt).poll(context) else {
+                return true;
+            };
+            let refusal = answer.as_ref().err().map(classify);
+            if refusal.is_none_or(|outcome| outcome == AttemptOutcome::Refused) {
+                found = Poll::Ready((Arc::clone(node), answer));
+            }
+            false
+        });
+        found
+    })
+    .await
 }
 
 /// Runs a single attempt with a time limit.

@@ -18,7 +18,8 @@ pub const ATTEMPT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 pub struct Options {
     /// How long a call may take in all, retries included.
     pub deadline: Duration,
-    /// How long one node may take to answer before the call moves to the next.
+    /// How long one node may take to answer before the call also asks the next. A later answer
+    /// still counts.
     pub attempt_timeout: Duration,
     /// How often an HTTP/2 ping is sent during a call. A partition breaks connections silently.
     pub ping_interval: Duration,

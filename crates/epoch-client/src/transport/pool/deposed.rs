@@ -21,9 +21,14 @@ const ASK_WITHIN: Duration = Duration::from_millis(500);
 
 impl NodePool {
     /// Returns if `node` is taken for the leader now, and another node is later. With `asks`, the
-    /// other nodes are asked for the leader; otherwise only other calls can find it.
+    /// other nodes are asked for the leader, also if none is known now. Otherwise only other calls can
+    /// find it.
     pub(crate) async fn deposed(&self, node: &RemoteNode, asks: bool) {
-        if !lock(&self.route.choice).has_leader(&node.endpoint) {
+        let may_lead = {
+            let choice = lock(&self.route.choice);
+            choice.has_leader(&node.endpoint) || asks && choice.leader.is_none()
+        };
+        if !may_lead {
             return std::future::pending().await;
         }
         sleep(SUSPECT_AFTER).await;
