@@ -45,6 +45,11 @@ pub fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// In microseconds.
+pub fn us(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
 /// Ticks every `period`. After a pause it does not catch up on the missed ticks.
 pub fn ticks(period: Duration) -> Interval {
     let mut ticks = tokio::time::interval(period);

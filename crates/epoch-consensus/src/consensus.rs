@@ -7,7 +7,8 @@ use epoch_core::NodeId;
 use epoch_machine::{Batch, EncodedCommand, ForeignLeadership, Leadership, Outcome};
 use epoch_proto::raft::Envelope;
 use epoch_store::LogReader;
-use tokio::sync::{RwLock, watch};
+use tokio::sync::{RwLock, Semaphore, watch};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -17,7 +18,7 @@ use crate::peers::network::{Peers, Traffic};
 use crate::peers::snapshot_receive::SnapshotInbox;
 use crate::shared_protocol::ProtocolNow;
 use crate::storage::snapshots::SnapshotStore;
-use crate::timing::{OUTCOME_WITHIN, Timing};
+use crate::timing::{APPLIED_POLL, OUTCOME_WITHIN, Timing};
 use crate::types::{self, Proposal, Raft};
 use crate::{Bootstrap, Host, SharedState};
 
@@ -53,6 +54,8 @@ pub struct Consensus {
     /// Each running write holds this shared. A leader transfer holds it exclusively.
     pub(crate) writes: Arc<RwLock<()>>,
     pub(crate) inbox: SnapshotInbox,
+    /// A permit for each heartbeat that is answered, and waits for openraft's core.
+    pub(crate) waiting_heartbeats: Arc<Semaphore>,
     /// Ends the peers' streams of appends.
     pub(crate) stopped: CancellationToken,
 }
@@ -112,7 +115,7 @@ impl Consensus {
         let proposal = Proposal(batch.encode(format).into());
         // Its first poll hands the proposal to openraft's own task.
         let writing = self.raft.client_write(proposal);
-        let Ok(Ok(response)) = tokio::time::timeout(OUTCOME_WITHIN, writing).await else {
+        let Ok(Ok(response)) = timeout(self.stretch(OUTCOME_WITHIN), writing).await else {
             // Even an error from openraft leaves it open. That may come after the entry was
             // truncated here, while it is still in another node's log.
             return Err(CommitError::Unknown);
@@ -124,21 +127,21 @@ impl Consensus {
         response.data.outcomes.ok_or(CommitError::Unknown)
     }
 
-    /// Whether a quorum confirms the leadership, in a round that begins after this call. If so,
-    /// everything committed before is applied on return.
+    /// Whether a quorum confirms the leadership, in a round that begins after this call. If so, and
+    /// the leadership has committed an entry, everything committed before is applied on return. This
+    /// waits for no disk.
     pub async fn check_leadership(&self, leadership: Leadership) -> bool {
-        let checking = || tokio::time::timeout(OUTCOME_WITHIN, self.raft.ensure_linearizable());
+        let committed = self.peers.log.committed();
+        let checking = async {
+            let is_acknowledged = self.is_acknowledged(leadership).await;
+            while is_acknowledged && self.state.last_applied() < committed {
+                sleep(APPLIED_POLL).await;
+            }
+            is_acknowledged
+        };
         self.may_lead(leadership)
-            && matches!(checking().await, Ok(Ok(_)))
-            // openraft may have confirmed a later leadership of this node.
-            && self.leading() == Some(leadership)
+            && timeout(OUTCOME_WITHIN, checking).await == Ok(true)
             && self.may_lead(leadership)
-    }
-
-    /// Tells the followers at once what is committed. Otherwise that waits a moment for more entries.
-    pub async fn announce_commit(&self) {
-        // This fails only when the node stops.
-        drop(self.raft.trigger().heartbeat().await);
     }
 
     /// Stops Raft, and closes the log.

@@ -12,8 +12,8 @@
 //! - `openraft_09`: what openraft 0.9 lacks.
 //!
 //! Architecture invariant: a node leads only by winning an election in this process. It sends no
-//! Raft message in its quiet second, and none in a leadership that no quorum has acknowledged for
-//! [`timing::SILENCE_AFTER`].
+//! Raft message in its quiet second. Once no quorum has acknowledged a leadership for
+//! [`timing::SILENCE_AFTER`], it sends nothing more in it, and counts no answer.
 #![expect(clippy::result_large_err, reason = "openraft's own error types")]
 
 pub mod clock;

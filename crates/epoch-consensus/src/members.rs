@@ -103,7 +103,7 @@ impl Consensus {
         }
         let raft = self.raft.clone();
         let changing = tokio::spawn(async move { raft.change_membership(change, false).await });
-        let refusal = match tokio::time::timeout(OUTCOME_WITHIN, changing).await {
+        let refusal = match tokio::time::timeout(self.stretch(OUTCOME_WITHIN), changing).await {
             Ok(Ok(Ok(_changed))) => return Ok(()),
             Ok(Ok(Err(RaftError::APIError(refusal)))) => refusal,
             Ok(Ok(Err(RaftError::Fatal(_))) | Err(_)) | Err(_) => return Err(ChangeError::Unknown),

@@ -2,33 +2,40 @@
 //! here reads a clock, does I/O or takes a lock.
 //!
 //! This file has what is known of the peers. `election` decides when this node campaigns, and
-//! `leading` for how long it leads. `time` has the quiet second, `clocks` the estimate of real time,
-//! and `rollback` finds peers that have lost data.
+//! `votes` when it has won. `leading` decides for how long it leads, and `following` for how long it
+//! keeps a leader. `pace` stretches the time-outs. `time` has the quiet second, `clocks` the estimate
+//! of real time, and `rollback` finds peers that have lost data.
 
 pub(crate) mod clocks;
 pub(crate) mod election;
+mod following;
 mod leading;
+pub(crate) mod pace;
 pub(crate) mod rollback;
 #[cfg(test)]
 mod tests;
 mod time;
 pub(crate) mod voters;
+mod votes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_core::NodeId;
+use epoch_machine::Leadership;
 use epoch_proto::raft::PingResponse;
 
 use self::clocks::{ClockAgreement, Clocks};
 use self::election::Vacancy;
 use self::leading::OwnLeadership;
+use self::pace::{OwnDisk, Samples};
 use self::rollback::{RollbackDetector, UntrustedPeer};
 use self::voters::Voters;
+use self::votes::OwnCampaign;
 use crate::clock::Reading;
-use crate::timing::{
-    ANSWER_COUNTS_FOR, ANSWER_VALID_FOR, DEFER_FOR, LEADER_LIVE, LEADER_NAMED, QUIET, Timing,
-};
+use crate::plant;
+use crate::timing::{ANSWER_VALID_FOR, DEFER_FOR, QUIET, Timing};
+use crate::types::{LogId, decode};
 
 /// One process's part in the protocol. All times are by its boot clock.
 #[derive(Debug)]
@@ -42,18 +49,25 @@ pub(crate) struct Protocol {
     /// As last logged.
     agreement: ClockAgreement,
     pub(crate) voters: Voters,
+    pub(crate) disk: OwnDisk,
     pub(crate) rollback: RollbackDetector,
     /// Each peer's latest answer to a ping.
     peers: BTreeMap<NodeId, PeerStatus>,
     /// When the last ping was sent that found a peer down.
     found_down: BTreeMap<NodeId, Duration>,
     leading: Option<OwnLeadership>,
-    /// When a leader's message was last accepted.
-    last_leader_message: Option<Duration>,
-    /// The last leader whose message this process has accepted.
-    followed: Option<NodeId>,
-    /// The last vacancy in which this node campaigned, or voted for another.
-    turn_used: Option<Vacancy>,
+    campaign: Option<OwnCampaign>,
+    vacancy: Vacancy,
+    /// The last leadership whose message this process has accepted.
+    followed: Option<Leadership>,
+    /// The last leadership whose end was announced.
+    resigned: Option<Leadership>,
+    /// The last candidate that this process has voted for.
+    voted: Option<Leadership>,
+    /// This node's campaigns since it last had a leader.
+    campaigns: u32,
+    /// The last call of [`Self::campaign`].
+    timer_checked: Option<Duration>,
     /// When this node began to defer to voters that know the time. Matters only while it does not.
     defers_since: Duration,
     /// How long this node leads without knowing the time before it yields. Doubles with each yield,
@@ -68,6 +82,10 @@ struct PeerStatus {
     has_leader: bool,
     knows_time: bool,
     quiet: bool,
+    round_trips: Samples,
+    /// `None` for an older node.
+    flush: Option<Duration>,
+    last_log_id: Option<LogId>,
 }
 
 /// Why a peer cannot lead.
@@ -82,6 +100,8 @@ pub enum CannotLead {
     Lost,
     #[error("its clock is off, or it does not know the time")]
     Clock,
+    #[error("its disk is much slower than those of the other voters")]
+    SlowDisk,
 }
 
 /// Why a message is not sent, or its answer does not count.
@@ -93,8 +113,6 @@ pub(crate) enum Forbidden {
     OwnLoss,
     #[error("this node has given up that leadership")]
     Silent,
-    #[error("the answer came too late")]
-    Late,
     #[error(transparent)]
     Untrusted(#[from] UntrustedPeer),
 }
@@ -108,17 +126,22 @@ impl Protocol {
             me,
             timing,
             now: Reading::default(),
-            quiet_until: begun + QUIET,
+            quiet_until: plant!(NoQuietVotes, begun + QUIET => begun),
             clocks: Clocks::new(me),
             agreement: ClockAgreement::default(),
             voters: Voters::default(),
+            disk: OwnDisk::default(),
             rollback,
             peers: BTreeMap::new(),
             found_down: BTreeMap::new(),
             leading: None,
-            last_leader_message: None,
+            campaign: None,
+            vacancy: Vacancy::Start,
             followed: None,
-            turn_used: None,
+            resigned: None,
+            voted: None,
+            campaigns: 0,
+            timer_checked: None,
             defers_since: begun + QUIET,
             leads_for: DEFER_FOR,
         }
@@ -137,12 +160,6 @@ impl Protocol {
         }
     }
 
-    /// Checks that the answer to an append or a vote request, which arrives now, still counts.
-    pub(crate) fn check_in_time(&self, sent: Duration) -> Result<(), Forbidden> {
-        let is_in_time = self.since(sent) < ANSWER_COUNTS_FOR;
-        is_in_time.then_some(()).ok_or(Forbidden::Late)
-    }
-
     /// Handles the answer to a ping that was sent at `sent`.
     pub(crate) fn on_answer(&mut self, answer: &PingResponse, sent: Duration) {
         let (peer, arrived) = (answer.node, self.now.boot);
@@ -151,12 +168,17 @@ impl Protocol {
         }
         let wall = Duration::from_millis(answer.wall_ms);
         self.clocks.record(peer, wall, sent, arrived);
+        let known = self.peers.get(&peer).map(|status| status.round_trips);
+        let last_log_id = answer.last_log_id.as_deref().map(decode);
         let status = PeerStatus {
             arrived,
             initialized: answer.initialized,
             has_leader: answer.has_leader,
             knows_time: answer.knows_time,
             quiet: answer.quiet,
+            round_trips: known.unwrap_or_default().with(self.since(sent)),
+            flush: answer.flush_us.map(Duration::from_micros),
+            last_log_id: last_log_id.and_then(Result::ok),
         };
         self.peers.insert(peer, status);
     }
@@ -167,18 +189,6 @@ impl Protocol {
         self.found_down.insert(peer, sent);
     }
 
-    /// A leader's message was accepted.
-    pub(crate) fn on_leader_message(&mut self, leader: NodeId) {
-        self.last_leader_message = Some(self.now.boot);
-        self.followed = Some(leader);
-        self.defers_since = self.now.boot;
-    }
-
-    /// The leader has announced that it stepped down: its earlier messages no longer count.
-    pub(crate) fn on_resignation(&mut self) {
-        self.last_leader_message = None;
-    }
-
     /// Whether `peer` could lead now, judged by an answer that arrived at `asked` or later.
     pub(crate) fn could_lead(&self, peer: NodeId, asked: Duration) -> Result<(), CannotLead> {
         match self.answer_since(peer, asked) {
@@ -186,6 +196,7 @@ impl Protocol {
             Some(answer) if answer.quiet => Err(CannotLead::Quiet),
             Some(_) if self.rollback.is_lost(peer) => Err(CannotLead::Lost),
             Some(answer) if !answer.knows_time => Err(CannotLead::Clock),
+            Some(_) if self.has_slow_disk(peer) => Err(CannotLead::SlowDisk),
             Some(_) => Ok(()),
         }
     }
@@ -205,19 +216,10 @@ impl Protocol {
         self.is_quorum(|voter| self.is_reachable(voter))
     }
 
-    /// Whether a leader's message was accepted recently.
-    pub(crate) fn has_leader(&self) -> bool {
-        self.leader_message_within(LEADER_LIVE)
-    }
-
-    /// Whether callers may still be directed to the leader.
-    pub(crate) fn may_name_leader(&self) -> bool {
-        self.leader_message_within(LEADER_NAMED)
-    }
-
-    fn leader_message_within(&self, time: Duration) -> bool {
-        let last = self.last_leader_message;
-        last.is_some_and(|at| self.since(at) <= time)
+    /// Whether `peer` accepts entries that are not on its leader's disk yet.
+    pub(crate) fn accepts_unflushed(&self, peer: NodeId) -> bool {
+        let answer = self.answer_since(peer, self.recently());
+        answer.is_some_and(|it| it.flush.is_some())
     }
 
     fn answer_since(&self, peer: NodeId, since: Duration) -> Option<&PeerStatus> {

@@ -11,9 +11,10 @@ use epoch_store::recovery::{self, RecoverError, Recovered, Recovery, StorePaths}
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use openraft::SnapshotPolicy;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::openraft_09::heartbeat_worker::WAITING_HEARTBEATS_MAX;
 use crate::peers::gossip::Gossip;
 use crate::peers::identity::NodeIdentity;
 use crate::peers::network::Peers;
@@ -34,9 +35,9 @@ use crate::storage::peers_file::{PeersFile, PeersFileError};
 use crate::storage::replay;
 use crate::storage::retention::Retention;
 use crate::storage::snapshots::{self, SnapshotStore};
-use crate::timing::Timing;
+use crate::timing::{CALL_WITHIN, Timing};
 use crate::types::{self, ProcessId, Raft};
-use crate::{Addresses, Consensus, Dialer, GROUP, Host, SharedState};
+use crate::{Addresses, Consensus, Dialer, GROUP, Host, SharedState, clock};
 
 /// Entries in one append at most. With batches of 256 KiB, that stays below
 /// [`crate::PEER_MESSAGE_BYTES_MAX`].
@@ -115,8 +116,6 @@ pub enum StartError {
     Owner(#[from] OwnerError),
     #[error("the record of the peers' votes and logs cannot be used")]
     RollbackDetector(#[from] PeersFileError),
-    #[error("the heartbeat and election times are inconsistent: {0}")]
-    Timing(String),
     #[error("Raft cannot start: {0}")]
     Core(String),
 }
@@ -151,7 +150,7 @@ impl Consensus {
         if let Some(state) = applied.last_log_id {
             log.continue_after(state).await.map_err(unusable)?;
         }
-        let start = *log.position().borrow();
+        let start = log.status.on_disk();
         let peers_file = PeersFile::new(Arc::clone(&paths.fs), &paths.folder);
         let detector = RollbackDetector::new(me, identity.process, start, peers_file.read()?);
         let gossip = Gossip {
@@ -159,7 +158,7 @@ impl Consensus {
             reports: Reports::default(),
             host: Arc::clone(host),
             hashes: StateHashes::new(me),
-            position: log.position(),
+            position: log.status.position.subscribe(),
         };
         let snapshots = SnapshotStore::new(found.snapshots);
         let background =
@@ -180,6 +179,7 @@ impl Consensus {
             protocol: gossip.protocol.clone(),
             reports: gossip.reports.clone(),
             progress: Progress::default(),
+            log: log.status.clone(),
             gossip,
             snapshots: snapshots.clone(),
             dialer: Arc::clone(&config.dialer),
@@ -200,9 +200,10 @@ impl Consensus {
             identity,
             writes: Arc::default(),
             inbox: SnapshotInbox::default(),
+            waiting_heartbeats: Arc::new(Semaphore::new(WAITING_HEARTBEATS_MAX)),
             stopped: CancellationToken::new(),
         };
-        consensus.refresh_voters();
+        consensus.refresh_protocol();
         let retention = Retention {
             consensus: consensus.clone(),
             storage: config.storage,
@@ -220,6 +221,7 @@ impl Consensus {
             self.ping_peers(),
             self.campaign(),
             self.send_heartbeats(),
+            self.resign_when_due(),
             self.watch_followers(),
             peers_file.persist(&self.peers.protocol, &*self.host)
         );
@@ -261,17 +263,18 @@ async fn recovered(config: &Config, identity: NodeIdentity) -> Result<Recovered,
 fn raft_config(config: &Config) -> Result<Arc<openraft::Config>, StartError> {
     let config = openraft::Config {
         cluster_name: config.bootstrap.cluster_id.to_string(),
-        heartbeat_interval: config.timing.heartbeat_ms,
-        election_timeout_min: config.timing.election_min_ms,
-        election_timeout_max: config.timing.election_max_ms,
+        // Without its ticks, these are only the time-outs of openraft's calls. They must rise.
+        enable_tick: false,
+        heartbeat_interval: clock::ms(CALL_WITHIN),
+        election_timeout_min: clock::ms(CALL_WITHIN) + 1,
+        election_timeout_max: clock::ms(CALL_WITHIN) + 2,
         max_payload_entries: APPEND_ENTRIES_MAX,
         // `retention` decides when to snapshot and purge.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 1,
-        enable_elect: false,
         ..openraft::Config::default()
     };
     let checked = config.validate().map(Arc::new);
-    checked.map_err(|error| StartError::Timing(error.to_string()))
+    checked.map_err(|error| StartError::Core(error.to_string()))
 }

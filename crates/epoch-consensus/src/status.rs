@@ -7,7 +7,7 @@ use epoch_core::NodeId;
 use epoch_machine::{Format, Leadership, Readable};
 use epoch_proto::raft::{Disk, TlsValidity};
 
-use crate::{CannotLead, Consensus, TimeEstimate};
+use crate::{CannotLead, Consensus, TimeEstimate, clock};
 
 /// What the metrics show of consensus.
 #[derive(Debug, Clone, Copy)]
@@ -27,6 +27,31 @@ impl Consensus {
     /// [step down](Self::step_down).
     pub fn may_lead(&self, leadership: Leadership) -> bool {
         self.protocol().may_lead(leadership)
+    }
+
+    /// Stretches a time-out that waits for round trips and flushes, by what they take now.
+    pub fn stretch(&self, time_out: Duration) -> Duration {
+        self.protocol().stretch(time_out)
+    }
+
+    /// What a commit costs at least, for the network and the disk.
+    pub fn least_commit_time(&self) -> Duration {
+        self.protocol().least_commit_time()
+    }
+
+    /// The round trip to a reachable peer.
+    pub fn round_trip_to(&self, peer: NodeId) -> Option<Duration> {
+        self.protocol().round_trip_to(peer)
+    }
+
+    /// How long a flush usually takes on this node, or on a reachable peer that reports it.
+    pub fn usual_flush_of(&self, node: NodeId) -> Option<Duration> {
+        if node == self.identity.me {
+            return Some(self.peers.log.flushes().usual_time(clock::boot()));
+        }
+        let reported = self.peers.reports.lock().last_answer(node)?.usual_flush_us;
+        let reported = reported.filter(|_| self.is_reachable(node));
+        reported.map(Duration::from_micros)
     }
 
     /// Whether this process is in its quiet second.

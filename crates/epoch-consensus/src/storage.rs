@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod folder_owner;
 pub(crate) mod json_file;
 pub(crate) mod log;
+pub(crate) mod log_status;
 pub(crate) mod peers_file;
 pub(crate) mod replay;
 pub(crate) mod restored_folder;

@@ -1,8 +1,11 @@
 //! Every time-out of consensus, and the inequalities between them.
+//!
+//! No time-out here waits for a disk, unless it is *stretched*: then it grows with the measured round
+//! trip and flush. See [`COMMITS_ALLOWED`].
 
 use std::time::Duration;
 
-use epoch_proto::health::CLOCKS_APART_MS_MAX;
+use epoch_proto::health::{CLOCKS_APART_MS_MAX, ROUND_TRIP_MS_MAX};
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -13,23 +16,44 @@ const fn ms(ms: u64) -> Duration {
 /// For this long after its start or a wall-clock jump, a process does not grant, campaign, vote or
 /// acknowledge appends.
 pub const QUIET: Duration = ms(1_000);
-/// A leader without a quorum's acknowledgement for this long sends nothing more in that leadership.
-pub const SILENCE_AFTER: Duration = ms(600);
-/// A slower answer counts only once a fresh one confirms it. This process may have been paused
-/// meanwhile, and the peer may have restarted on a rolled-back disk and finished its quiet second.
-pub(crate) const ANSWER_COUNTS_FOR: Duration = ms(400);
+/// A leadership ends once no quorum has acknowledged a message that it sent within this time. A vote
+/// counts as the first acknowledgement. Answers that arrive after the end do not count.
+pub const SILENCE_AFTER: Duration = ms(900);
+/// Each vote of an election must have been requested, or requested again, at most this long before
+/// the last one arrived. The voter may have been rolled back since, and the old leader lasts until the
+/// last voter has left it.
+pub(crate) const VOTES_APART_MAX: Duration = ms(80);
+/// A vote counts for this long after it was requested. One that took longer is requested again.
+pub(crate) const VOTE_COUNTS_FOR: Duration = ms(500);
 
 const _: () = assert!(
-    SILENCE_AFTER.as_millis() + ANSWER_COUNTS_FOR.as_millis() <= QUIET.as_millis(),
+    SILENCE_AFTER.as_millis() + VOTES_APART_MAX.as_millis() < QUIET.as_millis(),
     "a leader that relied on a node's lost acknowledgement must end within that node's quiet second"
 );
+const _: () = assert!(
+    VOTE_COUNTS_FOR.as_millis() + ROUND_TRIP_MAX.as_millis() <= SILENCE_AFTER.as_millis(),
+    "a new leader must have time for its first heartbeat"
+);
+
+// Slow links and disks.
+
+/// The longest round trip between voters. A peer's clock is only known to within half of it.
+pub(crate) const ROUND_TRIP_MAX: Duration = ms(ROUND_TRIP_MS_MAX);
+/// A stretched time-out grows by the time of this many commits, each a round trip and a flush. That
+/// covers the longest sequence that one waits for: a leader transfer.
+pub(crate) const COMMITS_ALLOWED: u32 = 6;
+/// A single slow flush counts for this long. Afterwards only the median of the latest ones does.
+pub(crate) const FLUSH_COUNTS_FOR: Duration = ms(5_000);
+/// A flush that has run for this long is shown to operators at once.
+pub(crate) const FLUSH_SHOWN_AFTER: Duration = ms(1_000);
+/// A voter's disk is slow if its flush takes this many times as long as that of a majority without
+/// it, plus this time and a round trip. Such a voter leaves the lead to them.
+pub(crate) const SLOW_DISK: (u32, Duration) = (4, ms(500));
 
 // Clocks.
 
 /// Clocks agree if they differ by no more than this.
 pub(crate) const APART_MAX: Duration = ms(CLOCKS_APART_MS_MAX);
-/// A slower ping counts as failed. A peer's clock is only known to within half the round trip.
-pub(crate) const ROUND_TRIP_MAX: Duration = ms(300);
 /// How long a reading of a peer's clock stays valid.
 pub(crate) const READING_VALID_FOR: Duration = ms(5_000);
 /// The wall clock has jumped if it moves by more than this against the boot clock.
@@ -46,6 +70,10 @@ const _: () = assert!(
 // Pings and elections.
 
 pub(crate) const PING_INTERVAL: Duration = ms(100);
+/// A slower ping counts as failed. Above [`ROUND_TRIP_MAX`], so that the status can name a far peer.
+pub(crate) const PING_WITHIN: Duration = ms(900);
+/// A longer gap between two looks at the election timer means that this process was paused.
+pub(crate) const PAUSE_MIN: Duration = ms(250);
 /// How long a peer's answer to a ping stays valid.
 pub(crate) const ANSWER_VALID_FOR: Duration = ms(500);
 /// A verified process counts as ended after this many handshakes to it went unanswered. There are
@@ -56,8 +84,11 @@ pub(crate) const ENDED_AFTER_HANDSHAKES: u32 = 8;
 pub(crate) const LEADER_LIVE: Duration = ms(300);
 /// Callers are directed to a leader for this long after its last accepted message.
 pub(crate) const LEADER_NAMED: Duration = ms(1_000);
-/// The time between one voter's campaign and the next one's. An election takes less.
+/// The time between one voter's campaign and the next one's, on top of two commits: the candidate's
+/// flush, and the voters'.
 pub(crate) const TURN: Duration = ms(100);
+/// The election time-out doubles with each failed campaign, up to this many times.
+pub(crate) const DOUBLINGS_MAX: u32 = 3;
 /// The pause between rounds of asking the peers whether they have a leader.
 pub(crate) const ASK_INTERVAL: Duration = ms(10);
 /// The pause before a request for a vote is repeated.
@@ -71,11 +102,11 @@ const _: () = assert!(
 /// The settings for heartbeats and elections, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Between heartbeats; also how long one append may take.
+    /// Between heartbeats.
     pub heartbeat_ms: u64,
-    /// Shortest election time-out.
+    /// How long an election may take before the next one begins. Stretched.
     pub election_min_ms: u64,
-    /// Longest election time-out, and the leader's lease at its followers.
+    /// The leader's lease at its followers, on top of a round trip.
     pub election_max_ms: u64,
 }
 
@@ -112,6 +143,10 @@ impl Timing {
         ms(self.heartbeat_ms)
     }
 
+    pub(crate) fn election(self) -> Duration {
+        ms(self.election_min_ms)
+    }
+
     /// How long voters refuse other candidates after a leader's last message.
     pub(crate) fn lease(self) -> Duration {
         ms(self.election_max_ms)
@@ -130,19 +165,25 @@ impl Default for Timing {
 
 // Leader transfer.
 
-/// How long the successor has to catch up while writes continue.
+/// How long the voters have to say whether they could lead, on top of a round trip.
+pub(crate) const ASK_WITHIN: Duration = ms(300);
+/// How long the successor has to catch up while writes continue. Stretched.
 pub(crate) const CATCH_UP_WITHIN: Duration = ms(2_000);
-/// How long writes are held back at most.
+/// How long writes are held back at most. Stretched.
 pub(crate) const HOLD_BACK_MAX: Duration = ms(1_000);
-/// The successor campaigns within this time, or leaves it to an ordinary election. Well below the
-/// shortest election time-out.
+/// The successor campaigns within this time, or leaves it to an ordinary election. Stretched, and well
+/// below the election time-out.
 pub(crate) const CAMPAIGN_WITHIN: Duration = ms(200);
 
 // Replication.
 
 /// A proposal or leadership check that takes longer has an unknown outcome. On a deposed leader
-/// they can hang forever.
-pub(crate) const OUTCOME_WITHIN: Duration = ms(5_000);
+/// they can hang forever. Stretched.
+pub const OUTCOME_WITHIN: Duration = ms(5_000);
+/// openraft gives up an append or a request for a vote after this time. It has no other timer here.
+pub(crate) const CALL_WITHIN: Duration = ms(30_000);
+/// How often a read looks whether the state has caught up with the commit index. It rarely has to.
+pub(crate) const APPLIED_POLL: Duration = ms(1);
 /// How long a new commit index waits for the next entries, which carry it anyway.
 pub(crate) const NOTICE_AFTER: Duration = ms(3);
 /// The pause before a failed append or snapshot chunk is sent again.
@@ -160,12 +201,12 @@ pub(crate) const FETCH_PAUSES: (Duration, Duration) = (ms(250), ms(5_000));
 // Connections.
 
 /// For a TCP connection to one address, after the DNS lookup.
-pub const CONNECT_WITHIN: Duration = ms(250);
+pub const CONNECT_WITHIN: Duration = ms(500);
 /// For the TLS handshake: one round trip, and a moment for the signatures.
-pub const HANDSHAKE_WITHIN: Duration = ms(500);
+pub const HANDSHAKE_WITHIN: Duration = ms(2_000);
 /// The interval and time-out of HTTP/2 keepalives. A partition breaks a connection silently, and
 /// these detect it.
-pub(crate) const KEEPALIVE: (Duration, Duration) = (ms(250), ms(250));
+pub(crate) const KEEPALIVE: (Duration, Duration) = (ms(250), ms(1_000));
 /// The same behind bulk data or thousands of simultaneous waits, where an answer takes longer.
 pub(crate) const BULK_KEEPALIVE: (Duration, Duration) = (ms(500), ms(2_000));
 /// Shorter outages of a peer are not logged: nodes start one after another, and a busy one misses a
@@ -173,6 +214,12 @@ pub(crate) const BULK_KEEPALIVE: (Duration, Duration) = (ms(500), ms(2_000));
 pub(crate) const OUTAGE_LOGGED_AFTER: Duration = ms(1_000);
 /// A lasting outage is logged again, so that the tail of the log shows it.
 pub(crate) const OUTAGE_LOGGED_EVERY: Duration = ms(60_000);
+
+const _: () = assert!(
+    ROUND_TRIP_MAX.as_millis() < CONNECT_WITHIN.as_millis()
+        && SILENCE_AFTER.as_millis() < KEEPALIVE.1.as_millis(),
+    "a distance or a pause that a leader survives must not break its connections"
+);
 
 // Upkeep.
 

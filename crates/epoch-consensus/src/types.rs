@@ -21,7 +21,7 @@ openraft::declare_raft_types!(
         Node = Addresses,
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = StoredSnapshot,
-        AsyncRuntime = crate::openraft_09::seeded_runtime::SeededRuntime,
+        AsyncRuntime = openraft::TokioRuntime,
 );
 
 pub(crate) type Raft = openraft::Raft<TypeConfig>;

@@ -1,7 +1,8 @@
 //! Bugs that a test build can switch on, to prove that the drills find them.
 //!
 //! Their code is behind the feature `planted-bugs` of the node and the guard, which only the tests
-//! enable. A process of such a build has the bug that [`VARIABLE`] names at its start.
+//! enable. A process of such a build has the bug that [`VARIABLE`] names at its start. Bugs without a
+//! name need exact timing, so only the simulation plants them.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -10,14 +11,14 @@ use std::sync::LazyLock;
 pub const VARIABLE: &str = "EPOCHD_PLANT";
 
 macro_rules! bugs {
-    ($($(#[$doc:meta])* $bug:ident = $name:literal,)*) => {
+    ($($(#[$doc:meta])* $bug:ident $(= $name:literal)?,)*) => {
         /// One planted bug.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Bug {$($(#[$doc])* $bug,)*}
 
         impl Bug {
-            /// Every bug, with its name.
-            pub const ALL: &[(Self, &str)] = &[$((Self::$bug, $name),)*];
+            /// Every bug that has a name.
+            pub const NAMED: &[(Self, &str)] = &[$($((Self::$bug, $name),)?)*];
         }
     };
 }
@@ -45,6 +46,30 @@ bugs! {
     FenceOutsideTransaction = "fence-outside-transaction",
     /// A snapshot from the leader arrives without the queues.
     SnapshotWithoutQueue = "snapshot-without-queue",
+    /// A leader applies its own entries, and answers, before they are on its disk.
+    AppliedBeforeFlush,
+    /// A follower expects its leader's disk to have all that it has sent.
+    UnflushedAsLost,
+    /// A vote counts from its arrival, however old it is.
+    LateVoteCounts,
+    /// A leader that has fallen silent does not step down, and counts the answers to what it sent before.
+    SilentLeaderCounts,
+    /// A leader without a quorum goes on sending.
+    NoSilence,
+    /// A new process votes and campaigns at once.
+    NoQuietVotes,
+    /// A new process acknowledges appends at once.
+    NoQuietAcknowledgements,
+    /// The row of a free scope is dropped at once.
+    RowForgotten,
+    /// A lease counts from before its keepalive arrived.
+    LeaseCountsEarly,
+    /// A new leader gives each session half of its TTL.
+    HastyLeader,
+    /// A new leader does not ask when sessions were last renewed.
+    ForgetfulLeader,
+    /// A leader acknowledges renewals without replicating them.
+    RenewalsUnnoted,
 }
 
 thread_local! {
@@ -62,7 +87,7 @@ impl Bug {
     pub fn is_planted(self) -> bool {
         static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {
             let chosen = std::env::var(VARIABLE).ok()?;
-            let found = Bug::ALL.iter().find(|(_, name)| *name == chosen);
+            let found = Bug::NAMED.iter().find(|(_, name)| *name == chosen);
             found.map(|(bug, _)| *bug)
         });
         ON_THIS_THREAD.get().or(*CHOSEN) == Some(self)

@@ -5,12 +5,14 @@
 
 mod clocks;
 mod nodes;
+mod pace;
 #[cfg(test)]
 mod tests;
 mod tls;
 
 pub use self::clocks::{CLOCKS_APART_MS_MAX, ClockSummary};
 pub use self::nodes::{VoterCount, state};
+pub use self::pace::{ROUND_TRIP_MS_MAX, pace};
 use crate::duration;
 use crate::v1::{Finding, Health, StatusResponse};
 
@@ -33,6 +35,7 @@ pub fn assess(status: &StatusResponse) -> Health {
     }
     findings.extend(rollback(status));
     findings.extend(nodes::findings(status));
+    findings.extend(pace::findings(status));
     findings.extend(clocks::findings(status));
     findings.extend(bundle(status));
     findings.extend(tls::findings(status));

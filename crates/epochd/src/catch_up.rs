@@ -57,11 +57,15 @@ impl Node {
         let index = if leader == self.id {
             self.read_index().await?
         } else {
-            let asked = timeout(ANSWER_WITHIN, self.ask_read_index(request)).await;
+            let asked = timeout(
+                self.consensus.stretch(ANSWER_WITHIN),
+                self.ask_read_index(request),
+            )
+            .await;
             asked.ok().flatten().ok_or(NotCurrent::Leader(leader))?
         };
         let behind = || index.saturating_sub(self.state.read().index());
-        let applied = timeout(APPLY_WITHIN, async {
+        let applied = timeout(self.consensus.stretch(APPLY_WITHIN), async {
             while behind() > 0 {
                 sleep(POLL_INTERVAL).await;
             }

@@ -94,8 +94,7 @@ struct TlsArgs {
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tuning {
-    /// Milliseconds between heartbeats, and how long a follower may take to answer: more than a
-    /// round trip and a flush [default: 60].
+    /// Milliseconds between heartbeats. Slow disks and links need no change [default: 60].
     #[arg(long, env = "EPOCHD_HEARTBEAT_MS", value_name = "MS")]
     heartbeat_ms: Option<u64>,
     /// Shortest election time-out in milliseconds; the longest is twice as long [default: 300].

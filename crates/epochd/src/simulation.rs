@@ -7,10 +7,13 @@
 //! - `world`: runs a scenario, a millisecond at a time.
 //! - `process`, `network`, `cluster`: a process with its own runtime; connections; nodes and disks.
 //! - `workers`: the clients. `history`: what happened, and the checks of the promises.
+//! - `planted`: for each planted bug, a scenario that finds it.
 
 mod cluster;
 mod history;
 mod network;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 mod process;
 mod scenario;
 mod tests;

@@ -3,6 +3,8 @@
 //! The leader lets running writes finish and holds back new ones. Once the successor has its whole
 //! log, it steps down and announces that. The successor campaigns at once, by the usual rules. If
 //! it does not win, an ordinary election follows.
+//!
+//! A leader with a slow disk transfers the leadership by itself, and waits for no write.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,11 +22,9 @@ use tonic::Status;
 
 use crate::Consensus;
 use crate::clock;
-use crate::openraft_09::step_down::end_leadership;
 use crate::peers::network::Traffic;
-use crate::peers::service::raft_status;
 use crate::protocol::CannotLead;
-use crate::timing::{ASK_INTERVAL, CAMPAIGN_WITHIN, CATCH_UP_WITHIN, HOLD_BACK_MAX};
+use crate::timing::{ASK_INTERVAL, ASK_WITHIN, CAMPAIGN_WITHIN, CATCH_UP_WITHIN, HOLD_BACK_MAX};
 use crate::view::{Member, own_leadership};
 
 /// Why there is no node to transfer the leadership to.
@@ -72,7 +72,8 @@ impl Consensus {
         // The last answers may be half a second old, and a peer may have died since.
         let asked = clock::boot();
         members.remove(&me);
-        self.ask_all(&members).count().await;
+        let within = ASK_WITHIN + self.protocol().round_trip();
+        let _all_have_answered = timeout(within, self.ask_all(&members).count()).await;
         if let Some(node) = wanted {
             let fit = self.could_lead(node, asked);
             return fit
@@ -109,9 +110,10 @@ impl Consensus {
 
     async fn hand_over_now(&self, to: NodeId) -> Result<NodeId, HandOverError> {
         let leadership = self.leading().ok_or(HandOverError::NotLeader)?;
-        self.wait_for_catch_up(to, CATCH_UP_WITHIN).await?;
+        self.wait_for_catch_up(to, self.stretch(CATCH_UP_WITHIN))
+            .await?;
         // From here on new writes wait. Running ones finish first.
-        let ends = Instant::now() + HOLD_BACK_MAX;
+        let ends = Instant::now() + self.stretch(HOLD_BACK_MAX);
         let left = || ends.saturating_duration_since(Instant::now());
         let held_back = timeout(left(), self.writes.write()).await;
         let _held_back = held_back.map_err(|_elapsed| HandOverError::Busy)?;
@@ -122,7 +124,6 @@ impl Consensus {
         let not_taken = |why: String| HandOverError::NotTaken(to, why);
         let taken = async {
             self.step_down(leadership).await;
-            self.protocol().on_resignation();
             let mut metrics = self.raft.metrics();
             let ended = metrics.wait_for(|now| own_leadership(now) != Some(leadership));
             ended.await.map_err(|error| not_taken(error.to_string()))?;
@@ -138,6 +139,35 @@ impl Consensus {
         };
         let taken = timeout(left(), taken).await;
         taken.unwrap_or_else(|_elapsed| Err(not_taken("it did not win in time".to_owned())))
+    }
+
+    /// Ends a leadership that another voter should have: this node's disk is slow, or it has removed
+    /// itself. Never returns.
+    pub(crate) async fn resign_when_due(&self) {
+        let (node, mut tick) = (self.identity.me, clock::ticks(self.timing.heartbeat()));
+        loop {
+            tick.tick().await;
+            let Some(leadership) = self.leading().filter(|it| self.may_lead(*it)) else {
+                continue;
+            };
+            let view = self.view_now();
+            if !view.members.contains_key(&node) && view.applied >= view.membership {
+                self.step_down(leadership).await;
+            } else if self.protocol().has_slow_disk(node)
+                && let Ok(to) = self.successor(None).await
+            {
+                let flush = self.protocol().flush_of(node).unwrap_or_default();
+                tracing::warn!(
+                    node,
+                    to,
+                    flush_ms = clock::ms(flush),
+                    "this leader gives up its leadership: its disk is slow, and others are faster"
+                );
+                self.protocol().give_up(leadership);
+                // If this fails, an ordinary election follows.
+                drop(self.announce_successor(leadership, to).await);
+            }
+        }
     }
 
     /// Waits until `node` has every entry that is in this leader's log now.
@@ -182,20 +212,20 @@ impl Consensus {
     /// Handles that announcement on a follower. The successor campaigns as soon as a quorum reports
     /// that it has no leader.
     pub(crate) async fn take_over(&self, ended: Leadership, to: NodeId) -> Result<(), Status> {
-        let was_current = end_leadership(&self.raft, ended).await;
-        if !was_current.map_err(raft_status)? {
+        if !self.protocol().on_resignation(ended) {
             return Err(Status::failed_precondition("there is a later leadership"));
         }
-        self.protocol().on_resignation();
         if to != self.identity.me {
             return Ok(());
         }
-        let ends = Instant::now() + CAMPAIGN_WITHIN;
+        let ends = Instant::now() + self.stretch(CAMPAIGN_WITHIN);
         let others = self.other_members();
         loop {
             let mut answers = self.ask_all(&others);
             while let Some(()) = answers.next().await {
+                self.refresh_protocol();
                 if self.protocol().may_campaign() {
+                    self.protocol().on_campaign();
                     let campaigning = self.raft.trigger().elect().await;
                     return campaigning.map_err(|error| Status::unavailable(error.to_string()));
                 }

@@ -1,4 +1,5 @@
-//! Lets openraft campaign only when the protocol allows it. Pings stand in for a pre-vote.
+//! Starts a campaign when the protocol says so. openraft's election timer is off, and pings stand in
+//! for a pre-vote.
 
 use crate::Consensus;
 use crate::protocol::election::Campaign;
@@ -7,20 +8,19 @@ impl Consensus {
     /// Never returns.
     pub(crate) async fn campaign(&self) {
         loop {
+            self.refresh_protocol();
             let (campaign, pause) = self.protocol().campaign();
-            let is_allowed = matches!(campaign, Campaign::Begin | Campaign::AfterTimeout);
-            self.raft.runtime_config().elect(is_allowed);
             match campaign {
                 Campaign::Begin => {
                     if let Err(error) = self.raft.trigger().elect().await {
                         tracing::debug!(%error, "no campaign");
                     }
+                    if self.protocol().may_initialize() {
+                        self.initialize_if_new().await;
+                    }
                 }
                 Campaign::AskPeers => self.refresh_statuses(),
-                Campaign::Wait | Campaign::AfterTimeout => {}
-            }
-            if is_allowed && self.protocol().may_initialize() {
-                self.initialize_if_new().await;
+                Campaign::Wait => {}
             }
             tokio::time::sleep(pause).await;
         }

@@ -10,11 +10,11 @@ use openraft::storage::Snapshot;
 use openraft::{OptionalSend, RaftNetwork, RaftNetworkFactory};
 
 use crate::Addresses;
-use crate::openraft_09::stream_append::Appends;
+use crate::openraft_09::commit_notice::Appends;
 use crate::peers::link::{AppendRequest, AppendResponse, PeerCallError, PeerLink};
 use crate::peers::network::Peers;
 use crate::timing::{ASK_AGAIN_AFTER, RESEND_AFTER};
-use crate::types::{TypeConfig, Vote};
+use crate::types::{TypeConfig, Vote, leadership};
 
 impl RaftNetworkFactory<TypeConfig> for Peers {
     type Network = PeerClient;
@@ -91,12 +91,21 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         request: VoteRequest<NodeId>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<NodeId>> {
-        // After a restart, the two nodes verify each other's processes a ping apart. That must not
-        // cost an election time-out. openraft drops this call after the shortest one.
+        // openraft sees a granted vote only once the protocol has counted a majority. A voter that
+        // cannot answer yet is asked again too: it has not verified this process, or keeps its leader.
+        let (link, id) = (&self.link, *request.vote.leader_id());
+        let has_won = || link.protocol().has_won(leadership(&id));
+        let is_over = || has_won() || link.peers.log.on_disk().vote > Some(id);
         loop {
-            match self.link.request_vote(&request).await {
-                Err(error) if error.is_passing() => tokio::time::sleep(ASK_AGAIN_AFTER).await,
-                answer => return answer.map_err(rpc_error),
+            let answer = link.request_vote(&request).await;
+            let is_open = answer
+                .as_ref()
+                .map_or_else(PeerCallError::is_passing, |it| it.vote_granted);
+            if is_open && !is_over() {
+                tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            }
+            if !is_open || is_over() {
+                return answer.map_err(rpc_error);
             }
         }
     }

@@ -11,13 +11,13 @@ use serde::de::DeserializeOwned;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::clock;
 use crate::peers::append_stream::AppendStream;
 use crate::peers::network::{PEER_MESSAGE_BYTES_MAX, Peers, Traffic};
 use crate::protocol::Forbidden;
 use crate::protocol::rollback::UntrustedPeer;
 use crate::shared_protocol::ProtocolNow;
 use crate::types::{LogId, ProcessId, TypeConfig, Vote, leadership, without_own_leadership};
+use crate::{clock, plant};
 
 /// Larger messages use the bulk connection, so that heartbeats never wait behind them.
 const QUICK_BYTES_MAX: usize = 64 << 10;
@@ -75,7 +75,7 @@ pub(crate) fn heartbeat(vote: Vote, last: Option<LogId>) -> AppendRequest {
     }
 }
 
-/// Used by openraft's replication and by the extra heartbeats.
+/// Used by openraft's replication and by the heartbeats.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerLink {
     pub(crate) peers: Peers,
@@ -142,38 +142,17 @@ impl PeerLink {
         without_own_leadership(vote, self.peers.identity.me)
     }
 
-    /// Sends an append, however long that takes, and records what the answer says about the peer's
-    /// log. A late answer is confirmed with a heartbeat.
+    /// Sends an append with the current commit index, however long that takes, and records what the
+    /// answer says about the peer's log.
     pub(crate) async fn append(
         &self,
-        request: AppendRequest,
+        mut request: AppendRequest,
     ) -> Result<AppendResponse, PeerCallError> {
-        let _sending =
-            (!request.entries.is_empty()).then(|| self.peers.progress.sending(self.target));
-        let answer = self.append_once(&request).await;
-        if request.entries.is_empty()
-            || !matches!(answer, Err(PeerCallError::Forbidden(Forbidden::Late)))
-        {
-            return answer;
+        if !self.protocol().accepts_unflushed(self.target) {
+            self.peers.log.flushed(last_log_id(&request)).await;
         }
-        let has = async |last| self.append_once(&heartbeat(request.vote, last)).await;
-        match has(last_log_id(&request)).await? {
-            AppendEntriesResponse::Conflict => {}
-            confirmed => return Ok(confirmed),
-        }
-        // If the peer also lacks the preceding entry, openraft continues its search for the last
-        // common one.
-        match has(request.prev_log_id).await? {
-            AppendEntriesResponse::Conflict => {
-                self.peers.progress.record(self.target);
-                Ok(AppendEntriesResponse::Conflict)
-            }
-            _ => Err(Forbidden::Late.into()),
-        }
-    }
-
-    async fn append_once(&self, request: &AppendRequest) -> Result<AppendResponse, PeerCallError> {
-        let sent = clock::boot();
+        request.leader_commit = self.peers.log.committed();
+        let (request, sent) = (&request, clock::boot());
         let leadership = self.leadership_of(&request.vote)?;
         let append = |mut client: PeerServiceClient<_>, envelope: Envelope| async move {
             // Heartbeats have many senders, and bulk data has its own connection.
@@ -183,12 +162,15 @@ impl PeerLink {
             }
         };
         let (response, process) = self.call(request, append).await?;
-        self.protocol().check_in_time(sent)?;
         // Before openraft counts it.
         self.remember(request, &response, process)?;
         if let AppendEntriesResponse::HigherVote(vote) = response {
+            self.protocol().give_up(leadership);
             return Ok(AppendEntriesResponse::HigherVote(self.received(vote)));
         }
+        // The peer may have been rolled back, and have finished its quiet second, since this
+        // leadership ended.
+        plant!(SilentLeaderCounts, drop(self.leadership_of(&request.vote)?) => ());
         self.protocol()
             .on_acknowledged(leadership, self.target, sent);
         if response.is_success() && !request.entries.is_empty() {
@@ -207,12 +189,12 @@ impl PeerLink {
             Ok(client.vote(it).await?.into_inner())
         };
         let (mut response, process): (VoteResponse<NodeId>, _) = self.call(request, vote).await?;
-        self.protocol().check_in_time(sent)?;
-        let detector = &mut self.protocol().rollback;
+        let (protocol, id) = (&mut self.protocol(), *request.vote.leader_id());
         if response.vote_granted {
-            detector.record(self.target, process, *response.vote.leader_id(), None)?;
+            protocol.rollback.record(self.target, process, id, None)?;
+            protocol.on_vote(leadership(&id), self.target, sent);
         } else {
-            detector.admit(self.target, process)?;
+            protocol.rollback.admit(self.target, process)?;
         }
         response.vote = self.received(response.vote);
         Ok(response)

@@ -14,6 +14,7 @@ use crate::peers::outages::Outages;
 use crate::peers::progress::Progress;
 use crate::peers::reports::Reports;
 use crate::shared_protocol::SharedProtocol;
+use crate::storage::log_status::LogStatus;
 use crate::storage::snapshots::SnapshotStore;
 use crate::timing::{BULK_KEEPALIVE, KEEPALIVE};
 
@@ -76,6 +77,7 @@ pub(crate) struct Peers {
     pub(crate) protocol: SharedProtocol,
     pub(crate) reports: Reports,
     pub(crate) progress: Progress,
+    pub(crate) log: LogStatus,
     pub(crate) gossip: Gossip,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) dialer: Arc<dyn Dialer>,

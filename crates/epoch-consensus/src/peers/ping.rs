@@ -11,9 +11,9 @@ use tonic::Status;
 
 use crate::peers::network::Traffic;
 use crate::peers::outages::PingFailure;
-use crate::peers::service::{internal, raft_status};
-use crate::timing::{PING_INTERVAL, ROUND_TRIP_MAX};
-use crate::types::{ProcessId, decode, encode};
+use crate::peers::service::internal;
+use crate::timing::{PING_INTERVAL, PING_WITHIN};
+use crate::types::{DiskPosition, ProcessId, decode, encode};
 use crate::{Consensus, Dialer, clock};
 
 impl Consensus {
@@ -22,7 +22,7 @@ impl Consensus {
         let mut tick = clock::ticks(PING_INTERVAL);
         loop {
             tick.tick().await;
-            self.refresh_voters();
+            self.refresh_protocol();
             for (peer, member) in self.other_members() {
                 let this = self.clone();
                 tokio::spawn(async move { this.ping(peer, &member.addresses.peer).await });
@@ -30,10 +30,11 @@ impl Consensus {
         }
     }
 
-    /// Tells the protocol who votes.
-    pub(crate) fn refresh_voters(&self) {
-        let voters = self.view_now().voters;
-        self.protocol().voters = voters;
+    /// Tells the protocol who votes, and what the disk does.
+    pub(crate) fn refresh_protocol(&self) {
+        let (voters, disk) = (self.view_now().voters, self.peers.log.disk());
+        let mut protocol = self.protocol();
+        (protocol.voters, protocol.disk) = (voters, disk);
     }
 
     /// Asks all members for their status, without waiting for the answers.
@@ -73,9 +74,8 @@ impl Consensus {
             introduction,
         };
         let sent = clock::boot();
-        let answer = tokio::time::timeout(ROUND_TRIP_MAX, client.ping(request)).await;
-        let late =
-            |_elapsed| PingFailure::Unreachable(format!("no answer within {ROUND_TRIP_MAX:?}"));
+        let answer = tokio::time::timeout(PING_WITHIN, client.ping(request)).await;
+        let late = |_elapsed| PingFailure::Unreachable(format!("no answer within {PING_WITHIN:?}"));
         let answer = answer.map_err(late)?.inspect_err(|status| {
             if is_port_closed(status) {
                 self.protocol().on_down(node, sent);
@@ -104,7 +104,7 @@ impl Consensus {
     }
 
     /// Answers a ping, also in the quiet second and when this node is lost.
-    pub(crate) async fn answer_ping(
+    pub(crate) fn answer_ping(
         &self,
         envelope: &Envelope,
         introduction: Option<&Introduction>,
@@ -114,19 +114,21 @@ impl Consensus {
             let recorded = gossip.record(from, ProcessId(envelope.process), introduction);
             recorded.map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
-        let initialized = self.raft.is_initialized().await;
+        let position = self.peers.log.on_disk();
+        let last_log_id = position.last.as_ref().map(encode).transpose();
+        let (flushes, now) = (*self.peers.log.flushes(), clock::boot());
         let remembered = self.protocol().rollback.remembered_of_lost(from);
         let remembered = remembered.as_ref().map(encode).transpose();
         let introduction = introduction
             .map(|_| gossip.introduction_for(from))
             .transpose();
-        let (leading, disk) = (self.leading(), self.own_disk());
+        let disk = self.own_disk();
         let reports = self.peers.reports.lock();
         let mut protocol = self.protocol();
         Ok(PingResponse {
             node: self.identity.me,
-            initialized: initialized.map_err(raft_status)?,
-            has_leader: protocol.has_leader() || leading.is_some_and(|own| protocol.may_lead(own)),
+            initialized: position != DiskPosition::default(),
+            has_leader: protocol.has_leader(),
             process: self.identity.process.0,
             introduction: introduction.map_err(internal)?,
             remembered: remembered.map_err(internal)?,
@@ -137,6 +139,9 @@ impl Consensus {
             cannot_sign: !reports.signs,
             disk: disk.into(),
             tls_certificates: reports.tls_certificates.clone(),
+            flush_us: Some(clock::us(flushes.time(now))),
+            usual_flush_us: Some(clock::us(flushes.usual_time(now))),
+            last_log_id: last_log_id.map_err(internal)?,
         })
     }
 }

@@ -1,4 +1,4 @@
-//! What is in flight to each follower, and whether it makes progress.
+//! Whether each follower makes progress.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,8 +13,6 @@ pub(crate) struct Progress(Arc<Mutex<BTreeMap<NodeId, FollowerProgress>>>);
 
 #[derive(Debug, Default)]
 struct FollowerProgress {
-    /// How many appends with entries, and snapshots, are in flight.
-    sending: u32,
     /// When it last accepted entries or a snapshot chunk.
     at: Option<Duration>,
     /// The last send error since then.
@@ -25,16 +23,6 @@ impl Progress {
     fn of<T>(&self, follower: NodeId, visit: impl FnOnce(&mut FollowerProgress) -> T) -> T {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         visit(all.entry(follower).or_default())
-    }
-
-    /// Marks entries or a snapshot as in flight to a follower, until the guard is dropped.
-    pub(crate) fn sending(&self, follower: NodeId) -> SendGuard {
-        self.of(follower, |it| it.sending += 1);
-        SendGuard(self.clone(), follower)
-    }
-
-    pub(crate) fn is_sending(&self, follower: NodeId) -> bool {
-        self.of(follower, |it| it.sending > 0)
     }
 
     /// Records that a follower has accepted entries or a snapshot chunk.
@@ -55,15 +43,5 @@ impl Progress {
     /// Why the last send to a follower failed, unless it has made progress since.
     pub(crate) fn error(&self, follower: NodeId) -> Option<String> {
         self.of(follower, |it| it.error.clone())
-    }
-}
-
-/// See [`Progress::sending`].
-#[derive(Debug)]
-pub(crate) struct SendGuard(Progress, NodeId);
-
-impl Drop for SendGuard {
-    fn drop(&mut self) {
-        self.0.of(self.1, |it| it.sending -= 1);
     }
 }

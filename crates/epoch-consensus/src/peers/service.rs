@@ -27,7 +27,7 @@ use crate::peers::snapshot_receive::receive;
 use crate::peers::snapshot_send;
 use crate::protocol::rollback::UntrustedPeer;
 use crate::types::{self, LogId, ProcessId, RaftSnapshotMeta, Vote, without_own_leadership};
-use crate::{Consensus, PEER_MESSAGE_BYTES_MAX};
+use crate::{Consensus, PEER_MESSAGE_BYTES_MAX, clock, plant};
 
 pub(crate) type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
 type RpcResponse<T> = Result<Response<T>, Status>;
@@ -121,15 +121,21 @@ impl PeerServer {
 
     /// Runs one append of the connection that `call` came on.
     async fn take_append(&self, call: &Request<()>, envelope: &Envelope) -> Result<Reply, Status> {
-        let envelope = self.open(call, envelope)?;
+        let opened = self.open(call, envelope);
+        let envelope = plant!(NoQuietAcknowledgements, opened? => envelope);
         let mut append: AppendRequest = decode(&envelope.body)?;
-        append.vote = self.admit(envelope, append.vote, last_log_id(&append))?;
+        // A leader may send entries before its own flush. What it has committed is on its disk.
+        let flushed = last_log_id(&append).min(append.leader_commit);
+        let flushed = plant!(UnflushedAsLost, flushed => last_log_id(&append));
+        append.vote = self.admit(envelope, append.vote, flushed)?;
         self.stop_if_contradicted(&append);
-        let leader = append.vote.leader_id().node_id;
-        let response = self.0.raft.append_entries(append).await;
-        let response = response.map_err(raft_status)?;
+        let (leadership, arrived) = (types::leadership(append.vote.leader_id()), clock::boot());
+        let response = match self.0.accept_at_once(&append) {
+            true => AppendEntriesResponse::Success,
+            false => (self.0.raft.append_entries(append).await).map_err(raft_status)?,
+        };
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.0.protocol().on_leader_message(leader);
+            self.0.protocol().on_leader_message(leadership, arrived);
         }
         self.reply(&response).map(Response::into_inner)
     }
@@ -175,12 +181,15 @@ impl PeerService for PeerServer {
         let envelope = self.open(&request, request.get_ref())?;
         let mut vote: VoteRequest<_> = decode(&envelope.body)?;
         vote.vote = self.admit(envelope, vote.vote, None)?;
-        let this = self.0.clone();
+        let (this, candidate) = (self.0.clone(), types::leadership(vote.vote.leader_id()));
+        if this.protocol().keeps_leader_against(candidate.node) {
+            return Err(Status::unavailable("this node has a leader"));
+        }
         let voting = run(async move {
-            this.end_dead_lease(&vote.vote).await.map_err(raft_status)?;
+            this.end_lease(candidate).await.map_err(raft_status)?;
             let response = this.raft.vote(vote).await.map_err(raft_status)?;
             if response.vote_granted {
-                this.protocol().on_vote_granted();
+                this.protocol().on_vote_granted(candidate);
             }
             Ok(response)
         });
@@ -247,7 +256,7 @@ impl PeerService for PeerServer {
         let ping = request.get_ref();
         let envelope = self.0.identity.check_from(&request, &ping.envelope)?;
         let answer = self.0.answer_ping(envelope, ping.introduction.as_ref());
-        answer.await.map(Response::new)
+        answer.map(Response::new)
     }
 }
 

@@ -6,15 +6,14 @@
 use bytes::Bytes;
 use epoch_core::NodeId;
 use epoch_proto::raft::{Envelope, SnapshotChunk, SnapshotPart, SnapshotProgress, snapshot_part};
-use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
+use openraft::raft::SnapshotResponse;
 use openraft::storage::Snapshot;
 use tonic::{Code, Status};
 
 use crate::clock;
-use crate::peers::link::{PeerCallError, PeerLink, heartbeat};
+use crate::peers::link::{PeerCallError, PeerLink};
 use crate::peers::network::Traffic;
 use crate::peers::service::SnapshotParts;
-use crate::protocol::Forbidden;
 use crate::storage::snapshots::StoredSnapshot;
 use crate::timing::{INSTALLING_FOR, RESEND_AFTER, RESUME_WITHIN};
 use crate::types::{ProcessId, RaftSnapshotMeta, TypeConfig, Vote};
@@ -26,7 +25,6 @@ impl PeerLink {
         vote: Vote,
         snapshot: Snapshot<TypeConfig>,
     ) -> Result<SnapshotResponse<NodeId>, PeerCallError> {
-        let _sending = self.peers.progress.sending(self.target);
         let body = Bytes::from(postcard::to_stdvec(&(vote, &snapshot.meta))?);
         let stored = (*snapshot.snapshot).clone();
         let mut chunks = blocking(move || stored.chunks()).await??;
@@ -51,7 +49,7 @@ impl PeerLink {
             match self.send_chunk(chunk).await {
                 Ok(progress) if !progress.answer.is_empty() => {
                     let (answer, process) = (progress.answer, ProcessId(progress.process));
-                    return self.installed(vote, &snapshot.meta, &answer, process).await;
+                    return self.installed(vote, &snapshot.meta, &answer, process);
                 }
                 Ok(progress) => {
                     answered = clock::boot();
@@ -86,9 +84,8 @@ impl PeerLink {
         }
     }
 
-    /// Records the answer to a snapshot, and confirms it with a heartbeat: the peer may have lost
-    /// the snapshot since.
-    async fn installed(
+    /// Records the answer to a snapshot, if this node still leads.
+    fn installed(
         &self,
         vote: Vote,
         meta: &RaftSnapshotMeta,
@@ -103,10 +100,7 @@ impl PeerLink {
                 *vote.leader_id(),
                 meta.last_log_id,
             )?;
-            let has_it = self.append(heartbeat(vote, meta.last_log_id)).await?;
-            if matches!(has_it, AppendEntriesResponse::Conflict) {
-                return Err(Forbidden::Late.into());
-            }
+            self.leadership_of(&vote)?;
         } else {
             self.protocol().rollback.admit(self.target, process)?;
         }
@@ -149,7 +143,6 @@ impl PeerLink {
         }
         let reply = answer.map_err(Box::new)?.into_inner();
         self.installed(vote, &snapshot.meta, &reply.body, ProcessId(reply.process))
-            .await
     }
 }
 

@@ -301,12 +301,12 @@ mod tests {
     #[test]
     fn a_reading_needs_a_short_round_trip_and_expires() {
         let mut clocks = Clocks::new(1);
-        clocks.record(2, ms(NOW_MS), ms(1_000), ms(1_301));
-        assert!(clocks.ahead_ms(at(1_301, NOW_MS)).is_empty());
-        clocks.record(2, ms(NOW_MS), ms(1_000), ms(1_300));
-        let ahead = clocks.ahead_ms(at(1_300, NOW_MS));
-        assert_eq!(ahead, [(2, 150)].into(), "it is 150 ms since");
-        assert_eq!(clocks.ahead_ms(at(6_150, NOW_MS)), [(2, 5_000)].into());
-        assert!(clocks.ahead_ms(at(6_151, NOW_MS)).is_empty());
+        clocks.record(2, ms(NOW_MS), ms(1_000), ms(1_401));
+        assert!(clocks.ahead_ms(at(1_401, NOW_MS)).is_empty());
+        clocks.record(2, ms(NOW_MS), ms(1_000), ms(1_400));
+        let ahead = clocks.ahead_ms(at(1_400, NOW_MS));
+        assert_eq!(ahead, [(2, 200)].into(), "it is 200 ms since");
+        assert_eq!(clocks.ahead_ms(at(6_200, NOW_MS)), [(2, 5_000)].into());
+        assert!(clocks.ahead_ms(at(6_201, NOW_MS)).is_empty());
     }
 }

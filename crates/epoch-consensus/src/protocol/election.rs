@@ -1,24 +1,26 @@
 //! When this node campaigns.
 //!
-//! Without a leader, openraft waits a random time so that candidates do not collide. Here voters
-//! take turns by id instead, which ends most elections before the shortest such wait. If that elects
-//! nobody, openraft's time-outs follow.
+//! Voters take turns instead of waiting a random time: the longest log first, and then by id. If a
+//! round of turns elects nobody, the next one follows after a time-out that grows.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
-use epoch_core::NodeId;
+use epoch_machine::Leadership;
 
 use super::Protocol;
 use super::clocks::ClockAgreement;
-use crate::timing::{ASK_INTERVAL, DEFER_FOR, LEADER_LIVE, PING_INTERVAL, TURN};
+use crate::timing::{ASK_INTERVAL, DEFER_FOR, DOUBLINGS_MAX, PAUSE_MIN, PING_INTERVAL, TURN};
 
-/// The time from which this node's election timer counts, and why.
+/// From when this node's election timer counts, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Vacancy {
-    /// This process has followed no leader yet. Counts from the end of its quiet second.
-    Start(Duration),
+    /// This process has had no leader yet. Counts from the end of its quiet second.
+    Start,
     /// Counts from the leader's last message.
     Silence(Duration),
+    /// This node has campaigned or voted, or a leader has stepped down.
+    Election(Duration),
 }
 
 /// What this node does about the leadership now.
@@ -30,57 +32,79 @@ pub(crate) enum Campaign {
     AskPeers,
     /// It campaigns.
     Begin,
-    /// Its turn is over, and openraft's time-outs apply.
-    AfterTimeout,
 }
 
 impl Protocol {
-    /// Decides about a campaign, and says when to call again. A node has one turn in each vacancy.
+    /// Decides about a campaign, and says when to call again.
     pub(crate) fn campaign(&mut self) -> (Campaign, Duration) {
-        let (now, turn) = (self.now.boot, self.turn());
-        let pause = match now < turn {
-            true => PING_INTERVAL.min(turn - now),
-            false => PING_INTERVAL,
-        };
-        let has_turn = self.turn_used != self.vacancy();
-        let is_turn = has_turn && (turn..turn + self.timing.lease()).contains(&now);
-        match (is_turn, now >= turn && self.may_campaign()) {
-            (true, true) => {
-                self.turn_used = self.vacancy();
-                (Campaign::Begin, pause)
-            }
-            (true, false) => (Campaign::AskPeers, ASK_INTERVAL),
-            (false, true) => (Campaign::AfterTimeout, pause),
-            (false, false) => (Campaign::Wait, pause),
+        self.skip_pause();
+        if self.leads() {
+            return (Campaign::Wait, PING_INTERVAL);
         }
+        let (now, turn) = (self.now.boot, self.turn());
+        if now < turn {
+            (Campaign::Wait, PING_INTERVAL.min(turn - now))
+        } else if self.disk.flushes.is_running() {
+            // That may be a vote for another. And a campaign would begin only after it, when there
+            // may be a leader.
+            (Campaign::Wait, ASK_INTERVAL)
+        } else if self.may_campaign() {
+            self.on_campaign();
+            (Campaign::Begin, PING_INTERVAL)
+        } else if self.since(turn) < self.timing.lease() {
+            (Campaign::AskPeers, ASK_INTERVAL)
+        } else {
+            (Campaign::Wait, PING_INTERVAL)
+        }
+    }
+
+    pub(crate) fn on_campaign(&mut self) {
+        self.vacancy = Vacancy::Election(self.now.boot);
+        self.campaigns = self.campaigns.saturating_add(1);
     }
 
     /// This node has voted for another. Its own campaign would depose that candidate before the
     /// first heartbeat arrives, so it skips its turn.
-    pub(crate) fn on_vote_granted(&mut self) {
-        self.turn_used = self.vacancy();
+    pub(crate) fn on_vote_granted(&mut self, candidate: Leadership) {
+        if self.voted.max(self.followed) < Some(candidate) {
+            self.voted = Some(candidate);
+            self.vacancy = Vacancy::Election(self.now.boot);
+        }
+    }
+
+    /// While this process was paused, it could not have heard the leader.
+    fn skip_pause(&mut self) {
+        let last = self.timer_checked.replace(self.now.boot);
+        if let (Some(last), Vacancy::Silence(since)) = (last, self.vacancy)
+            && self.since(last) > PAUSE_MIN
+        {
+            self.vacancy = Vacancy::Silence(self.now.boot - last.saturating_sub(since));
+        }
     }
 
     /// Whether this node may campaign. A quorum, this node included, must be reachable, past its
-    /// quiet second and without a leader. Any other campaign would fail, and its higher term would
-    /// depose the leader as soon as the two can talk.
+    /// quiet second, without a leader and without a longer log. Any other campaign would fail, and
+    /// its higher term would depose the leader as soon as the two can talk.
     ///
-    /// A node does not campaign in its quiet second, with a clock that is off, or when it is lost.
-    /// If it does not know the time, it could issue no epoch, so it first defers to voters that do.
+    /// A node does not campaign in its quiet second, with a clock that is off, on a slow disk, or when
+    /// it is lost. If it does not know the time, it could issue no epoch, so it first defers to voters that do.
     pub(crate) fn may_campaign(&mut self) -> bool {
         let time = self.time();
         let defers = time.known.is_none()
             && self.now.boot < self.defers_since + DEFER_FOR
             && self.another_knows_time();
-        let is_leaderless = |node| {
-            let mut voters = self.able_voters();
-            voters.any(|(voter, status)| voter == node && !status.has_leader && !status.quiet)
+        let would_vote = |node| {
+            let mut voters = self.able_voters().filter(|(voter, _)| *voter == node);
+            voters.any(|(_, it)| {
+                !it.has_leader && !it.quiet && it.last_log_id <= self.disk.last_log_id
+            })
         };
         !self.is_quiet()
+            && !self.has_slow_disk(self.me)
             && time.agreement != ClockAgreement::Off
             && !defers
             && self.rollback.own_loss().is_none()
-            && self.is_quorum(is_leaderless)
+            && self.is_quorum(would_vote)
     }
 
     /// Whether this node should initialize the cluster's log: no peer has a log, and no peer with a
@@ -90,41 +114,28 @@ impl Protocol {
         !peers.any(|(peer, it)| it.initialized || *peer < self.me && it.arrived >= self.recently())
     }
 
-    /// Whether the last leader was found down, and has been silent for [`LEADER_LIVE`].
-    pub(crate) fn is_leader_dead(&self) -> bool {
-        self.is_leader_down() && !self.has_leader()
-    }
-
     /// When this node's turn begins.
     fn turn(&self) -> Duration {
-        let first = match self.vacancy() {
-            None => return Duration::ZERO,
-            Some(Vacancy::Start(quiet_until)) => quiet_until,
-            Some(Vacancy::Silence(since)) if self.is_leader_down() => since + LEADER_LIVE,
+        let first = match self.vacancy {
+            Vacancy::Start => self.quiet_until,
+            Vacancy::Silence(since) if self.is_leader_down() => since + self.lease(),
             // Another voter may have received the leader's last message up to one heartbeat later.
-            Some(Vacancy::Silence(since)) => since + self.timing.lease() + self.timing.heartbeat(),
+            Vacancy::Silence(since) => since + self.lease() + self.timing.heartbeat(),
+            Vacancy::Election(begun) => {
+                let doublings = self.campaigns.saturating_sub(1).min(DOUBLINGS_MAX);
+                let time_out = self.timing.election().saturating_mul(1 << doublings);
+                begun.saturating_add(self.stretch(time_out))
+            }
         };
+        let own = (self.disk.last_log_id, Reverse(self.me));
         // A voter that is down does not count, although its last answer is still recent.
-        let voters = self.able_voters();
-        let before = voters.filter(|(voter, _)| *voter < self.me && !self.is_down(*voter));
-        first + TURN.saturating_mul(u32::try_from(before.count()).unwrap_or(u32::MAX))
-    }
-
-    /// `None` if the last leader has resigned, and so named its successor.
-    fn vacancy(&self) -> Option<Vacancy> {
-        match self.followed {
-            Some(_) => self.last_leader_message.map(Vacancy::Silence),
-            None => Some(Vacancy::Start(self.quiet_until)),
-        }
-    }
-
-    fn is_leader_down(&self) -> bool {
-        self.followed.is_some_and(|leader| self.is_down(leader))
-    }
-
-    /// Whether `peer` was found down after the last message of a leader.
-    fn is_down(&self, peer: NodeId) -> bool {
-        let times = self.found_down.get(&peer).zip(self.last_leader_message);
-        times.is_some_and(|(found, heard)| *found > heard)
+        let before = self.able_voters().filter(|(voter, it)| {
+            (it.last_log_id, Reverse(*voter)) > own
+                && !self.is_down(*voter)
+                && !self.has_slow_disk(*voter)
+        });
+        let before = u32::try_from(before.count()).unwrap_or(u32::MAX);
+        let turn = TURN.saturating_add(self.commit_time().saturating_mul(2));
+        first.saturating_add(turn.saturating_mul(before))
     }
 }

@@ -8,6 +8,8 @@ use epoch_machine::Leadership;
 
 use super::Protocol;
 use super::clocks::ClockAgreement;
+use super::election::Vacancy;
+use crate::plant;
 use crate::timing::SILENCE_AFTER;
 
 /// One leadership of this node.
@@ -21,29 +23,47 @@ pub(super) struct OwnLeadership {
 }
 
 impl Protocol {
-    /// Whether this node may send anything under its own `leadership`. The first call for a
-    /// leadership starts tracking it. Once it is silenced, a leadership stays silent.
+    /// This node has won an election, with votes that it requested at `begun` or later.
+    pub(super) fn begin_leading(&mut self, leadership: Leadership, begun: Duration) {
+        self.leading = Some(OwnLeadership {
+            leadership,
+            begun,
+            acknowledged: BTreeMap::new(),
+            silent: false,
+        });
+        self.vacancy = Vacancy::Election(self.now.boot);
+        self.campaigns = 0;
+    }
+
+    /// Whether this node has won `leadership`, or a later one. It may have ended.
+    pub(crate) fn has_won(&self, leadership: Leadership) -> bool {
+        self.leading.as_ref().map(|own| own.leadership) >= Some(leadership)
+    }
+
+    pub(super) fn leads(&mut self) -> bool {
+        let own = self.leading.as_ref().map(|own| own.leadership);
+        own.is_some_and(|own| self.may_lead(own))
+    }
+
+    /// Whether this node may send anything under its own `leadership`, and count the answers. Once it
+    /// is silenced, a leadership stays silent.
     pub(crate) fn may_lead(&mut self, leadership: Leadership) -> bool {
         if self.is_quiet() || self.rollback.own_loss().is_some() {
             return false;
         }
-        let (now, time) = (self.now.boot, self.time());
+        if !self.has_won(leadership) {
+            // The only voter asks nobody for a vote.
+            self.begin_leading(leadership, self.now.boot);
+        }
         let begun = match &self.leading {
             Some(own) if own.leadership == leadership && !own.silent => own.begun,
-            Some(own) if own.leadership >= leadership => return false,
-            Some(_) | None => {
-                self.leading = Some(OwnLeadership {
-                    leadership,
-                    begun: now,
-                    acknowledged: BTreeMap::new(),
-                    silent: false,
-                });
-                now
-            }
+            Some(_) | None => return false,
         };
+        let (now, time) = (self.now.boot, self.time());
         let since = now.saturating_sub(SILENCE_AFTER);
         let acknowledged = |voter| self.has_acknowledged(leadership, voter, since);
         let has_lost_quorum = begun < since && !self.is_quorum(acknowledged);
+        let has_lost_quorum = plant!(NoSilence, has_lost_quorum => false);
         let should_yield =
             time.known.is_none() && begun + self.leads_for <= now && self.another_knows_time();
         let why = if has_lost_quorum {
@@ -60,11 +80,28 @@ impl Protocol {
             term = leadership.term,
             "this leader gives up its leadership: {why}"
         );
-        if let Some(leading) = &mut self.leading {
-            leading.silent = true;
-        }
-        self.defers_since = now;
+        self.give_up(leadership);
         false
+    }
+
+    /// Silences this node's own `leadership`.
+    pub(crate) fn give_up(&mut self, leadership: Leadership) {
+        if let Some(own) = &mut self.leading
+            && own.leadership == leadership
+            && !own.silent
+        {
+            own.silent = true;
+            self.vacancy = Vacancy::Election(self.now.boot);
+            self.defers_since = self.now.boot;
+        }
+    }
+
+    /// Silences this node's own leadership if `later` supersedes it.
+    pub(super) fn end_own_before(&mut self, later: Leadership) {
+        let own = self.leading.as_ref().map(|own| own.leadership);
+        if let Some(own) = own.filter(|own| *own < later) {
+            self.give_up(own);
+        }
     }
 
     /// A voter has acknowledged a message sent under `leadership` at `sent`.

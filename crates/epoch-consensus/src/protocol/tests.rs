@@ -1,13 +1,11 @@
 //! When a node may lead and campaign.
 
-use epoch_machine::Leadership;
-
 use super::election::Campaign;
 use super::*;
 use crate::clock;
-use crate::test_node::{ms, new_detector};
-use crate::timing::{SILENCE_AFTER, TURN};
-use crate::types::DiskPosition;
+use crate::test_node::{log_id, ms, new_detector};
+use crate::timing::{LEADER_LIVE, SILENCE_AFTER, TURN, VOTE_COUNTS_FOR, VOTES_APART_MAX};
+use crate::types::{DiskPosition, encode};
 
 const TERM_1: Leadership = Leadership { term: 1, node: 1 };
 const TERM_2: Leadership = Leadership { term: 2, node: 1 };
@@ -55,6 +53,28 @@ impl Protocol {
         });
     }
 
+    fn follows(&mut self, node: NodeId) {
+        self.on_leader_message(Leadership { term: 1, node }, self.now.boot);
+    }
+
+    fn flushes_in(&mut self, time: Duration) {
+        self.disk.flushes.on_queued(self.now.boot - time);
+        self.disk.flushes.on_flushed(self.now.boot);
+        self.disk.flushes.on_done(self.now.boot);
+    }
+
+    /// How long it takes until this node campaigns, if all peers answer its pings like this.
+    fn campaigns_after(&mut self, change: impl Fn(&mut PingResponse)) -> Duration {
+        let (me, begun) = (self.me, self.now.boot);
+        while self.campaign().0 != Campaign::Begin {
+            self.wait(ms(1));
+            (1..=3)
+                .filter(|it| *it != me)
+                .for_each(|it| self.hears(it, &change));
+        }
+        self.since(begun)
+    }
+
     fn acknowledged_now(&mut self, leadership: Leadership, voter: NodeId) {
         self.on_acknowledged(leadership, voter, self.now.boot);
     }
@@ -77,7 +97,7 @@ fn a_node_whose_clock_is_off_neither_leads_nor_campaigns() {
 #[test]
 fn a_node_without_the_time_defers_its_campaign_to_one_that_knows_it() {
     let mut node = voter(1);
-    node.on_leader_message(2);
+    node.follows(2);
     node.hears_a_clock_behind(2, true);
     assert_eq!(node.time().known, None);
     assert!(!node.may_campaign());
@@ -86,7 +106,7 @@ fn a_node_without_the_time_defers_its_campaign_to_one_that_knows_it() {
     node.wait(DEFER_FOR);
     node.hears_a_clock_behind(2, true);
     assert!(node.may_campaign(), "the other one cannot win");
-    node.on_leader_message(2);
+    node.follows(2);
     node.hears(2, |_| ());
     assert!(node.may_campaign(), "it knows the time");
 }
@@ -154,13 +174,30 @@ fn a_leader_without_a_quorum_stays_silent_in_that_leadership_only() {
 }
 
 #[test]
-fn a_slow_answer_does_not_count() {
+fn a_slow_vote_counts_only_when_it_is_given_again() {
     let mut node = voter(1);
-    let sent = node.now.boot;
-    node.wait(ANSWER_COUNTS_FOR - ms(1));
-    assert_eq!(node.check_in_time(sent), Ok(()));
+    for (took, has_won) in [(VOTE_COUNTS_FOR, false), (VOTE_COUNTS_FOR - ms(1), true)] {
+        let sent = node.now.boot;
+        node.wait(took);
+        node.on_vote(TERM_1, 2, sent);
+        assert_eq!(node.has_won(TERM_1), has_won);
+    }
+    node.wait(SILENCE_AFTER - VOTE_COUNTS_FOR + ms(1));
+    assert!(node.may_lead(TERM_1));
     node.wait(ms(1));
-    assert_eq!(node.check_in_time(sent), Err(Forbidden::Late));
+    assert!(!node.may_lead(TERM_1), "it counts from the request");
+}
+
+#[test]
+fn an_early_vote_counts_only_when_it_is_given_again_after_the_last_one() {
+    let mut node = voter(1);
+    node.voters = [1, 2, 3, 4, 5].into();
+    node.on_vote(TERM_1, 2, node.now.boot);
+    node.wait(VOTES_APART_MAX + ms(1));
+    node.on_vote(TERM_1, 3, node.now.boot);
+    assert!(!node.has_won(TERM_1));
+    node.on_vote(TERM_1, 2, node.now.boot);
+    assert!(node.has_won(TERM_1));
 }
 
 #[test]
@@ -196,55 +233,92 @@ fn a_lost_node_neither_leads_nor_campaigns() {
 }
 
 #[test]
-fn a_leader_is_dead_if_it_was_found_down_after_its_last_message() {
+fn a_leaders_lease_is_shorter_if_it_was_found_down_after_its_last_message() {
     let mut node = voter(1);
     let before = node.now.boot;
-    node.on_leader_message(2);
-    node.wait(LEADER_LIVE + ms(1));
+    node.follows(2);
+    assert!(!node.keeps_leader_against(2), "it has stepped down");
+    node.wait(LEADER_LIVE);
     node.on_down(2, before);
     node.on_down(3, node.now.boot);
-    assert!(!node.is_leader_dead(), "it has started since");
+    assert!(node.keeps_leader_against(3), "it has started since");
     node.on_down(2, node.now.boot);
-    assert!(node.is_leader_dead());
-    node.on_resignation();
-    assert!(!node.is_leader_dead());
-}
-
-/// How long after leader 2's last message node `me` campaigns, if all answer its pings.
-fn campaigns_after(me: NodeId, leader_is_down: bool) -> Duration {
-    let mut node = voter(me);
-    let silent_since = node.now.boot;
-    node.on_leader_message(2);
-    loop {
-        node.wait(ms(1));
-        for peer in (1..=3).filter(|peer| *peer != me) {
-            node.hears(peer, |it| it.quiet = leader_is_down && peer == 2);
-        }
-        if node.campaign().0 == Campaign::Begin {
-            assert_eq!(node.campaign().0, Campaign::AfterTimeout, "one turn");
-            return node.since(silent_since);
-        }
-    }
+    assert!(!node.keeps_leader_against(3));
 }
 
 #[test]
 fn voters_campaign_in_turn_and_sooner_if_the_leader_is_down() {
+    let turn_of = |me, change: fn(&mut PingResponse)| {
+        let mut node = voter(me);
+        node.follows(2);
+        node.campaigns_after(change)
+    };
     let lease = Timing::default().lease() + Timing::default().heartbeat();
-    assert_eq!(campaigns_after(1, false), lease);
-    assert_eq!(campaigns_after(3, false), lease + TURN * 2);
-    assert_eq!(campaigns_after(1, true), LEADER_LIVE);
-    assert_eq!(campaigns_after(3, true), LEADER_LIVE + TURN);
+    assert_eq!(turn_of(1, |_| ()), lease);
+    assert_eq!(turn_of(3, |_| ()), lease + TURN * 2);
+    assert_eq!(turn_of(1, |it| it.quiet = it.node == 2), LEADER_LIVE);
+    assert_eq!(turn_of(3, |it| it.quiet = it.node == 2), LEADER_LIVE + TURN);
+    let longer_log = |it: &mut PingResponse| {
+        it.last_log_id = encode(&log_id(1, 1)).ok().filter(|_| it.node == 3);
+    };
+    assert_eq!(turn_of(1, longer_log), lease + TURN);
+    let slow_disks = |it: &mut PingResponse| it.flush_us = Some(400_000);
+    assert_eq!(turn_of(3, slow_disks), lease + (TURN + ms(800)) * 2);
 }
 
 #[test]
-fn a_node_that_has_voted_skips_its_turn() {
-    let mut node = started(1);
-    node.wait(QUIET);
-    assert_eq!(node.campaign().0, Campaign::AskPeers);
-    node.on_vote_granted();
-    assert_eq!(node.campaign().0, Campaign::Wait);
-    node.hears(2, |_| ());
-    assert_eq!(node.campaign().0, Campaign::AfterTimeout);
+fn a_pause_of_this_process_does_not_count_against_its_leader() {
+    let mut node = voter(1);
+    node.follows(2);
+    node.campaign();
+    node.wait(SECOND);
+    assert!(node.campaigns_after(|_| ()) > Timing::default().lease());
+}
+
+#[test]
+fn the_time_out_of_an_election_grows_with_each_failure_and_with_the_flush() {
+    let mut node = voter(1);
+    node.on_vote_granted(Leadership { term: 1, node: 2 });
+    let waits = [(); 6].map(|()| node.campaigns_after(|_| ()).as_millis());
+    assert_eq!(waits, [300, 300, 600, 1_200, 2_400, 2_400]);
+    node.flushes_in(ms(100));
+    assert_eq!(node.campaigns_after(|_| ()), ms(3_000));
+}
+
+#[test]
+fn a_disk_is_slow_only_beside_a_faster_majority_that_could_lead() {
+    for (flushes_ms, knows_time, is_slow) in [
+        ([600, 2, 2], true, true),
+        ([600, 2, 2], false, false),
+        ([500, 2, 2], true, false),
+        ([1_200, 1_200, 2], true, false),
+        ([4_000, 1_200, 1_200], true, false),
+        ([6_000, 1_200, 1_200], true, true),
+    ] {
+        let mut node = voter(1);
+        node.flushes_in(ms(flushes_ms[0]));
+        for (peer, flush_ms) in (2..).zip(&flushes_ms[1..]) {
+            node.hears(peer, |it| {
+                (it.flush_us, it.knows_time) = (Some(flush_ms * 1_000), knows_time);
+            });
+        }
+        assert_eq!(node.has_slow_disk(1), is_slow, "{flushes_ms:?}");
+        assert_eq!(node.may_campaign(), !is_slow, "{flushes_ms:?}");
+    }
+}
+
+#[test]
+fn a_flush_counts_while_it_runs_and_a_single_slow_one_is_forgotten() {
+    let mut node = voter(1);
+    (0..3).for_each(|_| node.flushes_in(ms(2)));
+    node.disk.flushes.on_queued(node.now.boot);
+    node.wait(SECOND);
+    assert_eq!(node.flush_of(1), Some(SECOND));
+    node.disk.flushes.on_flushed(node.now.boot);
+    node.disk.flushes.on_done(node.now.boot);
+    assert_eq!(node.flush_of(1), Some(SECOND));
+    node.wait(crate::timing::FLUSH_COUNTS_FOR);
+    assert_eq!(node.flush_of(1), Some(ms(2)));
 }
 
 #[test]
@@ -255,6 +329,8 @@ fn a_campaign_needs_a_reachable_quorum_without_a_leader() {
     assert!(!node.may_campaign(), "there is a leader");
     node.hears(2, |it| it.quiet = true);
     assert!(!node.may_campaign(), "it would not vote");
+    node.hears(2, |it| it.last_log_id = encode(&log_id(1, 1)).ok());
+    assert!(!node.may_campaign(), "its log is longer");
     node.hears(2, |_| ());
     assert!(node.may_campaign());
     node.wait(ANSWER_VALID_FOR + ms(1));
@@ -278,8 +354,12 @@ fn a_peer_could_lead_if_it_answers_knows_the_time_and_has_lost_nothing() {
 #[test]
 fn a_leader_that_has_resigned_is_no_longer_reported() {
     let mut node = voter(1);
-    node.on_leader_message(2);
+    node.follows(2);
     assert!(node.has_leader() && node.may_name_leader());
-    node.on_resignation();
+    assert!(node.on_resignation(Leadership { term: 1, node: 2 }));
+    node.follows(2);
     assert!(!node.has_leader() && !node.may_name_leader());
+    node.follows(3);
+    assert!(!node.on_resignation(Leadership { term: 1, node: 2 }));
+    assert!(node.has_leader());
 }

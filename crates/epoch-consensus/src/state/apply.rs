@@ -56,6 +56,7 @@ impl Replicated {
                 let (leadership, index) = (leadership(&entry.log_id.leader_id), entry.log_id.index);
                 let at = epoch_machine::Entry { leadership, index };
                 let result = epoch_machine::apply(&mut self.state, at, &batch);
+                plant!(RowForgotten => self.state.forget_free_scopes());
                 if result.is_ok() && self.led[0] != Some(leadership) {
                     self.led.rotate_right(1);
                     self.led[0] = Some(leadership);

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use epoch_machine::{Changes, Leadership, State};
 
 use crate::state::apply::Replicated;
-use crate::types::AppliedMeta;
+use crate::types::{AppliedMeta, LogId};
 
 /// The state, written only by the apply loop. Readers take a short lock and never copy it.
 #[derive(Debug, Clone)]
@@ -49,6 +49,10 @@ impl SharedState {
     /// How far the log is applied.
     pub(crate) fn applied(&self) -> AppliedMeta {
         self.read().replicated.applied.clone()
+    }
+
+    pub(crate) fn last_applied(&self) -> Option<LogId> {
+        self.read().replicated.applied.last_log_id
     }
 
     /// Replaces the state with a snapshot's, and returns the old one.

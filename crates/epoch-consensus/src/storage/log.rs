@@ -1,31 +1,36 @@
 //! openraft's log storage, on top of `epoch_store::Log`.
 //!
 //! Writes block on the disk, so one thread owns the log and runs them in order. Reads bypass that
-//! thread. No write returns before its flush.
+//! thread. No write returns before its flush, with one exception: a leader's own entries. openraft
+//! sends entries only after their append has returned, so it is told at once that they are on disk.
+//! They still count only once they are: until then they are not applied, and no follower learns that
+//! they are committed.
 
+use std::collections::VecDeque;
 use std::fmt::Debug;
-use std::io;
-use std::ops::{Bound, RangeBounds};
-use std::sync::Arc;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use bytes::Bytes;
-use epoch_core::NodeId;
-use epoch_store::{Log, LogReader};
+use epoch_core::{NodeId, error_chain};
+use epoch_store::{Log, LogReader, LogWriteError};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
     AnyError, ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError,
 };
 use serde::de::DeserializeOwned;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
+use crate::openraft_09::step_down::NOBODY;
 use crate::os::{self, Worker};
+use crate::storage::log_status::LogStatus;
 use crate::timing::{DISK_FULL_PAUSE, UPKEEP_INTERVAL};
 use crate::types::{
     DiskPosition, LogEntry, LogId, StorageError, TypeConfig, Vote, decode, encode,
     without_own_leadership,
 };
-use crate::{Host, clock, drills};
+use crate::{Host, clock, drills, plant};
 
 /// Bytes read for one append to a follower. Bounded because on a slow network a message takes a
 /// while, and progress shows only after each.
@@ -41,8 +46,9 @@ pub(crate) struct LogStore {
     /// A committed mark that goes to the log with the next job. It is only written with a flush, so
     /// it is not worth waking the thread for.
     committed: Option<Bytes>,
-    /// The vote and the last log id (or else the purge point) on disk.
-    position: watch::Sender<DiskPosition>,
+    /// The leader's own entries, until the reader has them.
+    unflushed: Arc<Mutex<VecDeque<LogEntry>>>,
+    pub(crate) status: LogStatus,
     host: Arc<dyn Host>,
 }
 
@@ -52,10 +58,11 @@ impl LogStore {
     pub(crate) fn new(log: Log, me: NodeId, host: Arc<dyn Host>) -> Result<Self, StorageError> {
         let reader = log.reader();
         let vote: Option<Vote> = decode_stored(log.vote(), ErrorSubject::Vote)?;
-        let position = DiskPosition {
+        let status = LogStatus::default();
+        status.position.send_replace(DiskPosition {
             vote: vote.map(|vote| *vote.leader_id()),
             last: log_state(&reader)?.last_log_id,
-        };
+        });
         let was_new = log.vote().is_none() && log.last_index().is_none() && log.purged().is_none();
         let marks = log.mark_syncer();
         let filler = log.zero_filler();
@@ -69,7 +76,8 @@ impl LogStore {
             reader,
             was_new,
             committed: None,
-            position: watch::Sender::new(position),
+            unflushed: Arc::default(),
+            status,
             host,
         })
     }
@@ -79,17 +87,13 @@ impl LogStore {
         self.was_new
     }
 
-    pub(crate) fn position(&self) -> watch::Receiver<DiskPosition> {
-        self.position.subscribe()
-    }
-
     /// Makes the log continue after `state`, unless it already reaches that far.
     ///
     /// This repairs a crash between storing a received snapshot and truncating the log. Entries
     /// after the snapshot's index are then from earlier leaders, and were never committed. openraft
     /// treats them as gone, yet would read the membership from them and append after them.
     pub(crate) async fn continue_after(&mut self, state: LogId) -> Result<(), StorageError> {
-        if self.position.borrow().last >= Some(state) {
+        if self.status.on_disk().last >= Some(state) {
             return Ok(());
         }
         let next = LogId::new(state.leader_id, state.index.saturating_add(1));
@@ -100,26 +104,78 @@ impl LogStore {
     /// Refreshes the position after entries were removed.
     fn refresh_position(&self) -> Result<(), StorageError> {
         let last = log_state(&self.reader)?.last_log_id;
-        self.position.send_modify(|position| position.last = last);
+        self.status.position.send_modify(|it| it.last = last);
         Ok(())
+    }
+
+    /// Queues work for the log's thread.
+    fn start<T>(
+        &mut self,
+        work: impl FnOnce(&mut Log) -> Result<T, LogWriteError> + Send + 'static,
+        then: impl FnOnce(Result<T, LogWriteError>) + Send + 'static,
+    ) {
+        let (committed, status) = (self.committed.take(), self.status.clone());
+        status.flushes().on_queued(clock::boot());
+        self.jobs.send(move |log| {
+            let marked = committed.map_or(Ok(()), |committed| log.save_committed(committed));
+            let result = marked.and_then(|()| work(log));
+            status.flushes().on_done(clock::boot());
+            then(result);
+        });
     }
 
     async fn run<T: Send + 'static>(
         &mut self,
-        work: impl FnOnce(&mut Log) -> Result<T, epoch_store::LogWriteError> + Send + 'static,
+        work: impl FnOnce(&mut Log) -> Result<T, LogWriteError> + Send + 'static,
     ) -> Result<T, AnyError> {
         let (done, result) = oneshot::channel();
-        let committed = self.committed.take();
-        self.jobs.send(move |log| {
-            let marked = committed.map_or(Ok(()), |committed| log.save_committed(committed));
-            // The receiver is gone only if openraft has stopped.
-            drop(done.send(marked.and_then(|()| work(log))));
-        });
-        result
-            .await
-            .map_err(|_ended| ended())?
-            .map_err(|error| AnyError::new(&error))
+        // The receiver is gone only if openraft has stopped.
+        self.start(work, |result| drop(done.send(result)));
+        let result = result.await.map_err(|_ended| ended())?;
+        result.map_err(|error| AnyError::new(&error))
     }
+
+    /// The work of appending `entries`.
+    fn appending(
+        &self,
+        entries: &[LogEntry],
+    ) -> Result<impl FnOnce(&mut Log) -> Result<(), LogWriteError> + use<>, AnyError> {
+        let encoded = entries.iter().map(|it| Ok((it.log_id.index, encode(it)?)));
+        let encoded = encoded.collect::<Result<Vec<_>, AnyError>>()?;
+        let (status, host) = (self.status.clone(), Arc::clone(&self.host));
+        let last = entries.last().map(|entry| entry.log_id);
+        Ok(move |log: &mut Log| {
+            drills::delay_flush();
+            log.append(&encoded)?;
+            let took = status.flushes().on_flushed(clock::boot());
+            host.flushed(took);
+            status.position.send_modify(|it| it.last = last.or(it.last));
+            Ok(())
+        })
+    }
+
+    fn leads(&self) -> bool {
+        let vote = *self.status.vote.borrow();
+        vote.is_some_and(|it| it.is_committed() && it.leader_id().node_id == self.me)
+    }
+
+    fn read(&self, range: Range<u64>, bytes_max: u64) -> Result<Vec<LogEntry>, StorageError> {
+        // Taken first: an entry leaves this list only after the reader has it.
+        let unflushed = lock(&self.unflushed).clone();
+        let first = unflushed.front().map_or(u64::MAX, |it| it.log_id.index);
+        let stored = range.start..range.end.min(first).max(range.start);
+        let mut entries = read_entries(&self.reader, stored, bytes_max)?;
+        let next = entries.last().map_or(range.start, |it| it.log_id.index + 1);
+        if next >= first {
+            let is_wanted = |entry: &LogEntry| (next..range.end).contains(&entry.log_id.index);
+            entries.extend(unflushed.into_iter().filter(is_wanted));
+        }
+        Ok(entries)
+    }
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn ended() -> AnyError {
@@ -176,7 +232,7 @@ fn log_state(reader: &LogReader) -> Result<LogState<TypeConfig>, StorageError> {
 
 fn read_entries(
     reader: &LogReader,
-    range: std::ops::Range<u64>,
+    range: Range<u64>,
     bytes_max: u64,
 ) -> Result<Vec<LogEntry>, StorageError> {
     let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Read, error);
@@ -204,7 +260,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        read_entries(&self.reader, start..end, u64::MAX)
+        self.read(start..end, u64::MAX)
     }
 
     async fn limited_get_log_entries(
@@ -212,7 +268,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        read_entries(&self.reader, start..end, READ_BYTES_MAX)
+        self.read(start..end, READ_BYTES_MAX)
     }
 }
 
@@ -229,16 +285,23 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let failed = |error| failed(ErrorSubject::Vote, ErrorVerb::Write, error);
-        let bytes = encode(vote).map_err(failed)?;
-        self.run(move |log| {
+        self.status.vote.send_replace(Some(*vote));
+        // Two changes promise nothing, and are not worth a flush: that a candidate has won, and the
+        // vote for nobody that ends a leadership.
+        let id = *vote.leader_id();
+        let is_stored = self.status.on_disk().vote == Some(id);
+        if plant!(LeaderWithoutElection, is_stored => false) || id.node_id == NOBODY {
+            return Ok(());
+        }
+        let (bytes, status) = (encode(vote).map_err(failed)?, self.status.clone());
+        let saving = self.run(move |log| {
             drills::delay_flush();
-            log.save_vote(bytes)
-        })
-        .await
-        .map_err(failed)?;
-        let vote = Some(*vote.leader_id());
-        self.position.send_modify(|position| position.vote = vote);
-        Ok(())
+            log.save_vote(bytes)?;
+            status.flushes().on_flushed(clock::boot());
+            status.position.send_modify(|it| it.vote = Some(id));
+            Ok(())
+        });
+        saving.await.map_err(failed)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
@@ -246,11 +309,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let bytes = self.run(|log| Ok(log.vote())).await.map_err(failed)?;
         let vote = decode_stored(bytes, ErrorSubject::Vote)?;
         // Otherwise a restarted leader would resume its leadership without an election.
-        Ok(vote.map(|vote| without_own_leadership(vote, self.me)))
+        let vote = vote.map(|vote| without_own_leadership(vote, self.me));
+        self.status.vote.send_replace(vote);
+        Ok(vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Write, error);
+        self.status.counted.send_replace(committed);
+        // openraft applies the entries when this returns.
+        plant!(AppliedBeforeFlush, self.status.flushed(committed).await => ());
         if let Some(committed) = committed {
             self.committed = Some(encode(&committed).map_err(failed)?);
         }
@@ -273,26 +341,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Write, error);
-        let mut last = None;
-        let mut encoded = Vec::new();
-        for entry in entries {
-            last = Some(entry.log_id);
-            encoded.push((entry.log_id.index, encode(&entry).map_err(failed)?));
-        }
-        let host = Arc::clone(&self.host);
-        let flushing = self.run(move |log| {
-            let begun = clock::boot();
-            drills::delay_flush();
-            log.append(&encoded)?;
-            host.flushed(clock::boot().saturating_sub(begun));
-            Ok(())
-        });
-        if let Err(error) = flushing.await {
-            callback.log_io_completed(Err(io::Error::other(error.to_string())));
-            return Err(failed(error));
-        }
-        if last.is_some() {
-            self.position.send_modify(|position| position.last = last);
+        let entries = Vec::from_iter(entries);
+        let appending = self.appending(&entries).map_err(failed)?;
+        if self.leads() {
+            let (unflushed, count) = (Arc::clone(&self.unflushed), entries.len());
+            let host = Arc::clone(&self.host);
+            lock(&unflushed).extend(entries);
+            self.start(appending, move |result| match result {
+                Ok(()) => drop(lock(&unflushed).drain(..count)),
+                Err(why) => host.stop(&format!("the log cannot be written: {}", error_chain(&why))),
+            });
+        } else {
+            self.run(appending).await.map_err(failed)?;
         }
         callback.log_io_completed(Ok(()));
         Ok(())

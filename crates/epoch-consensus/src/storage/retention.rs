@@ -72,7 +72,7 @@ impl Retention {
             tracing::error!(error, "the newest snapshot has gone bad: making another");
         }
         let newest = self.consensus.snapshots.last_log_id();
-        if damage.is_some() || newest < self.consensus.state.applied().last_log_id {
+        if damage.is_some() || newest < self.consensus.state.last_applied() {
             drop(self.consensus.raft.trigger().snapshot().await);
         }
     }

@@ -257,6 +257,14 @@ impl State {
         self.replace_scope(scope, (!needless).then_some(row))
     }
 
+    /// A planted bug: removes the rows of all free scopes, whatever the time.
+    #[cfg(feature = "planted-bugs")]
+    pub fn forget_free_scopes(&mut self) {
+        while let Some((_, scope)) = self.rows.scopes.index.free.first().cloned() {
+            self.rows.scopes.remove(&scope);
+        }
+    }
+
     /// Puts or removes a scope's row, and keeps its holders' totals in step.
     pub(crate) fn replace_scope(
         &mut self,

@@ -15,7 +15,7 @@ use crate::rule::SafetyRule;
 
 /// The quiet second, in ticks of half a second.
 const QUIET: u64 = 2;
-/// How many ticks a leader keeps sending after its last acknowledgement. 600 ms is between one
+/// How many ticks a leader keeps sending after its last acknowledgement. 900 ms is between one
 /// tick and two.
 const SILENCE_AFTER: u64 = 1;
 const NODES: usize = 3;
@@ -33,6 +33,8 @@ pub(crate) struct ClusterBounds {
     pub(crate) rollbacks: u64,
     pub(crate) late_appends: u64,
     pub(crate) late_votes: u64,
+    /// Answers that wait for a slow flush. With any, heartbeats keep the leader in contact meanwhile.
+    pub(crate) late_answers: u64,
 }
 
 impl fmt::Display for ClusterBounds {
@@ -44,11 +46,12 @@ impl fmt::Display for ClusterBounds {
             rollbacks,
             late_appends,
             late_votes,
+            late_answers,
         } = self;
         write!(
             f,
             "ticks {ticks}, acquires {acquires}, elections {elections}, rollbacks {rollbacks}, \
-             late appends {late_appends}, late votes {late_votes}"
+             late appends {late_appends}, late votes {late_votes}, late answers {late_answers}"
         )
     }
 }
@@ -69,12 +72,15 @@ pub(crate) struct ClusterState {
     /// Every acquire that was proposed. Logs refer to them by index.
     acquires: Vec<ProposedAcquire>,
     delayed_append: Option<SentAppend>,
+    /// An append that a follower has stored, and whose answer is in flight.
+    delayed_answer: Option<SentAppend>,
     /// A vote in flight to its candidate.
     delayed_vote: Option<Leadership>,
     elections: u64,
     rollbacks: u64,
     late_appends: u64,
     late_votes: u64,
+    late_answers: u64,
     broken: bool,
 }
 
@@ -127,6 +133,15 @@ pub(crate) enum ClusterStep {
         to: usize,
         acknowledged: bool,
     },
+    Heartbeat {
+        leader: usize,
+        to: usize,
+    },
+    DelayAnswer {
+        leader: usize,
+        to: usize,
+    },
+    ArriveAnswer,
     Elect {
         node: usize,
         voter: usize,
@@ -310,11 +325,13 @@ impl Model for ClusterModel {
             nodes: [node(Some(0)), node(None), node(None)],
             acquires: Vec::new(),
             delayed_append: None,
+            delayed_answer: None,
             delayed_vote: None,
             elections: 0,
             rollbacks: 0,
             late_appends: 0,
             late_votes: 0,
+            late_answers: 0,
             broken: false,
         }]
     }
@@ -331,6 +348,9 @@ impl Model for ClusterModel {
         if state.delayed_vote.is_some() {
             actions.push(ClusterStep::ArriveVote);
         }
+        if state.delayed_answer.is_some() {
+            actions.push(ClusterStep::ArriveAnswer);
+        }
         for node in 0..NODES {
             let others = (0..NODES).filter(|other| *other != node);
             if self.may_speak(state, node) {
@@ -339,6 +359,14 @@ impl Model for ClusterModel {
                     actions.push(ClusterStep::Propose { leader });
                 }
                 actions.extend(others.clone().map(|to| ClusterStep::Append { leader, to }));
+                for to in others.clone() {
+                    if state.delayed_answer.is_some() {
+                        actions.push(ClusterStep::Heartbeat { leader, to });
+                    }
+                    if state.late_answers < bounds.late_answers {
+                        actions.push(ClusterStep::DelayAnswer { leader, to });
+                    }
+                }
                 if state.late_appends < bounds.late_appends && !state.nodes[leader].log.is_empty() {
                     actions.push(ClusterStep::DelayAppend { leader });
                 }
@@ -379,7 +407,10 @@ impl Model for ClusterModel {
     fn next_state(&self, before: &ClusterState, action: ClusterStep) -> Option<ClusterState> {
         let is_quiet = |node, rule| self.is_quiet(before, node, rule);
         match action {
-            ClusterStep::Append { to, .. } | ClusterStep::ArriveAppend { to, .. }
+            ClusterStep::Append { to, .. }
+            | ClusterStep::ArriveAppend { to, .. }
+            | ClusterStep::Heartbeat { to, .. }
+            | ClusterStep::DelayAnswer { to, .. }
                 if is_quiet(to, SafetyRule::QuietAcknowledgements) =>
             {
                 return None;
@@ -413,6 +444,22 @@ impl Model for ClusterModel {
                     self.acknowledged(&mut state, &append);
                 }
             }
+            ClusterStep::Heartbeat { leader, to } => {
+                let mut heartbeat = before.append_of(leader);
+                heartbeat.log.clear();
+                state.append(to, &heartbeat)?;
+                self.acknowledged(&mut state, &heartbeat);
+            }
+            ClusterStep::DelayAnswer { leader, to } => {
+                let append = before.append_of(leader);
+                state.append(to, &append)?;
+                state.late_answers += 1;
+                state.delayed_answer = Some(append);
+            }
+            ClusterStep::ArriveAnswer => {
+                let append = state.delayed_answer.take()?;
+                self.acknowledged(&mut state, &append);
+            }
             ClusterStep::Elect { node, voter } => {
                 state.elections += 1;
                 state.vote(node, voter);
@@ -421,7 +468,7 @@ impl Model for ClusterModel {
             ClusterStep::DelayVote { node, voter } => {
                 state.late_votes += 1;
                 let vote = state.vote(node, voter);
-                // The time limit is less than a tick: a late vote is a lost one.
+                // The time limit is one tick: a late vote is a lost one.
                 state.delayed_vote = (!self.has(SafetyRule::VoteLimit)).then_some(vote);
             }
             ClusterStep::ArriveVote => {

@@ -34,6 +34,7 @@ const FEW: ClusterBounds = ClusterBounds {
     rollbacks: 1,
     late_appends: 0,
     late_votes: 0,
+    late_answers: 0,
 };
 const ROLLBACKS: ClusterBounds = ClusterBounds {
     ticks: 3,
@@ -50,6 +51,10 @@ const LATE_APPEND: ClusterBounds = ClusterBounds {
 };
 const LATE_VOTE: ClusterBounds = ClusterBounds {
     late_votes: 1,
+    ..FEW
+};
+const LATE_ANSWER: ClusterBounds = ClusterBounds {
+    late_answers: 1,
     ..FEW
 };
 
@@ -113,7 +118,13 @@ fn table() -> String {
         assert_eq!(story, None, "{name} with all rules in place: {bounds}");
         writeln!(table, "| `{name}` | {bounds} | {states} | {steps} |").unwrap();
     };
-    for bounds in [ROLLBACKS, TWO_ELECTIONS, LATE_APPEND, LATE_VOTE] {
+    for bounds in [
+        ROLLBACKS,
+        TWO_ELECTIONS,
+        LATE_APPEND,
+        LATE_VOTE,
+        LATE_ANSWER,
+    ] {
         row("cluster.rs", &bounds, check(cluster(None, bounds)));
     }
     let model = sessions(None);
@@ -191,7 +202,12 @@ fn promises_are_kept_within_wider_bounds() {
         acquires: 3,
         ..LATE_VOTE
     };
-    for bounds in [late, long, three_acquires] {
+    let slow = ClusterBounds {
+        ticks: 4,
+        rollbacks: 2,
+        ..LATE_ANSWER
+    };
+    for bounds in [late, long, three_acquires, slow] {
         let checked = check(cluster(None, bounds));
         println!("{bounds}: {} states", checked.states);
         assert_eq!(checked.story, None, "{bounds}");

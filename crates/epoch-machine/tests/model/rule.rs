@@ -54,15 +54,14 @@ impl SafetyRule {
                 "A process acknowledges appends as soon as it has started, without waiting for `QUIET`"
             }
             Self::Silence => {
-                "`Contact::may_speak` lets a leader keep sending after `SILENCE_AFTER`"
+                "`Protocol::may_lead` lets a leader keep sending after `SILENCE_AFTER`"
             }
             Self::StepDown => {
                 "A leader that has fallen silent does not `step_down`, and counts answers to what it \
                  sent before"
             }
             Self::VoteLimit => {
-                "A vote counts however late it arrives, not only within openraft's \
-                 `election_timeout_min`"
+                "A vote counts however late it arrives, not only within `VOTE_COUNTS_FOR`"
             }
             Self::RowDrop => {
                 "The row of a free scope is dropped at once, whatever `epoch_rule::forgettable` says"

@@ -154,3 +154,21 @@ fn a_status_of_the_first_release_is_judged_without_the_newer_fields() {
     let found = judged(|status| clock(status).poisoned = true);
     assert_eq!(found, "unavailable time_poisoned");
 }
+
+#[test]
+fn slow_disks_and_links_are_named() {
+    let mut status = healthy();
+    (status.nodes[0].flush_us, status.nodes[1].round_trip_us) = (Some(250_000), Some(400_000));
+    assert_eq!(assess(&status).verdict, HEALTHY);
+    status.nodes[2].round_trip_us = Some(450_000);
+    (status.nodes[1].flush_us, status.nodes[2].flush_us) = (Some(1_200_000), Some(300_000));
+    let problems = assess(&status).findings.into_iter().map(|it| it.problem);
+    assert_eq!(
+        Vec::from_iter(problems),
+        [
+            "the round trip from node 1 is over 400 ms to node 3 (450 ms)",
+            "flushes are slow on node 2 (1200 ms), node 3 (300 ms)"
+        ]
+    );
+    assert_eq!([pace(None), pace(Some(2_350))], ["-", "2.3 ms"]);
+}

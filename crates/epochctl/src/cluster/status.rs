@@ -123,6 +123,15 @@ fn facts(status: &v1::StatusResponse) -> String {
             ("clock guard", summary.guard),
         ]);
     }
+    let of_nodes = |time_us: fn(&v1::Node) -> Option<u64>| {
+        let known = status.nodes.iter().filter(|node| time_us(node).is_some());
+        let known = known.map(|node| format!("node {}: {}", node.id, health::pace(time_us(node))));
+        or_dash(&Some(joined(known, ", ")).filter(|it| !it.is_empty()))
+    };
+    rows.extend([
+        ("round trips", of_nodes(|node| node.round_trip_us)),
+        ("flushes", of_nodes(|node| node.flush_us)),
+    ]);
     aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
 }
 

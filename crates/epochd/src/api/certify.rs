@@ -128,7 +128,7 @@ async fn sign_with_peers(
     wanted: usize,
 ) -> Result<String> {
     // A peer signs only what it has applied.
-    node.consensus.announce_commit().await;
+    node.consensus.announce_commit();
     let payload = claims.to_json();
     let own = signer.map(|key| (key.id(), key.signature(TextKind::Certificate, &payload)));
     let mut parts = Vec::from_iter(own);
@@ -163,7 +163,7 @@ async fn cosign(
         payload: payload.to_owned(),
     };
     let mut client = node.cosigner(peer, &address).ok()?;
-    let reply = tokio::time::timeout(SIGN_WITHIN, client.certify(request))
+    let reply = tokio::time::timeout(node.consensus.stretch(SIGN_WITHIN), client.certify(request))
         .await
         .ok()?;
     let reply =

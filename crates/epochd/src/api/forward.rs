@@ -3,22 +3,28 @@
 use std::time::Duration;
 
 use epoch_consensus::Traffic;
-use epoch_core::Reason;
+use epoch_consensus::timing::OUTCOME_WITHIN;
+use epoch_core::{NodeId, Reason};
 use epoch_proto::v1;
 use epoch_proto::v1::session_service_client::SessionServiceClient;
+use tokio::time::sleep;
 use tonic::transport::Channel;
 
 use super::rpcs::Unary;
 use super::{Api, ApiError, Result, proxies};
 
 /// Longer than a proposal may take on the leader, so that the leader's own reply arrives.
-const TIMEOUT: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = OUTCOME_WITHIN.saturating_add(Duration::from_secs(1));
+/// When a call first looks whether its leader has vanished, and how often from then on.
+const VANISHED_POLL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(20));
 
 /// The way to the leader, for one request of one caller.
 #[derive(Debug)]
 pub(super) struct RemoteLeader<'a> {
     channel: Channel,
     api: &'a Api,
+    leader: NodeId,
+    wait: Duration,
     timeout: Duration,
 }
 
@@ -52,7 +58,9 @@ impl Api {
         Ok(Some(RemoteLeader {
             channel,
             api: self,
-            timeout: TIMEOUT + wait,
+            leader,
+            wait,
+            timeout: self.node.consensus.stretch(TIMEOUT) + wait,
         }))
     }
 }
@@ -66,8 +74,27 @@ impl RemoteLeader<'_> {
         }
         self.api.node.traces.propagate(request.metadata_mut());
         // Boxed, like the other rare paths of a handler: its future is copied for every call.
-        let reply = Box::pin(R::send(request, self.channel)).await;
-        Ok(reply.map_err(ApiError::from_leader)?.into_inner())
+        let reply = Box::pin(self.unless_vanished(R::send(request, self.channel.clone()))).await?;
+        Ok(reply.into_inner())
+    }
+
+    /// Gives a call up once its leader answers no ping and is no longer followed. The connection
+    /// would take longer to fail. Waits are left to that, because there may be thousands.
+    async fn unless_vanished<T>(&self, call: impl Future<Output = tonic::Result<T>>) -> Result<T> {
+        let consensus = &self.api.node.consensus;
+        let vanished = async {
+            sleep(VANISHED_POLL.0).await;
+            while consensus.is_reachable(self.leader)
+                || consensus.leader().is_some_and(|(id, _)| id == self.leader)
+            {
+                sleep(VANISHED_POLL.1).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = call => reply.map_err(ApiError::from_leader),
+            () = vanished, if self.wait.is_zero() => Err(ApiError::no_reply()),
+        }
     }
 
     /// Forwards keepalives as one stream. Returns one reply for each, in the same order.
@@ -82,7 +109,7 @@ impl RemoteLeader<'_> {
                 .api
                 .credential
                 .forwarded_with(tokio_stream::iter(requests));
-            let mut client = SessionServiceClient::new(self.channel);
+            let mut client = SessionServiceClient::new(self.channel.clone());
             let mut stream = client.keep_alive(request).await?.into_inner();
             while replies.len() < count
                 && let Some(reply) = stream.message().await?
@@ -97,8 +124,8 @@ impl RemoteLeader<'_> {
             }
             Ok(())
         };
-        let error = match tokio::time::timeout(self.timeout, exchange).await {
-            Ok(Err(status)) => ApiError::from_leader(status),
+        let error = match tokio::time::timeout(self.timeout, self.unless_vanished(exchange)).await {
+            Ok(Err(error)) => error,
             Ok(Ok(())) | Err(_) => ApiError::no_reply(),
         };
         replies.resize_with(count, || Err(error.clone()));

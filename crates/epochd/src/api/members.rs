@@ -180,7 +180,7 @@ impl Api {
             .await?;
         // The removal below relies on the new node's key being in the trust bundle. If the key does
         // not arrive, continue anyway: a majority for the log matters more.
-        eventually(|| has_key(&self.node.state.read(), node)).await;
+        eventually(&self.node, || has_key(&self.node.state.read(), node)).await;
         if let Some(old) = replaces {
             self.check_signers_without(old)?;
         }
@@ -306,7 +306,7 @@ impl Api {
             *id == self.node.id || near && consensus.answered_since(*id, since)
         };
         let following = || voters.iter().filter(|id| follows(id)).count();
-        if eventually(|| following() * 2 > voters.len()).await {
+        if eventually(&self.node, || following() * 2 > voters.len()).await {
             return Ok(());
         }
         let (following, all) = (following(), voters.len());
@@ -359,8 +359,8 @@ fn has_key(state: &State, node: NodeId) -> bool {
 }
 
 /// Waits briefly for a condition, and returns whether it holds.
-async fn eventually(condition: impl Fn() -> bool) -> bool {
-    let until = tokio::time::Instant::now() + CONDITION_WITHIN;
+async fn eventually(node: &crate::node::Node, condition: impl Fn() -> bool) -> bool {
+    let until = tokio::time::Instant::now() + node.consensus.stretch(CONDITION_WITHIN);
     while !condition() {
         if tokio::time::Instant::now() >= until {
             return false;

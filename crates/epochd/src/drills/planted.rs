@@ -17,7 +17,7 @@ use crate::node::{Node, ProposeError};
 type Written = Result<Result<Vec<Outcome>, ForeignLeadership>, CommitError>;
 
 pub(super) fn announce() {
-    for (_, name) in Bug::ALL.iter().filter(|(bug, _)| bug.is_planted()) {
+    for (_, name) in Bug::NAMED.iter().filter(|(bug, _)| bug.is_planted()) {
         tracing::error!("{VARIABLE} has PLANTED the bug {name}: this node breaks promises");
     }
 }

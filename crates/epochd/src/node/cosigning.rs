@@ -54,7 +54,7 @@ impl VouchService for Cosigner {
             ));
         }
         check_times(node, &claims)?;
-        let until = tokio::time::Instant::now() + BEHIND_MAX;
+        let until = tokio::time::Instant::now() + node.consensus.stretch(BEHIND_MAX);
         while node.state.read().index() < claims.position().index {
             if tokio::time::Instant::now() >= until {
                 return Err(Status::unavailable(

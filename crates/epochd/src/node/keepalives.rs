@@ -43,7 +43,7 @@ pub(super) async fn run(
         }
         let begun = tokio::time::Instant::now();
         let (renewed, callers): (Vec<_>, Vec<_>) = asked.drain(..).unzip();
-        let renewed = renewed.concat();
+        let renewed = epoch_consensus::plant!(RenewalsUnnoted, renewed.concat() => Vec::new());
         let result = confirm(&node, &serving, &mut sent, renewed, !callers.is_empty()).await;
         for caller in callers {
             // A caller that has gone away needs no answer.

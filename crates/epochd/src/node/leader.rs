@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use epoch_consensus::plant;
 use epoch_machine::{Leadership, Outcome, SessionKey};
 
 use super::renewals::NoteSource;
 use super::{Node, renewal_service};
 use crate::{clock, fatal};
 
-/// A leader that cannot serve yet steps down once no voter has made progress for this long.
+/// A leader that cannot serve yet steps down once no voter has made progress for this long, plus
+/// what slow disks and links take.
 const SERVE_WITHIN: Duration = Duration::from_secs(5);
 const TICK: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_millis(50);
@@ -53,7 +55,8 @@ pub(super) async fn run(node: Arc<Node>) {
             }
             current = view.leading;
         }
-        epoch_consensus::plant!(LeaderWithoutElection => if node.consensus.is_quiet() { continue });
+        plant!(LeaderWithoutElection => if node.consensus.is_quiet() { continue });
+        plant!(SilentLeaderCounts => continue);
         if let Some(leadership) = current
             && !node.consensus.may_lead(leadership)
         {
@@ -74,6 +77,7 @@ fn stop_serving(node: &Node) {
 
 /// Prepares a new leadership and starts serving, or steps down.
 async fn start_serving(node: Arc<Node>, leadership: Leadership) {
+    let recall = renewal_service::Recall::begin(&node, leadership);
     tokio::select! {
         () = establish(&node, leadership) => {}
         () = wait_for_standstill(&node) => {
@@ -93,7 +97,7 @@ async fn start_serving(node: Arc<Node>, leadership: Leadership) {
     if !still_leads(&node, leadership) {
         return;
     }
-    let known = renewal_service::recall(&node, leadership).await;
+    let known = plant!(ForgetfulLeader, recall.finish(&node).await => BTreeMap::new());
     serve(&node, leadership, &known);
     finish_change(&node, leadership).await;
 }
@@ -146,7 +150,8 @@ async fn finish_change(node: &Node, leadership: Leadership) {
 /// may depend on a follower that is catching up, and another leader would have to start that over.
 async fn wait_for_standstill(node: &Node) {
     let mut since = clock::boot();
-    while let Some(left) = (since + SERVE_WITHIN).checked_sub(clock::boot()) {
+    let within = || node.consensus.stretch(SERVE_WITHIN);
+    while let Some(left) = (since + within()).checked_sub(clock::boot()) {
         tokio::time::sleep(left.max(TICK)).await;
         since = since.max(node.consensus.last_progress().unwrap_or_default());
     }

@@ -67,7 +67,7 @@ impl Leases {
         plant!(WokenLeaderExpires, self.deadlines.begin(now) => ());
         for (session, ttl, renewed) in sessions {
             let ttl = ttl_of(ttl);
-            let full = now + ttl + NEW_LEADER_GRACE;
+            let full = plant!(HastyLeader, now + ttl + NEW_LEADER_GRACE => now + ttl / 2);
             let deadline = renewed.map_or(full, |renewed| full.min(renewed + ttl + ttl / 2));
             plant!(WokenLeaderExpires => if self.deadlines.get(&session).is_some() { continue });
             self.deadlines.set(session, deadline);
@@ -126,6 +126,7 @@ impl Leases {
         }
         plant!(KeepaliveIgnored => return Ok(()));
         let deadline = old.max(renewal.arrived + ttl_of(renewal.ttl));
+        let deadline = plant!(LeaseCountsEarly, deadline => deadline - NEW_LEADER_GRACE);
         self.deadlines.set(session, deadline);
         Ok(())
     }

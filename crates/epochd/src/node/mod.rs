@@ -8,8 +8,6 @@ mod keepalives;
 mod keys;
 mod leader;
 mod leadership_checks;
-#[cfg(test)]
-mod lease_sim_tests;
 mod leases;
 mod lock_delays;
 mod note_sequence;

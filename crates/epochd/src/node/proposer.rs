@@ -3,6 +3,7 @@
 //! openraft appends one entry at a time and waits for its flush, so throughput comes from putting
 //! many commands into one entry.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use epoch_consensus::{CommitError, Consensus, plant};
@@ -10,6 +11,7 @@ use epoch_machine::{
     BATCH_BYTES_MAX, BATCH_HEAD_BYTES_MAX, Batch, Command, EncodedCommand, Leadership, Outcome,
 };
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
 
 #[cfg(feature = "planted-bugs")]
 use crate::drills::planted;
@@ -22,6 +24,12 @@ const BATCH_COMMANDS_MAX: usize = 4_096;
 
 /// How long commands that are in no hurry wait for one that is.
 const PATIENCE: Duration = Duration::from_millis(1);
+/// On slow disks or links, a batch waits for the callers of the last one: at most for this part of a
+/// commit's time, and within these bounds. Most send their next command at once, and would otherwise
+/// miss this batch and wait for two.
+const RETURN_PART: u32 = 4;
+const RETURN_WITHIN: RangeInclusive<Duration> =
+    Duration::from_micros(400)..=Duration::from_millis(20);
 
 /// Whether a command starts a batch. Either way, commands keep their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,8 +104,17 @@ pub(super) async fn run(
             continue;
         };
         metrics.batch_commands.record(batch.len() as f64);
+        let callers = batch.len();
         let voided = commit(&consensus, serving.clone(), leadership, batch).await;
         left.splice(0..0, voided);
+        let within = consensus.least_commit_time() / RETURN_PART;
+        if left.is_empty() && within >= *RETURN_WITHIN.start() {
+            let expected = (queue.len() + callers).min(BATCH_COMMANDS_MAX);
+            let returning = async {
+                while left.len() < expected && queue.recv_many(&mut left, expected).await > 0 {}
+            };
+            let _all_are_back = timeout(within.min(*RETURN_WITHIN.end()), returning).await;
+        }
     }
 }
 
@@ -114,7 +131,7 @@ async fn wait_for_commands(queue: &mut mpsc::Receiver<QueuedCommand>) -> Vec<Que
             commands.push(next);
         }
     };
-    let _patience_ended = tokio::time::timeout(PATIENCE, urgent).await;
+    let _patience_ended = timeout(PATIENCE, urgent).await;
     // Calls that arrived at the same time belong in this batch.
     tokio::task::yield_now().await;
     commands

@@ -62,7 +62,7 @@ impl Node {
         if leader != self.id {
             let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
             match self.consensus.could_lead(leader, answered) {
-                Ok(()) => {}
+                Ok(()) | Err(CannotLead::SlowDisk) => {}
                 Err(CannotLead::Clock) => return Err(Unready::TimeUnknown),
                 Err(CannotLead::Silent | CannotLead::Quiet | CannotLead::Lost) => {
                     return Err(Unready::Unreachable(leader));

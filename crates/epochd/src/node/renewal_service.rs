@@ -14,6 +14,8 @@ use epoch_proto::raft::{
     DelayLeft, LeaseSource, NoteRequest, NoteResponse, RecallRequest, RecallResponse, Renewals,
 };
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
@@ -22,10 +24,11 @@ use super::note_sequence::{CompleteSpan, NoteSequence, SentNotes};
 use super::renewals::{NoteResult, NoteSource, RecallAnswer, RenewalTimes, last_renewed};
 use crate::clock;
 
-/// A leader that no majority has answered for this long is silenced anyway.
-const NOTE_WITHIN: Duration = Duration::from_secs(1);
-/// How long a new leader waits for a majority that has the last leader's notes.
-const RECALL_WITHIN: Duration = Duration::from_millis(300);
+/// For a note or a recall, on a new connection. A leader without a majority is silenced sooner.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// How long a new leader that has a majority's answers waits for more, if some of those lack the last
+/// leader's notes.
+const STRAGGLERS_WITHIN: Duration = Duration::from_millis(300);
 
 /// Serves `LeaseService` to peers.
 #[derive(Debug, Clone)]
@@ -105,7 +108,7 @@ impl LeaseService for RenewalServer {
 }
 
 /// Sends renewals to the voters, and returns whether a majority has noted them. A node of a version
-/// without this service counts, since it cannot answer [`recall`] either.
+/// without this service counts, since it cannot answer a [`Recall`] either.
 pub(super) async fn note(
     node: &Arc<Node>,
     leadership: Leadership,
@@ -131,7 +134,7 @@ pub(super) async fn note(
         .map(|(peer, address)| {
             let (node, renewed) = (Arc::clone(node), Arc::clone(&renewed));
             let sending = send_note(node, peer, address, source, sequence(peer), renewed);
-            tokio::spawn(tokio::time::timeout(NOTE_WITHIN, sending))
+            tokio::spawn(timeout(ANSWER_WITHIN, sending))
         })
         .collect();
     let noted = &mut sent.noted_by;
@@ -196,49 +199,72 @@ fn delays(node: &Node) -> Vec<DelayLeft> {
     left.collect()
 }
 
-/// Asks a majority when each session was last renewed. A session that is missing from the result
-/// may have been renewed just now.
-pub(super) async fn recall(
-    node: &Arc<Node>,
+/// A new leader's question to the voters: when was each session last renewed?
+pub(super) struct Recall {
     leadership: Leadership,
-) -> BTreeMap<SessionKey, Duration> {
-    let view = node.consensus.view_now();
-    let led = node.state.read().led_before(leadership);
-    let before = node.renewals().last_to_serve(&led);
-    let own = node.renewals().recall(node.id, leadership);
-    let (Some(before), Some(own)) = (before, own) else {
-        return BTreeMap::new();
-    };
-    let last = NoteSource {
-        leadership: before,
-        membership: view.membership,
-    };
-    let is_majority =
-        |asked: &BTreeSet<NodeId>| view.voters.has_majority(|voter| asked.contains(&voter));
-    let mut asking: FuturesUnordered<_> = others(node, &view)
-        .map(|(peer, address)| recall_from(node, peer, address, leadership.term))
-        .collect();
-    let mut answers = vec![own];
-    let gathering = async {
-        let informed = |answers: &[RecallAnswer]| {
-            let informed = answers.iter().filter(|one| one.source == Some(last));
-            is_majority(&informed.map(|one| one.node).collect())
+    asking: FuturesUnordered<JoinHandle<Result<RecallAnswer, Status>>>,
+}
+
+impl Recall {
+    /// Asks at once, so that the answers arrive while the leader commits its first batch.
+    pub(super) fn begin(node: &Arc<Node>, leadership: Leadership) -> Self {
+        let view = node.consensus.view_now();
+        let asking = others(node, &view).map(|(peer, address)| {
+            let asking = recall_from(Arc::clone(node), peer, address, leadership.term);
+            let late = |_elapsed| Err(Status::deadline_exceeded("no answer"));
+            tokio::spawn(async move { timeout(ANSWER_WITHIN, asking).await.unwrap_or_else(late) })
+        });
+        let asking = asking.collect();
+        Self { leadership, asking }
+    }
+
+    /// Call this after that batch. A session that is missing from the result may have been renewed
+    /// just now.
+    pub(super) async fn finish(mut self, node: &Node) -> BTreeMap<SessionKey, Duration> {
+        let view = node.consensus.view_now();
+        let led = node.state.read().led_before(self.leadership);
+        let before = node.renewals().last_to_serve(&led);
+        let own = node.renewals().recall(node.id, self.leadership);
+        let (Some(before), Some(own)) = (before, own) else {
+            return BTreeMap::new();
         };
-        while !informed(&answers)
-            && let Some(answer) = asking.next().await
+        let last = NoteSource {
+            leadership: before,
+            membership: view.membership,
+        };
+        let is_majority =
+            |asked: &BTreeSet<NodeId>| view.voters.has_majority(|voter| asked.contains(&voter));
+        let mut answers = vec![own];
+        self.gather(&mut answers, is_majority, |_| true).await;
+        let informed = self.gather(&mut answers, is_majority, |one| one.is_informed(last));
+        let _all_are_informed = timeout(STRAGGLERS_WITHIN, informed).await;
+        last_renewed(&answers, is_majority, last, clock::boot())
+    }
+
+    /// Collects answers until those that count are a majority, or there are no more.
+    async fn gather(
+        &mut self,
+        answers: &mut Vec<RecallAnswer>,
+        is_majority: impl Fn(&BTreeSet<NodeId>) -> bool,
+        counts: impl Fn(&RecallAnswer) -> bool,
+    ) {
+        let counting = |answers: &[RecallAnswer]| {
+            let counting = answers.iter().filter(|one| counts(one));
+            counting.map(|one| one.node).collect()
+        };
+        while !is_majority(&counting(answers))
+            && let Some(Ok(answer)) = self.asking.next().await
         {
             match answer {
                 Ok(answer) => answers.push(answer),
                 Err(status) => tracing::debug!(error = status.message(), "nothing recalled"),
             }
         }
-    };
-    let _ = tokio::time::timeout(RECALL_WITHIN, gathering).await;
-    last_renewed(&answers, is_majority, last, clock::boot())
+    }
 }
 
 async fn recall_from(
-    node: &Arc<Node>,
+    node: Arc<Node>,
     peer: NodeId,
     address: String,
     term: u64,
@@ -248,7 +274,7 @@ async fn recall_from(
         term,
     };
     let asked = clock::boot();
-    let answer = client(node, peer, &address)?.recall(request).await?;
+    let answer = client(&node, peer, &address)?.recall(request).await?;
     let answer = answer.into_inner();
     let now = clock::boot();
     // Counted from the request, so that network delay makes it earlier.

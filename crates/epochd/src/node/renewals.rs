@@ -136,7 +136,8 @@ impl RenewalTable {
         if self.oldest > Some(source.leadership) {
             return NoteResult::Superseded;
         }
-        if self.source != Some(source) {
+        // A delayed note of an earlier membership must not replace later ones.
+        if self.source < Some(source) {
             if !whole {
                 return NoteResult::WantsWhole;
             }
@@ -229,13 +230,22 @@ pub(crate) struct RecallAnswer {
     pub(crate) renewed: RenewalTimes,
 }
 
+impl RecallAnswer {
+    /// Whether it has the notes of `last`. That leader may have sent them under a later membership,
+    /// which it never committed.
+    pub(crate) fn is_informed(&self, last: NoteSource) -> bool {
+        let source = self.source;
+        source.is_some_and(|it| it.leadership == last.leadership && it >= last)
+    }
+}
+
 /// Computes each session's last renewal from a majority's answers to a new leader. The result is
 /// never earlier than the last acknowledged renewal. Time without a leader is not counted against a
 /// session, since nobody could renew it.
 ///
 /// A session that is missing from the result may have been renewed just now. The result is empty
 /// unless some answer comes from `last`: the previous leadership that served, with the same
-/// membership.
+/// membership or a later one.
 pub(crate) fn last_renewed(
     answers: &[RecallAnswer],
     is_majority: impl Fn(&BTreeSet<NodeId>) -> bool,
@@ -247,7 +257,7 @@ pub(crate) fn last_renewed(
         // A later leadership has served after all, and its renewals would be left out.
         return BTreeMap::new();
     }
-    let informed = || answers.iter().filter(|answer| answer.source == Some(last));
+    let informed = || answers.iter().filter(|answer| answer.is_informed(last));
     let Some(source_alive) = informed().map(|answer| answer.source_alive).max() else {
         return BTreeMap::new();
     };

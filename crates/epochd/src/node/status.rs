@@ -25,6 +25,8 @@ impl Node {
                 highest: readable.highest.0.into(),
             }),
             tls_certificates: self.tls_certificates(*id),
+            round_trip_us: consensus.round_trip_to(*id).map(clock::us),
+            flush_us: consensus.usual_flush_of(*id).map(clock::us),
         });
         // Release the state's lock before `readiness` takes it again: with an apply queued between
         // two read locks, the node would deadlock.

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use epoch_core::{ClusterId, Incarnation, OpenId};
-use epoch_machine::commands::Open;
-use epoch_machine::{Command, SessionKey, State, Ttl};
-use uuid::Uuid;
+use epoch_machine::{SessionKey, Ttl};
 
 pub(crate) const SESSION: SessionKey = SessionKey {
     index: 7,
@@ -22,21 +19,4 @@ pub(crate) fn s(s: u64) -> Duration {
 
 pub(crate) fn ttl(ms: u64) -> Ttl {
     Ttl::from_ms(ms).unwrap()
-}
-
-/// The command that opens a session.
-pub(crate) fn open(open_id: u128, ttl_ms: u64, stall_limit: Option<Ttl>) -> Command {
-    Command::Open(Open {
-        open_id: OpenId(Uuid::from_u128(open_id)),
-        holder: "agent".parse().unwrap(),
-        ttl: ttl(ttl_ms),
-        stall_limit,
-        principal: None,
-        holder_key: None,
-    })
-}
-
-pub(crate) fn empty_state() -> State {
-    let id = Uuid::from_u128;
-    State::new(ClusterId(id(1)), Incarnation(id(2)), 0)
 }

@@ -39,6 +39,8 @@ fn on_event(node: &Node, index: u64, event: &StateEvent) {
 }
 
 fn end_due(node: &Arc<Node>) {
+    // With this lock, no other leadership starts its timers meanwhile.
+    let _not_starting = node.renewals();
     let Some(leadership) = node.serving() else {
         return;
     };

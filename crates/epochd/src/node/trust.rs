@@ -123,7 +123,12 @@ async fn offer_key(node: &Node, offer: KeyOffer) -> Result<()> {
         envelope: Some(node.consensus.envelope(leader)),
         offer: offer.to_text().to_owned(),
     };
-    match tokio::time::timeout(SIGN_WITHIN, client.offer_key(request)).await {
+    match tokio::time::timeout(
+        node.consensus.stretch(SIGN_WITHIN),
+        client.offer_key(request),
+    )
+    .await
+    {
         Ok(Ok(_taken)) => Ok(()),
         Ok(Err(status)) => bail!("the leader refused the key offer: {}", status.message()),
         Err(_elapsed) => bail!("the leader has not answered the key offer"),
@@ -161,7 +166,7 @@ async fn renew_bundle(node: &Arc<Node>, leadership: Leadership) -> Result<()> {
     let mut asked: FuturesUnordered<_> = peers
         .iter()
         .map(|(peer, member)| ask_for_signature(node, *peer, &member.addresses.peer, &next))
-        .map(|signature| tokio::time::timeout(SIGN_WITHIN, signature))
+        .map(|signature| tokio::time::timeout(node.consensus.stretch(SIGN_WITHIN), signature))
         .collect();
     while signatures.len() < needed
         && let Some(signature) = asked.next().await

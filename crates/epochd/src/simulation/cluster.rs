@@ -6,7 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use epoch_consensus::{Addresses, Simulated};
-use epoch_core::{BundleKey, ClusterId, FirstTerms, Incarnation, NodeId, RootKey, SigningKey};
+use epoch_core::{
+    BundleKey, ClusterId, FirstTerms, Incarnation, NodeId, RootKey, SigningKey, Verifier,
+};
 use epoch_store::recovery::StorePaths;
 use epoch_store::{FileSystem as _, FolderLock, SimFs};
 use tempfile::TempDir;
@@ -31,7 +33,7 @@ pub(super) const INCARNATION: Incarnation = Incarnation(Uuid::from_u128(2));
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
 const FOLDER: &str = "/data";
 /// The wall clock and the boot clock when a run begins.
-const FIRST_WALL: Duration = Duration::from_secs(1_800_000_000);
+pub(super) const FIRST_WALL: Duration = Duration::from_secs(1_800_000_000);
 const FIRST_BOOT: Duration = Duration::from_secs(1_000);
 /// Small, so that nodes write snapshots, purge their logs and send snapshots within one run.
 const STORAGE: Storage = Storage {
@@ -71,6 +73,12 @@ pub(super) fn seeds(size: NodeId) -> impl Iterator<Item = Seed> {
     };
     let nodes: BTreeMap<_, _> = (1..=size).map(|node| (node, addresses(node))).collect();
     (1..=size).map(move |node| Seed::new(node, nodes.clone(), &trust))
+}
+
+/// A resource's verifier, with the keys of the first nodes and of one that joins.
+pub(super) fn verifier(size: NodeId) -> Verifier {
+    let keys = (1..=size + 1).map(|node| signing_key(node).verifying_key().clone());
+    Verifier::new(CLUSTER, keys.collect())
 }
 
 pub(super) struct NodeMachine {

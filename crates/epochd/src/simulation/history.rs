@@ -1,18 +1,21 @@
 //! What the nodes applied and what the clients saw, and the checks of the promises.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
 
 use epoch_client::Session;
-use epoch_core::{Scope, SessionHash};
+use epoch_consensus::StateRead;
+use epoch_core::{NodeId, Scope, SessionHash, Verifier};
 use epoch_lab::{
     AnsweredGrant, KeepaliveAck, LoggedGrant, ObservedExpiry, committed_before_seen, no_early_loss,
     unique_and_rising,
 };
-use epoch_machine::{GrantEventKind, Leadership, SessionKey, StateEvent};
+use epoch_machine::{GrantEventKind, Leadership, SessionKey, StateEvent, StateHash};
 
 use super::Millis;
-use super::cluster::INCARNATION;
+use super::cluster::{FIRST_WALL, INCARNATION};
 use crate::clock;
 
 thread_local! {
@@ -32,8 +35,22 @@ pub(super) struct History {
     pub(super) sessions: BTreeMap<SessionKey, Session>,
     /// When each leadership was first seen.
     pub(super) leaderships: BTreeMap<Leadership, Millis>,
-    /// The grants that any node has applied.
-    logged: BTreeSet<LoggedGrant>,
+    /// The certificates of `answered`.
+    pub(super) certificates: Vec<Arc<str>>,
+    /// How often a node has applied an expiry.
+    pub(super) expiries: usize,
+    /// Each node's own leadership, as of its last step.
+    leading: BTreeMap<NodeId, Leadership>,
+    /// The node that began to lead last, and whether it has granted since.
+    newest_leader: (NodeId, bool),
+    /// Whether a node has applied a grant in this step that none had before.
+    has_granted: bool,
+    /// The state at each log index.
+    hashes: BTreeMap<u64, StateHash>,
+    /// The grants that any node has applied, with their log indexes.
+    logged: BTreeMap<LoggedGrant, u64>,
+    /// A grant that the same session got at two indexes.
+    repeated: Option<LoggedGrant>,
     /// Expiries that a node has applied in this step.
     expired: Vec<SessionKey>,
 }
@@ -58,18 +75,83 @@ impl History {
             StateEvent::SessionEnded {
                 session,
                 expired: true,
-            } => self.expired.push(*session),
+            } => {
+                self.expired.push(*session);
+                self.expiries += 1;
+            }
             StateEvent::Grant(event) if event.kind == GrantEventKind::Granted => {
-                self.logged.insert(LoggedGrant {
+                let grant = LoggedGrant {
                     scope: event.scope.clone(),
                     incarnation: INCARNATION,
                     epoch: event.epoch,
                     session: event.who.as_ref().unwrap().1.hash(),
                     request_id: None,
-                });
+                };
+                let (index, entry) = (event.cursor.index, self.logged.entry(grant.clone()));
+                self.has_granted |= matches!(entry, Entry::Vacant(_));
+                if *entry.or_insert(index) != index {
+                    self.repeated.get_or_insert(grant);
+                }
             }
             _ => {}
         }
+    }
+
+    /// After a step of `node`: no leadership begins twice, and none grants after a later one has. P1
+    /// rests on both. It would break only if two clocks then stamped the same millisecond.
+    pub(super) fn check_leader(
+        &mut self,
+        node: NodeId,
+        leading: Option<Leadership>,
+        now: Millis,
+        has_rollback: bool,
+    ) -> Result<(), String> {
+        let before = self.leading.remove(&node);
+        self.leading.extend(leading.map(|it| (node, it)));
+        if let Some(begun) = leading.filter(|_| leading != before) {
+            self.newest_leader = (node, false);
+            // Terms repeat after a rollback of a majority.
+            if *self.leaderships.entry(begun).or_insert(now) != now && !has_rollback {
+                return Err(format!("node {node} leads twice in term {}", begun.term));
+            }
+        }
+        match (std::mem::take(&mut self.has_granted), self.newest_leader) {
+            (true, (newest, _)) if newest == node => self.newest_leader.1 = true,
+            // A follower may apply an entry before its leader does.
+            (true, (newest, true)) if before.is_some() => {
+                return Err(format!(
+                    "node {node} grants after its successor, node {newest}"
+                ));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// All nodes have the same state at one index.
+    pub(super) fn check_state(
+        &mut self,
+        node: NodeId,
+        state: &StateRead<'_>,
+    ) -> Result<(), String> {
+        let (index, hash) = (state.index(), state.hash());
+        match *self.hashes.entry(index).or_insert(hash) == hash {
+            true => Ok(()),
+            false => Err(format!("the state of node {node} differs at index {index}")),
+        }
+    }
+
+    /// P4: each certificate verifies, and names its grant's place in the log.
+    pub(super) fn check_positions(&self, verifier: &Verifier) -> Result<(), String> {
+        for (answered, certificate) in self.answered.iter().zip(&self.certificates) {
+            let broken = |why: &str| format!("P4 provenance is broken: {} {why}", answered.grant);
+            let verified = verifier.verify(certificate, clock::ms(FIRST_WALL) + answered.returned);
+            let verified = verified.map_err(|error| broken(&format!("is refused: {error}")))?;
+            if self.logged.get(&answered.grant) != Some(&verified.claims().position().index) {
+                return Err(broken("is at another index"));
+            }
+        }
+        Ok(())
     }
 
     /// P6: a session that has just expired has no time left by its worker's count.
@@ -92,7 +174,10 @@ impl History {
 
     /// P1 and P2, which also hold across rolled-back disks.
     pub(super) fn check_grants(&self) -> Result<(), String> {
-        let logged: Vec<_> = self.logged.iter().cloned().collect();
+        if let Some(grant) = &self.repeated {
+            return Err(format!("P1 unique is broken: {grant} was granted twice"));
+        }
+        let logged: Vec<_> = self.logged.keys().cloned().collect();
         committed_before_seen(&self.answered, &logged)
             .and_then(|()| unique_and_rising(&self.answered))
             .map_err(|broken| broken.to_string())
@@ -101,7 +186,7 @@ impl History {
     /// P3: however often an acquire is retried, it yields one grant at most.
     pub(super) fn check_retries(&self) -> Result<(), String> {
         let mut left = self.acquires.clone();
-        for grant in &self.logged {
+        for grant in self.logged.keys() {
             let calls = left
                 .entry((grant.session, grant.scope.clone()))
                 .or_default();
@@ -109,6 +194,12 @@ impl History {
             *calls = calls.checked_sub(1).ok_or_else(broken)?;
         }
         Ok(())
+    }
+
+    /// Certificates have random ids, and request ids follow the real clock.
+    pub(super) fn forget_what_varies(&mut self) {
+        self.certificates.clear();
+        self.hashes.clear();
     }
 
     /// The grants that were asked for at `since` or later.

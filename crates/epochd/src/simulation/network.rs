@@ -146,11 +146,13 @@ impl Links {
         now: Millis,
         random: &mut fastrand::Rng,
     ) -> bool {
+        // Drawn once, so that the size of a message changes nothing.
+        let mut jitter = None;
         while from.is_readable.0.load(Relaxed) {
             let Some(bytes) = from.read() else { break };
             // It was written in the last step, so a millisecond has passed already.
             let delay = self.delay(from.machine, to.machine).saturating_sub(1);
-            let arrives = now + delay + random.u64(0..=self.jitter);
+            let arrives = now + delay + *jitter.get_or_insert_with(|| random.u64(0..=self.jitter));
             from.in_flight.push_back((arrives, bytes));
         }
         while let Some((arrives, bytes)) = from.in_flight.front() {

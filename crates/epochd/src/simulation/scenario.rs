@@ -1,15 +1,17 @@
 //! What happens in one run, and when.
 
+use std::ops::Range;
+
 use epoch_core::NodeId;
 
 use super::Millis;
 use super::workers::Work;
 
 /// Random faults begin and end between these times.
-const FAULTS: std::ops::Range<Millis> = 3_000..18_000;
+const FAULTS: Range<Millis> = 3_000..18_000;
 /// The round trips and flush times that a seed picks from.
-const ROUND_TRIPS: &[Millis] = &[0, 0, 0, 2, 20];
-const FLUSHES: &[Millis] = &[0, 0, 2, 2, 10];
+const ROUND_TRIPS: &[Millis] = &[0, 0, 0, 2, 20, 80, 150, 250];
+const FLUSHES: &[Millis] = &[0, 0, 2, 2, 10, 100, 400, 1_200];
 
 /// How slow the network and all disks are.
 #[derive(Debug, Clone, Copy, Default)]
@@ -40,6 +42,8 @@ pub(super) enum FaultKind {
     Pause,
     /// From the other nodes, and from every second worker.
     Isolate,
+    /// From this other node only.
+    Cut(NodeId),
     /// Nothing that it sends to the other nodes arrives.
     Mute,
     SlowDisk(Millis),
@@ -59,6 +63,17 @@ pub(super) struct Fault {
     pub(super) target: Target,
 }
 
+impl FaultKind {
+    pub(super) fn of(self, target: Target, during: Range<Millis>) -> Fault {
+        Fault {
+            at: during.start,
+            lasts: during.end - during.start,
+            kind: self,
+            target,
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct Scenario {
     pub(super) seed: u64,
@@ -69,6 +84,10 @@ pub(super) struct Scenario {
     pub(super) faults: Vec<Fault>,
     /// The run lasts until then, and further until a new acquire has been granted.
     pub(super) ends: Millis,
+    /// A session must have expired by then.
+    pub(super) expiry_by: Option<Millis>,
+    /// Whether a node may stop because its leader lacks what it has applied.
+    pub(super) may_contradict: bool,
 }
 
 impl Scenario {
@@ -83,10 +102,13 @@ impl Scenario {
                 ttl: 10_000,
                 hold: 0,
                 scopes: 0,
+                from: 0,
                 until: Millis::MAX,
             },
             faults: Vec::new(),
             ends,
+            expiry_by: None,
+            may_contradict: false,
         }
     }
 
@@ -113,20 +135,43 @@ impl Scenario {
             ..draw_fault(random, nodes, workers, false)
         }));
         faults.sort_by_key(|fault| fault.at);
-        Self {
+        let (pace, ttl) = (draw_pace(random), pick(random, &[2_000, 4_000, 10_000]));
+        let scenario = Self {
             seed,
             nodes,
-            pace: draw_pace(random),
+            pace,
             workers,
             work: Work {
-                ttl: pick(random, &[2_000, 4_000, 10_000]),
+                ttl,
                 hold: pick(random, &[100, 300]),
                 scopes: random.u64(1..=4),
+                from: 0,
                 until: Millis::MAX,
             },
             faults,
             ends: FAULTS.end,
+            expiry_by: None,
+            may_contradict: rare == 0,
+        };
+        // A shorter session could not even be opened and used.
+        let ttl = ttl.max(scenario.commit_time() * 8);
+        Self {
+            work: Work {
+                ttl,
+                ..scenario.work
+            },
+            ..scenario
         }
+    }
+
+    /// A round trip and a flush, once the faults are over.
+    pub(super) fn commit_time(&self) -> Millis {
+        let mut paces = self.faults.iter().filter_map(|fault| match fault.kind {
+            FaultKind::Pace(pace) => Some(pace),
+            _ => None,
+        });
+        let last = paces.next_back().unwrap_or(self.pace);
+        last.round_trip + last.jitter * 2 + last.flush
     }
 
     pub(super) fn has_rollback(&self) -> bool {
@@ -163,11 +208,12 @@ fn draw_fault(random: &mut fastrand::Rng, nodes: NodeId, workers: u64, rolls_bac
         0 | 4 => (FaultKind::Kill, some),
         1 => (FaultKind::PowerCut, some),
         2 | 5 => (FaultKind::Pause, some),
-        3 | 6 => (FaultKind::Isolate, node),
+        3 => (FaultKind::Isolate, node),
+        6 => (FaultKind::Cut(random.u64(1..=nodes)), node),
         7 => (FaultKind::Mute, node),
         8 => (
             FaultKind::SlowDisk(pick(random, &[100, 1_000, 5_000])),
-            node,
+            some,
         ),
         9 => (FaultKind::Pace(draw_pace(random)), Target::All),
         10 => (FaultKind::TransferLeader, Target::Leader),

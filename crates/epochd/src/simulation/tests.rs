@@ -1,6 +1,7 @@
 use epoch_lab::seeds;
 
-use super::scenario::{Pace, Scenario};
+use super::Millis;
+use super::scenario::{Fault, FaultKind, Pace, Scenario, Target};
 use super::world::run;
 
 /// A test run takes the seeds from 0 on, unless `EPOCH_SEED` is set. `scripts/soak` takes many more.
@@ -13,13 +14,13 @@ fn the_promises_hold_and_service_resumes_after_random_faults() {
         Some(_) => drawn.collect(),
         None => (0..count).collect(),
     };
-    for seed in seeds {
-        let scenario = Scenario::draw(seed);
-        if let Err(why) = run(&scenario, None) {
-            let repeat = format!("EPOCH_SEED={seed} EPOCH_CLUSTERS=1 scripts/test random_faults");
-            panic!("{why}\n{scenario:?}\nTo repeat it: {repeat}");
-        }
-    }
+    let failed = seeds.into_iter().filter(|seed| {
+        let scenario = Scenario::draw(*seed);
+        let repeat = format!("EPOCH_SEED={seed} EPOCH_CLUSTERS=1 scripts/test random_faults");
+        let report = |why: &String| eprintln!("{why}\n{scenario:?}\nTo repeat it: {repeat}");
+        run(&scenario, None).inspect_err(report).is_err()
+    });
+    assert_eq!(Vec::from_iter(failed), [0; 0], "these seeds fail");
 }
 
 #[test]
@@ -28,29 +29,56 @@ fn a_seed_repeats_exactly() {
     assert!(history() == history(), "two runs of one seed differ");
 }
 
-/// All flushes take 100 ms. The workers are idle for the last 2 s.
-fn on_slow_disks() -> Scenario {
-    let pace = Pace {
-        flush: 100,
-        ..Pace::default()
-    };
-    let mut scenario = Scenario::steady(pace, 8_000);
-    (scenario.work.ttl, scenario.work.until) = (3_000, 6_000);
-    scenario
+/// Runs `faults` on three nodes that have a leader by `begun`, and expects no ill effect. The workers are
+/// idle for the last 2 s.
+fn is_undisturbed(pace: Pace, begun: Millis, faults: Vec<Fault>) {
+    let mut scenario = Scenario::steady(pace, begun + 6_000);
+    (scenario.work.from, scenario.work.until) = (begun, begun + 4_000);
+    (scenario.work.hold, scenario.faults) = (100, faults);
+    let history = run(&scenario, None).unwrap();
+    assert!(history.grants_since(begun + 1_000).next().is_some());
+    let harm = (history.failed_calls, history.lost_sessions);
+    assert_eq!((history.leaderships.len(), harm), (1, (0, 0)), "{pace:?}");
 }
 
 #[test]
-fn a_flush_of_100_ms_costs_no_election_and_no_call() {
-    let history = run(&on_slow_disks(), None).unwrap();
-    assert!(history.grants_since(4_000).next().is_some());
-    assert_eq!(history.leaderships.len(), 1);
-    assert_eq!(history.failed_calls, 0);
+fn slow_disks_and_far_regions_cost_no_election_no_session_and_no_call() {
+    for (flush, round_trip, begun) in [(400, 0, 5_000), (2, 250, 4_000)] {
+        let pace = Pace {
+            flush,
+            round_trip,
+            jitter: 1,
+        };
+        is_undisturbed(pace, begun, Vec::new());
+    }
 }
 
-#[cfg(feature = "planted-bugs")]
 #[test]
-fn ignored_keepalives_are_found() {
-    let bug = epoch_lab::planted::Bug::KeepaliveIgnored;
-    let why = run(&on_slow_disks(), Some(bug)).unwrap_err();
-    assert!(why.contains("P6 no early loss"), "{why}");
+fn neither_does_a_throttle_or_a_pause_of_all_nodes() {
+    for (kind, lasts) in [(FaultKind::SlowDisk(1_200), 4_000), (FaultKind::Pause, 700)] {
+        let fault = kind.of(Target::All, 2_000..2_000 + lasts);
+        is_undisturbed(Pace::default(), 1_500, vec![fault]);
+    }
+}
+
+#[test]
+fn a_leader_that_fails_or_has_a_slow_disk_is_replaced_in_one_election() {
+    for (kind, round_trip, within) in [
+        (FaultKind::Kill, 0, 400),
+        (FaultKind::Pause, 0, 750),
+        (FaultKind::SlowDisk(5_000), 0, 700),
+        (FaultKind::PowerCut, 150, 2_000),
+    ] {
+        let pace = Pace {
+            round_trip,
+            ..Pace::default()
+        };
+        let mut scenario = Scenario::steady(pace, 3_010);
+        scenario.faults = vec![kind.of(Target::Leader, 3_000..Millis::MAX)];
+        (scenario.work.from, scenario.work.hold) = (2_500, 10);
+        let history = run(&scenario, None).unwrap();
+        let resumed = history.grants_since(3_010).next().unwrap().returned;
+        assert!(resumed < 3_000 + within, "{kind:?}: at {resumed} ms");
+        assert_eq!(history.leaderships.len(), 2, "{kind:?}");
+    }
 }

@@ -27,7 +27,8 @@ pub(super) struct Work {
     pub(super) hold: Millis,
     /// The number of scopes that all workers share. With 0, each acquire is for a new one.
     pub(super) scopes: u64,
-    /// From then on it only keeps its session.
+    /// Before and after these times it only keeps its session.
+    pub(super) from: Millis,
     pub(super) until: Millis,
 }
 
@@ -61,9 +62,17 @@ pub(super) async fn work(network: Network, machine: MachineId, nodes: NodeId, wo
         };
         history::with(|it| it.sessions.insert((&session.id()).into(), session.clone()));
         let working = async {
+            sleep(Duration::from_millis(
+                work.from.saturating_sub(network.now()),
+            ))
+            .await;
             while network.now() < work.until {
                 if take_a_scope(&network, &session, work).await.is_err() {
                     history::with(|it| it.failed_calls += 1);
+                    // A rollback brings back grants that this worker has released.
+                    for holding in session.unclaimed() {
+                        drop(session.adopt(&holding.scope).await);
+                    }
                     sleep(RETRY_AFTER).await;
                 }
             }
@@ -98,7 +107,10 @@ async fn take_a_scope(network: &Network, session: &Session, work: Work) -> Resul
         sent,
         returned: network.now(),
     };
-    history::with(|it| it.answered.push(answered));
+    history::with(|it| {
+        it.answered.push(answered);
+        it.certificates.push(grant.certificate());
+    });
     sleep(Duration::from_millis(work.hold)).await;
     match work.scopes {
         0 => grant.keep(),

@@ -15,9 +15,9 @@ use super::scenario::{Fault, FaultKind, Pace, Scenario, Target};
 use super::{MachineId, Millis, workers};
 use crate::seed::Seed;
 
-/// After the last fault, a new acquire must be granted within this time and two TTLs. Those are for
-/// a lost session, which may still hold the scope.
-const RESUMES_WITHIN: Millis = 10_000;
+/// After the last fault, a new acquire must be granted within this time, so many commits, and two
+/// TTLs. Those are for a lost session, which may still hold the scope.
+const RESUMES_WITHIN: (Millis, u64) = (10_000, 20);
 /// What a node says when it stops because a majority has lost what it has applied.
 const CONTRADICTED: &str = "the disks of a majority were rolled back";
 
@@ -38,7 +38,9 @@ pub(super) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<History, Stri
         history.check_grants()?;
         if !scenario.has_rollback() {
             history.check_retries()?;
+            history.check_positions(&cluster::verifier(scenario.nodes))?;
         }
+        history.forget_what_varies();
         Ok(history)
     };
     std::thread::scope(|scope| scope.spawn(simulate).join().unwrap())
@@ -122,7 +124,8 @@ impl<'a> World<'a> {
 
     fn run(&mut self) -> Result<(), String> {
         let (ends, work) = (self.scenario.ends, self.scenario.work);
-        let within = RESUMES_WITHIN + 2 * work.ttl;
+        let within =
+            RESUMES_WITHIN.0 + RESUMES_WITHIN.1 * self.scenario.commit_time() + 2 * work.ttl;
         for now in 0..ends + within {
             self.step(now)?;
             let has_resumed = || history::with(|it| it.grants_since(ends).next().is_some());
@@ -134,6 +137,7 @@ impl<'a> World<'a> {
     }
 
     fn step(&mut self, now: Millis) -> Result<(), String> {
+        let has_rollback = self.scenario.has_rollback();
         self.network.step(now, &mut self.random);
         self.begin_and_end_faults(now);
         if let Some(seed) = { self.joining.lock().unwrap().take() } {
@@ -144,20 +148,26 @@ impl<'a> World<'a> {
             let _span = tracing::error_span!("node", id).entered();
             match machine.process.as_mut().map(|process| process.step(now)) {
                 None | Some(Ok(())) => {}
-                Some(Err(why)) if why.contains(CONTRADICTED) && self.scenario.has_rollback() => {
+                Some(Err(why)) if why.contains(CONTRADICTED) && self.scenario.may_contradict => {
                     machine.crash(machine.disk.restart_process());
                     self.stopped.push(*id);
                 }
                 Some(Err(why)) => return Err(format!("node {id} {why}")),
             }
-            if let Some(leadership) = machine.node().and_then(|node| node.consensus.leading()) {
-                history::with(|it| *it.leaderships.entry(leadership).or_insert(now));
+            let node = machine.node();
+            let leading = node.and_then(|node| node.consensus.leading());
+            history::with(|it| it.check_leader(*id, leading, now, has_rollback))?;
+            if let Some(node) = node.filter(|_| !has_rollback) {
+                history::with(|it| it.check_state(*id, &node.state.read()))?;
             }
         }
         for client in self.clients.values_mut() {
             client.step(now)?;
         }
-        match self.scenario.has_rollback() {
+        if self.scenario.expiry_by == Some(now) && history::with(|it| it.expiries) == 0 {
+            return Err("the session of a dead worker is still alive".to_owned());
+        }
+        match has_rollback {
             // A rolled-back log gives a session's position to another one.
             true => Ok(()),
             false if now.is_multiple_of(100) && self.lost().next().is_some() => {
@@ -274,6 +284,7 @@ impl<'a> World<'a> {
                             .cut
                             .extend(others.iter().flat_map(|it| [(id, *it), (*it, id)]));
                     }
+                    (FaultKind::Cut(other), _) => links.cut.extend([(id, other), (other, id)]),
                     (FaultKind::Mute, _) => links.cut.extend(nodes.iter().map(|it| (id, *it))),
                     (FaultKind::SlowDisk(flush), Some(machine)) => machine.flush = flush,
                     (FaultKind::ClockJump(ms), Some(machine)) => machine.clock_ahead_ms = ms,

@@ -78,12 +78,12 @@ bugs! {
 
 #[test]
 fn every_bug_has_a_test_and_a_row_on_the_page() -> Result<()> {
-    let names: Vec<_> = Bug::ALL
+    let names: Vec<_> = Bug::NAMED
         .iter()
         .map(|(_, name)| name.replace('-', "_"))
         .collect();
     assert_eq!(names, TESTED);
-    Bug::ALL
+    Bug::NAMED
         .iter()
         .try_for_each(|(_, name)| documented(name).map(drop))
 }

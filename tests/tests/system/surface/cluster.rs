@@ -51,10 +51,11 @@ async fn serves_status(cluster: &Cluster, id: u64) -> Result<()> {
     let nodes = status["nodes"].as_array().context("no nodes")?;
     assert_eq!(nodes.len(), 3);
     for node in nodes {
-        assert_fields(
-            node,
-            "id client peer admin role formats stalled state tls_certificates",
-        );
+        let fields = "id client peer admin role formats stalled state tls_certificates flush_us";
+        match node["id"] == status["node"] {
+            true => assert_fields(node, fields),
+            false => assert_fields(node, &format!("{fields} round_trip_us")),
+        }
         let leads = node["id"] == number(&status, "leader")?;
         assert_eq!(node["role"], if leads { "leader" } else { "voter" });
     }

@@ -1,3 +1,4 @@
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -25,7 +26,7 @@ async fn a_restarted_leader_finds_its_vote_uncommitted_and_others_as_they_were()
         assert_eq!(vote.is_committed(), committed, "node {me}");
         assert_eq!(vote.leader_id().term, 7);
         // Peers see the vote as it was cast.
-        let position = *store.position().borrow();
+        let position = store.status.on_disk();
         assert_eq!(position.vote, Some(*vote.leader_id()));
     }
 }
@@ -53,7 +54,7 @@ async fn a_log_with_an_uncommitted_tail_continues_after_a_later_snapshot() {
 async fn the_position_follows_vote_and_log() {
     let folder = tempfile::tempdir().unwrap();
     let mut store = open(RealFs::shared(), folder.path(), 1);
-    let position = store.position();
+    let position = store.status.position.subscribe();
     let now = |vote, last| DiskPosition {
         vote: Some(CommittedLeaderId::new(vote, 1)),
         last: Some(last),
@@ -196,4 +197,27 @@ async fn acknowledges_after_its_flush(broken: bool) -> bool {
 async fn nothing_is_acknowledged_before_the_flush_it_depends_on() {
     assert!(acknowledges_after_its_flush(false).await);
     assert!(!acknowledges_after_its_flush(true).await, "the planted bug");
+}
+
+#[tokio::test]
+async fn a_leader_can_send_its_entries_during_their_flush_but_not_commit_them() {
+    let (folder, gate) = (tempfile::tempdir().unwrap(), Arc::new(SyncGate::default()));
+    let mut store = open(Arc::new(GatedFs(Arc::clone(&gate))), folder.path(), 1);
+    store.blocking_append([blank(7, 0)]).await.unwrap();
+    store.save_vote(&Vote::new_committed(7, 1)).await.unwrap();
+    gate.set(true);
+    for index in 1..=2 {
+        store.blocking_append([blank(7, index)]).await.unwrap();
+    }
+    for range in [0..3, 0..1, 0..2, 1..3, 2..3] {
+        let read = store.try_get_log_entries(range.clone()).await.unwrap();
+        assert!(read.iter().map(|it| it.log_id.index).eq(range));
+    }
+    let status = store.status.clone();
+    let mut committing = std::pin::pin!(store.save_committed(Some(log_id(7, 2))));
+    assert!(futures::poll!(&mut committing).is_pending());
+    assert_eq!(status.committed(), Some(log_id(7, 0)));
+    gate.set(false);
+    committing.await.unwrap();
+    assert_eq!(status.committed(), Some(log_id(7, 2)));
 }

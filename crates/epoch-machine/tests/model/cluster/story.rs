@@ -33,6 +33,18 @@ pub(super) fn step(
             };
             format!("Node {to} {acknowledges} the log that node {leader} sent{answers}.")
         }
+        ClusterStep::Heartbeat { leader, to } => {
+            let (leader, to) = (number(leader), number(to));
+            format!("Node {to} acknowledges a heartbeat of node {leader}.")
+        }
+        ClusterStep::DelayAnswer { leader, to } => {
+            let (leader, to) = (number(leader), number(to));
+            format!("Node {to} stores the log of node {leader}; the answer is delayed.")
+        }
+        ClusterStep::ArriveAnswer => {
+            let leader = before.delayed_answer.as_ref()?.leadership.node;
+            format!("The answer reaches node {leader}{answers}.")
+        }
         ClusterStep::Elect { node, voter } => {
             let (node, voter) = (number(node), number(voter));
             format!("Node {voter} votes for node {node}, which leads from now on.")

@@ -225,3 +225,17 @@ fn sessions_come_and_go_with_the_log() {
     renewals.on_event(&StateEvent::SessionEnded { session, expired }, ms(60));
     assert_eq!(renewals.whole(), [(OTHER, ms(50))]);
 }
+
+#[test]
+fn a_renewal_counts_that_was_noted_under_a_membership_that_was_never_committed() {
+    let later = NoteSource {
+        membership: 9,
+        ..FIRST
+    };
+    let (mut one, mut other) = (noted_at(1_000), noted_at(1_000));
+    one.note(later, SEQUENCE, true, &[(SESSION, ms(2_000))], at(2_000));
+    one.note(FIRST, SEQUENCE, true, &[(SESSION, ms(1_000))], at(2_000));
+    let answers = [from(1, &mut one), from(2, &mut other)];
+    let renewed = last_renewed(&answers, of_three, FIRST, ms(2_000));
+    assert_eq!(renewed[&SESSION], ms(2_000));
+}

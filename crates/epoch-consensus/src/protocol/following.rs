@@ -1,0 +1,84 @@
+//! For how long this node keeps a leader.
+//!
+//! No promise rests on a leader's lease: it only protects a live leader from needless elections.
+
+use std::time::Duration;
+
+use epoch_core::NodeId;
+use epoch_machine::Leadership;
+
+use super::Protocol;
+use super::election::Vacancy;
+use crate::timing::{LEADER_LIVE, LEADER_NAMED};
+
+impl Protocol {
+    /// A message of `leadership`, which arrived at `arrived`, was accepted.
+    pub(crate) fn on_leader_message(&mut self, leadership: Leadership, arrived: Duration) {
+        if self.resigned >= Some(leadership) {
+            return;
+        }
+        self.end_own_before(leadership);
+        let last = self.last_leader_message().unwrap_or_default();
+        self.vacancy = Vacancy::Silence(last.max(arrived));
+        self.followed = Some(leadership);
+        self.campaigns = 0;
+        self.defers_since = self.now.boot;
+    }
+
+    /// A leader has announced that it stepped down: its messages no longer count, and its successor
+    /// campaigns. Returns false if this node knows a later leadership.
+    pub(crate) fn on_resignation(&mut self, ended: Leadership) -> bool {
+        let is_current = self.followed.max(self.voted) <= Some(ended);
+        if is_current {
+            self.resigned = Some(ended);
+            self.vacancy = Vacancy::Election(self.now.boot);
+        }
+        is_current
+    }
+
+    /// Whether this node leads, or has just accepted a leader's message.
+    pub(crate) fn has_leader(&mut self) -> bool {
+        self.leads() || self.leader_message_within(LEADER_LIVE)
+    }
+
+    /// Whether callers may still be directed to the leader.
+    pub(crate) fn may_name_leader(&self) -> bool {
+        self.leader_message_within(LEADER_NAMED)
+    }
+
+    /// Whether this node has a leader whose lease keeps `candidate` from its vote.
+    pub(crate) fn keeps_leader_against(&mut self, candidate: NodeId) -> bool {
+        let is_leader = self.followed.is_some_and(|it| it.node == candidate);
+        self.leads() || !is_leader && self.leader_message_within(self.lease())
+    }
+
+    /// The leader's lease. A lost packet delays its messages by a round trip.
+    pub(super) fn lease(&self) -> Duration {
+        match self.is_leader_down() {
+            true => LEADER_LIVE,
+            false => self.timing.lease() + self.round_trip(),
+        }
+    }
+
+    pub(super) fn is_leader_down(&self) -> bool {
+        self.followed.is_some_and(|it| self.is_down(it.node))
+    }
+
+    /// Whether `peer` was found down after the last message of a leader.
+    pub(super) fn is_down(&self, peer: NodeId) -> bool {
+        let times = self.found_down.get(&peer).zip(self.last_leader_message());
+        times.is_some_and(|(found, heard)| *found > heard)
+    }
+
+    fn leader_message_within(&self, time: Duration) -> bool {
+        let last = self.last_leader_message();
+        last.is_some_and(|at| self.since(at) < time)
+    }
+
+    fn last_leader_message(&self) -> Option<Duration> {
+        match self.vacancy {
+            Vacancy::Silence(since) => Some(since),
+            Vacancy::Start | Vacancy::Election(_) => None,
+        }
+    }
+}

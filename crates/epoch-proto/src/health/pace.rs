@@ -1,0 +1,44 @@
+//! Findings about slow disks and links.
+
+use super::finding;
+use crate::v1::{Finding, Node, StatusResponse};
+
+/// The longest round trip between voters that a cluster works with.
+pub const ROUND_TRIP_MS_MAX: u64 = 400;
+/// A slower flush is a finding. The cluster still works, but each write waits that long.
+const FLUSH_MS_MAX: u64 = 250;
+
+/// A round trip or a flush time for people, such as `0.3 ms` or `1200 ms`.
+#[must_use]
+pub fn pace(time_us: Option<u64>) -> String {
+    match time_us {
+        None => "-".to_owned(),
+        Some(us @ ..10_000) => format!("{}.{} ms", us / 1_000, us % 1_000 / 100),
+        Some(us) => format!("{} ms", us / 1_000),
+    }
+}
+
+pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding> {
+    let name = |time_us: fn(&Node) -> Option<u64>, ms_max: u64| {
+        let nodes = status.nodes.iter();
+        let slow = nodes.filter(|node| time_us(node) > Some(ms_max * 1_000));
+        let named = slow.map(|node| format!("node {} ({})", node.id, pace(time_us(node))));
+        Some(Vec::from_iter(named).join(", ")).filter(|named| !named.is_empty())
+    };
+    let far = name(|node| node.round_trip_us, ROUND_TRIP_MS_MAX).map(|nodes| {
+        let from = status.node;
+        finding(
+            "link_slow",
+            format!("the round trip from node {from} is over {ROUND_TRIP_MS_MAX} ms to {nodes}"),
+            "check the network and the hosts' load, or move the nodes closer together",
+        )
+    });
+    let slow = name(|node| node.flush_us, FLUSH_MS_MAX).map(|nodes| {
+        finding(
+            "disk_slow",
+            format!("flushes are slow on {nodes}"),
+            "check whether the volume is throttled or shared, and give it more IOPS",
+        )
+    });
+    far.into_iter().chain(slow)
+}
