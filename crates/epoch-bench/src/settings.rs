@@ -1,5 +1,6 @@
 //! What to measure, with which programs, and for how long.
 
+use std::ffi::OsString;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,6 +25,10 @@ pub struct Settings {
     pub repetitions: u32,
     /// The generator's threads. If absent, one for every four cores.
     pub threads: Option<usize>,
+    /// Added to each `fdatasync` of the servers. This needs strace.
+    pub flush: Option<Duration>,
+    /// Added between the servers. Clients stay next to each of them.
+    pub round_trip: Option<Duration>,
     /// The folder in which the servers get their temporary folders.
     pub data: PathBuf,
     /// The program `epochd`.
@@ -62,6 +67,19 @@ impl Settings {
     pub(crate) fn duration_or(&self, quick_s: u64, full_s: u64) -> Duration {
         let default_s = if self.quick { quick_s } else { full_s };
         self.duration.unwrap_or(Duration::from_secs(default_s))
+    }
+
+    /// What the servers run under. strace detaches itself, so that they keep their process ids.
+    pub(crate) fn launcher(&self) -> Vec<OsString> {
+        let Some(flush) = self.flush else {
+            return Vec::new();
+        };
+        let delay_us = flush.as_micros();
+        let strace = format!(
+            "strace -D -f -qq --seccomp-bpf -o /dev/null -e signal=none -e trace=fdatasync \
+             -e inject=fdatasync:delay_enter={delay_us}"
+        );
+        strace.split(' ').map(OsString::from).collect()
     }
 
     /// The length of an ordinary measurement.

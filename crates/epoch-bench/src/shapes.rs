@@ -8,6 +8,7 @@ mod handover;
 mod keepalive;
 mod memory;
 mod restart;
+mod stability;
 mod steady;
 mod verify;
 mod watch;
@@ -36,6 +37,7 @@ pub enum Shape {
     Guard,
     Growth,
     Steady,
+    Stability,
 }
 
 impl From<Shape> for &'static str {
@@ -46,7 +48,7 @@ impl From<Shape> for &'static str {
 
 impl Shape {
     /// In the order in which they run.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Acquire,
         Self::AcquireRelease,
         Self::Handover,
@@ -54,6 +56,7 @@ impl Shape {
         Self::Watch,
         Self::Failover,
         Self::Restart,
+        Self::Stability,
         Self::Memory,
         Self::Verify,
         Self::Guard,
@@ -77,6 +80,7 @@ impl Shape {
             Self::Guard => "guard",
             Self::Growth => "growth",
             Self::Steady => "steady",
+            Self::Stability => "stability",
         }
     }
 
@@ -95,12 +99,13 @@ impl Shape {
             Self::Guard => "Guarded and bare writes to SQLite and PostgreSQL",
             Self::Growth => "Acquire and release among more and more held scopes",
             Self::Steady => "Acquire and release for long, at 80 % of the highest rate",
+            Self::Stability => "Elections and lost sessions, under a light load and without one",
         }
     }
 
     /// Whether a quick run includes it.
     pub(crate) fn is_main(self) -> bool {
-        self.runs_on_etcd() && !matches!(self, Self::AcquireRelease | Self::Watch)
+        self.runs_on_etcd() && !matches!(self, Self::AcquireRelease | Self::Watch | Self::Stability)
     }
 
     /// Whether etcd has a counterpart.
@@ -121,7 +126,7 @@ impl Shape {
     pub(crate) fn headlines(self) -> &'static [Figure] {
         match self {
             Self::Acquire => &[Figure::RATE, Figure::P99, Figure::SERVERS_CPU],
-            Self::AcquireRelease | Self::Handover => &[Figure::RATE],
+            Self::AcquireRelease | Self::Handover | Self::Stability => &[Figure::RATE],
             Self::Watch => &[Figure::P99, Figure::SERVERS_CPU],
             Self::Keepalive => &[Figure::SERVERS_CPU],
             Self::Failover => &[Figure::GAP],
@@ -148,6 +153,7 @@ impl Shape {
             Self::Guard => Box::pin(guard::measure(settings)).await,
             Self::Growth => growth::measure(settings).await,
             Self::Steady => steady::measure(settings).await,
+            Self::Stability => Box::pin(stability::measure::<S>(settings)).await,
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::Settings;
 
 /// Nodes in a cluster. They are numbered from 0.
 pub(crate) const NODES: u16 = 3;
-/// Outlives every run, so that only the keepalive shape sends keepalives.
+/// Outlives every run, so that a shape need not send keepalives.
 const SESSION_TTL: Duration = Duration::from_secs(24 * 3_600);
 
 /// The session type of a system.
@@ -62,7 +62,14 @@ pub(crate) trait Connection: Clone + Send + 'static {
     /// Whether the node leads. Fails unless it is ready to serve.
     fn leads(&mut self) -> impl Future<Output = Result<bool>> + Send;
 
-    fn open(&mut self) -> impl Future<Output = Result<Self::Session>> + Send;
+    /// The node's Raft term.
+    fn term(&mut self) -> impl Future<Output = Result<u64>> + Send;
+
+    fn open_for(&mut self, ttl: Duration) -> impl Future<Output = Result<Self::Session>> + Send;
+
+    fn open(&mut self) -> impl Future<Output = Result<Self::Session>> + Send {
+        self.open_for(SESSION_TTL)
+    }
 
     /// Acquires a free scope.
     fn acquire(

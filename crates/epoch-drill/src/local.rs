@@ -23,7 +23,7 @@ use epoch_core::{Pin, RootKey};
 use tempfile::TempDir;
 
 use self::ports::Ports;
-pub use self::setup::stdout_of;
+pub use self::setup::{launched, stdout_of};
 
 const ROOT_KEY: &str = "root-key.json";
 
@@ -36,6 +36,8 @@ pub struct LocalCluster {
     ports: Ports,
     /// Extra arguments of every `epochd serve`.
     pub arguments: Vec<String>,
+    /// A program and its arguments that `epochd` runs under. It must keep the process id.
+    pub launcher: Vec<OsString>,
     nodes: Vec<LocalNode>,
 }
 

@@ -99,7 +99,7 @@ impl OwnCluster {
                 .push("--snapshot-log-bytes=65536".to_owned());
         }
         let proxies = match setup {
-            Setup::Proxied => Proxies::install_between(&mut local).await?,
+            Setup::Proxied => Proxies::install_between(&mut local)?,
             _ => Proxies::default(),
         };
         let (channels, observers) = (BTreeMap::new(), JoinSet::new());
@@ -218,13 +218,45 @@ impl OwnCluster {
 
     /// The leader and the two followers, those in random order.
     pub(crate) async fn roles(&self, random: &mut fastrand::Rng) -> Result<[u64; 3]> {
-        let (_, leader) = self.leadership_among(&self.running()).await?;
+        let (_, leader) = self.leadership().await?;
         let mut followers = self.all_but(leader);
         random.shuffle(&mut followers);
         match followers[..] {
             [one, other] => Ok([leader, one, other]),
             _ => bail!("the cluster does not have three nodes"),
         }
+    }
+
+    /// The term and the id of the ready leader.
+    pub(crate) async fn leadership(&self) -> Result<(u64, u64)> {
+        self.leadership_among(&self.running()).await
+    }
+
+    pub(crate) async fn expect_no_election(&self, before: (u64, u64)) -> Result<()> {
+        let same = async {
+            let (term, node) = self.leadership().await?;
+            ensure!((term, node) == before, "node {node} leads in term {term}");
+            Ok(())
+        };
+        self.log.expect("there was no election", same.await)
+    }
+
+    /// Expects that the leader's status reports `what` for each of its peers.
+    pub(crate) async fn expect_reported(
+        &self,
+        what: &str,
+        is_reported: impl Fn(&v1::Node) -> bool,
+    ) -> Result<()> {
+        let (_, leader) = self.leadership().await?;
+        let reports = async || {
+            let nodes = self.status(leader).await?.nodes;
+            let all = nodes.iter().all(|it| it.id == leader || is_reported(it));
+            ensure!(all, "it has {nodes:?}");
+            Ok(())
+        };
+        let what = format!("the status shows {what}");
+        let reported = wait::until(&what, reports).await;
+        self.log.expect(what, reported)
     }
 
     pub(crate) async fn expect_leader_besides(&self, old: u64) -> Result<()> {

@@ -22,6 +22,8 @@ use crate::signals::CaughtSignals;
 
 /// Keeps a run within the 24 h of its sessions, which get no keepalives.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
+/// With more, no cluster starts within the time that the bench waits.
+const DELAY_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchArgs {
@@ -51,6 +53,12 @@ pub(crate) struct BenchArgs {
     /// The load generator's threads. Default: one for every four cores.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
+    /// Add this time to each fdatasync of the servers, such as 2ms, as on a cloud disk. Needs strace.
+    #[arg(long, value_name = "TIME", value_parser = delay)]
+    flush: Option<Duration>,
+    /// Add this round trip between the servers, such as 80ms, as between regions.
+    #[arg(long, value_name = "TIME", value_parser = delay)]
+    round_trip: Option<Duration>,
     /// A folder on the disk to measure. The nodes' data goes into temporary folders in it. Default:
     /// $TMPDIR, or /var/tmp.
     #[arg(long, value_name = "DIR")]
@@ -80,6 +88,11 @@ fn duration(text: &str) -> Result<Duration, String> {
     args::require(duration, duration <= DURATION_MAX, "it must be at most 1h")
 }
 
+fn delay(text: &str) -> Result<Duration, String> {
+    let delay = args::up_to_a_day(text)?;
+    args::require(delay, delay <= DELAY_MAX, "it must be at most 5s")
+}
+
 /// Not /tmp by default, which many systems keep in memory.
 fn data_folder(given: Option<PathBuf>) -> CliResult<PathBuf> {
     let temporary = std::env::var_os("TMPDIR").filter(|it| !it.is_empty());
@@ -105,6 +118,8 @@ impl BenchArgs {
             duration: self.duration,
             repetitions: self.repetitions,
             threads: self.threads.map(usize::from),
+            flush: self.flush.filter(|it| !it.is_zero()),
+            round_trip: self.round_trip.filter(|it| !it.is_zero()),
             data: data_folder(self.data_dir)?,
             epochd: find_program("epochd", self.epochd)?,
             etcd: etcd.transpose()?,

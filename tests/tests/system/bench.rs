@@ -87,6 +87,27 @@ fn check_figures(report: &Value, systems: &[&str], expected: &[&str]) -> Result<
 }
 
 #[tokio::test]
+async fn an_added_flush_and_round_trip_reach_both_systems() -> Result<()> {
+    let folders = Folders::new()?;
+    let arguments = format!("stability --flush 20ms --round-trip 30ms {TINY}");
+    run(&mut folders.beside_etcd(&arguments)?)
+        .await?
+        .exits(0, &[])?;
+    let report = folders.report()?;
+    let rows = report["results"].as_array().context("no results")?;
+    let p50 = rows.iter().find(|row| row["figure"] == "p50");
+    for system in ["epochd", "etcd"] {
+        // A busy machine only adds to that.
+        ensure!(
+            p50.context("no p50")?[system]["median"].as_f64() >= Some(50.0),
+            "{report}"
+        );
+    }
+    eventually!(folders.servers("")? == 0);
+    folders.check_clean()
+}
+
+#[tokio::test]
 async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("acquire acquire-release handover keepalive watch {TINY}");

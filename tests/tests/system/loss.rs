@@ -19,7 +19,7 @@ use serde_json::json;
 #[tokio::test(flavor = "multi_thread")]
 async fn holders_that_are_cut_off_signal_their_loss_before_the_next_grant() -> Result<()> {
     let mut cluster = Cluster::init()?;
-    let proxies = Proxies::install(&mut cluster).await?;
+    let proxies = Proxies::install(&mut cluster)?;
     cluster.start_all().await?;
     // The successors bypass the proxies.
     let client = cluster.leader_client().await?;
@@ -129,7 +129,7 @@ async fn remaining(leader: &JsonClient) -> Result<Duration> {
 /// replay.
 async fn restart_renews_no_session(planned: bool) -> Result<()> {
     let mut cluster = Cluster::init()?;
-    let proxies = Proxies::install_between(&mut cluster).await?;
+    let proxies = Proxies::install_between(&mut cluster)?;
     cluster.start_all().await?;
     let [leader, restarted, informed] = cluster.roles().await?;
     let client = cluster.client(leader)?.clone();

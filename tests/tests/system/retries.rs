@@ -46,7 +46,7 @@ async fn check_one_epoch(
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_repeats_an_answer_that_was_lost_after_the_grant() -> Result<()> {
     let mut cluster = Cluster::init()?;
-    let proxies = Proxies::install(&mut cluster).await?;
+    let proxies = Proxies::install(&mut cluster)?;
     cluster.start_all().await?;
     let direct = cluster.leader_client().await?;
     // The leader answers one of these calls itself, and followers forward the others.

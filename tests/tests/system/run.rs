@@ -21,7 +21,7 @@ const OPEN_ID: &str = "0198c0de-0000-4000-8000-000000000001";
 /// One node, and a proxy in front of it. The shell's own commands bypass the proxy.
 async fn behind_a_proxy() -> Result<(Shell, Proxies)> {
     let mut cluster = Cluster::init_nodes(1, &[])?;
-    let proxies = Proxies::install(&mut cluster).await?;
+    let proxies = Proxies::install(&mut cluster)?;
     Ok((Shell::start(cluster).await?, proxies))
 }
 

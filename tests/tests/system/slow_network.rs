@@ -14,7 +14,7 @@ const RECEIVING: &str = "receiving a snapshot";
 /// A cluster with a stopped follower, which is returned too. It has missed 1.6 MB of random records.
 async fn one_behind() -> Result<(Cluster, Proxies, u64)> {
     let mut cluster = Cluster::init()?;
-    let proxies = Proxies::install_between(&mut cluster).await?;
+    let proxies = Proxies::install_between(&mut cluster)?;
     cluster.start_all().await?;
     let [_, behind, _] = cluster.roles().await?;
     cluster.kill(behind)?;

@@ -196,7 +196,7 @@ async fn keepalives_hold_a_grant_until_it_is_revoked(shell: &Shell, recipe: &Rec
 #[tokio::test(flavor = "multi_thread")]
 async fn a_typescript_worker_renews_retries_and_notices_every_kind_of_loss() -> Result<()> {
     let mut cluster = Cluster::init()?;
-    let proxies = Proxies::install(&mut cluster).await?;
+    let proxies = Proxies::install(&mut cluster)?;
     let mut shell = Shell::start(cluster).await?;
     // As people type them: without a scheme, with spaces, with a line end.
     let endpoints = proxies.endpoints().replace(',', ", ") + "/\r\n";

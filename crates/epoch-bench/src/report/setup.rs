@@ -2,10 +2,10 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_drill::local::stdout_of;
+use epoch_drill::local::{launched, stdout_of};
 use serde::Serialize;
 
 use crate::Settings;
@@ -29,6 +29,8 @@ pub struct Setup {
     data_in_memory: bool,
     device_counted: bool,
     fdatasync_ms: f64,
+    added_flush_ms: Option<f64>,
+    added_round_trip_ms: Option<f64>,
 }
 
 impl Setup {
@@ -38,6 +40,12 @@ impl Setup {
         let etcd = settings.etcd.as_ref().map(|it| version("etcd", it));
         let flush = machine::flush_time(data);
         let flush = flush.with_context(|| format!("cannot write in {}", data.display()))?;
+        if settings.flush.is_some() {
+            let traced = stdout_of(&mut launched(&settings.launcher(), Path::new("true")));
+            traced
+                .context("--flush needs strace 5.3 or later, and the right to trace a process")?;
+        }
+        let in_ms = |time: Duration| time.as_secs_f64() * 1e3;
         Ok(Self {
             command: words.join(" "),
             time: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
@@ -51,7 +59,9 @@ impl Setup {
             data_dir: data.display().to_string(),
             data_in_memory: machine::is_in_memory(data),
             device_counted: Device::of(data).is_some(),
-            fdatasync_ms: flush.as_secs_f64() * 1e3,
+            fdatasync_ms: in_ms(flush),
+            added_flush_ms: settings.flush.map(in_ms),
+            added_round_trip_ms: settings.round_trip.map(in_ms),
         })
     }
 
@@ -70,9 +80,11 @@ impl Setup {
         );
         let mut facts = vec![("epochd", self.epochd.clone())];
         facts.extend(self.etcd.clone().map(|version| ("etcd", version)));
+        facts.extend([("machine", machine.join(", ")), ("disk", disk)]);
+        let added = |name, ms: Option<f64>| Some((name, format!("{} ms", rounded(ms?))));
+        facts.extend(added("added flush", self.added_flush_ms));
+        facts.extend(added("added round trip", self.added_round_trip_ms));
         facts.extend([
-            ("machine", machine.join(", ")),
-            ("disk", disk),
             ("figures", method),
             ("started", self.time.clone()),
             ("command", self.command.clone()),

@@ -63,7 +63,7 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
         findings.add(&case, window.speed().into_iter().chain(generator));
         for (node, [memory, disk]) in cluster.roles().into_iter().zip(NODE_FIGURES) {
             let resident = procfs::resident_bytes(cluster.nodes.pid(node)?)?;
-            let stored = folder::bytes(&cluster.nodes.0.folder(id(node)))?;
+            let stored = folder::bytes(&cluster.nodes.cluster.folder(id(node)))?;
             let sizes = [(memory, resident), (disk, stored)];
             findings.add(&case, sizes.map(|(it, bytes)| (it, (bytes >> 20) as f64)));
         }

@@ -28,7 +28,7 @@ impl Issued {
     /// Starts a cluster for it, and stops that again.
     pub(super) async fn new(settings: &Settings) -> Result<Self> {
         let cluster = Cluster::<Epochd>::start(settings).await?;
-        let (client, pin): (Client, _) = (cluster.retrying_client()?, cluster.nodes.0.pin()?);
+        let (client, pin): (Client, _) = (cluster.retrying_client()?, cluster.nodes.cluster.pin()?);
         let (_, session) = cluster.client().await?;
         let grant = client.acquire(session.request(scopes::fresh())).await?;
         let (bundles, statements) = client.bundles(0).await?;

@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_client::{Client, Endpoint, Options};
 use epoch_drill::local::LocalCluster;
+use epoch_drill::local::proxy::{Pass, Proxies};
 use epoch_drill::wait;
 use epoch_proto::v1;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 
 use super::grpc::Channel;
-use super::{Connection, Held, NODES, RetryingClient, SESSION_TTL, System};
+use super::{Connection, Held, NODES, RetryingClient, System};
 use crate::Settings;
 
 const OPEN: &str = "/epochd.v1.SessionService/Open";
@@ -26,7 +28,10 @@ const STATUS: &str = "/epochd.v1.ClusterService/Status";
 const RAISE_FORMAT: &str = "/epochd.v1.ClusterService/RaiseFormat";
 const BACKUP: &str = "/epochd.v1.ClusterService/Backup";
 
-pub(crate) struct Epochd(pub(crate) LocalCluster);
+pub(crate) struct Epochd {
+    pub(crate) cluster: LocalCluster,
+    _proxies: Proxies,
+}
 
 /// epochd numbers its nodes from 1.
 pub(crate) fn id(node: u16) -> u64 {
@@ -39,32 +44,42 @@ impl System for Epochd {
     type Client = Client;
 
     fn create(settings: &Settings) -> Result<Self> {
-        LocalCluster::init_in(&settings.data, &settings.epochd, NODES).map(Self)
+        let mut cluster = LocalCluster::init_in(&settings.data, &settings.epochd, NODES)?;
+        cluster.launcher = settings.launcher();
+        let mut proxies = Proxies::default();
+        if let Some(round_trip) = settings.round_trip {
+            proxies = Proxies::install_between(&mut cluster)?;
+            proxies.pass(Pass::Far(round_trip));
+        }
+        Ok(Self {
+            cluster,
+            _proxies: proxies,
+        })
     }
 
     fn start(&mut self, node: u16) -> Result<()> {
-        self.0.start_node(id(node))
+        self.cluster.start_node(id(node))
     }
 
     fn kill(&mut self, node: u16) -> Result<()> {
-        self.0.kill(id(node))
+        self.cluster.kill(id(node))
     }
 
     fn is_running(&mut self, node: u16) -> Result<bool> {
-        self.0.is_running(id(node))
+        self.cluster.is_running(id(node))
     }
 
     fn pid(&self, node: u16) -> Result<u32> {
-        self.0.pid(id(node))
+        self.cluster.pid(id(node))
     }
 
     fn address(&self, node: u16) -> Result<String> {
-        let [client, ..] = self.0.addresses(id(node))?;
+        let [client, ..] = self.cluster.addresses(id(node))?;
         Ok(client)
     }
 
     fn log(&self, node: u16) -> Result<String> {
-        self.0.raw_log(id(node))
+        self.cluster.raw_log(id(node))
     }
 }
 
@@ -144,10 +159,15 @@ impl Connection for EpochdConnection {
         }
     }
 
-    async fn open(&mut self) -> Result<Session> {
+    async fn term(&mut self) -> Result<u64> {
+        let status: v1::StatusResponse = self.0.call(STATUS, v1::StatusRequest {}).await?;
+        Ok(status.term)
+    }
+
+    async fn open_for(&mut self, ttl: Duration) -> Result<Session> {
         let request = v1::OpenRequest {
             holder: "bench".to_owned(),
-            ttl: Some(SESSION_TTL.try_into()?),
+            ttl: Some(ttl.try_into()?),
             ..Default::default()
         };
         let v1::Session { session_id, .. } = self.0.call(OPEN, request).await?;

@@ -4,14 +4,16 @@ mod connection;
 mod messages;
 mod retrying;
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result};
 use epoch_drill::local::ports::Ports;
-use epoch_drill::local::stdout_of;
+use epoch_drill::local::proxy::{Pass, Proxies};
+use epoch_drill::local::{launched, stdout_of};
 use tempfile::TempDir;
 
 use super::{NODES, System};
@@ -19,22 +21,26 @@ use crate::Settings;
 
 pub(crate) struct Etcd {
     program: PathBuf,
-    /// Whether util-linux's `setpriv` can make a node die with the bench, even after SIGKILL.
-    has_setpriv: bool,
+    launcher: Vec<OsString>,
+    proxies: Proxies,
     processes: [Option<Child>; NODES as usize],
     ports: Ports,
     folder: TempDir,
 }
 
-fn setpriv() -> Command {
-    let mut setpriv = Command::new("setpriv");
-    setpriv.args(["--pdeathsig", "KILL"]);
-    setpriv
-}
+/// Makes a node die with the bench, even after SIGKILL. It is part of util-linux.
+const SETPRIV: [&str; 3] = ["setpriv", "--pdeathsig", "KILL"];
 
 impl Etcd {
+    fn peer_address(&self, node: u16) -> String {
+        format!("127.0.0.1:{}", self.ports.peer() + node)
+    }
+
+    /// Where the other nodes reach it: at its proxy, if it has one.
     fn peer_url(&self, node: u16) -> String {
-        format!("http://127.0.0.1:{}", self.ports.peer() + node)
+        let own = self.peer_address(node);
+        let advertised = self.proxies.address(node.into()).unwrap_or(&own);
+        format!("http://{advertised}")
     }
 
     fn log_path(&self, node: u16) -> PathBuf {
@@ -43,11 +49,7 @@ impl Etcd {
 
     /// etcd without this process's `ETCD_*` settings, which may name a real cluster.
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
-        if self.has_setpriv {
-            command = setpriv();
-            command.arg(&self.program);
-        }
+        let mut command = launched(&self.launcher, &self.program);
         for (name, _) in std::env::vars_os() {
             if name.as_encoded_bytes().starts_with(b"ETCD_") || name == "NOTIFY_SOCKET" {
                 command.env_remove(name);
@@ -67,13 +69,26 @@ impl System for Etcd {
     type Client = retrying::RoundRobin;
 
     fn create(settings: &Settings) -> Result<Self> {
-        Ok(Self {
+        let mut launcher = SETPRIV.map(OsString::from).to_vec();
+        if stdout_of(&mut launched(&launcher, Path::new("true"))).is_err() {
+            launcher.clear();
+        }
+        launcher.extend(settings.launcher());
+        let mut etcd = Self {
             program: settings.etcd.clone().context("no etcd was named")?,
-            has_setpriv: stdout_of(setpriv().arg("true")).is_ok(),
+            launcher,
+            proxies: Proxies::default(),
             processes: Default::default(),
             ports: Ports::claim()?,
             folder: TempDir::with_prefix_in("epochd-etcd-", &settings.data)?,
-        })
+        };
+        if let Some(round_trip) = settings.round_trip {
+            for node in 0..NODES {
+                etcd.proxies.add(node.into(), &etcd.peer_address(node))?;
+            }
+            etcd.proxies.pass(Pass::Far(round_trip));
+        }
+        Ok(etcd)
     }
 
     fn start(&mut self, node: u16) -> Result<()> {
@@ -85,7 +100,10 @@ impl System for Etcd {
             .arg(self.folder.path().join(&name))
             .args(["--listen-client-urls", &client])
             .args(["--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer])
+            .args([
+                "--listen-peer-urls",
+                &format!("http://{}", self.peer_address(node)),
+            ])
             .args(["--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &Vec::from_iter(members).join(",")]);
         let log = self.log_path(node);

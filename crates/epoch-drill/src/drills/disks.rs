@@ -1,6 +1,7 @@
 //! Disks are full or slow.
 
 use anyhow::{Result, ensure};
+use epoch_proto::v1;
 use tokio::time::sleep;
 
 use crate::load::TTL;
@@ -45,18 +46,21 @@ pub(super) async fn slow(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     run.expect_grants("the other nodes grant").await?;
     own.slow_disk(leader, 0)?;
     own.recover(format!("the disk of node {leader} is fast"))
-        .await?;
+        .await
+}
 
-    let delay_ms = run.random.i64(10..=30);
-    run.log
-        .fault(format!("each flush of every node takes {delay_ms} ms"));
-    own.ids()
-        .into_iter()
-        .try_for_each(|id| own.slow_disk(id, delay_ms))?;
-    run.sleep_ms(1_000..=2_000).await;
+pub(super) async fn throttled(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    let (leadership, ids) = (own.leadership().await?, own.ids());
+    let slow_all = |delay_ms| ids.iter().try_for_each(|id| own.slow_disk(*id, delay_ms));
+    run.log.fault("each flush of every node takes 400 ms");
+    slow_all(400)?;
     run.expect_grants("grants go on").await?;
-    own.ids()
-        .into_iter()
-        .try_for_each(|id| own.slow_disk(id, 0))?;
+    let is_slow = |node: &v1::Node| node.flush_us >= Some(400_000);
+    own.expect_reported("the slow flushes", is_slow).await?;
+    run.log.fault("each flush of every node takes 1.2 s");
+    slow_all(1_200)?;
+    sleep(TTL + TTL / 5).await;
+    slow_all(0)?;
+    own.expect_no_election(leadership).await?;
     own.recover("all disks are fast").await
 }

@@ -1,11 +1,11 @@
-//! The network between the nodes fails. Clients still reach every node.
+//! The network between the nodes fails, or is slow. Clients still reach every node.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use epoch_lab::NodeState;
-use epoch_proto::v1::GetRequest;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient;
+use epoch_proto::v1::{self, GetRequest};
 use tokio::time::timeout;
 
 use crate::local::proxy::Pass;
@@ -125,4 +125,22 @@ pub(super) async fn flapping(run: &mut Run, own: &mut OwnCluster) -> Result<()> 
     let caught_up = own.caught_up().await;
     run.log
         .expect("all nodes are ready and have caught up", caught_up)
+}
+
+pub(super) async fn far_regions(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
+    let leadership @ (_, leader) = own.leadership().await?;
+    run.log.fault("a round trip between nodes takes 250 ms");
+    own.proxies.pass(Pass::Far(Duration::from_millis(250)));
+    run.expect_grants("grants go on").await?;
+    let is_far = |node: &v1::Node| node.round_trip_us >= Some(250_000);
+    own.expect_reported("the round trips", is_far).await?;
+    own.expect_no_election(leadership).await?;
+    run.log.fault(format!("leader {leader} is killed"));
+    own.kill(leader)?;
+    own.expect_leader_besides(leader).await?;
+    run.expect_grants("grants resume").await?;
+    own.recover(format!("node {leader} is back")).await?;
+    own.proxies.pass(Pass::All);
+    run.log.healed("the nodes are close again");
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! TCP proxies in front of the nodes, which hold back or throttle traffic and cut connections.
+//! TCP proxies in front of the nodes, which hold back, delay or throttle traffic and cut connections.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,10 +8,14 @@ use anyhow::{Context as _, Result};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{LocalCluster, sockets};
+
+/// Reads that a proxy has delayed, in one direction of a connection.
+const DELAYED_MAX: usize = 256;
 
 /// What a proxy forwards. It holds back the rest until that may pass or the connection is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +28,8 @@ pub enum Pass {
     Responses,
     /// Everything, at this many bytes a second for each connection and direction.
     Slowly(u32),
+    /// Everything, with this round trip.
+    Far(Duration),
     /// Nothing. Connections stay open.
     Nothing,
 }
@@ -44,6 +50,9 @@ struct Proxy {
     /// Each send closes the connections that are open then.
     cut: watch::Sender<()>,
 }
+
+/// Bytes, and when they are due.
+type Delayed = (Instant, Vec<u8>);
 
 /// What one proxy forwards.
 #[derive(Debug, Clone)]
@@ -69,42 +78,45 @@ impl From<Pass> for Rules {
 impl Proxies {
     /// Puts proxies in front of the client listeners, before the nodes start. Each listens on
     /// 127.0.0.2 at its node's port. Leader hints then name a proxy too.
-    pub async fn install(cluster: &mut LocalCluster) -> Result<Self> {
-        Self::install_for(cluster, 0, "EPOCHD_CLIENT_LISTEN").await
+    pub fn install(cluster: &mut LocalCluster) -> Result<Self> {
+        Self::install_for(cluster, 0, "EPOCHD_CLIENT_LISTEN")
     }
 
     /// As [`install`](Self::install), for the peer listeners. Clients reach the nodes directly.
-    pub async fn install_between(cluster: &mut LocalCluster) -> Result<Self> {
-        Self::install_for(cluster, 1, "EPOCHD_PEER_LISTEN").await
+    pub fn install_between(cluster: &mut LocalCluster) -> Result<Self> {
+        Self::install_for(cluster, 1, "EPOCHD_PEER_LISTEN")
     }
 
     /// `listener` indexes a node's addresses, and `setting` overrides where that listener binds.
-    async fn install_for(
-        cluster: &mut LocalCluster,
-        listener: usize,
-        setting: &str,
-    ) -> Result<Self> {
+    fn install_for(cluster: &mut LocalCluster, listener: usize, setting: &str) -> Result<Self> {
         let mut all = Self::default();
         for id in cluster.ids() {
             let node = cluster.addresses(id)?[listener].clone();
-            let address = node.replace("127.0.0.1", "127.0.0.2");
+            let address = all.add(id, &node)?;
             cluster.set_environment(id, setting, &node)?;
             for other in cluster.ids() {
                 let seed = cluster.folder(other).join("seed.json");
                 fs::write(&seed, fs::read_to_string(&seed)?.replace(&node, &address))?;
             }
-            let listener = TcpListener::bind(&address).await?;
-            let (rules, cut) = (watch::Sender::new(Pass::All.into()), watch::Sender::new(()));
-            let proxy = Proxy {
-                address,
-                node,
-                rules,
-                cut,
-            };
-            all.tasks.spawn(proxy.clone().serve(listener));
-            all.proxies.insert(id, proxy);
         }
         Ok(all)
+    }
+
+    /// Starts a proxy in front of a node's address on 127.0.0.1. Returns the proxy's address.
+    pub fn add(&mut self, id: u64, node: &str) -> Result<String> {
+        let address = node.replace("127.0.0.1", "127.0.0.2");
+        let listener = std::net::TcpListener::bind(&address)?;
+        listener.set_nonblocking(true)?;
+        let proxy = Proxy {
+            address: address.clone(),
+            node: node.to_owned(),
+            rules: watch::Sender::new(Pass::All.into()),
+            cut: watch::Sender::new(()),
+        };
+        let listener = TcpListener::from_std(listener)?;
+        self.tasks.spawn(proxy.clone().serve(listener));
+        self.proxies.insert(id, proxy);
+        Ok(address)
     }
 
     /// The addresses of all proxies, separated by commas.
@@ -188,17 +200,38 @@ impl Proxy {
             // A cut drops held-back traffic even if `Pass::All` follows at once.
             biased;
             _cut = cut.changed() => Ok(()),
-            end = self.pump(&caller, from_client, to_node, Pass::Responses) => end,
-            end = self.pump(&caller, from_node, to_client, Pass::Requests) => end,
+            end = self.carry(&caller, from_client, to_node, Pass::Responses) => end,
+            end = self.carry(&caller, from_node, to_client, Pass::Requests) => end,
         }
     }
 
     /// Copies one direction, which `opposite` and [`Pass::Nothing`] hold back.
+    async fn carry(
+        &self,
+        caller: &sockets::Caller,
+        from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+        opposite: Pass,
+    ) -> Result<()> {
+        let (passed, mut delayed) = mpsc::channel::<Delayed>(DELAYED_MAX);
+        let writing = async {
+            while let Some((due, bytes)) = delayed.recv().await {
+                if due > Instant::now() {
+                    sleep_until(due).await;
+                }
+                to.write_all(&bytes).await?;
+            }
+            Ok(())
+        };
+        let reading = self.pump(caller, from, passed, opposite);
+        tokio::try_join!(reading, writing).map(drop)
+    }
+
     async fn pump(
         &self,
         caller: &sockets::Caller,
         mut from: OwnedReadHalf,
-        mut to: OwnedWriteHalf,
+        to: mpsc::Sender<Delayed>,
         opposite: Pass,
     ) -> Result<()> {
         let mut rules = self.rules.subscribe();
@@ -221,9 +254,14 @@ impl Proxy {
                 }
                 rules.changed().await?;
             };
-            to.write_all(&buffer[..read]).await?;
+            let delay = match pass {
+                Pass::Far(round_trip) => round_trip / 2,
+                _ => Duration::ZERO,
+            };
+            to.send((Instant::now() + delay, buffer[..read].to_vec()))
+                .await?;
             if let Pass::Slowly(rate) = pass {
-                tokio::time::sleep(Duration::from_secs_f64(read as f64 / f64::from(rate))).await;
+                sleep(Duration::from_secs_f64(read as f64 / f64::from(rate))).await;
             }
         }
         Ok(())

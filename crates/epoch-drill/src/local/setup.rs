@@ -1,5 +1,6 @@
 //! Creating the nodes' folders: by `init`, `restore` or `join`.
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -28,6 +29,16 @@ pub fn stdout_of(command: &mut Command) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
+/// A command that runs `program` under `launcher`, which may be empty.
+pub fn launched(launcher: &[OsString], program: &Path) -> Command {
+    let Some((first, arguments)) = launcher.split_first() else {
+        return Command::new(program);
+    };
+    let mut command = Command::new(first);
+    command.args(arguments).arg(program);
+    command
+}
+
 impl LocalCluster {
     /// An empty folder, and ports for `count` nodes of the program `epochd`.
     pub fn unseeded(epochd: &Path, count: u16) -> Result<Self> {
@@ -42,6 +53,7 @@ impl LocalCluster {
             folder,
             ports: Ports::claim()?,
             arguments: Vec::new(),
+            launcher: Vec::new(),
             nodes: Vec::new(),
         };
         for slot in 0..count {
@@ -135,7 +147,7 @@ impl LocalCluster {
     /// The server's program, without this process's `EPOCHD_*` settings. On an operator's machine
     /// those may name a real node's folder, files and addresses.
     pub(super) fn epochd(&self) -> Command {
-        let mut command = Command::new(&self.epochd);
+        let mut command = launched(&self.launcher, &self.epochd);
         for (name, _) in std::env::vars_os() {
             let is_setting = name.as_encoded_bytes().starts_with(b"EPOCHD_");
             if is_setting && name != epoch_lab::planted::VARIABLE || name == "NOTIFY_SOCKET" {

@@ -22,7 +22,7 @@ async fn grants_in_backup(endpoints: &str) -> Result<usize> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_all_that_was_acknowledged_though_its_first_node_is_cut_off() -> Result<()> {
     let mut cluster = Cluster::init()?;
-    let proxies = Proxies::install_between(&mut cluster).await?;
+    let proxies = Proxies::install_between(&mut cluster)?;
     cluster.start_all().await?;
     let [cut, one, other] = cluster.roles().await?;
 

@@ -26,7 +26,7 @@ impl Saves {
     pub(super) async fn from_now(cluster: &Epochd) -> Result<Self> {
         let mut nodes = Vec::new();
         for node in 0..NODES {
-            let [.., admin] = cluster.0.addresses(id(node))?;
+            let [.., admin] = cluster.cluster.addresses(id(node))?;
             let indexes = indexes(&admin).await?;
             nodes.push((admin, indexes));
         }

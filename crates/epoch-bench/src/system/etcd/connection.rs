@@ -1,5 +1,7 @@
 //! The calls of etcd that correspond to epochd's. A lease is a session, and a key a scope.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
@@ -10,7 +12,7 @@ use super::messages::{
     TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use crate::system::grpc::Channel;
-use crate::system::{Connection, Held, SESSION_TTL};
+use crate::system::{Connection, Held};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -63,12 +65,17 @@ impl Connection for EtcdConnection {
         let key = HOLDER.to_vec();
         let Empty {} = self.0.call(RANGE, KeyRequest { key }).await?;
         let status = self.0.call(STATUS, Empty {});
-        let StatusResponse { header, leader } = status.await?;
+        let StatusResponse { header, leader, .. } = status.await?;
         Ok(header.context("a status has no header")?.member_id == leader)
     }
 
-    async fn open(&mut self) -> Result<i64> {
-        let ttl_s = SESSION_TTL.as_secs();
+    async fn term(&mut self) -> Result<u64> {
+        let status: StatusResponse = self.0.call(STATUS, Empty {}).await?;
+        Ok(status.raft_term)
+    }
+
+    async fn open_for(&mut self, ttl: Duration) -> Result<i64> {
+        let ttl_s = ttl.as_secs();
         let request = LeaseGrantRequest { ttl_s };
         let lease: LeaseResponse = self.0.call(LEASE_GRANT, request).await?;
         ensure!(lease.ttl_s > 0, "a lease was refused");

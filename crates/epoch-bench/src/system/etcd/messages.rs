@@ -26,6 +26,8 @@ pub(super) struct StatusResponse {
     pub(super) header: Option<ResponseHeader>,
     #[prost(uint64, tag = "4")]
     pub(super) leader: u64,
+    #[prost(uint64, tag = "6")]
+    pub(super) raft_term: u64,
 }
 
 /// `RangeRequest`, `DeleteRangeRequest` or `UnlockRequest`, for one key.

@@ -1,0 +1,122 @@
+//! Whether a cluster keeps its leader and its sessions: first while a few clients acquire, and then
+//! for as long while it is idle. Made for slow disks and links. A failed call is counted, and does not
+//! fail the shape.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use epoch_drill::{clock, wait};
+use futures::future::try_join_all;
+use futures::{StreamExt as _, stream};
+use tokio::time::sleep;
+
+use crate::figure::{Figure, Findings};
+use crate::load::{Load, Meter};
+use crate::statistics::counted;
+use crate::system::{Cluster, Connection, System};
+use crate::{Settings, scopes};
+
+const CLIENTS: usize = 4;
+const STREAMS: usize = 10;
+const SESSIONS_PER_STREAM: usize = 100;
+const TTL: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(2_500);
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+const FAILED_CALLS: Figure = Figure::cost("failed acquires", "");
+const ELECTIONS: Figure = Figure::cost("elections", "");
+const LOST_SESSIONS: Figure = Figure::cost("lost sessions", "");
+
+pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
+    let mut cluster = Cluster::<S>::start(settings).await?;
+    let (clients, half) = (
+        settings.most_clients_or(CLIENTS),
+        settings.duration_or(5, 10),
+    );
+    let acquirers = cluster.clients(clients).await?;
+    let mut first = acquirers.first().context("no client")?.0.clone();
+    let term = first.term().await?;
+    let [failed, lost] = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));
+
+    let mut keeping = Load::new()?;
+    let connections = cluster.connect(cluster.leader, STREAMS).await?;
+    let opening = connections.into_iter().map(async |connection| {
+        let (sent, open) = (clock::boot(), async |_| {
+            connection.clone().open_for(TTL).await
+        });
+        let sessions = try_join_all((0..SESSIONS_PER_STREAM).map(open)).await?;
+        anyhow::Ok((connection, sessions, sent))
+    });
+    let opened = wait::bounded("the sessions are open", try_join_all(opening)).await??;
+    for (connection, sessions, sent) in opened {
+        let (meter, lost) = (keeping.meter(), Arc::clone(&lost));
+        keeping.spawn(keep(connection, sessions, sent, meter, lost));
+    }
+
+    let mut load = Load::new()?;
+    for (mut connection, session) in acquirers {
+        let (meter, failed) = (load.meter(), Arc::clone(&failed));
+        load.spawn(async move {
+            while meter.is_running() {
+                let began = clock::boot();
+                if connection.acquire(&session, scopes::fresh()).await.is_ok() {
+                    meter.record(clock::since(began));
+                } else {
+                    failed.fetch_add(1, Ordering::Relaxed);
+                    sleep(RETRY_AFTER).await;
+                }
+            }
+            Ok(())
+        });
+    }
+    let window = load.window(&cluster.gauges()?, half).await?;
+    load.finish().await?;
+    sleep(half).await;
+    keeping.finish().await?;
+    cluster.settle().await?;
+
+    let counts = [
+        (FAILED_CALLS, failed.load(Ordering::Relaxed)),
+        (ELECTIONS, first.term().await?.saturating_sub(term)),
+        (LOST_SESSIONS, lost.load(Ordering::Relaxed)),
+    ];
+    let counts = counts.map(|(figure, count)| (figure, count as f64));
+    let mut findings = Findings::default();
+    findings.add(
+        &counted(clients, "client"),
+        window.speed().into_iter().chain(counts),
+    );
+    Ok(findings)
+}
+
+/// Renews sessions that were opened at `opened`. As for a client, one is lost once its last
+/// acknowledged keepalive was sent a TTL ago.
+async fn keep<C: Connection>(
+    mut connection: C,
+    sessions: Vec<C::Session>,
+    opened: Duration,
+    meter: Arc<Meter>,
+    lost: Arc<AtomicU64>,
+) -> Result<()> {
+    let mut renewed = vec![opened; sessions.len()];
+    while meter.is_running() {
+        let sent = clock::boot();
+        // Some servers end the answers with the requests.
+        let requests = stream::iter(sessions.clone()).chain(stream::pending());
+        let mut pause = RETRY_AFTER;
+        if let Ok(answers) = connection.keep_alive(requests).await {
+            let answers: Vec<_> = answers.take(sessions.len()).collect().await;
+            for (renewed, answer) in renewed.iter_mut().zip(answers) {
+                if answer.is_ok() && clock::since(*renewed) < TTL {
+                    (*renewed, pause) = (sent, KEEPALIVE_INTERVAL);
+                }
+            }
+        }
+        sleep(pause.saturating_sub(clock::since(sent))).await;
+    }
+    let lapsed = renewed.iter().filter(|at| clock::since(**at) >= TTL);
+    lost.fetch_add(lapsed.count() as u64, Ordering::Relaxed);
+    Ok(())
+}
