@@ -54,7 +54,7 @@ pub struct Consensus {
     /// Each running write holds this shared. A leader transfer holds it exclusively.
     pub(crate) writes: Arc<RwLock<()>>,
     pub(crate) inbox: SnapshotInbox,
-    /// A permit for each heartbeat that is answered, and waits for openraft's core.
+    /// A permit for each heartbeat that waits for openraft's core.
     pub(crate) waiting_heartbeats: Arc<Semaphore>,
     /// Ends the peers' streams of appends.
     pub(crate) stopped: CancellationToken,
@@ -113,6 +113,7 @@ impl Consensus {
         }
         let format = self.state.read().format();
         let proposal = Proposal(batch.encode(format).into());
+        crate::os::preempt().await;
         // Its first poll hands the proposal to openraft's own task.
         let writing = self.raft.client_write(proposal);
         let Ok(Ok(response)) = timeout(self.stretch(OUTCOME_WITHIN), writing).await else {

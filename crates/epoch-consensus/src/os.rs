@@ -23,6 +23,8 @@ pub struct Simulated {
     pub wall: Duration,
     /// How long a flush takes.
     pub flush: Duration,
+    /// How long a thread that is about to propose loses its core.
+    pub stall: Duration,
     /// What the process draws as its id.
     pub random: u64,
 }
@@ -78,6 +80,13 @@ pub(crate) fn flushing<T: Send + 'static>(
 async fn wait_for_flush() {
     if let Some(machine) = simulated() {
         tokio::time::sleep(machine.flush).await;
+    }
+}
+
+/// A real thread can lose its core anywhere. A simulated one does so here.
+pub(crate) async fn preempt() {
+    if let Some(machine) = simulated().filter(|it| !it.stall.is_zero()) {
+        tokio::time::sleep(machine.stall).await;
     }
 }
 

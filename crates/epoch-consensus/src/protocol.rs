@@ -34,7 +34,7 @@ use self::voters::Voters;
 use self::votes::OwnCampaign;
 use crate::clock::Reading;
 use crate::plant;
-use crate::timing::{ANSWER_VALID_FOR, DEFER_FOR, QUIET, Timing};
+use crate::timing::{ANSWER_VALID_FOR, DEFER_FOR, FLUSH_ASSUMED, QUIET, Timing};
 use crate::types::{LogId, decode};
 
 /// One process's part in the protocol. All times are by its boot clock.
@@ -85,6 +85,9 @@ struct PeerStatus {
     round_trips: Samples,
     /// `None` for an older node.
     flush: Option<Duration>,
+    /// See [`Protocol::flush_without`].
+    flush_without_me: Option<Duration>,
+    slow_disk: bool,
     last_log_id: Option<LogId>,
 }
 
@@ -178,6 +181,11 @@ impl Protocol {
             quiet: answer.quiet,
             round_trips: known.unwrap_or_default().with(self.since(sent)),
             flush: answer.flush_us.map(Duration::from_micros),
+            flush_without_me: match answer.flush_us {
+                Some(_) => answer.flush_without_you_us.map(Duration::from_micros),
+                None => Some(FLUSH_ASSUMED),
+            },
+            slow_disk: answer.slow_disk,
             last_log_id: last_log_id.and_then(Result::ok),
         };
         self.peers.insert(peer, status);
@@ -196,7 +204,7 @@ impl Protocol {
             Some(answer) if answer.quiet => Err(CannotLead::Quiet),
             Some(_) if self.rollback.is_lost(peer) => Err(CannotLead::Lost),
             Some(answer) if !answer.knows_time => Err(CannotLead::Clock),
-            Some(_) if self.has_slow_disk(peer) => Err(CannotLead::SlowDisk),
+            Some(answer) if answer.slow_disk => Err(CannotLead::SlowDisk),
             Some(_) => Ok(()),
         }
     }

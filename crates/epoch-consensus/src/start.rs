@@ -39,9 +39,9 @@ use crate::timing::{CALL_WITHIN, Timing};
 use crate::types::{self, ProcessId, Raft};
 use crate::{Addresses, Consensus, Dialer, GROUP, Host, SharedState, clock};
 
-/// Entries in one append at most. With batches of 256 KiB, that stays below
-/// [`crate::PEER_MESSAGE_BYTES_MAX`].
-const APPEND_ENTRIES_MAX: u64 = 64;
+/// Entries in one append at most. Each append costs a flush, so a follower with a slow disk needs many
+/// to catch up. The log limits their bytes.
+const APPEND_ENTRIES_MAX: u64 = 8_192;
 
 /// What a node knows of its cluster before it has a log.
 #[derive(Debug, Clone)]
@@ -168,6 +168,7 @@ impl Consensus {
         let state = SharedState::new(found.state, applied);
         let machine = StateMachine {
             state: state.clone(),
+            log: log.status.clone(),
             snapshots: snapshots.clone(),
             hashes: gossip.hashes.clone(),
             background: background.clone(),

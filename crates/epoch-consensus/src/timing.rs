@@ -42,10 +42,15 @@ pub(crate) const ROUND_TRIP_MAX: Duration = ms(ROUND_TRIP_MS_MAX);
 /// A stretched time-out grows by the time of this many commits, each a round trip and a flush. That
 /// covers the longest sequence that one waits for: a leader transfer.
 pub(crate) const COMMITS_ALLOWED: u32 = 6;
-/// A single slow flush counts for this long. Afterwards only the median of the latest ones does.
+/// A commit counts as at most this long there, so that a disk that hangs does not stop all timers.
+pub(crate) const COMMIT_TIME_MAX: Duration = ms(4_000);
+/// Flushes are forgotten once the log has been idle this long: the disk may have recovered.
 pub(crate) const FLUSH_COUNTS_FOR: Duration = ms(5_000);
 /// A flush that has run for this long is shown to operators at once.
 pub(crate) const FLUSH_SHOWN_AFTER: Duration = ms(1_000);
+/// The flush time that is assumed for an older node, which reports none. It gets the lead only from a
+/// disk that hangs.
+pub(crate) const FLUSH_ASSUMED: Duration = ms(1_000);
 /// A voter's disk is slow if its flush takes this many times as long as that of a majority without
 /// it, plus this time and a round trip. Such a voter leaves the lead to them.
 pub(crate) const SLOW_DISK: (u32, Duration) = (4, ms(500));

@@ -104,10 +104,9 @@ impl Consensus {
     }
 
     fn named_leader(&self, metrics: &RaftMetrics) -> Option<NodeId> {
-        metrics.current_leader.filter(|leader| {
-            *leader == metrics.id && own_leadership(metrics).is_some()
-                || *leader != metrics.id && self.protocol().may_name_leader()
-        })
+        // The metrics stand still while this node's disk does.
+        let followed = self.protocol().named_leader();
+        followed.or(own_leadership(metrics).map(|own| own.node))
     }
 }
 

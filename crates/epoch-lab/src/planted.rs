@@ -62,6 +62,10 @@ bugs! {
     NoQuietAcknowledgements,
     /// The row of a free scope is dropped at once.
     RowForgotten,
+    /// A batch is applied under any leadership.
+    ForeignBatchApplied,
+    /// All certificates name one incarnation, so that a fence compares epochs alone.
+    FenceWithoutIncarnation,
     /// A lease counts from before its keepalive arrived.
     LeaseCountsEarly,
     /// A new leader gives each session half of its TTL.

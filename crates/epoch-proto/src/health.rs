@@ -12,7 +12,7 @@ mod tls;
 
 pub use self::clocks::{CLOCKS_APART_MS_MAX, ClockSummary};
 pub use self::nodes::{VoterCount, state};
-pub use self::pace::{ROUND_TRIP_MS_MAX, pace};
+pub use self::pace::{FLUSH_MS_MAX, ROUND_TRIP_MS_MAX, pace};
 use crate::duration;
 use crate::v1::{Finding, Health, StatusResponse};
 
@@ -29,6 +29,7 @@ pub fn assess(status: &StatusResponse) -> Health {
     // Nodes of the first release do not report their readiness.
     let is_poisoned = status.clock.as_ref().is_some_and(|clock| clock.poisoned);
     let grants = status.leader.is_some() && status.not_ready.is_none() && !is_poisoned;
+    let grants = grants && pace::outage(status).is_none();
     let mut findings = Vec::new();
     if !grants {
         findings.push(outage(status));
@@ -71,6 +72,7 @@ fn finding(kind: &str, problem: impl Into<String>, action: impl Into<String>) ->
 /// Why nothing is granted.
 fn outage(status: &StatusResponse) -> Finding {
     let known = nodes::outage(status).or_else(|| clocks::outage(status));
+    let known = known.or_else(|| pace::outage(status));
     known.unwrap_or_else(|| {
         let why = status.not_ready.as_deref().unwrap_or("no leader is known");
         match status.leader {

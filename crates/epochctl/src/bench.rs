@@ -89,7 +89,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 }
 
 fn delay(text: &str) -> Result<Duration, String> {
-    let delay = args::up_to_a_day(text)?;
+    let delay = epoch_proto::duration::parse(text).map_err(|error| error.to_string())?;
     args::require(delay, delay <= DELAY_MAX, "it must be at most 5s")
 }
 

@@ -14,7 +14,7 @@ use crate::output::{note, note_if_unknown, pairs, table};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum LeaderCommand {
-    /// Transfer the leadership. No session is lost.
+    /// Transfer the leadership. No session is lost, unless flushes take a good part of its TTL.
     Transfer {
         /// The voter that is to lead. Default: the best candidate.
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]

@@ -173,7 +173,8 @@ impl Server {
             Err(why) => return tracing::info!("the leadership is not transferred: {why}"),
         };
         // It logs its own failure, after which the node may stop too.
-        if consensus.hand_over(successor).await.is_err() {
+        let handing = tokio::time::timeout_at(ends, consensus.hand_over(successor));
+        if !matches!(handing.await, Ok(Ok(_))) {
             return;
         }
         // The successor asks a majority for the sessions' renewal times, and may need this node for
@@ -189,10 +190,9 @@ impl Server {
         self.stop.cancel();
         // Keepalive streams end with a refusal, as waits and watches do.
         self.node.notices.end_all();
-        self.node.consensus.stop().await;
-        let ended = tokio::time::timeout(STOP_WITHIN, self.tasks.wait()).await;
-        if ended.is_err() {
-            tracing::info!("connections were cut off after {STOP_WITHIN:?}");
+        let stopping = async { tokio::join!(self.node.consensus.stop(), self.tasks.wait()) };
+        if tokio::time::timeout(STOP_WITHIN, stopping).await.is_err() {
+            tracing::info!("connections or a flush were cut off after {STOP_WITHIN:?}");
         }
         self.node.traces.stop().await;
     }

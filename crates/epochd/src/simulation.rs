@@ -6,6 +6,7 @@
 //! - `scenario`: the faults that a seed draws.
 //! - `world`: runs a scenario, a millisecond at a time.
 //! - `process`, `network`, `cluster`: a process with its own runtime; connections; nodes and disks.
+//! - `restore`: a new incarnation from a backup.
 //! - `workers`: the clients. `history`: what happened, and the checks of the promises.
 //! - `planted`: for each planted bug, a scenario that finds it.
 
@@ -15,6 +16,7 @@ mod network;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod process;
+mod restore;
 mod scenario;
 mod tests;
 mod workers;

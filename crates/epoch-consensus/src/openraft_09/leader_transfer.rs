@@ -153,10 +153,10 @@ impl Consensus {
             let view = self.view_now();
             if !view.members.contains_key(&node) && view.applied >= view.membership {
                 self.step_down(leadership).await;
-            } else if self.protocol().has_slow_disk(node)
+            } else if self.protocol().has_slow_disk()
                 && let Ok(to) = self.successor(None).await
             {
-                let flush = self.protocol().flush_of(node).unwrap_or_default();
+                let flush = self.protocol().own_flush();
                 tracing::warn!(
                     node,
                     to,

@@ -125,6 +125,7 @@ impl Consensus {
         let disk = self.own_disk();
         let reports = self.peers.reports.lock();
         let mut protocol = self.protocol();
+        protocol.disk.flushes = flushes;
         Ok(PingResponse {
             node: self.identity.me,
             initialized: position != DiskPosition::default(),
@@ -140,7 +141,9 @@ impl Consensus {
             disk: disk.into(),
             tls_certificates: reports.tls_certificates.clone(),
             flush_us: Some(clock::us(flushes.time(now))),
-            usual_flush_us: Some(clock::us(flushes.usual_time(now))),
+            usual_flush_us: flushes.usual_time(now).map(clock::us),
+            flush_without_you_us: protocol.flush_without(from).map(clock::us),
+            slow_disk: protocol.has_slow_disk(),
             last_log_id: last_log_id.map_err(internal)?,
         })
     }

@@ -27,7 +27,7 @@ use crate::peers::snapshot_receive::receive;
 use crate::peers::snapshot_send;
 use crate::protocol::rollback::UntrustedPeer;
 use crate::types::{self, LogId, ProcessId, RaftSnapshotMeta, Vote, without_own_leadership};
-use crate::{Consensus, PEER_MESSAGE_BYTES_MAX, clock, plant};
+use crate::{Consensus, PEER_MESSAGE_BYTES_MAX, plant};
 
 pub(crate) type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
 type RpcResponse<T> = Result<Response<T>, Status>;
@@ -129,14 +129,22 @@ impl PeerServer {
         let flushed = plant!(UnflushedAsLost, flushed => last_log_id(&append));
         append.vote = self.admit(envelope, append.vote, flushed)?;
         self.stop_if_contradicted(&append);
-        let (leadership, arrived) = (types::leadership(append.vote.leader_id()), clock::boot());
+        if *self.0.peers.log.vote.borrow() <= Some(append.vote) {
+            let leadership = types::leadership(append.vote.leader_id());
+            self.0.protocol().on_leader_message(leadership);
+        }
         let response = match self.0.accept_at_once(&append) {
             true => AppendEntriesResponse::Success,
-            false => (self.0.raft.append_entries(append).await).map_err(raft_status)?,
+            false => {
+                // Otherwise heartbeats would pile up behind a disk that hangs.
+                let is_heartbeat = append.entries.is_empty();
+                let waiting = is_heartbeat.then(|| self.0.waiting_heartbeats.try_acquire());
+                let busy = |_none| Status::unavailable("this node waits for its disk");
+                let _waiting = waiting.transpose().map_err(busy)?;
+                let response = self.0.raft.append_entries(append).await;
+                response.map_err(raft_status)?
+            }
         };
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.0.protocol().on_leader_message(leadership, arrived);
-        }
         self.reply(&response).map(Response::into_inner)
     }
 

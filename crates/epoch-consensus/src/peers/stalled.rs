@@ -36,7 +36,9 @@ impl Consensus {
 
     fn stalled(&self, lags: &mut BTreeMap<NodeId, Lag>) -> Vec<NodeId> {
         let now = clock::boot();
-        let Some(progress) = self.progress() else {
+        // A former leader's progress stays as it was, if its disk hangs.
+        let leads = self.leading().is_some_and(|it| self.may_lead(it));
+        let Some(progress) = self.progress().filter(|_| leads) else {
             lags.clear();
             return Vec::new();
         };

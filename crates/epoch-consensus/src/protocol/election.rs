@@ -100,7 +100,7 @@ impl Protocol {
             })
         };
         !self.is_quiet()
-            && !self.has_slow_disk(self.me)
+            && !self.has_slow_disk()
             && time.agreement != ClockAgreement::Off
             && !defers
             && self.rollback.own_loss().is_none()
@@ -130,9 +130,7 @@ impl Protocol {
         let own = (self.disk.last_log_id, Reverse(self.me));
         // A voter that is down does not count, although its last answer is still recent.
         let before = self.able_voters().filter(|(voter, it)| {
-            (it.last_log_id, Reverse(*voter)) > own
-                && !self.is_down(*voter)
-                && !self.has_slow_disk(*voter)
+            (it.last_log_id, Reverse(*voter)) > own && !self.is_down(*voter) && !it.slow_disk
         });
         let before = u32::try_from(before.count()).unwrap_or(u32::MAX);
         let turn = TURN.saturating_add(self.commit_time().saturating_mul(2));

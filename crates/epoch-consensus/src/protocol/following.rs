@@ -12,14 +12,13 @@ use super::election::Vacancy;
 use crate::timing::{LEADER_LIVE, LEADER_NAMED};
 
 impl Protocol {
-    /// A message of `leadership`, which arrived at `arrived`, was accepted.
-    pub(crate) fn on_leader_message(&mut self, leadership: Leadership, arrived: Duration) {
-        if self.resigned >= Some(leadership) {
+    /// A message of `leadership` has arrived, and this node has no higher vote.
+    pub(crate) fn on_leader_message(&mut self, leadership: Leadership) {
+        if self.resigned >= Some(leadership) || self.followed > Some(leadership) {
             return;
         }
         self.end_own_before(leadership);
-        let last = self.last_leader_message().unwrap_or_default();
-        self.vacancy = Vacancy::Silence(last.max(arrived));
+        self.vacancy = Vacancy::Silence(self.now.boot);
         self.followed = Some(leadership);
         self.campaigns = 0;
         self.defers_since = self.now.boot;
@@ -41,9 +40,10 @@ impl Protocol {
         self.leads() || self.leader_message_within(LEADER_LIVE)
     }
 
-    /// Whether callers may still be directed to the leader.
-    pub(crate) fn may_name_leader(&self) -> bool {
-        self.leader_message_within(LEADER_NAMED)
+    /// The leader that this node follows, while callers may still be directed to it.
+    pub(crate) fn named_leader(&self) -> Option<NodeId> {
+        let is_named = self.leader_message_within(LEADER_NAMED);
+        self.followed.filter(|_| is_named).map(|it| it.node)
     }
 
     /// Whether this node has a leader whose lease keeps `candidate` from its vote.

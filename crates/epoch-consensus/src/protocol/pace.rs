@@ -1,11 +1,15 @@
 //! How slow the links and the disks are, and the time-outs that follow from that.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_core::NodeId;
+use epoch_proto::health::FLUSH_MS_MAX;
 
 use super::Protocol;
-use crate::timing::{COMMITS_ALLOWED, FLUSH_COUNTS_FOR, FLUSH_SHOWN_AFTER, SLOW_DISK};
+use crate::timing::{
+    COMMIT_TIME_MAX, COMMITS_ALLOWED, FLUSH_ASSUMED, FLUSH_COUNTS_FOR, FLUSH_SHOWN_AFTER, SLOW_DISK,
+};
 use crate::types::LogId;
 
 /// The latest measurements of one thing, newest first.
@@ -43,7 +47,7 @@ pub(crate) struct Flushes {
 impl Flushes {
     pub(crate) fn on_queued(&mut self, now: Duration) {
         if !self.is_running() {
-            self.since = now;
+            (self.samples, self.since) = (self.recent(now), now);
         }
         self.unfinished += 1;
     }
@@ -65,20 +69,30 @@ impl Flushes {
 
     /// How long a flush takes at `now`. This rises at once, even before a slow flush has ended.
     pub(crate) fn time(&self, now: Duration) -> Duration {
-        let passed = now.saturating_sub(self.since);
-        let running = self.is_running().then_some(passed);
-        let last = self.samples.0[0].filter(|_| passed < FLUSH_COUNTS_FOR);
-        self.samples
+        let (recent, running) = (self.recent(now), self.running(now));
+        recent
             .median()
-            .max(running.max(last).unwrap_or_default())
+            .max(running.max(recent.0[0]).unwrap_or_default())
     }
 
-    /// As [`Self::time`], but a single flush counts only while it hangs.
-    pub(crate) fn usual_time(&self, now: Duration) -> Duration {
-        let passed = now.saturating_sub(self.since);
-        match self.is_running() && passed >= FLUSH_SHOWN_AFTER {
-            true => self.time(now),
-            false => self.samples.median(),
+    /// For operators. A single flush counts only while it hangs. Of an idle log, only good news stays.
+    pub(crate) fn usual_time(&self, now: Duration) -> Option<Duration> {
+        let hanging = self.running(now).filter(|it| *it >= FLUSH_SHOWN_AFTER);
+        let is_shown = |usual: &Duration| {
+            self.recent(now).0[0].is_some() || *usual <= Duration::from_millis(FLUSH_MS_MAX)
+        };
+        let usual = self.samples.0[0].map(|_| self.samples.median());
+        usual.filter(is_shown).max(hanging)
+    }
+
+    fn running(&self, now: Duration) -> Option<Duration> {
+        self.is_running().then(|| now.saturating_sub(self.since))
+    }
+
+    fn recent(&self, now: Duration) -> Samples {
+        match self.is_running() || now < self.since + FLUSH_COUNTS_FOR {
+            true => self.samples,
+            false => Samples::default(),
         }
     }
 }
@@ -97,12 +111,8 @@ impl Protocol {
         Some(answer.round_trips.median())
     }
 
-    /// How long a flush takes on this node, or on a reachable peer that reports it.
-    pub(crate) fn flush_of(&self, node: NodeId) -> Option<Duration> {
-        match node == self.me {
-            true => Some(self.disk.flushes.time(self.now.boot)),
-            false => self.answer_since(node, self.recently())?.flush,
-        }
+    pub(crate) fn own_flush(&self) -> Duration {
+        self.disk.flushes.time(self.now.boot)
     }
 
     /// The round trip to the farthest reachable voter.
@@ -114,15 +124,15 @@ impl Protocol {
     /// What a commit costs at least: a round trip to the nearest voter, and the usual flush.
     pub(crate) fn least_commit_time(&self) -> Duration {
         let all = self.able_voters().flat_map(|(_, it)| it.round_trips.0);
-        all.flatten().min().unwrap_or_default() + self.disk.flushes.samples.median()
+        all.flatten().min().unwrap_or_default() + self.disk.flushes.recent(self.now.boot).median()
     }
 
     /// How long a commit may take: a round trip, and a flush here and on a majority.
     pub(super) fn commit_time(&self) -> Duration {
-        let own = self.disk.flushes.time(self.now.boot);
+        let own = self.own_flush();
         let others = self.able_voters().filter_map(|(_, it)| it.flush);
         let flush = own.max(median(others.chain([own])));
-        self.round_trip().saturating_add(flush)
+        self.round_trip().saturating_add(flush).min(COMMIT_TIME_MAX)
     }
 
     /// Stretches a time-out that waits for round trips and flushes.
@@ -130,17 +140,29 @@ impl Protocol {
         time_out.saturating_add(self.commit_time().saturating_mul(COMMITS_ALLOWED))
     }
 
-    /// Whether a majority without `node` could lead, and has much faster disks. One of them can then
-    /// win an election, and commits without waiting for `node`.
-    pub(crate) fn has_slow_disk(&self, node: NodeId) -> bool {
+    /// The flush time of the fastest majority that this node reaches without `absent`.
+    pub(crate) fn flush_without(&self, absent: NodeId) -> Option<Duration> {
+        let others = self
+            .able_voters()
+            .filter(|(voter, it)| *voter != absent && !it.quiet);
+        let others = others.map(|(voter, it)| (voter, it.flush.unwrap_or(FLUSH_ASSUMED)));
+        let flushes: BTreeMap<_, _> = others.collect();
+        let own = self.own_flush();
+        let limits = flushes.values().map(|flush| own.max(*flush));
+        let is_within = |limit, voter| flushes.get(&voter).is_some_and(|it| *it <= limit);
+        limits
+            .filter(|limit| self.is_quorum(|voter| is_within(*limit, voter)))
+            .min()
+    }
+
+    /// Whether another voter would do much better as leader: it reaches a majority without this node,
+    /// and their disks are much faster.
+    pub(crate) fn has_slow_disk(&self) -> bool {
         let (factor, margin) = SLOW_DISK;
-        let flush = |node| self.flush_of(node).unwrap_or_default();
-        let faster_than = flush(node).saturating_sub(margin + self.round_trip()) / factor;
-        let could_lead = |node| {
-            let mut voters = self.able_voters();
-            node == self.me || voters.any(|(it, has)| it == node && has.knows_time && !has.quiet)
-        };
-        let is_faster = |voter| flush(voter) < faster_than && could_lead(voter);
-        self.voters.has_majority(is_faster)
+        let faster_than = self.own_flush().saturating_sub(margin + self.round_trip()) / factor;
+        let mut rivals = self
+            .able_voters()
+            .filter(|(_, it)| it.knows_time && !it.quiet);
+        rivals.any(|(_, it)| it.flush_without_me.is_some_and(|flush| flush < faster_than))
     }
 }

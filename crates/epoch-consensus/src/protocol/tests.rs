@@ -54,7 +54,7 @@ impl Protocol {
     }
 
     fn follows(&mut self, node: NodeId) {
-        self.on_leader_message(Leadership { term: 1, node }, self.now.boot);
+        self.on_leader_message(Leadership { term: 1, node });
     }
 
     fn flushes_in(&mut self, time: Duration) {
@@ -286,39 +286,63 @@ fn the_time_out_of_an_election_grows_with_each_failure_and_with_the_flush() {
 }
 
 #[test]
-fn a_disk_is_slow_only_beside_a_faster_majority_that_could_lead() {
-    for (flushes_ms, knows_time, is_slow) in [
-        ([600, 2, 2], true, true),
-        ([600, 2, 2], false, false),
-        ([500, 2, 2], true, false),
-        ([1_200, 1_200, 2], true, false),
-        ([4_000, 1_200, 1_200], true, false),
-        ([6_000, 1_200, 1_200], true, true),
+fn a_disk_is_slow_only_beside_a_voter_that_could_lead_a_much_faster_majority() {
+    let older_node = (None, None);
+    for (own_ms, reported_ms, knows_time, is_slow) in [
+        (600, (Some(2), Some(2)), true, true),
+        (600, (Some(2), Some(2)), false, false),
+        (500, (Some(2), Some(2)), true, false),
+        (9_000, (Some(2), None), true, false),
+        (4_000, (Some(2), Some(1_200)), true, false),
+        (6_000, (Some(2), Some(1_200)), true, true),
+        (1_200, older_node, true, false),
+        (6_000, older_node, true, true),
     ] {
         let mut node = voter(1);
-        node.flushes_in(ms(flushes_ms[0]));
-        for (peer, flush_ms) in (2..).zip(&flushes_ms[1..]) {
-            node.hears(peer, |it| {
-                (it.flush_us, it.knows_time) = (Some(flush_ms * 1_000), knows_time);
-            });
-        }
-        assert_eq!(node.has_slow_disk(1), is_slow, "{flushes_ms:?}");
-        assert_eq!(node.may_campaign(), !is_slow, "{flushes_ms:?}");
+        node.flushes_in(ms(own_ms));
+        node.hears(2, |it| {
+            let in_us = |ms: Option<u64>| ms.map(|ms| ms * 1_000);
+            (it.flush_us, it.flush_without_you_us) = (in_us(reported_ms.0), in_us(reported_ms.1));
+            it.knows_time = knows_time;
+        });
+        assert_eq!(node.has_slow_disk(), is_slow, "{own_ms} {reported_ms:?}");
+        assert_eq!(node.may_campaign(), !is_slow, "{own_ms} {reported_ms:?}");
     }
 }
 
 #[test]
-fn a_flush_counts_while_it_runs_and_a_single_slow_one_is_forgotten() {
+fn a_node_reports_the_fastest_majority_that_it_reaches_without_the_asking_one() {
     let mut node = voter(1);
-    (0..3).for_each(|_| node.flushes_in(ms(2)));
+    node.voters = [1, 2, 3, 4, 5].into();
+    node.flushes_in(ms(5));
+    for (peer, flush_ms, without_2) in
+        [(2, 1, None), (3, 1, None), (4, 9, Some(9)), (5, 2, Some(5))]
+    {
+        node.hears(peer, |it| it.flush_us = Some(flush_ms * 1_000));
+        assert_eq!(node.flush_without(2), without_2.map(ms), "{peer}");
+    }
+}
+
+#[test]
+fn a_flush_counts_while_it_runs_and_is_forgotten_when_the_log_is_idle() {
+    let mut node = voter(1);
+    let times = |node: &Protocol| {
+        (
+            node.own_flush(),
+            node.disk.flushes.usual_time(node.now.boot),
+        )
+    };
+    (0..2).for_each(|_| node.flushes_in(ms(2)));
     node.disk.flushes.on_queued(node.now.boot);
     node.wait(SECOND);
-    assert_eq!(node.flush_of(1), Some(SECOND));
+    assert_eq!(times(&node), (SECOND, Some(SECOND)));
     node.disk.flushes.on_flushed(node.now.boot);
     node.disk.flushes.on_done(node.now.boot);
-    assert_eq!(node.flush_of(1), Some(SECOND));
+    assert_eq!(times(&node), (SECOND, Some(ms(2))));
+    node.flushes_in(SECOND);
+    assert_eq!(times(&node), (SECOND, Some(SECOND)));
     node.wait(crate::timing::FLUSH_COUNTS_FOR);
-    assert_eq!(node.flush_of(1), Some(ms(2)));
+    assert_eq!(times(&node), (Duration::ZERO, None));
 }
 
 #[test]
@@ -355,10 +379,10 @@ fn a_peer_could_lead_if_it_answers_knows_the_time_and_has_lost_nothing() {
 fn a_leader_that_has_resigned_is_no_longer_reported() {
     let mut node = voter(1);
     node.follows(2);
-    assert!(node.has_leader() && node.may_name_leader());
+    assert!(node.has_leader() && node.named_leader() == Some(2));
     assert!(node.on_resignation(Leadership { term: 1, node: 2 }));
     node.follows(2);
-    assert!(!node.has_leader() && !node.may_name_leader());
+    assert!(!node.has_leader() && node.named_leader().is_none());
     node.follows(3);
     assert!(!node.on_resignation(Leadership { term: 1, node: 2 }));
     assert!(node.has_leader());

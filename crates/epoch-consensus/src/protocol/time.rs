@@ -7,7 +7,7 @@ use epoch_core::NodeId;
 use super::Protocol;
 use super::clocks::{ClockAgreement, TimeEstimate};
 use crate::clock::Reading;
-use crate::timing::{APART_MAX, DEFER_FOR, QUIET};
+use crate::timing::{APART_MAX, DEFER_FOR, QUIET, ROUND_TRIP_MAX};
 
 impl Protocol {
     /// Sets the time of all later calls. A jump of the wall clock restarts the quiet second.
@@ -66,8 +66,8 @@ impl Protocol {
                 ClockAgreement::Disagrees => tracing::warn!(
                     node,
                     known,
-                    "the clocks of a majority cannot be confirmed: too few voters are reachable, or their \
-                     clocks differ by more than {APART_MAX:?}"
+                    "the clocks of a majority cannot be confirmed: too few voters are reachable \
+                     within {ROUND_TRIP_MAX:?}, or their clocks differ by more than {APART_MAX:?}"
                 ),
                 ClockAgreement::Off => tracing::error!(
                     node,

@@ -13,6 +13,7 @@ use crate::state::apply::Replicated;
 use crate::state::hashes::StateHashes;
 use crate::state::shared::SharedState;
 use crate::storage::background::BackgroundWriter;
+use crate::storage::log_status::LogStatus;
 use crate::storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use crate::types::{
     ApplyResult, LogEntry, LogId, RaftSnapshotMeta, StorageError, StoredMembership, TypeConfig,
@@ -23,6 +24,7 @@ use crate::{Host, plant};
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     pub(crate) state: SharedState,
+    pub(crate) log: LogStatus,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) hashes: StateHashes,
     pub(crate) background: BackgroundWriter,
@@ -82,6 +84,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // openraft takes a leader's own entries for flushed at once.
+        let entries = Vec::from_iter(entries);
+        let last = entries.last().map(|entry| entry.log_id);
+        plant!(AppliedBeforeFlush, self.log.flushed(last).await => ());
         let mut replicated = self.state.write();
         let applied = entries
             .into_iter()

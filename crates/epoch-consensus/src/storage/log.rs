@@ -317,8 +317,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Write, error);
         self.status.counted.send_replace(committed);
-        // openraft applies the entries when this returns.
-        plant!(AppliedBeforeFlush, self.status.flushed(committed).await => ());
         if let Some(committed) = committed {
             self.committed = Some(encode(&committed).map_err(failed)?);
         }

@@ -43,7 +43,7 @@ fn is_voter(node: &Node) -> bool {
     node.role != "learner"
 }
 
-fn voters(status: &StatusResponse) -> impl Iterator<Item = &Node> {
+pub(super) fn voters(status: &StatusResponse) -> impl Iterator<Item = &Node> {
     status.nodes.iter().filter(|node| is_voter(node))
 }
 

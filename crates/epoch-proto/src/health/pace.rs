@@ -1,12 +1,15 @@
 //! Findings about slow disks and links.
 
 use super::finding;
+use super::nodes::{VoterCount, voters};
 use crate::v1::{Finding, Node, StatusResponse};
 
 /// The longest round trip between voters that a cluster works with.
 pub const ROUND_TRIP_MS_MAX: u64 = 400;
 /// A slower flush is a finding. The cluster still works, but each write waits that long.
-const FLUSH_MS_MAX: u64 = 250;
+pub const FLUSH_MS_MAX: u64 = 250;
+/// A flush that takes as long as a client waits by default.
+const FLUSH_HANGS_MS: u64 = 10_000;
 
 /// A round trip or a flush time for people, such as `0.3 ms` or `1200 ms`.
 #[must_use]
@@ -16,6 +19,26 @@ pub fn pace(time_us: Option<u64>) -> String {
         Some(us @ ..10_000) => format!("{}.{} ms", us / 1_000, us % 1_000 / 100),
         Some(us) => format!("{} ms", us / 1_000),
     }
+}
+
+/// Why nothing is granted, if the disk of the leader hangs, or so many that no majority is left.
+pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
+    let hangs = |node: &&Node| node.flush_us >= Some(FLUSH_HANGS_MS * 1_000);
+    let hanging: Vec<_> = voters(status).filter(hangs).map(|node| node.id).collect();
+    let mut others = VoterCount::of(status);
+    others.reachable = others.reachable.saturating_sub(hanging.len());
+    let leader_hangs = status.leader.is_some_and(|it| hanging.contains(&it));
+    let named = hanging.iter().map(|id| format!("node {id}"));
+    (leader_hangs || !hanging.is_empty() && !others.is_majority()).then(|| {
+        finding(
+            "disk_hangs",
+            format!(
+                "writes wait for the disk of {}",
+                Vec::from_iter(named).join(" and ")
+            ),
+            "check the volumes; while there is a leader, sessions are still renewed",
+        )
+    })
 }
 
 pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding> {
@@ -37,7 +60,8 @@ pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding>
         finding(
             "disk_slow",
             format!("flushes are slow on {nodes}"),
-            "check whether the volume is throttled or shared, and give it more IOPS",
+            "check whether the volume is throttled or shared; until then, an election takes six \
+             flushes, and sessions with a shorter TTL are lost in it",
         )
     });
     far.into_iter().chain(slow)

@@ -172,3 +172,19 @@ fn slow_disks_and_links_are_named() {
     );
     assert_eq!([pace(None), pace(Some(2_350))], ["-", "2.3 ms"]);
 }
+
+#[test]
+fn nothing_is_granted_while_the_disk_of_the_leader_or_of_a_majority_hangs() {
+    let with = |hanging: &[usize]| {
+        judged(|status| {
+            for node in hanging {
+                status.nodes[*node].flush_us = Some(10_000_000);
+            }
+        })
+    };
+    assert_eq!(with(&[0]), "degraded disk_slow");
+    assert_eq!(
+        [with(&[1]), with(&[0, 2])],
+        ["unavailable disk_hangs disk_slow"; 2]
+    );
+}

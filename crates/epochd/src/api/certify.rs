@@ -51,7 +51,7 @@ pub(super) async fn grant(
     };
     let position = grant.position;
     let fence = Fence {
-        incarnation: node.seed.incarnation,
+        incarnation: plant!(FenceWithoutIncarnation, node.seed.incarnation => epoch_core::Incarnation(uuid::Uuid::max())),
         epoch: grant.epoch,
         position: plant!(WrongPosition, position => Position { index: node.state.read().index(), ..position }),
         grant: Some(holder),

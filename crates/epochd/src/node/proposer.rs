@@ -49,7 +49,7 @@ pub(crate) enum ProposeError {
     #[error("too many requests are waiting")]
     Overloaded,
     /// It may still take effect.
-    #[error("the outcome is unknown")]
+    #[error("the write was not committed in time")]
     Unknown,
 }
 

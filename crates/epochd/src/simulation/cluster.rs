@@ -8,6 +8,7 @@ use std::time::Duration;
 use epoch_consensus::{Addresses, Simulated};
 use epoch_core::{
     BundleKey, ClusterId, FirstTerms, Incarnation, NodeId, RootKey, SigningKey, Verifier,
+    VerifyingKey,
 };
 use epoch_store::recovery::StorePaths;
 use epoch_store::{FileSystem as _, FolderLock, SimFs};
@@ -53,6 +54,10 @@ fn signing_key(node: NodeId) -> SigningKey {
     SigningKey::from_seed(&[u8::try_from(node).unwrap(); 32]).unwrap()
 }
 
+pub(super) fn root_key() -> RootKey {
+    RootKey::from_seed(CLUSTER, INCARNATION, &[99; 32]).unwrap()
+}
+
 /// The seeds of a new cluster.
 pub(super) fn seeds(size: NodeId) -> impl Iterator<Item = Seed> {
     let key = |node| BundleKey {
@@ -65,8 +70,7 @@ pub(super) fn seeds(size: NodeId) -> impl Iterator<Item = Seed> {
         lifetime_s: 30 * 86_400,
         max_age_s: 10,
     };
-    let root = RootKey::from_seed(CLUSTER, INCARNATION, &[99; 32]).unwrap();
-    let bundle = root.sign_first(terms, (1..=size).map(key).collect());
+    let bundle = root_key().sign_first(terms, (1..=size).map(key).collect());
     let trust = FirstTrust {
         bundle: bundle.unwrap(),
         operator: None,
@@ -75,10 +79,10 @@ pub(super) fn seeds(size: NodeId) -> impl Iterator<Item = Seed> {
     (1..=size).map(move |node| Seed::new(node, nodes.clone(), &trust))
 }
 
-/// A resource's verifier, with the keys of the first nodes and of one that joins.
-pub(super) fn verifier(size: NodeId) -> Verifier {
+/// A resource's verifier, with the keys of the first nodes, of one that joins, and of `restored` ones.
+pub(super) fn verifier(size: NodeId, restored: &[VerifyingKey]) -> Verifier {
     let keys = (1..=size + 1).map(|node| signing_key(node).verifying_key().clone());
-    Verifier::new(CLUSTER, keys.collect())
+    Verifier::new(CLUSTER, keys.chain(restored.iter().cloned()).collect())
 }
 
 pub(super) struct NodeMachine {
@@ -87,6 +91,7 @@ pub(super) struct NodeMachine {
     keys: TempDir,
     pub(super) disk: SimFs,
     pub(super) flush: Millis,
+    pub(super) stall: Millis,
     pub(super) clock_ahead_ms: i64,
     /// How much faster than real time both clocks run, in parts per million.
     pub(super) drift_ppm: u64,
@@ -108,12 +113,23 @@ impl NodeMachine {
             keys,
             disk,
             flush,
+            stall: 0,
             clock_ahead_ms: 0,
             drift_ppm: 0,
             process: None,
             process_id: 0,
             node: Arc::default(),
         }
+    }
+
+    /// With the keys and the data of a real folder.
+    pub(super) fn from_folder(seed: Seed, folder: &Path) -> Self {
+        let machine = Self::new(seed, 0);
+        let keys = machine.keys.path().join("keys");
+        std::fs::remove_dir_all(&keys).unwrap();
+        std::fs::rename(folder.join("keys"), keys).unwrap();
+        copy_in(folder, &machine.disk, Path::new(FOLDER));
+        machine
     }
 
     /// The node, once its process has started it.
@@ -129,6 +145,7 @@ impl NodeMachine {
             boot: FIRST_BOOT + elapsed,
             wall: Duration::from_millis(wall_ms) + elapsed,
             flush: Duration::from_millis(self.flush),
+            stall: Duration::from_millis(self.stall),
             random: self.process_id,
         };
         machine.enter();
@@ -167,6 +184,17 @@ impl NodeMachine {
             copy.put(&file, &self.disk.read(&file).unwrap()).unwrap();
         }
         copy
+    }
+}
+
+fn copy_in(real: &Path, disk: &SimFs, to: &Path) {
+    disk.create_folder(to).unwrap();
+    for entry in std::fs::read_dir(real).unwrap().map(Result::unwrap) {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        match from.is_dir() {
+            true => copy_in(&from, disk, &to),
+            false => disk.put(&to, &std::fs::read(from).unwrap()).unwrap(),
+        }
     }
 }
 

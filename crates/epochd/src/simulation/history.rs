@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use epoch_client::Session;
 use epoch_consensus::StateRead;
-use epoch_core::{NodeId, Scope, SessionHash, Verifier};
+use epoch_core::{
+    Advance, Fence, Incarnation, NodeId, Scope, SessionHash, Verifier, decide_advance,
+};
 use epoch_lab::{
     AnsweredGrant, KeepaliveAck, LoggedGrant, ObservedExpiry, committed_before_seen, no_early_loss,
     unique_and_rising,
@@ -37,6 +39,8 @@ pub(super) struct History {
     pub(super) leaderships: BTreeMap<Leadership, Millis>,
     /// The certificates of `answered`.
     pub(super) certificates: Vec<Arc<str>>,
+    /// The incarnation after a restore.
+    pub(super) restored: Option<Incarnation>,
     /// How often a node has applied an expiry.
     pub(super) expiries: usize,
     /// Each node's own leadership, as of its last step.
@@ -82,7 +86,7 @@ impl History {
             StateEvent::Grant(event) if event.kind == GrantEventKind::Granted => {
                 let grant = LoggedGrant {
                     scope: event.scope.clone(),
-                    incarnation: INCARNATION,
+                    incarnation: self.restored.unwrap_or(INCARNATION),
                     epoch: event.epoch,
                     session: event.who.as_ref().unwrap().1.hash(),
                     request_id: None,
@@ -141,14 +145,34 @@ impl History {
         }
     }
 
-    /// P4: each certificate verifies, and names its grant's place in the log.
-    pub(super) fn check_positions(&self, verifier: &Verifier) -> Result<(), String> {
+    /// P4: each certificate verifies, and names its grant's place in the log. P5: a resource that sees
+    /// them in order takes each new holder's, and so no longer the earlier ones.
+    pub(super) fn check_certificates(
+        &self,
+        verifier: &Verifier,
+        has_rollback: bool,
+    ) -> Result<(), String> {
+        let mut fences: BTreeMap<&Scope, (Fence, Millis)> = BTreeMap::new();
         for (answered, certificate) in self.answered.iter().zip(&self.certificates) {
-            let broken = |why: &str| format!("P4 provenance is broken: {} {why}", answered.grant);
-            let verified = verifier.verify(certificate, clock::ms(FIRST_WALL) + answered.returned);
-            let verified = verified.map_err(|error| broken(&format!("is refused: {error}")))?;
-            if self.logged.get(&answered.grant) != Some(&verified.claims().position().index) {
-                return Err(broken("is at another index"));
+            let AnsweredGrant {
+                grant,
+                sent,
+                returned,
+            } = answered;
+            let verified = verifier.verify(certificate, clock::ms(FIRST_WALL) + returned);
+            let verified = verified.map_err(|why| format!("P4 is broken: {grant}: {why}"))?;
+            if !has_rollback && self.logged.get(grant) != Some(&verified.fence().position.index) {
+                return Err(format!("P4 is broken: {grant} is at another index"));
+            }
+            let fence = fences.get(&grant.scope);
+            match decide_advance(&grant.scope, fence.map(|it| &it.0), &verified) {
+                Advance::Raise(raised) => drop(fences.insert(&grant.scope, (raised, *returned))),
+                _ if fence.is_some_and(|(_, raised)| raised < sent) => {
+                    return Err(format!(
+                        "P5 is broken: {grant} does not fence its predecessor"
+                    ));
+                }
+                _ => {}
             }
         }
         Ok(())

@@ -7,7 +7,8 @@ use epoch_lab::planted::Bug;
 
 use super::Millis;
 use super::scenario::FaultKind::{
-    ClockJump, Cut, Isolate, Kill, Pause, PowerCut, Rollback, SlowDisk, TransferLeader,
+    ClockJump, Cut, Isolate, Kill, Pause, PowerCut, Restore, Rollback, SlowDisk, Stall,
+    TransferLeader,
 };
 use super::scenario::Target::{All, Leader, Node, Worker};
 use super::scenario::{Fault, Pace, Scenario};
@@ -65,7 +66,7 @@ bugs! {
     wrong_position: WrongPosition, "P4", scenario(7_000, [SlowDisk(1_500).of(All, 2_000..3_000), Kill.of(Node(1), 3_000..NEVER)]);
     leader_without_election: LeaderWithoutElection, "leads twice", idle(2_500, [Kill.of(Node(1), 2_000..2_100)]);
     snapshot_without_queue: SnapshotWithoutQueue, "differs", {
-        let mut scenario = on_one_scope(8_000, [Kill.of(Node(3), 1_500..6_000)]);
+        let mut scenario = on_one_scope(8_000, [Kill.of(Node(3), 1_500..6_000), SlowDisk(20).of(Node(3), 6_000..NEVER)]);
         (scenario.workers, scenario.work.hold) = (6, 40);
         scenario
     };
@@ -105,6 +106,20 @@ bugs! {
         Cut(2).of(Node(3), 3_000..6_000),
         Rollback.of(Node(1), 3_300..3_700),
         Pause.of(Node(2), 3_420..6_000),
+    ]);
+    foreign_batch_applied: ForeignBatchApplied, EARLY_LOSS, {
+        // The expiry is due at about 7 s, and reaches the log when node 1 leads again.
+        let mut scenario = idle(10_500, [
+            Isolate.of(Worker(0), 1_100..7_300),
+            Stall(3_000).of(Node(1), 6_500..7_300),
+            Pause.of(All, 7_300..8_300),
+        ]);
+        scenario.work.ttl = 6_000;
+        scenario
+    };
+    fence_without_incarnation: FenceWithoutIncarnation, "P5", on_one_scope(7_500, [
+        Restore.of(Node(1), 4_100..6_000),
+        ClockJump(3_000).of(All, 4_100..6_000),
     ]);
 
     keepalive_ignored: KeepaliveIgnored, EARLY_LOSS, idle(4_000, []);

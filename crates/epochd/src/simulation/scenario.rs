@@ -39,7 +39,11 @@ pub(super) enum FaultKind {
     PowerCut,
     /// The disk is copied now. At the fault's end the node restarts on that copy.
     Rollback,
+    /// As `Rollback`, but all nodes are restored from the newest snapshot in that copy.
+    Restore,
     Pause,
+    /// A thread that is about to propose loses its core for this long.
+    Stall(Millis),
     /// From the other nodes, and from every second worker.
     Isolate,
     /// From this other node only.
@@ -176,7 +180,7 @@ impl Scenario {
 
     pub(super) fn has_rollback(&self) -> bool {
         let mut faults = self.faults.iter();
-        faults.any(|fault| matches!(fault.kind, FaultKind::Rollback))
+        faults.any(|fault| matches!(fault.kind, FaultKind::Rollback | FaultKind::Restore))
     }
 }
 
@@ -203,11 +207,12 @@ fn draw_fault(random: &mut fastrand::Rng, nodes: NodeId, workers: u64, rolls_bac
     let node = draw_node(random, nodes);
     let some = pick(random, &[node, node, node, Target::All]);
     let worker = Target::Worker(random.u64(0..workers));
-    let (kind, target) = match random.u8(0..12) {
+    let (kind, target) = match random.u8(0..13) {
         0..4 if rolls_back => (FaultKind::Rollback, some),
         0 | 4 => (FaultKind::Kill, some),
         1 => (FaultKind::PowerCut, some),
         2 | 5 => (FaultKind::Pause, some),
+        12 => (FaultKind::Stall(pick(random, &[100, 3_000])), node),
         3 => (FaultKind::Isolate, node),
         6 => (FaultKind::Cut(random.u64(1..=nodes)), node),
         7 => (FaultKind::Mute, node),

@@ -62,6 +62,20 @@ fn neither_does_a_throttle_or_a_pause_of_all_nodes() {
 }
 
 #[test]
+fn a_leader_with_a_slow_disk_hands_over_only_if_the_others_reach_each_other() {
+    for (cut, leaderships) in [((1, 3), 2), ((2, 3), 1)] {
+        let mut scenario = Scenario::steady(Pace::default(), 4_000);
+        scenario.faults = vec![
+            FaultKind::Cut(cut.0).of(Target::Node(cut.1), 1_500..Millis::MAX),
+            FaultKind::SlowDisk(1_500).of(Target::Node(1), 2_500..Millis::MAX),
+        ];
+        (scenario.work.from, scenario.work.hold) = (2_500, 100);
+        let history = run(&scenario, None).unwrap();
+        assert_eq!(history.leaderships.len(), leaderships, "{cut:?}");
+    }
+}
+
+#[test]
 fn a_leader_that_fails_or_has_a_slow_disk_is_replaced_in_one_election() {
     for (kind, round_trip, within) in [
         (FaultKind::Kill, 0, 400),

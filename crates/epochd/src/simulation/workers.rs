@@ -53,8 +53,9 @@ fn connect(network: &Network, machine: MachineId, nodes: NodeId) -> Client {
 /// Works in one session after another, forever.
 pub(super) async fn work(network: Network, machine: MachineId, nodes: NodeId, work: Work) {
     let (client, holder) = (connect(&network, machine, nodes), "worker".parse().unwrap());
-    for number in 1.. {
-        let open_id = OpenId(Uuid::from_u64_pair(machine, number));
+    // A session that the cluster has not ended yet is taken over, as by a restarted worker.
+    let open_id = OpenId(Uuid::from_u64_pair(machine, 1));
+    loop {
         let options = OpenOptions::new(Duration::from_millis(work.ttl));
         let Ok(session) = client.resume_session(open_id, &holder, options).await else {
             sleep(RETRY_AFTER).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use epoch_core::NodeId;
+use epoch_core::{NodeId, VerifyingKey};
 use epoch_lab::planted::Bug;
 use epoch_store::SimFs;
 
@@ -11,6 +11,7 @@ use super::cluster::{self, NodeMachine};
 use super::history::{self, History};
 use super::network::Network;
 use super::process::Process;
+use super::restore::restore;
 use super::scenario::{Fault, FaultKind, Pace, Scenario, Target};
 use super::{MachineId, Millis, workers};
 use crate::seed::Seed;
@@ -38,8 +39,9 @@ pub(super) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<History, Stri
         history.check_grants()?;
         if !scenario.has_rollback() {
             history.check_retries()?;
-            history.check_positions(&cluster::verifier(scenario.nodes))?;
         }
+        let verifier = cluster::verifier(scenario.nodes, &world.restored_keys);
+        history.check_certificates(&verifier, scenario.has_rollback())?;
         history.forget_what_varies();
         Ok(history)
     };
@@ -81,6 +83,7 @@ struct World<'a> {
     joining: Arc<Mutex<Option<Seed>>>,
     /// Nodes that have stopped themselves, and stay down.
     stopped: Vec<NodeId>,
+    restored_keys: Vec<VerifyingKey>,
 }
 
 impl<'a> World<'a> {
@@ -95,6 +98,7 @@ impl<'a> World<'a> {
             active: Vec::new(),
             joining: Arc::default(),
             stopped: Vec::new(),
+            restored_keys: Vec::new(),
         };
         cluster::seeds(scenario.nodes).for_each(|seed| world.add_node(seed));
         for _ in 0..scenario.workers {
@@ -198,7 +202,10 @@ impl<'a> World<'a> {
         for ended in ended {
             tracing::info!(machines = ?ended.machines, "ends: {:?}", ended.fault.kind);
             for (node, copy) in ended.machines.iter().zip(ended.copies) {
-                self.nodes.get_mut(node).unwrap().crash(copy);
+                match ended.fault.kind {
+                    FaultKind::Restore => self.restore(&copy, now),
+                    _ => self.nodes.get_mut(node).unwrap().crash(copy),
+                }
             }
         }
         for fault in self.scenario.faults.iter().filter(|it| it.at == now) {
@@ -207,6 +214,20 @@ impl<'a> World<'a> {
         }
         if has_changed {
             self.apply_faults();
+        }
+    }
+
+    fn restore(&mut self, disk: &SimFs, now: Millis) {
+        // The operator's clock is right.
+        let machine = self.nodes.values_mut().next().unwrap();
+        machine.clock_ahead_ms = 0;
+        machine.enter(now);
+        for (seed, machine) in restore(disk) {
+            let bundle = seed.bundle().unwrap().unwrap();
+            let keys = bundle.bundle().keys().iter();
+            self.restored_keys = keys.map(|it| it.key.clone()).collect();
+            history::with(|it| it.restored = Some(seed.incarnation));
+            self.nodes.insert(seed.node, machine);
         }
     }
 
@@ -222,7 +243,7 @@ impl<'a> World<'a> {
         tracing::info!(?machines, "begins: {:?}", fault.kind);
         let mut copies = Vec::new();
         match fault.kind {
-            FaultKind::Rollback => {
+            FaultKind::Rollback | FaultKind::Restore => {
                 copies.extend(machines.iter().map(|it| self.nodes[it].copy_disk()))
             }
             FaultKind::Pace(pace) => self.pace = pace,
@@ -253,7 +274,7 @@ impl<'a> World<'a> {
         (links.round_trip, links.jitter) = (self.pace.round_trip, self.pace.jitter);
         (links.cut, links.off) = Default::default();
         for machine in self.nodes.values_mut() {
-            (machine.flush, machine.clock_ahead_ms) = (self.pace.flush, 0);
+            (machine.flush, machine.stall, machine.clock_ahead_ms) = (self.pace.flush, 0, 0);
         }
         let nodes: Vec<_> = self.nodes.keys().copied().collect();
         let some_clients = self.clients.keys().step_by(2);
@@ -287,6 +308,7 @@ impl<'a> World<'a> {
                     (FaultKind::Cut(other), _) => links.cut.extend([(id, other), (other, id)]),
                     (FaultKind::Mute, _) => links.cut.extend(nodes.iter().map(|it| (id, *it))),
                     (FaultKind::SlowDisk(flush), Some(machine)) => machine.flush = flush,
+                    (FaultKind::Stall(stall), Some(machine)) => machine.stall = stall,
                     (FaultKind::ClockJump(ms), Some(machine)) => machine.clock_ahead_ms = ms,
                     _ => {}
                 }

@@ -51,12 +51,17 @@ async fn serves_status(cluster: &Cluster, id: u64) -> Result<()> {
     let nodes = status["nodes"].as_array().context("no nodes")?;
     assert_eq!(nodes.len(), 3);
     for node in nodes {
-        let fields = "id client peer admin role formats stalled state tls_certificates flush_us";
-        match node["id"] == status["node"] {
-            true => assert_fields(node, fields),
-            false => assert_fields(node, &format!("{fields} round_trip_us")),
-        }
         let leads = node["id"] == number(&status, "leader")?;
+        let mut fields =
+            "id client peer admin role formats stalled state tls_certificates".to_owned();
+        if node["id"] != status["node"] {
+            fields += " round_trip_us";
+        }
+        // Absent before a node's first flush, and after slow ones.
+        if node.get("flush_us").is_some() {
+            fields += " flush_us";
+        }
+        assert_fields(node, &fields);
         assert_eq!(node["role"], if leads { "leader" } else { "voter" });
     }
     // Metrics are served only on the admin listener.

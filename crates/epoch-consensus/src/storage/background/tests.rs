@@ -15,6 +15,7 @@ use openraft::storage::RaftStateMachine as _;
 use super::*;
 use crate::state::hashes::StateHashes;
 use crate::state::machine::StateMachine;
+use crate::storage::log_status::LogStatus;
 use crate::storage::snapshots::applied_of;
 use crate::test_node::{TestHost, empty_state, log_id};
 
@@ -36,6 +37,7 @@ impl StoredNode {
         };
         let applied = found.meta.as_ref().map(applied_of).transpose().unwrap();
         let machine = StateMachine {
+            log: flushed_log(),
             state: SharedState::new(found.state, applied.unwrap_or_default()),
             snapshots: SnapshotStore::new(found.snapshots),
             background: BackgroundWriter::start(
@@ -222,4 +224,12 @@ async fn states_are_saved_in_the_order_in_which_they_were_frozen() {
     builder.build_snapshot().await.unwrap();
     assert_chain(second.await.unwrap().1, Some(30), 40);
     node.restart(folder.path(), StateSource::Checkpoint, 40);
+}
+
+/// A log whose disk has every entry.
+fn flushed_log() -> LogStatus {
+    let log = LogStatus::default();
+    let last = Some(log_id(u64::MAX, u64::MAX));
+    log.position.send_modify(|it| it.last = last);
+    log
 }

@@ -214,10 +214,9 @@ async fn a_leader_can_send_its_entries_during_their_flush_but_not_commit_them() 
         assert!(read.iter().map(|it| it.log_id.index).eq(range));
     }
     let status = store.status.clone();
-    let mut committing = std::pin::pin!(store.save_committed(Some(log_id(7, 2))));
-    assert!(futures::poll!(&mut committing).is_pending());
+    store.save_committed(Some(log_id(7, 2))).await.unwrap();
     assert_eq!(status.committed(), Some(log_id(7, 0)));
     gate.set(false);
-    committing.await.unwrap();
+    status.flushed(Some(log_id(7, 2))).await;
     assert_eq!(status.committed(), Some(log_id(7, 2)));
 }
