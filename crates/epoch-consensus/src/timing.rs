@@ -1,7 +1,7 @@
 //! Every time-out of consensus, and the inequalities between them.
 //!
 //! No time-out here waits for a disk, unless it is *stretched*: then it grows with the measured round
-//! trip and flush. See [`COMMITS_ALLOWED`].
+//! trip and flush. See `COMMITS_ALLOWED`.
 
 use std::time::Duration;
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use epoch_drill::{clock, wait};
-use futures::future::try_join_all;
+use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use tokio::time::sleep;
 
-use crate::figure::{Figure, Findings};
+use crate::figure::{Better, Figure, Findings};
 use crate::load::{Load, Meter};
 use crate::statistics::counted;
 use crate::system::{Cluster, Connection, System};
@@ -27,6 +27,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 const FAILED_CALLS: Figure = Figure::cost("failed acquires", "");
 const ELECTIONS: Figure = Figure::cost("elections", "");
+const OPENED_SESSIONS: Figure = Figure::new("opened sessions", "", Better::Higher);
 const LOST_SESSIONS: Figure = Figure::cost("lost sessions", "");
 
 pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
@@ -46,10 +47,20 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
         let (sent, open) = (clock::boot(), async |_| {
             connection.clone().open_for(TTL).await
         });
-        let sessions = try_join_all((0..SESSIONS_PER_STREAM).map(open)).await?;
-        anyhow::Ok((connection, sessions, sent))
+        // etcd refuses some on a very slow disk.
+        let sessions = join_all((0..SESSIONS_PER_STREAM).map(open)).await;
+        (
+            connection,
+            Vec::from_iter(sessions.into_iter().flatten()),
+            sent,
+        )
     });
-    let opened = wait::bounded("the sessions are open", try_join_all(opening)).await??;
+    let mut opened = wait::bounded("the sessions are open", join_all(opening)).await?;
+    opened.retain(|(_, sessions, _)| !sessions.is_empty());
+    let sessions = opened
+        .iter()
+        .map(|(_, sessions, _)| sessions.len() as u64)
+        .sum();
     for (connection, sessions, sent) in opened {
         let (meter, lost) = (keeping.meter(), Arc::clone(&lost));
         keeping.spawn(keep(connection, sessions, sent, meter, lost));
@@ -80,6 +91,7 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let counts = [
         (FAILED_CALLS, failed.load(Ordering::Relaxed)),
         (ELECTIONS, first.term().await?.saturating_sub(term)),
+        (OPENED_SESSIONS, sessions),
         (LOST_SESSIONS, lost.load(Ordering::Relaxed)),
     ];
     let counts = counts.map(|(figure, count)| (figure, count as f64));

@@ -88,12 +88,10 @@ pub(super) async fn run(
     mut queue: mpsc::Receiver<QueuedCommand>,
     metrics: Metrics,
 ) {
-    // Commands that did not fit into the previous batch, or were voided with it.
+    // Commands that did not fit into the previous batch, were voided with it, or came just after it.
     let mut left = Vec::new();
     loop {
-        if left.is_empty() {
-            left = wait_for_commands(&mut queue).await;
-        }
+        wait_for_commands(&mut left, &mut queue).await;
         // During a leader transfer commands queue up. Afterwards their callers learn the new leader.
         consensus.leadership_settled().await;
         let batch = gather(&mut left, &mut queue);
@@ -118,23 +116,24 @@ pub(super) async fn run(
     }
 }
 
-/// Waits until there is a reason to start a batch, and returns its first commands.
-async fn wait_for_commands(queue: &mut mpsc::Receiver<QueuedCommand>) -> Vec<QueuedCommand> {
-    let Some(first) = queue.recv().await else {
+/// Adds to `commands` until there is a reason to start a batch.
+async fn wait_for_commands(
+    commands: &mut Vec<QueuedCommand>,
+    queue: &mut mpsc::Receiver<QueuedCommand>,
+) {
+    if commands.is_empty() && queue.recv_many(commands, 1).await == 0 {
         return std::future::pending().await;
-    };
-    let mut commands = vec![first];
+    }
     let urgent = async {
-        while matches!(commands.last(), Some((.., Urgency::WithNext)))
-            && let Some(next) = queue.recv().await
-        {
+        let mut is_urgent = commands.iter().any(|it| it.2 == Urgency::Now);
+        while !is_urgent && let Some(next) = queue.recv().await {
+            is_urgent = next.2 == Urgency::Now;
             commands.push(next);
         }
     };
     let _patience_ended = timeout(PATIENCE, urgent).await;
     // Calls that arrived at the same time belong in this batch.
     tokio::task::yield_now().await;
-    commands
 }
 
 /// Takes what fits into one batch from `left`, then from `queue`. The rest stays in `left`.
@@ -230,10 +229,12 @@ mod tests {
             send(Urgency::Now);
             send(Urgency::WithNext);
         };
-        let (first, ()) = tokio::join!(wait_for_commands(&mut queue), later);
+        let (mut first, mut second) = (Vec::new(), Vec::new());
+        tokio::join!(wait_for_commands(&mut first, &mut queue), later);
         let urgencies: Vec<_> = first.iter().map(|(.., urgency)| *urgency).collect();
         assert_eq!(urgencies, [Urgency::WithNext, Urgency::Now]);
-        assert_eq!(wait_for_commands(&mut queue).await.len(), 1);
+        wait_for_commands(&mut second, &mut queue).await;
+        assert_eq!(second.len(), 1);
     }
 
     #[test]

@@ -66,7 +66,7 @@ bugs! {
     wrong_position: WrongPosition, "P4", scenario(7_000, [SlowDisk(1_500).of(All, 2_000..3_000), Kill.of(Node(1), 3_000..NEVER)]);
     leader_without_election: LeaderWithoutElection, "leads twice", idle(2_500, [Kill.of(Node(1), 2_000..2_100)]);
     snapshot_without_queue: SnapshotWithoutQueue, "differs", {
-        let mut scenario = on_one_scope(8_000, [Kill.of(Node(3), 1_500..6_000), SlowDisk(20).of(Node(3), 6_000..NEVER)]);
+        let mut scenario = on_one_scope(8_500, [Kill.of(Node(3), 1_500..7_000), SlowDisk(20).of(Node(3), 7_000..NEVER)]);
         (scenario.workers, scenario.work.hold) = (6, 40);
         scenario
     };
