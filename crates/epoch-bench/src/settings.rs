@@ -69,17 +69,9 @@ impl Settings {
         self.duration.unwrap_or(Duration::from_secs(default_s))
     }
 
-    /// What the servers run under. strace detaches itself, so that they keep their process ids.
+    /// What the servers run under.
     pub(crate) fn launcher(&self) -> Vec<OsString> {
-        let Some(flush) = self.flush else {
-            return Vec::new();
-        };
-        let delay_us = flush.as_micros();
-        let strace = format!(
-            "strace -D -f -qq --seccomp-bpf -o /dev/null -e signal=none -e trace=fdatasync \
-             -e inject=fdatasync:delay_enter={delay_us}"
-        );
-        strace.split(' ').map(OsString::from).collect()
+        self.flush.map(slowing_flushes).unwrap_or_default()
     }
 
     /// The length of an ordinary measurement.
@@ -98,6 +90,19 @@ impl Settings {
     }
 }
 
+/// strace detaches itself, so that the servers keep their process ids.
+///
+/// It stops a new thread at every system call, until that makes one of the traced calls. A thread that
+/// never flushes would stay slow. So two calls are traced with which threads of glibc, Rust and Go begin.
+fn slowing_flushes(by: Duration) -> Vec<OsString> {
+    let strace = format!(
+        "strace -D -f -qq --seccomp-bpf -o /dev/null -e signal=none \
+         -e trace=fdatasync,set_robust_list,sigaltstack -e inject=fdatasync:delay_enter={}",
+        by.as_micros()
+    );
+    strace.split(' ').map(OsString::from).collect()
+}
+
 fn rising<T: Copy + Ord>(given: &[T], default: &[T]) -> Vec<T> {
     let mut numbers = if given.is_empty() { default } else { given }.to_vec();
     numbers.sort_unstable();
@@ -110,5 +115,26 @@ impl fmt::Debug for Settings {
         let mut settings = formatter.debug_struct("Settings");
         settings.field("command", &self.command);
         settings.finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn slow_flushes_stop_no_other_system_call() {
+        let child = "(for _ in {1..1000}; do : >/dev/null; done; exec cat /proc/self/status); :";
+        let launcher = slowing_flushes(Duration::from_millis(2));
+        let mut strace = Command::new(&launcher[0]);
+        let output = strace.args(&launcher[1..]).args(["bash", "-c", child]);
+        let status = String::from_utf8(output.output().unwrap().stdout).unwrap();
+        let stops = |line: &str| {
+            let count = line.strip_prefix("voluntary_ctxt_switches:")?;
+            count.trim().parse::<u32>().ok()
+        };
+        assert!(status.lines().find_map(stops).unwrap() < 1_000, "{status}");
     }
 }
