@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Write as _};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -21,6 +22,9 @@ use tokio::signal::unix::{SignalKind, signal};
 /// steady load a node grew by 14 MB a minute.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
+
+/// How long the exit waits for files that are being written. A disk that hangs must not prevent it.
+const LAST_WRITES_WITHIN: Duration = Duration::from_secs(2);
 
 /// A Raft-replicated cluster that hands out epochs: fencing tokens that only ever rise, with
 /// signed certificates that say where they came from.
@@ -112,10 +116,12 @@ fn run(mut cli: EpochdCli) -> anyhow::Result<ExitCode> {
         EpochdCommand::Dev(args) => args.use_temporary_folder()?,
         _ => None,
     };
-    run_command(cli)
+    let runtime = tokio::runtime::Runtime::new()?;
+    let ended = runtime.block_on(run_command(cli));
+    runtime.shutdown_timeout(LAST_WRITES_WITHIN);
+    ended
 }
 
-#[tokio::main]
 async fn run_command(cli: EpochdCli) -> anyhow::Result<ExitCode> {
     epochd::log::start(&cli.log).map_err(UsageError)?;
     // With a handler for SIGXFSZ, exceeding the file size limit is a write error, as on a full

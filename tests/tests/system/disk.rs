@@ -103,3 +103,26 @@ async fn a_node_serves_although_its_stderr_cannot_be_written() -> Result<()> {
     assert_eq!(serve(2)?.wait().await?.code(), Some(1));
     cluster.unharmed()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sigterm_ends_a_node_whose_disk_hangs() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    let (shim, delay) = (cluster.path().join("shim.so"), cluster.path().join("delay"));
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/shims/slow_sync.c");
+    let mut cc = tokio::process::Command::new("cc");
+    let built = run(cc
+        .args(["-shared", "-fPIC", source, "-ldl", "-o"])
+        .arg(&shim))
+    .await?;
+    ensure!(built.code == Some(0), "{built:?}");
+    cluster.set_environment(3, "LD_PRELOAD", &shim)?;
+    cluster.set_environment(3, "SLOW_SYNC_FILE", &delay)?;
+    cluster.start_all().await?;
+    fs::write(&delay, "3600000")?;
+    // Node 3 then wants to write down its peer's new process.
+    cluster.kill(2)?;
+    cluster.start_node(2)?;
+    eventually!(cluster.folder(3).join("peers.json.tmp").exists());
+    assert_eq!(cluster.terminate(3).await?.code(), Some(0));
+    cluster.unharmed()
+}
