@@ -352,3 +352,50 @@ impl SharedGrant {
 pub(super) fn malformed_grant(fault: String) -> Error {
     Error::malformed("a call for a grant", fault).with_outcome_unknown(true)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Weak;
+
+    use super::*;
+    use crate::Holding;
+    use crate::session::registry::GrantRegistry;
+
+    #[test]
+    fn a_lost_grant_that_the_cluster_lists_again_is_given_up_when_it_is_adopted() {
+        let holding = Holding {
+            scope: Scope::parse("a").unwrap(),
+            epoch: Epoch::new(7).unwrap(),
+            request_id: None,
+            position: wire::position(Some(v1::Position::default())).unwrap(),
+            metadata: String::new(),
+        };
+        let grant = Arc::new(SharedGrant {
+            id: GrantIdentity {
+                scope: holding.scope.clone(),
+                epoch: holding.epoch,
+                incarnation: "01a2bf0c-4c46-70b5-b440-2e2919938696".parse().unwrap(),
+                position: holding.position,
+            },
+            audience: Vec::new(),
+            signatures: AtomicU32::new(0),
+            certificate: Mutex::new(CurrentCertificate {
+                token: "".into(),
+                requested_ms: 0,
+            }),
+            lost: CancellationToken::new(),
+            loss: OnceLock::new(),
+        });
+        let mut registry = GrantRegistry::default();
+        registry.loss_notified(&v1::LostGrant {
+            scope: "a".to_owned(),
+            epoch: 7,
+            ..v1::LostGrant::default()
+        });
+        registry.reconcile(&[], vec![holding]);
+        registry.insert(&grant, Weak::new());
+        assert!(grant.is_lost());
+        assert_eq!(registry.unclaimed(), []);
+        assert_eq!(registry.keys(), [grant.key()]);
+    }
+}

@@ -119,6 +119,10 @@ impl GrantRegistry {
     pub(super) fn insert(&mut self, grant: &Arc<SharedGrant>, handle: Weak<GrantHandle>) {
         let key = grant.key();
         if self.lost_early.contains(&key) {
+            // Rolled-back disks can bring a lost grant back. Dropping its handle must then release it.
+            if let Some(listed) = self.detached.get_mut(&key) {
+                *listed = DetachedGrant::GivenUp;
+            }
             return grant.lose(GrantLoss::Superseded);
         }
         match self.live.get_mut(&key.0) {
