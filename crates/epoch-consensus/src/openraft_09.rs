@@ -2,6 +2,7 @@
 
 pub(crate) mod commit_notice;
 pub(crate) mod heartbeat_worker;
+mod initialize_after_vote;
 pub(crate) mod leader_transfer;
 mod pre_vote;
 pub(crate) mod step_down;

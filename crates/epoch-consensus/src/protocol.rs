@@ -78,7 +78,8 @@ pub(crate) struct Protocol {
 #[derive(Debug, Clone, Copy)]
 struct PeerStatus {
     arrived: Duration,
-    initialized: bool,
+    /// Its log has more than the first entry. An older node does not tell that from a vote.
+    has_history: bool,
     has_leader: bool,
     knows_time: bool,
     quiet: bool,
@@ -173,9 +174,11 @@ impl Protocol {
         self.clocks.record(peer, wall, sent, arrived);
         let known = self.peers.get(&peer).map(|status| status.round_trips);
         let last_log_id = answer.last_log_id.as_deref().map(decode);
+        let last_log_id: Option<LogId> = last_log_id.and_then(Result::ok);
         let status = PeerStatus {
             arrived,
-            initialized: answer.initialized,
+            has_history: last_log_id > Some(LogId::default())
+                || answer.initialized && answer.flush_us.is_none(),
             has_leader: answer.has_leader,
             knows_time: answer.knows_time,
             quiet: answer.quiet,
@@ -186,7 +189,7 @@ impl Protocol {
                 None => Some(FLUSH_ASSUMED),
             },
             slow_disk: answer.slow_disk,
-            last_log_id: last_log_id.and_then(Result::ok),
+            last_log_id,
         };
         self.peers.insert(peer, status);
     }

@@ -15,26 +15,14 @@ impl Consensus {
                     if let Err(error) = self.raft.trigger().elect().await {
                         tracing::debug!(%error, "no campaign");
                     }
-                    if self.protocol().may_initialize() {
-                        self.initialize_if_new().await;
+                    if self.bootstrap.may_begin && self.protocol().may_initialize() {
+                        self.initialize().await;
                     }
                 }
                 Campaign::AskPeers => self.refresh_statuses(),
                 Campaign::Wait => {}
             }
             tokio::time::sleep(pause).await;
-        }
-    }
-
-    /// Initializes the cluster's log with the first voters, unless there is a log.
-    async fn initialize_if_new(&self) {
-        if !self.bootstrap.may_begin || !matches!(self.raft.is_initialized().await, Ok(false)) {
-            return;
-        }
-        match self.raft.initialize(self.bootstrap.nodes.clone()).await {
-            Ok(()) => tracing::info!("cluster initialized"),
-            // Another node was first; its entries arrive by replication.
-            Err(error) => tracing::debug!(%error, "not initialized here"),
         }
     }
 }

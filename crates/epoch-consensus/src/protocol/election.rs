@@ -107,11 +107,13 @@ impl Protocol {
             && self.is_quorum(would_vote)
     }
 
-    /// Whether this node should initialize the cluster's log: no peer has a log, and no peer with a
-    /// lower id is reachable. If two nodes do it at once, that is safe but costs an election.
+    /// Whether this node should write the log's first entry: no peer has more than that, and no reachable
+    /// voter has it, or has a lower id. If two nodes do it at once, that is safe but costs an election.
     pub(crate) fn may_initialize(&self) -> bool {
-        let mut peers = self.peers.iter();
-        !peers.any(|(peer, it)| it.initialized || *peer < self.me && it.arrived >= self.recently())
+        let mut voters = self.able_voters();
+        self.disk.last_log_id.is_none()
+            && !self.peers.values().any(|it| it.has_history)
+            && !voters.any(|(voter, it)| it.last_log_id.is_some() || voter < self.me)
     }
 
     /// When this node's turn begins.

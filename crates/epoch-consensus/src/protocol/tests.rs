@@ -346,6 +346,26 @@ fn a_flush_counts_while_it_runs_and_is_forgotten_when_the_log_is_idle() {
 }
 
 #[test]
+fn the_first_entry_is_written_beside_peers_that_have_only_voted() {
+    let may_initialize = |flush_us, last: Option<LogId>| {
+        let mut node = voter(2);
+        node.hears(3, |it| {
+            (it.initialized, it.flush_us) = (true, flush_us);
+            it.last_log_id = last.map(|id| encode(&id).unwrap());
+        });
+        let while_reachable = node.may_initialize();
+        node.wait(SECOND * 60);
+        (while_reachable, node.may_initialize())
+    };
+    assert_eq!(may_initialize(Some(0), None), (true, true));
+    let first = Some(LogId::default());
+    assert_eq!(may_initialize(Some(0), first), (false, true));
+    let later = Some(log_id(1, 1));
+    assert_eq!(may_initialize(Some(0), later), (false, false));
+    assert_eq!(may_initialize(None, None), (false, false), "an older node");
+}
+
+#[test]
 fn a_campaign_needs_a_reachable_quorum_without_a_leader() {
     let mut node = voter(1);
     assert!(!node.may_campaign());

@@ -96,3 +96,15 @@ fn a_leader_that_fails_or_has_a_slow_disk_is_replaced_in_one_election() {
         assert_eq!(history.leaderships.len(), 2, "{kind:?}");
     }
 }
+
+#[test]
+fn the_others_begin_the_cluster_if_the_first_candidate_dies_after_their_votes() {
+    let pace = Pace {
+        flush: 1_200,
+        ..Pace::default()
+    };
+    let mut scenario = Scenario::steady(pace, 5_700);
+    scenario.faults = vec![FaultKind::Kill.of(Target::Node(1), 5_600..Millis::MAX)];
+    let history = run(&scenario, None).unwrap();
+    assert!(history.leaderships.keys().all(|it| it.node != 1));
+}

@@ -1,0 +1,37 @@
+//! Writes the log's first entry, which names the voters and is the same on every node.
+//!
+//! openraft refuses that once this node has voted. If the first candidate then fails before it has
+//! sent the entry, its voters could never campaign. So they get the entry as if from a leader.
+
+use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
+
+use super::step_down::NOBODY;
+use crate::Consensus;
+use crate::types::{LogEntry, LogId, Vote};
+
+impl Consensus {
+    pub(super) async fn initialize(&self) {
+        let (voters, term) = (self.bootstrap.nodes.clone(), self.view_now().term);
+        let written = if term == 0 {
+            self.raft.initialize(voters).await.is_ok()
+        } else {
+            let first = LogEntry {
+                log_id: LogId::default(),
+                payload: EntryPayload::Membership(voters.into()),
+            };
+            let request = AppendEntriesRequest {
+                vote: Vote::new_committed(term.saturating_add(1), NOBODY),
+                prev_log_id: None,
+                entries: vec![first],
+                leader_commit: None,
+            };
+            let answer = self.raft.append_entries(request).await;
+            answer.is_ok_and(|it| it.is_success())
+        };
+        // Otherwise another node was first, and its entries arrive by replication.
+        if written {
+            tracing::info!("cluster initialized");
+        }
+    }
+}
