@@ -21,7 +21,7 @@ pub struct Report {
     pub setup: Setup,
     /// What a reader should know about the figures.
     pub notes: Vec<String>,
-    /// One error for each shape that failed.
+    /// One error for each shape and system that failed.
     pub failures: Vec<String>,
     /// Whether the run was stopped before its end.
     pub interrupted: bool,

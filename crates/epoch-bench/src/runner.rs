@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Error, Result};
 use epoch_drill::clock;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
@@ -32,8 +32,9 @@ impl Bench {
 
     /// Runs the shapes, and blocks meanwhile: the generator has a runtime of its own.
     ///
-    /// A shape that fails has no figures in the report, and the others still run. After
-    /// `interrupt`, the report has the shapes that had ended. No server or data is left either way.
+    /// A shape that fails has no figures in the report, or only epochd's if etcd failed. The others
+    /// still run. After `interrupt`, the report has the shapes that had ended. No server or data is
+    /// left either way.
     pub fn run(self, interrupt: &CancellationToken) -> Report {
         let runtime = generator(self.setup.generator_threads);
         let mut report = Report::new(self.setup);
@@ -61,21 +62,30 @@ fn generator(threads: usize) -> Result<Runtime> {
 async fn run_all(settings: &Settings, report: &mut Report) {
     let began = clock::boot();
     for shape in settings.chosen_shapes() {
-        match repeat(shape, settings, began).await {
+        let mut fail = |error: Error| {
+            let failure = format!("{error:#}");
+            (settings.on_step)(&failure);
+            report.failures.push(failure);
+        };
+        match repeat(shape, settings, began, &mut fail).await {
             Ok([epochd, etcd]) => report.add(shape, epochd, etcd),
-            Err(error) => {
-                let failure = format!("{error:#}");
-                (settings.on_step)(&failure);
-                report.failures.push(failure);
-            }
+            Err(error) => fail(error),
         }
         report.elapsed_s = clock::since(began).as_secs();
     }
 }
 
 /// Alternates, so that a machine that changes its speed affects both systems alike.
-async fn repeat(shape: Shape, settings: &Settings, began: Duration) -> Result<[Findings; 2]> {
-    let [mut epochd, mut etcd] = <[Findings; 2]>::default();
+///
+/// If etcd fails, as it may on a very slow disk, epochd goes on alone.
+async fn repeat(
+    shape: Shape,
+    settings: &Settings,
+    began: Duration,
+    mut on_etcd_failure: impl FnMut(Error),
+) -> Result<[Findings; 2]> {
+    let mut epochd = Findings::default();
+    let mut etcd = (settings.etcd.is_some() && shape.runs_on_etcd()).then(Findings::default);
     let repetitions = match shape.is_repeated() {
         true => settings.repetitions,
         false => 1,
@@ -90,12 +100,15 @@ async fn repeat(shape: Shape, settings: &Settings, began: Duration) -> Result<[F
         };
         announce(Epochd::NAME);
         once::<Epochd>(shape, settings, &mut epochd).await?;
-        if settings.etcd.is_some() && shape.runs_on_etcd() {
+        if let Some(findings) = &mut etcd {
             announce(Etcd::NAME);
-            once::<Etcd>(shape, settings, &mut etcd).await?;
+            if let Err(error) = once::<Etcd>(shape, settings, findings).await {
+                on_etcd_failure(error);
+                etcd = None;
+            }
         }
     }
-    Ok([epochd, etcd])
+    Ok([epochd, etcd.unwrap_or_default()])
 }
 
 async fn once<S: System>(shape: Shape, settings: &Settings, all: &mut Findings) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::binaries::{binary, installed};
@@ -194,13 +194,35 @@ async fn an_interrupted_bench_leaves_no_server() -> Result<()> {
     Ok(())
 }
 
+/// A script in `folder` that runs `real`, but fails if the first argument is `failing`.
+fn broken(folder: &TempDir, real: &Path, failing: &str) -> Result<PathBuf> {
+    let path = folder.path().join("broken");
+    let script = format!("#!/bin/sh\n[ $1 = {failing} ] && echo out of luck && exit 1\nexec");
+    fs::write(&path, format!("{script} {real:?} \"$@\""))?;
+    fs::set_permissions(&path, Permissions::from_mode(0o755))?;
+    Ok(path)
+}
+
+#[tokio::test]
+async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
+    let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
+    let broken = broken(&scripts, &installed("etcd")?, "--name")?;
+    let mut bench = folders.bench("acquire --clients 3 --duration 100ms --repetitions 2")?;
+    let output = run(bench.arg("--etcd").arg(&broken)).await?;
+    output.exits(1, &["acquire failed on etcd", "out of luck"])?;
+    let report = folders.report()?;
+    check_figures(&report, &["epochd"], &["acquire: 3 clients: rate"])?;
+    let row = &report["results"][0];
+    assert_eq!(row["epochd"]["values"].as_array().map(Vec::len), Some(2));
+    ensure!(row["etcd"].is_null() && row["ratio"].is_null(), "{row}");
+    assert_eq!(report["failures"].as_array().map(Vec::len), Some(1));
+    folders.check_clean()
+}
+
 #[tokio::test]
 async fn a_node_that_exits_fails_the_run_with_its_last_words() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
-    let (broken, real) = (scripts.path().join("epochd"), binary("epochd")?);
-    let script = "#!/bin/sh\n[ $1 = serve ] && echo out of luck && exit 1\nexec";
-    fs::write(&broken, format!("{script} {real:?} \"$@\""))?;
-    fs::set_permissions(&broken, Permissions::from_mode(0o755))?;
+    let broken = broken(&scripts, &binary("epochd")?, "serve")?;
     let output = run(folders.bench("acquire")?.arg("--epochd").arg(&broken)).await?;
     output.exits(1, &["acquire failed on epochd", "out of luck"])?;
     ensure!(output.stdout.is_empty(), "{output:?}");
