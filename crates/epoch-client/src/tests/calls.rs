@@ -60,6 +60,24 @@ async fn a_cluster_that_is_slower_than_the_attempt_time_out_still_serves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_late_refusal_counts_only_if_the_retry_is_not_granted() {
+    for (retry, refusal) in [
+        (Late(1_200), None),
+        (HeldLate(2_400), Some(Reason::ScopeHeld)),
+        (Silence, Some(Reason::ScopeHeld)),
+    ] {
+        let [first, second] = nodes();
+        first.reply::<AcquireRequest>(&[HeldLate(2_400)]);
+        second.reply::<AcquireRequest>(&[retry]);
+        let error = client(&[&first, &second]).acquire(request()).await.err();
+        let kind = error.map(|it| it.kind());
+        assert_eq!(kind, refusal.map(ErrorKind::Refused), "{retry:?}");
+        let counts = [first, second].map(|node| node.count::<AcquireRequest>());
+        assert_eq!(counts, [1, 1], "{retry:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_call_leaves_a_silent_leader_once_another_node_names_a_new_one() {
     let [old, follower, new] = nodes();
     old.script().leader = Some(old.endpoint.clone());

@@ -39,6 +39,8 @@ pub(super) enum FakeReply {
     Silence,
     /// The answer is this many milliseconds late.
     Late(u64),
+    /// `SCOPE_HELD`, this many milliseconds late.
+    HeldLate(u64),
     /// A proxy answers in the node's place.
     Proxy(Code),
 }
@@ -301,6 +303,10 @@ impl FakeNode {
             Refuse(reason) => return Err(self.refusal(reason)),
             Silence => std::future::pending().await,
             Late(ms) => sleep(Duration::from_millis(ms)).await,
+            HeldLate(ms) => {
+                sleep(Duration::from_millis(ms)).await;
+                return Err(self.refusal(Reason::ScopeHeld));
+            }
             Proxy(code) => return Err(Status::new(code, "a proxy's answer")),
         }
         Ok(self.respond(answer))
@@ -315,7 +321,7 @@ impl FakeNode {
             Serve => (None, 0),
             Late(ms) => (None, ms),
             Refuse(reason) => (Some(reason), 0),
-            Silence | Proxy(_) => return None,
+            Silence | Proxy(_) | HeldLate(_) => return None,
         };
         if script.wants_progress && request.progress == script.served_mark {
             reason = Some(Reason::SessionStalled);

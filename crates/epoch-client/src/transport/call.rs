@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use epoch_core::Reason;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::{Code, Request, Response, Status};
 
 use super::ClientTransport;
@@ -97,7 +97,19 @@ impl ClientTransport {
             let ended = tokio::select! {
                 biased;
                 answer = &mut running => AttemptEnd::Answer(Arc::clone(&node), answer),
-                (node, answer) = final_answer(&mut overdue) => AttemptEnd::Answer(node, answer),
+                (earlier, answer) = final_answer(&mut overdue) => {
+                    // The retry may succeed after this refusal, so its answer goes first.
+                    if answer.is_err()
+                        && effect != CallEffect::Read
+                        && sent.is_set()
+                        && let Ok(answer) = timeout_at(deadline, &mut running).await
+                        && is_final(&answer)
+                    {
+                        AttemptEnd::Answer(Arc::clone(&node), answer)
+                    } else {
+                        AttemptEnd::Answer(earlier, answer)
+                    }
+                }
                 () = timed_out => AttemptEnd::TimedOut,
                 // Silence is normal during a wait, so such a call does not ask by itself.
                 () = pool.deposed(&node, wait.is_zero()), if effect != CallEffect::Once => {
@@ -163,8 +175,7 @@ async fn final_answer<T>(
             let Poll::Ready(answer) = Pin::new(attempt).poll(context) else {
                 return true;
             };
-            let refusal = answer.as_ref().err().map(classify);
-            if refusal.is_none_or(|outcome| outcome == AttemptOutcome::Refused) {
+            if is_final(&answer) {
                 found = Poll::Ready((Arc::clone(node), answer));
             }
             false
@@ -172,6 +183,11 @@ async fn final_answer<T>(
         found
     })
     .await
+}
+
+fn is_final<T>(answer: &Result<T, Status>) -> bool {
+    let failure = answer.as_ref().err().map(classify);
+    failure.is_none_or(|outcome| outcome == AttemptOutcome::Refused)
 }
 
 /// Runs a single attempt with a time limit.
