@@ -90,10 +90,10 @@ impl Settings {
     }
 }
 
-/// strace detaches itself, so that the servers keep their process ids.
+/// The command that delays each flush. strace detaches itself, so the servers keep their process ids.
 ///
-/// It stops a new thread at every system call, until that makes one of the traced calls. A thread that
-/// never flushes would stay slow. So two calls are traced with which threads of glibc, Rust and Go begin.
+/// strace stops a new thread at every system call until the thread makes a traced call. A thread that
+/// never flushes would stay slow. So the first calls of glibc, Rust and Go threads are traced too.
 fn slowing_flushes(by: Duration) -> Vec<OsString> {
     let strace = format!(
         "strace -D -f -qq --seccomp-bpf -o /dev/null -e signal=none \

@@ -78,7 +78,7 @@ pub(crate) struct Protocol {
 #[derive(Debug, Clone, Copy)]
 struct PeerStatus {
     arrived: Duration,
-    /// Its log has more than the first entry. An older node does not tell that from a vote.
+    /// Its log has more than the first entry. An older node reports a mere vote the same way.
     has_history: bool,
     has_leader: bool,
     knows_time: bool,

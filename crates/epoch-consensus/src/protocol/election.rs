@@ -107,8 +107,9 @@ impl Protocol {
             && self.is_quorum(would_vote)
     }
 
-    /// Whether this node should write the log's first entry: no peer has more than that, and no reachable
-    /// voter has it, or has a lower id. If two nodes do it at once, that is safe but costs an election.
+    /// Whether this node should write the log's first entry. No peer may have a later entry. Each
+    /// reachable voter must have an empty log and a higher id. If two nodes do it at once, that is
+    /// safe but costs an election.
     pub(crate) fn may_initialize(&self) -> bool {
         let mut voters = self.able_voters();
         self.disk.last_log_id.is_none()
