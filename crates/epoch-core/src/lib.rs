@@ -157,7 +157,7 @@ pub use name::{
 pub use pin::{Pin, PinError};
 pub use proof::{
     PROOF_BYTES_MAX, PROOF_JTI_BYTES_MAX, PROOF_TYPE, PROOF_WINDOW_MS_DEFAULT,
-    PROOFS_REMEMBERED_DEFAULT, Presented, ProofError, ProofVerifier,
+    PROOFS_REMEMBERED_DEFAULT, Presented, ProofError, ProofVerifier, UsedProof,
 };
 pub use reason::Reason;
 pub use refusal::Refusal;

@@ -43,6 +43,15 @@ pub struct Presented<'a> {
     pub url: &'a str,
 }
 
+/// What a verifier must remember of a proof to refuse its replay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UsedProof {
+    /// Identifies the proof.
+    pub hash: [u8; 32],
+    /// When the proof becomes too old anyway, in milliseconds since 1970.
+    pub until_ms: u64,
+}
+
 /// Verifies proofs, and refuses replays.
 #[derive(Debug)]
 pub struct ProofVerifier {
@@ -81,6 +90,22 @@ impl ProofVerifier {
         presented: Presented<'_>,
         now_ms: u64,
     ) -> Result<(), ProofError> {
+        let used = self.check(proof, presented, now_ms)?;
+        let mut replays = self.replays.lock().unwrap_or_else(PoisonError::into_inner);
+        replays.add(used.hash, used.until_ms, now_ms, self.remembered_max)
+    }
+
+    /// Like [`verify`](Self::verify), but the caller must refuse replays. This is for processes that
+    /// keep used proofs in a shared store.
+    ///
+    /// # Errors
+    /// One variant for each check that can fail.
+    pub fn check(
+        &self,
+        proof: &str,
+        presented: Presented<'_>,
+        now_ms: u64,
+    ) -> Result<UsedProof, ProofError> {
         let confirmation = presented.certificate.claims().confirmation();
         let expected = confirmation.ok_or(ProofError::NotBound)?;
         if proof.len() > PROOF_BYTES_MAX {
@@ -101,12 +126,11 @@ impl ProofVerifier {
         let issued_at_s = self.check_claims(&claims, presented, now_ms)?;
         let jti = text(&claims, "jti")?;
         // Thumbprints have a fixed length, so the concatenation is unambiguous.
-        let used = sha256(format!("{found}{jti}"));
+        let hash = sha256(format!("{found}{jti}"));
         let until_ms = issued_at_s
             .saturating_mul(1_000)
             .saturating_add(self.window_ms);
-        let mut replays = self.replays.lock().unwrap_or_else(PoisonError::into_inner);
-        replays.add(used, until_ms, now_ms, self.remembered_max)
+        Ok(UsedProof { hash, until_ms })
     }
 
     /// Checks every claim, but not for a replay. Returns `iat`, in seconds since 1970.

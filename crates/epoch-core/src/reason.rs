@@ -120,6 +120,12 @@ reasons! {
     NotFound = "NOT_FOUND", "check the path";
     /// A bug in this software.
     Internal = "INTERNAL", "report it; the outcome is unknown";
+    /// A gateway has forwarded an earlier call in this scope, and waits for its answer.
+    CallInFlight = "CALL_IN_FLIGHT", "try again later, with the same intent id";
+    /// A gateway has forwarded a call, and does not know whether it took effect.
+    CallInDoubt = "CALL_IN_DOUBT", "do not repeat it another way; have an operator resolve the call";
+    /// A gateway cannot reach its ledger or its upstream, and has not forwarded the call.
+    NotForwarded = "NOT_FORWARDED", "try again later, with the same intent id";
 }
 
 impl fmt::Display for Reason {

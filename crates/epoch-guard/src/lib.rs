@@ -5,7 +5,8 @@
 //! makes the same decision in SQL.
 //!
 //! The feature `sqlite` is on by default. For PostgreSQL, enable `sqlx` or `tokio-postgres`. The
-//! feature `conformance` adds the suite that every guard must pass.
+//! feature `conformance` adds the suite that every guard must pass, and `ledger` the gateway's
+//! ledger of effects.
 //!
 //! # Example
 //!
@@ -58,6 +59,8 @@
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
+#[cfg(feature = "ledger")]
+pub mod ledger;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 #[cfg(feature = "sqlite")]

@@ -52,6 +52,9 @@ fn codes(reason: Reason) -> (Code, u16) {
         Reason::NoLeader | Reason::NoQuorum | Reason::ClockUntrusted | Reason::ClockPoisoned => {
             (Code::Unavailable, 503)
         }
+        Reason::CallInFlight => (Code::Aborted, 409),
+        Reason::CallInDoubt => (Code::FailedPrecondition, 409),
+        Reason::NotForwarded => (Code::Unavailable, 503),
         Reason::WrongCluster => (Code::FailedPrecondition, 421),
         Reason::EpochForked => (Code::DataLoss, 409),
         Reason::EpochExhausted => (Code::OutOfRange, 409),

@@ -134,6 +134,9 @@ fn code_of(reason: Reason) -> u8 {
         | Reason::InvalidArgument
         | Reason::RevisionMismatch
         | Reason::IntentReused
+        | Reason::CallInFlight
+        | Reason::CallInDoubt
+        | Reason::NotForwarded
         | Reason::EpochForked
         | Reason::EpochExhausted
         | Reason::Unimplemented

@@ -77,6 +77,9 @@ fn of_reason(reason: Reason) -> AttemptOutcome {
         | Reason::InvalidArgument
         | Reason::RevisionMismatch
         | Reason::IntentReused
+        | Reason::CallInFlight
+        | Reason::CallInDoubt
+        | Reason::NotForwarded
         | Reason::EpochForked
         | Reason::IncarnationVoid
         | Reason::EpochExhausted

@@ -47,12 +47,7 @@ impl SqlCall {
 
     /// For `decode($n, 'hex')`.
     pub(super) fn bytes(self, bytes: Option<&[u8]>) -> Self {
-        let hex = bytes.map(|bytes| {
-            let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-            let digits = nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16));
-            digits.collect::<String>()
-        });
-        self.text(hex.as_deref())
+        self.text(bytes.map(to_hex).as_deref())
     }
 
     pub(super) async fn rows<R: DeserializeOwned>(
@@ -117,6 +112,12 @@ pub(super) async fn end<T, E: From<GuardError>>(
         drop(transaction.rollback().await);
     }
     result
+}
+
+pub(super) fn to_hex(bytes: &[u8]) -> String {
+    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    let digits = nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16));
+    digits.collect()
 }
 
 /// Reads `encode(column, 'hex')`.

@@ -10,6 +10,8 @@ mod driver;
 mod error;
 mod guard;
 mod hosts;
+#[cfg(feature = "ledger")]
+mod ledger;
 mod operate;
 mod refusal;
 mod request;
@@ -25,5 +27,9 @@ pub use guard::PostgresGuard;
 pub use hosts::split_hosts;
 pub use operate::{FenceRecord, RefusalRecord};
 pub use refusal::SqlRefusal;
+#[cfg(feature = "ledger")]
+pub(crate) use refusal::deserialize_reason;
 pub use request::{Admitted, Write};
 pub use schema::{STEPS, Schema, SchemaError, Step, VERSION};
+#[cfg(feature = "sqlx")]
+pub use with_sqlx::connect_options;

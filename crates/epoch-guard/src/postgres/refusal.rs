@@ -16,7 +16,7 @@ use super::driver::ServerError;
 #[non_exhaustive]
 pub struct SqlRefusal {
     /// The cause of the refusal.
-    #[serde(deserialize_with = "reason")]
+    #[serde(deserialize_with = "deserialize_reason")]
     pub reason: Reason,
     /// Which check failed, such as `unknown_key`.
     pub check: String,
@@ -59,7 +59,9 @@ pub struct SqlRefusal {
     pub detail: String,
 }
 
-fn reason<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Reason, D::Error> {
+pub(crate) fn deserialize_reason<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Reason, D::Error> {
     let name = String::deserialize(deserializer)?;
     Reason::parse(&name).ok_or_else(|| D::Error::custom("an unknown reason"))
 }

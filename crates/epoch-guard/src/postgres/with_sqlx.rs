@@ -3,10 +3,32 @@
 use std::error::Error;
 
 use sqlx::error::DatabaseError;
-use sqlx::postgres::PgDatabaseError;
+use sqlx::postgres::{PgConnectOptions, PgDatabaseError};
 use sqlx::{AssertSqlSafe, PgConnection, Postgres};
 
 use super::driver::{Connection, Isolation, ServerError, Transaction};
+use super::hosts::split_hosts;
+
+/// The options for each host of a URL. Also takes SQLAlchemy's `postgresql+driver://`.
+///
+/// # Errors
+/// What is wrong with the URL. No message repeats it: it may hold a password.
+pub fn connect_options(url: &str) -> Result<Vec<PgConnectOptions>, String> {
+    let url = epoch_core::trimmed(url);
+    let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
+    let scheme = scheme.split('+').next().unwrap_or(scheme).to_lowercase();
+    if !["postgres", "postgresql"].contains(&scheme.as_str()) {
+        return Err("is not a PostgreSQL URL".to_owned());
+    }
+    let parse = |url: String| match url.parse::<PgConnectOptions>() {
+        // PgBouncer refuses startup parameters that it does not know.
+        Ok(options) => Ok(options.extra_float_digits(None)),
+        Err(error) => Err(format!("cannot be read ({error})")),
+    };
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    let urls = split_hosts(url, &variable("PGHOST"), &variable("PGPORT"))?;
+    urls.into_iter().map(parse).collect()
+}
 
 impl Connection for PgConnection {
     type Error = sqlx::Error;

@@ -179,7 +179,8 @@ impl SqliteGuard {
                     intents::record(&transaction, write, intent, certificate.epoch(), &admitted)?;
                     intent_count = intent_count.saturating_add(1);
                 }
-                intent_count = intents::prune(&transaction, write, intent_count, &self.settings)?;
+                let (now_ms, settings) = (write.now_ms, &self.settings);
+                intent_count = intents::prune(&transaction, scope, now_ms, intent_count, settings)?;
                 fence::update_counts(&transaction, scope, admitted.revision, intent_count)?;
                 Ok(admitted)
             }

@@ -48,16 +48,17 @@ pub(super) fn record(
 /// [`PRUNED_PER_WRITE_MAX`]. Returns how many of its `intents` remain.
 pub(super) fn prune(
     connection: &Connection,
-    write: &Write<'_>,
+    scope: &Scope,
+    now_ms: u64,
     intents: u64,
     settings: &SqliteSettings,
 ) -> Result<u64, GuardError> {
     let excess = intents.saturating_sub(settings.intents_per_scope_max);
     let params = named_params! {
-        ":scope": write.scope.as_str(),
+        ":scope": scope.as_str(),
         ":limit": PRUNED_PER_WRITE_MAX,
         ":excess": excess.min(PRUNED_PER_WRITE_MAX),
-        ":cutoff": stored_ms(write.now_ms.saturating_sub(settings.intent_age_ms_max)),
+        ":cutoff": stored_ms(now_ms.saturating_sub(settings.intent_age_ms_max)),
     };
     let deleted = execute(connection, "delete old intents", sql::PRUNE_INTENTS, params)?;
     Ok(intents.saturating_sub(u64::try_from(deleted).unwrap_or(u64::MAX)))

@@ -12,6 +12,8 @@ mod error;
 mod fence;
 mod guard;
 mod intents;
+#[cfg(feature = "ledger")]
+mod ledger;
 mod protect;
 mod refusals;
 mod request;
@@ -25,6 +27,8 @@ mod tests;
 pub use barrier::SqliteBarrier;
 pub use error::{GuardError, WriteError};
 pub use guard::SqliteGuard;
+#[cfg(feature = "ledger")]
+pub use ledger::{LedgerBatch, SqliteLedger};
 pub use refusals::RefusalRecord;
 pub use request::{Admitted, Presented, Write};
 pub use settings::{

@@ -10,6 +10,7 @@ use crate::sqlite_format as sql;
 
 /// A recorded refusal. Holder, incarnation and epoch are set only if the certificate verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "ledger", derive(serde::Serialize))]
 pub struct RefusalRecord {
     /// When, in milliseconds since 1970, by the caller's clock.
     pub at_ms: u64,
@@ -48,22 +49,43 @@ pub(super) fn record(
     refusal: &Refusal,
     kept_max: u64,
 ) -> Result<(), GuardError> {
-    let step = "record the refusal";
-    let transaction = schema::begin_checked(connection)?;
-    let params = named_params! {
-        ":at": stored_ms(request.now_ms),
-        ":operation": request.operation,
-        ":scope": request.scope.as_str(),
-        ":reason": refusal.reason().as_str(),
-        ":message": refusal.to_string(),
-        ":holder": certificate.and_then(|c| c.grant()).map(|grant| grant.holder.as_str()),
-        ":incarnation": certificate.map(|c| c.incarnation().to_string()),
-        ":epoch": certificate.map(|c| c.epoch().get()),
-        ":intent": request.intent.map(IntentId::as_str),
+    let grant = certificate.and_then(Certificate::grant);
+    let record = RefusalRecord {
+        at_ms: request.now_ms,
+        operation: request.operation.to_owned(),
+        scope: request.scope.as_str().to_owned(),
+        reason: refusal.reason().as_str().to_owned(),
+        message: refusal.to_string(),
+        holder: grant.map(|grant| grant.holder.as_str().to_owned()),
+        incarnation: certificate.map(|c| c.incarnation().to_string()),
+        epoch: certificate.map(|c| c.epoch().get()),
+        intent: request.intent.map(|id| id.as_str().to_owned()),
     };
-    execute(&transaction, step, sql::RECORD_REFUSAL, params)?;
-    execute(&transaction, step, sql::PRUNE_REFUSALS, [kept_max])?;
+    let transaction = schema::begin_checked(connection)?;
+    insert(&transaction, &record, kept_max)?;
     schema::commit(transaction)
+}
+
+/// The same in the caller's transaction.
+pub(super) fn insert(
+    connection: &Connection,
+    record: &RefusalRecord,
+    kept_max: u64,
+) -> Result<(), GuardError> {
+    let step = "record the refusal";
+    let params = named_params! {
+        ":at": stored_ms(record.at_ms),
+        ":operation": record.operation,
+        ":scope": record.scope,
+        ":reason": record.reason,
+        ":message": record.message,
+        ":holder": record.holder,
+        ":incarnation": record.incarnation,
+        ":epoch": record.epoch,
+        ":intent": record.intent,
+    };
+    execute(connection, step, sql::RECORD_REFUSAL, params)?;
+    execute(connection, step, sql::PRUNE_REFUSALS, [kept_max]).map(drop)
 }
 
 /// The latest refusals, the newest first.

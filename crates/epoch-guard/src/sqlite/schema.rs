@@ -7,7 +7,7 @@ use super::statement::query_row;
 use crate::sqlite_format::{self as sql, VERSION};
 
 /// Begins a transaction with the write lock already taken, so that nothing it reads can change.
-fn begin(connection: &Connection) -> Result<Transaction<'_>, GuardError> {
+pub(super) fn begin(connection: &Connection) -> Result<Transaction<'_>, GuardError> {
     if !connection.is_autocommit() {
         return Err(GuardError::InTransaction);
     }

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use epoch_core::{Reason, error_chain, trimmed};
-use epoch_guard::postgres::{GuardError, PostgresGuard, Schema, SqlRefusal, VERSION, split_hosts};
+use epoch_core::{Reason, error_chain};
+use epoch_guard::postgres::{
+    GuardError, PostgresGuard, Schema, SqlRefusal, VERSION, connect_options,
+};
 use serde_json::Value;
 use sqlx::postgres::{PgConnectOptions, PgRow};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _};
@@ -36,7 +38,12 @@ pub(super) struct GuardConnection {
 impl DatabaseArgs {
     /// Of several hosts, it takes the first that accepts writes. They share the deadline.
     pub(super) async fn open(&self, cli: &Globals) -> CliResult<GuardConnection> {
-        let hosts = options(&self.database)?;
+        let hosts = connect_options(&self.database).map_err(|why| {
+            CliError::usage(
+                format!("--database {why}"),
+                "write postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with %40 for an @ in a password",
+            )
+        })?;
         let limit = cli.deadline / u32::try_from(hosts.len()).unwrap_or(u32::MAX);
         let mut failures = Vec::new();
         for options in &hosts {
@@ -171,30 +178,6 @@ impl GuardConnection {
         let rows = query.fetch_all(&mut self.driver).await;
         Ok(rows.map_err(sql_error)?.into_iter().next())
     }
-}
-
-/// Also takes SQLAlchemy's `postgresql+driver://`. No message repeats the URL: it may hold a password.
-fn options(url: &str) -> CliResult<Vec<PgConnectOptions>> {
-    let malformed = |why: &str| {
-        CliError::usage(
-            format!("--database {why}"),
-            "write postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with %40 for an @ in a password",
-        )
-    };
-    let url = trimmed(url);
-    let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
-    let scheme = scheme.split('+').next().unwrap_or(scheme).to_lowercase();
-    if !["postgres", "postgresql"].contains(&scheme.as_str()) {
-        return Err(malformed("is not a PostgreSQL URL"));
-    }
-    let parse = |url: String| match url.parse::<PgConnectOptions>() {
-        // PgBouncer refuses startup parameters that it does not know.
-        Ok(options) => Ok(options.extra_float_digits(None)),
-        Err(error) => Err(malformed(&format!("cannot be read ({error})"))),
-    };
-    let variable = |name| std::env::var(name).unwrap_or_default();
-    let urls = split_hosts(url, &variable("PGHOST"), &variable("PGPORT"));
-    urls.map_err(malformed)?.into_iter().map(parse).collect()
 }
 
 fn sql_error(error: sqlx::Error) -> CliError {

@@ -30,6 +30,9 @@ pub(crate) struct InstallArgs {
     /// Roles that may admit writes. They are added to those that already may.
     #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
     writer: Vec<String>,
+    /// Roles of `epoch-gateway`: writers that may also use the ledger, and resolve its doubts.
+    #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
+    gateway: Vec<String>,
     /// Roles for people and migrations, which may write without a certificate after
     /// `SELECT epoch_guard.override('REASON')`. They are added to those that already may.
     #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
@@ -95,6 +98,10 @@ async fn install(cli: &Globals, connection: &mut GuardConnection, args: &Install
     import(connection, &chain).await?;
     for (names, sql) in [
         (&args.writer, "SELECT epoch_guard.allow($1::regrole)"),
+        (
+            &args.gateway,
+            "SELECT epoch_guard.allow_gateway($1::regrole)",
+        ),
         (
             &args.maintainer,
             "SELECT epoch_guard.allow_override($1::regrole)",

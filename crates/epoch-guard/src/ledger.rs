@@ -1,0 +1,185 @@
+//! A ledger of effects, for writes that cannot share a transaction with their fence.
+//!
+//! Such a write takes two commits. `begin` decides, raises the fence and records the call as in
+//! flight. The caller then performs it, and `finish` stores the outcome as an ordinary intent. A
+//! call whose outcome is unknown stays open: it is in doubt. No write of a higher epoch begins while
+//! a call is open.
+//!
+//! These are the types that [`SqliteLedger`](crate::sqlite::SqliteLedger) and the PostgreSQL guard
+//! share.
+
+use std::sync::Arc;
+
+use epoch_core::{Certificate, IntentId, PayloadDigest, Reason, Scope, UsedProof};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+pub use crate::sqlite::{OUTCOME_BYTES_MAX, RefusalRecord};
+
+/// A call is in doubt this many milliseconds after its begin or last renewal. Its owner must not
+/// send it after that, because someone may have resolved it.
+pub const CALL_LEASE_MS: u64 = 5_000;
+
+/// A write or a barrier.
+#[derive(Clone)]
+#[expect(missing_debug_implementations, reason = "the token is a credential")]
+pub struct Entry {
+    /// The resource's scope.
+    pub scope: Scope,
+    /// The caller's certificate, as it came.
+    pub token: Arc<str>,
+    /// The same, verified.
+    pub certificate: Arc<Certificate>,
+    /// The challenge of [`Begun::Unconfirmed`], once the grant is known to be held.
+    pub confirmed: Option<String>,
+    /// `None` for a barrier.
+    pub call: Option<Call>,
+}
+
+/// One attempt at an effect.
+#[derive(Debug, Clone)]
+pub struct Call {
+    /// The owner chooses it, so that it can finish a call whose `begin` gave no answer.
+    pub id: Uuid,
+    /// Without one, the outcome is not stored.
+    pub intent: Option<IntentId>,
+    /// The digest of the request.
+    pub payload: PayloadDigest,
+    /// How many calls must be done in the scope.
+    pub expected_revision: Option<u64>,
+    /// A proof of possession, which no other call may use.
+    pub proof: Option<UsedProof>,
+    /// What an operator needs to look the call up, such as `POST /mail`.
+    pub summary: String,
+    /// How to find out whether it took effect. The ledger does not read it.
+    pub check: Option<String>,
+}
+
+/// The ledger's decision.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Begun {
+    /// The call is in flight. Perform it once, then finish it.
+    InFlight,
+    /// The intent took effect before.
+    Replay {
+        /// Empty if none was stored.
+        #[serde(skip)]
+        outcome: Vec<u8>,
+        /// The scope's revision after it.
+        revision: u64,
+    },
+    /// The barrier stands, and no call of a lower epoch is open.
+    Barrier {
+        /// False if the fence was there already.
+        raised: bool,
+        /// The scope's revision.
+        revision: u64,
+    },
+    /// An open call is in the way. The fence is at the entry's epoch.
+    Blocked {
+        /// The open call.
+        call: Uuid,
+        /// Otherwise it is in flight.
+        in_doubt: bool,
+        /// Whether it is this grant's own, earlier attempt at the same action.
+        is_repeat: bool,
+        /// Whether the entry has raised the fence.
+        raised: bool,
+    },
+    /// The ledger may have lost the fence of this grant's successor. Ask the cluster whether the
+    /// grant is still held, and begin again with [`Entry::confirmed`].
+    Unconfirmed {
+        /// Changes whenever the ledger may have lost fences.
+        challenge: String,
+        /// Whether the certificate is from after that event, if the clocks agree.
+        is_recent: bool,
+    },
+    /// Refused. The caller records that.
+    Refused {
+        /// The stable reason.
+        #[serde(deserialize_with = "crate::postgres::deserialize_reason")]
+        reason: Reason,
+        /// A message for people.
+        message: String,
+        /// Whether a superseded call had taken effect before.
+        #[serde(default)]
+        intent_recorded: bool,
+    },
+}
+
+/// What became of a call.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// It took effect. Replays get these bytes, or none if they exceed [`OUTCOME_BYTES_MAX`].
+    Done(Vec<u8>),
+    /// It did not take effect, and never will.
+    NotDone,
+    /// Unknown, for this cause.
+    InDoubt(String),
+}
+
+/// The end of a call: its owner's report, or the resolution of a doubt.
+#[derive(Debug, Clone)]
+pub struct Finish {
+    /// The call.
+    pub call: Uuid,
+    /// What became of it.
+    pub outcome: Outcome,
+    /// `None` for the owner's report.
+    pub resolution: Option<Resolution>,
+}
+
+/// Who has ended a doubt, and why. It is kept for good.
+#[derive(Debug, Clone)]
+pub struct Resolution {
+    /// An operator, or a check.
+    pub by: String,
+    /// The evidence.
+    pub note: String,
+}
+
+/// A finish that has changed the ledger.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub struct Finished {
+    /// The scope's revision.
+    pub revision: u64,
+    /// The call took effect, although it had been resolved as not done.
+    pub corrected: bool,
+}
+
+/// A call that is open, or whose doubt was resolved.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CallRecord {
+    /// As [`Call::id`].
+    pub id: Uuid,
+    /// The resource's scope.
+    pub scope: String,
+    /// `in_flight`, `in_doubt`, `done` or `not_done`.
+    pub state: String,
+    /// The certificate's epoch.
+    pub epoch: u64,
+    /// The certificate's holder.
+    pub holder: String,
+    /// The intent id.
+    pub intent: Option<String>,
+    /// As [`Call::summary`].
+    pub summary: String,
+    /// As [`Call::check`].
+    #[serde(skip_serializing)]
+    pub check_request: Option<String>,
+    /// In milliseconds since 1970.
+    pub begun_at_ms: u64,
+    /// How long it has been in doubt, by the ledger's clock.
+    #[serde(skip_serializing)]
+    pub doubted_ms: u64,
+    /// Why its owner is in doubt. `None` if the owner has only fallen silent.
+    pub cause: Option<String>,
+    /// As [`Resolution::by`].
+    pub resolved_by: Option<String>,
+    /// In milliseconds since 1970.
+    pub resolved_at_ms: Option<u64>,
+    /// As [`Resolution::note`].
+    pub note: Option<String>,
+}

@@ -1,0 +1,146 @@
+//! The [ledger of effects](crate::ledger) in a SQLite file.
+
+mod begin;
+mod cutoff;
+mod finish;
+
+use std::path::Path;
+use std::time::Duration;
+
+use rusqlite::{Connection, Transaction};
+
+use self::cutoff::Cutoff;
+use super::error::GuardError;
+use super::statement::{execute, query_row};
+use super::{BUSY_TIMEOUT_MS, REFUSALS_MAX, RefusalRecord, refusals, schema};
+use crate::ledger::CallRecord;
+
+/// The version of the ledger's tables.
+const VERSION: i64 = 1;
+const PRAGMAS: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+    PRAGMA temp_store = MEMORY; PRAGMA cache_size = -8192; PRAGMA wal_autocheckpoint = 4096";
+
+/// One connection to a ledger. Any number of processes can share the file.
+#[derive(Debug)]
+pub struct SqliteLedger {
+    connection: Connection,
+    cutoff: Cutoff,
+}
+
+/// Operations that commit together, and so share one flush. Act on none of their results before
+/// [`commit`](Self::commit) has succeeded. After an error, drop the batch.
+#[derive(Debug)]
+pub struct LedgerBatch<'a> {
+    transaction: Transaction<'a>,
+    cutoff: &'a mut Cutoff,
+    changes_before: u64,
+    now_ms: u64,
+}
+
+impl SqliteLedger {
+    /// Opens or creates the file in WAL mode, and adds the guard's and the ledger's tables.
+    ///
+    /// # Errors
+    /// The database is locked or has tables of a later version, or SQLite fails.
+    pub fn open(path: &Path) -> Result<Self, GuardError> {
+        let step = || GuardError::at("open the ledger");
+        let connection = Connection::open(path).map_err(step())?;
+        let timeout = Duration::from_millis(BUSY_TIMEOUT_MS.into());
+        connection.busy_timeout(timeout).map_err(step())?;
+        connection.set_prepared_statement_cache_capacity(32);
+        connection.execute_batch(PRAGMAS).map_err(step())?;
+        schema::install(&connection)?;
+        let transaction = schema::begin(&connection)?;
+        let tables = include_str!("../../sql/sqlite/ledger.sql");
+        transaction.execute_batch(tables).map_err(step())?;
+        let cutoff = Cutoff::new(commits(&transaction)?);
+        schema::commit(transaction)?;
+        Ok(Self { connection, cutoff })
+    }
+
+    /// Begins a batch. Only one that `writes` locks the file. `clock` is read after that wait, in
+    /// milliseconds since 1970.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open), here and in all of the batch's operations.
+    pub fn batch(
+        &mut self,
+        writes: bool,
+        clock: impl FnOnce() -> u64,
+    ) -> Result<LedgerBatch<'_>, GuardError> {
+        let transaction = match writes {
+            true => schema::begin(&self.connection)?,
+            false => (self.connection.transaction()).map_err(GuardError::at("begin to read"))?,
+        };
+        let now_ms = clock();
+        self.cutoff.observe(commits(&transaction)?, now_ms);
+        Ok(LedgerBatch {
+            changes_before: transaction.total_changes(),
+            transaction,
+            cutoff: &mut self.cutoff,
+            now_ms,
+        })
+    }
+}
+
+/// Also refuses a ledger of another version.
+fn commits(connection: &Connection) -> Result<u64, GuardError> {
+    let (step, known) = ("read the ledger's version", VERSION);
+    let sql = "SELECT version, commits FROM main.epoch_ledger";
+    match query_row(connection, step, sql, [], |row| row.try_into())? {
+        Some((VERSION, commits)) => Ok(commits),
+        Some((found, _)) => Err(GuardError::Version { found, known }),
+        None => Err(GuardError::NotInstalled),
+    }
+}
+
+fn corrupt(detail: impl std::fmt::Display) -> GuardError {
+    GuardError::Corrupt {
+        table: "epoch_call",
+        detail: detail.to_string(),
+    }
+}
+
+impl LedgerBatch<'_> {
+    /// Makes the batch durable. One without changes costs no flush.
+    pub fn commit(self) -> Result<(), GuardError> {
+        if self.transaction.total_changes() != self.changes_before {
+            let sql = "UPDATE main.epoch_ledger SET commits = commits + 1";
+            execute(&self.transaction, "count the commit", sql, [])?;
+            schema::commit(self.transaction)?;
+            self.cutoff.commits += 1;
+        }
+        Ok(())
+    }
+
+    /// The calls in doubt, the oldest first. `all` adds those in flight and the resolved ones.
+    pub fn calls(&self, all: bool) -> Result<Vec<CallRecord>, GuardError> {
+        let in_doubt = "(cause IS NOT NULL OR doubt_at_ms <= ?1)";
+        let filter = format!("INDEXED BY epoch_call_open WHERE resolved IS NULL AND {in_doubt}");
+        let sql = format!(
+            "SELECT json_object('id', id, 'scope', scope, 'epoch', epoch, 'holder', holder,
+                'state', coalesce(resolved, iif({in_doubt}, 'in_doubt', 'in_flight')),
+                'intent', intent, 'summary', summary, 'check_request', check_request,
+                'begun_at_ms', begun_at_ms, 'doubted_ms', max(0, ?1 - doubt_at_ms), 'cause', cause,
+                'resolved_by', resolved_by, 'resolved_at_ms', resolved_at_ms, 'note', note)
+            FROM main.epoch_call {} ORDER BY id",
+            if all { "" } else { &filter }
+        );
+        let step = || GuardError::at("list the calls");
+        let mut statement = self.transaction.prepare_cached(&sql).map_err(step())?;
+        let rows = statement.query_map([self.now_ms], |row| row.get::<_, String>(0));
+        let rows = rows.map_err(step())?;
+        rows.map(|row| serde_json::from_str(&row.map_err(step())?).map_err(corrupt))
+            .collect()
+    }
+
+    /// Adds a refusal to the guard's table of them.
+    pub fn record_refusal(&self, refusal: &RefusalRecord) -> Result<(), GuardError> {
+        refusals::insert(&self.transaction, refusal, REFUSALS_MAX)
+    }
+
+    /// The latest refusals, the newest first.
+    pub fn refusals(&self, limit: u64) -> Result<Vec<RefusalRecord>, GuardError> {
+        refusals::latest(&self.transaction, limit)
+    }
+}

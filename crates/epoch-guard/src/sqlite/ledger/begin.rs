@@ -1,0 +1,153 @@
+//! The first commit of a call: the decision. `sql/postgres/013_ledger.sql` repeats it.
+
+use epoch_core::{
+    Advance, Attempt, Intent, IntentId, ProofError, Reason, Refusal, Verdict, decide,
+    decide_advance,
+};
+use rusqlite::{named_params, params};
+
+use super::{LedgerBatch, corrupt};
+use crate::ledger::{Begun, CALL_LEASE_MS, Call, Entry};
+use crate::sqlite::statement::{execute, query_row};
+use crate::sqlite::{GuardError, fence, intents};
+
+/// A used proof is kept this long after it has expired, in case the clock steps back.
+const PROOF_KEPT_MS: u64 = 60_000;
+
+impl LedgerBatch<'_> {
+    /// Decides on a write or a barrier, raises the fence, and records an admitted call.
+    pub fn begin(&mut self, entry: &Entry) -> Result<Begun, GuardError> {
+        let (db, scope, certificate) = (&self.transaction, &entry.scope, &*entry.certificate);
+        let row = fence::read(db, scope)?;
+        let fence = row.as_ref().map(|row| &row.fence);
+        let revision = row.as_ref().map_or(0, |row| row.revision);
+        let advance = decide_advance(scope, fence, certificate);
+        if !matches!(advance, Advance::Refuse(_))
+            && let Some(unconfirmed) = self.cutoff.challenge(entry)
+        {
+            return Ok(unconfirmed);
+        }
+        let raised = matches!(advance, Advance::Raise(_));
+        #[cfg(feature = "planted-bugs")]
+        let raised =
+            raised && !(row.is_some() && epoch_lab::planted::Bug::FenceNotRaised.is_planted());
+        if raised {
+            fence::raise(db, scope, certificate.fence(), self.now_ms)?;
+        }
+        let Some(call) = &entry.call else {
+            if let Advance::Refuse(refusal) = &advance {
+                return Ok(refused(refusal));
+            }
+            let blocked = self.blocked(entry, raised)?;
+            return Ok(blocked.unwrap_or(Begun::Barrier { raised, revision }));
+        };
+        if self.is_proof_used(call)? {
+            return Ok(Begun::Refused {
+                reason: Reason::CertificateInvalid,
+                message: ProofError::Replayed.to_string(),
+                intent_recorded: false,
+            });
+        }
+        let payload = call.payload;
+        let intent = call.intent.clone().map(|id| Intent { id, payload });
+        let recorded = call.intent.as_ref().map(|id| intents::read(db, scope, id));
+        let recorded = recorded.transpose()?.flatten();
+        let attempt = Attempt {
+            scope,
+            fence,
+            certificate,
+            intent: intent.as_ref(),
+            recorded: recorded.as_ref(),
+            expected_revision: call.expected_revision,
+            revision,
+        };
+        match decide(&attempt).verdict {
+            Verdict::Refuse(refusal) => Ok(refused(&refusal)),
+            Verdict::Replay(record) => Ok(Begun::Replay {
+                outcome: record.outcome.clone(),
+                revision: record.revision,
+            }),
+            Verdict::Admit => match self.blocked(entry, raised)? {
+                Some(blocked) => Ok(blocked),
+                None => self.insert(entry, call).map(|_| Begun::InFlight),
+            },
+        }
+    }
+
+    /// The open call that the entry must not overtake or repeat. A doubt also blocks the same
+    /// payload under another intent id, because callers invent new ids for their retries.
+    fn blocked(&self, entry: &Entry, raised: bool) -> Result<Option<Begun>, GuardError> {
+        let sql = "SELECT id, in_doubt, is_same AND NOT is_older AS is_repeat, is_reused FROM (
+            SELECT *, (incarnation, epoch) <> (:incarnation, :epoch) AS is_older,
+                (intent = :intent OR in_doubt AND payload = :payload) IS TRUE AS is_same,
+                (intent = :intent AND payload <> :payload AND epoch = :epoch) IS TRUE AS is_reused
+            FROM (SELECT *, cause IS NOT NULL OR doubt_at_ms <= :now AS in_doubt
+                FROM main.epoch_call WHERE scope = :scope AND resolved IS NULL)
+        ) WHERE is_older OR is_same OR :has_revision ORDER BY is_same DESC, in_doubt DESC LIMIT 1";
+        let call = entry.call.as_ref();
+        let params = named_params! {
+            ":scope": entry.scope.as_str(),
+            ":incarnation": entry.certificate.incarnation().to_string(),
+            ":epoch": entry.certificate.epoch().get(),
+            ":intent": call.and_then(|call| call.intent.as_ref()).map(IntentId::as_str),
+            ":payload": call.map(|call| call.payload.0),
+            ":has_revision": call.is_some_and(|call| call.expected_revision.is_some()),
+            ":now": self.now_ms,
+        };
+        let step = "read the open calls";
+        let row: Option<(String, bool, bool, bool)> =
+            query_row(&self.transaction, step, sql, params, |row| row.try_into())?;
+        Ok(match row {
+            None => None,
+            // "Use a new intent id" would be bad advice after a doubt.
+            Some((_, false, _, true)) => Some(refused(&Refusal::IntentReused)),
+            Some((id, in_doubt, is_repeat, _)) => Some(Begun::Blocked {
+                call: id.parse().map_err(corrupt)?,
+                in_doubt,
+                is_repeat,
+                raised,
+            }),
+        })
+    }
+
+    fn insert(&self, entry: &Entry, call: &Call) -> Result<usize, GuardError> {
+        let sql = "INSERT INTO main.epoch_call (id, scope, incarnation, epoch, holder, intent, payload,
+            summary, check_request, begun_at_ms, doubt_at_ms) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
+        let params = params![
+            call.id.to_string(),
+            entry.scope.as_str(),
+            entry.certificate.incarnation().to_string(),
+            entry.certificate.epoch().get(),
+            entry.certificate.grant().map(|grant| grant.holder.as_str()),
+            call.intent.as_ref().map(IntentId::as_str),
+            call.payload.0,
+            call.summary,
+            call.check,
+            self.now_ms,
+            self.now_ms + CALL_LEASE_MS,
+        ];
+        execute(&self.transaction, "record the call", sql, params)
+    }
+
+    /// Whether another call has used the proof. Otherwise it is this call's from now on.
+    fn is_proof_used(&self, call: &Call) -> Result<bool, GuardError> {
+        let Some(proof) = call.proof else {
+            return Ok(false);
+        };
+        let (db, step) = (&self.transaction, "record the proof");
+        let sql = "DELETE FROM main.epoch_used_proof WHERE until_ms < ?";
+        execute(db, step, sql, [self.now_ms.saturating_sub(PROOF_KEPT_MS)])?;
+        let sql = "INSERT INTO main.epoch_used_proof VALUES (?1, ?2, ?3)
+            ON CONFLICT DO UPDATE SET call = ?3 WHERE call = ?3";
+        let params = (proof.until_ms, proof.hash, call.id.to_string());
+        Ok(execute(db, step, sql, params)? == 0)
+    }
+}
+
+fn refused(refusal: &Refusal) -> Begun {
+    Begun::Refused {
+        reason: refusal.reason(),
+        message: refusal.to_string(),
+        intent_recorded: matches!(refusal, Refusal::Superseded { intent_recorded, .. } if *intent_recorded),
+    }
+}

@@ -1,0 +1,83 @@
+//! Which grants may have ended without the ledger knowing.
+//!
+//! Nothing tells a restored file from one that was only closed. So each grant from before the file
+//! was opened must be confirmed once. The cluster signs only current grants, so a later certificate
+//! needs no confirmation.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use epoch_core::{Certificate, Epoch, Incarnation, SKEW_MS_DEFAULT, Scope};
+use uuid::Uuid;
+
+use crate::ledger::{Begun, Entry};
+
+/// Beyond this, all are forgotten, and confirmed again.
+const CONFIRMED_MAX: usize = 100_000;
+
+#[derive(Debug)]
+pub(super) struct Cutoff {
+    /// The ledger's count of commits, as last seen.
+    pub(super) commits: u64,
+    challenge: String,
+    at: Instant,
+    /// The same moment by the wall clock. It moves ahead with a clock that is corrected later.
+    at_ms: u64,
+    confirmed: BTreeSet<(Epoch, Incarnation, Scope)>,
+}
+
+impl Cutoff {
+    #[expect(clippy::disallowed_methods, reason = "a suspend only makes it later")]
+    pub(super) fn new(commits: u64) -> Self {
+        Self {
+            commits,
+            challenge: Uuid::new_v4().to_string(),
+            at: Instant::now(),
+            at_ms: 0,
+            confirmed: BTreeSet::new(),
+        }
+    }
+
+    /// Begins anew if a backup was restored into the open file.
+    pub(super) fn observe(&mut self, commits: u64, now_ms: u64) {
+        if commits < self.commits {
+            *self = Self::new(commits);
+        }
+        self.commits = commits;
+        let age_ms = u64::try_from(self.at.elapsed().as_millis()).unwrap_or(0);
+        self.at_ms = self.at_ms.max(now_ms.saturating_sub(age_ms));
+    }
+
+    /// [`Begun::Unconfirmed`], if the entry needs a confirmation and lacks it.
+    pub(super) fn challenge(&mut self, entry: &Entry) -> Option<Begun> {
+        let (certificate, scope) = (&entry.certificate, entry.scope.clone());
+        let issued_ms = issued_ms(certificate);
+        let grant = (certificate.epoch(), certificate.incarnation(), scope);
+        // A certificate without a holder can only raise a fence, which is always safe.
+        if certificate.grant().is_none()
+            || issued_ms > self.at_ms.saturating_add(SKEW_MS_DEFAULT)
+            || self.confirmed.contains(&grant)
+        {
+            return None;
+        }
+        if entry.confirmed.as_ref() != Some(&self.challenge) {
+            return Some(Begun::Unconfirmed {
+                challenge: self.challenge.clone(),
+                is_recent: issued_ms > self.at_ms,
+            });
+        }
+        if self.confirmed.len() == CONFIRMED_MAX {
+            self.confirmed.clear();
+        }
+        self.confirmed.insert(grant);
+        None
+    }
+}
+
+/// `iat` has whole seconds. The cluster's `jti` is a UUID of version 7, which has the millisecond.
+fn issued_ms(certificate: &Certificate) -> u64 {
+    let validity = certificate.claims().validity();
+    let time = (validity.jti.parse().ok()).and_then(|id: Uuid| id.get_timestamp());
+    let ms = time.map_or(0, |time| time.to_unix().1 / 1_000_000);
+    (validity.issued_at_s.saturating_mul(1_000)).saturating_add(ms.into())
+}

@@ -1,0 +1,71 @@
+//! The later commits of a call: renewals, and its outcome.
+
+use epoch_core::Scope;
+use uuid::Uuid;
+
+use super::{LedgerBatch, corrupt};
+use crate::ledger::{CALL_LEASE_MS, Finish, Finished, OUTCOME_BYTES_MAX, Outcome};
+use crate::sqlite::statement::{execute, query_row};
+use crate::sqlite::{GuardError, SqliteSettings, fence, intents};
+use crate::sqlite_format::PRUNED_PER_WRITE_MAX;
+
+impl LedgerBatch<'_> {
+    /// Keeps a call in flight for another [`CALL_LEASE_MS`].
+    pub fn renew(&self, call: Uuid) -> Result<(), GuardError> {
+        let sql = "UPDATE main.epoch_call SET doubt_at_ms = ?2
+            WHERE id = ?1 AND cause IS NULL AND resolved IS NULL";
+        let params = (call.to_string(), self.now_ms + CALL_LEASE_MS);
+        execute(&self.transaction, "renew the call", sql, params).map(drop)
+    }
+
+    /// Stores an outcome. `None` if the call has ended before, or if a resolution finds it in flight.
+    pub fn finish(&self, finish: &Finish) -> Result<Option<Finished>, GuardError> {
+        let (db, step) = (&self.transaction, "finish the call");
+        let (id, now_ms) = (&finish.call.to_string(), self.now_ms);
+        let is_done = matches!(finish.outcome, Outcome::Done(_));
+        let sql = "SELECT scope, revision, intents, resolved IS NOT NULL
+            FROM main.epoch_call JOIN main.epoch_fence USING (scope) WHERE id = ?1 AND CASE
+                WHEN ?2 THEN resolved IS NULL AND (cause IS NOT NULL OR doubt_at_ms <= ?3)
+                ELSE resolved IS NULL OR resolved = 'not_done' AND ?4 END";
+        let params = (id, finish.resolution.is_some(), now_ms, is_done);
+        let row: Option<(String, u64, u64, bool)> =
+            query_row(db, step, sql, params, |row| row.try_into())?;
+        let Some((scope, mut revision, mut count, corrected)) = row else {
+            return Ok(None);
+        };
+        if let Outcome::Done(outcome) = &finish.outcome {
+            let scope = Scope::parse(&scope).map_err(corrupt)?;
+            let fits = outcome.len() <= OUTCOME_BYTES_MAX;
+            revision += 1;
+            let sql = "INSERT OR IGNORE INTO main.epoch_intent
+                    (scope, intent, payload, outcome, revision, epoch, recorded_at_ms)
+                SELECT scope, intent, payload, ?2, ?3, epoch, ?4 FROM main.epoch_call
+                WHERE id = ?1 AND intent IS NOT NULL";
+            let params = (id, if fits { &outcome[..] } else { &[] }, revision, now_ms);
+            count += u64::from(execute(db, step, sql, params)? > 0);
+            // Often enough that a backlog shrinks.
+            if revision.is_multiple_of(PRUNED_PER_WRITE_MAX / 2) {
+                count = intents::prune(db, &scope, now_ms, count, &SqliteSettings::default())?;
+            }
+            fence::update_counts(db, &scope, revision, count)?;
+        }
+        if let Outcome::InDoubt(cause) = &finish.outcome {
+            let sql = "UPDATE main.epoch_call SET cause = ?2, doubt_at_ms = ?3 WHERE id = ?1";
+            execute(db, step, sql, (id, cause, now_ms))?;
+        } else if let Some(it) = &finish.resolution {
+            let sql = "UPDATE main.epoch_call SET resolved = iif(?2, 'done', 'not_done'),
+                resolved_by = ?3, note = ?4, resolved_at_ms = ?5 WHERE id = ?1";
+            execute(db, step, sql, (id, is_done, &it.by, &it.note, now_ms))?;
+        } else if corrected {
+            let sql = "UPDATE main.epoch_call SET resolved = 'done',
+                note = note || ' (resolved as not done, but the upstream answered later)' WHERE id = ?";
+            execute(db, step, sql, [id])?;
+        } else {
+            execute(db, step, "DELETE FROM main.epoch_call WHERE id = ?", [id])?;
+        }
+        Ok(Some(Finished {
+            revision,
+            corrected,
+        }))
+    }
+}
