@@ -46,6 +46,10 @@ bugs! {
     FenceOutsideTransaction = "fence-outside-transaction",
     /// A snapshot from the leader arrives without the queues.
     SnapshotWithoutQueue = "snapshot-without-queue",
+    /// A gateway forwards a call before the ledger has committed it.
+    ForwardBeforeBegin = "forward-before-begin",
+    /// A gateway deletes the ledger's open calls when it starts.
+    DoubtForgotten = "doubt-forgotten",
     /// A leader applies its own entries, and answers, before they are on its disk.
     AppliedBeforeFlush,
     /// A follower expects its leader's disk to have all that it has sent.

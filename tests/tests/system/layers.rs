@@ -16,6 +16,7 @@ const LEVELS: &[(&str, u32)] = &[
     ("epoch-client", 2),
     ("epoch-consensus", 3),
     ("epoch-python", 3),
+    ("epoch-gateway", 3),
     ("epoch-drill", 3),
     ("epochd", 4),
     ("epoch-bench", 4),

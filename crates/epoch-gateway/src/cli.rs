@@ -1,0 +1,112 @@
+//! The command line, the log and the exit code.
+
+use std::ffi::OsString;
+use std::io::{IsTerminal as _, Write as _, stderr};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result};
+use clap::Parser as _;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::EnvFilter;
+
+use crate::operate::Operation;
+use crate::settings::{Settings, WrongSettings};
+use crate::{http, mcp};
+
+/// Fences an HTTP API or an MCP server: a worker that was replaced can no longer write to it.
+#[derive(clap::Parser)]
+#[command(
+    name = "epoch-gateway",
+    version,
+    args_conflicts_with_subcommands = true,
+    arg_required_else_help = true
+)]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    flags: Settings,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Start an MCP server, and fence the tool calls on its standard input.
+    Stdio {
+        /// The server's program and arguments.
+        #[arg(last = true, required = true)]
+        server: Vec<OsString>,
+        #[command(flatten)]
+        flags: Box<Settings>,
+    },
+    #[command(flatten)]
+    Operate(Operation),
+}
+
+/// Runs the program.
+#[must_use]
+pub fn run() -> ExitCode {
+    let cli = Cli::parse();
+    let result = tokio::runtime::Runtime::new()
+        .map_err(Into::into)
+        .and_then(|runtime| {
+            let result = runtime.block_on(execute(cli));
+            // A read of standard input cannot be cancelled.
+            runtime.shutdown_background();
+            result
+        });
+    result.unwrap_or_else(|error| {
+        drop(writeln!(stderr(), "error: {error:#}"));
+        ExitCode::from(if error.is::<WrongSettings>() { 2 } else { 1 })
+    })
+}
+
+async fn execute(cli: Cli) -> Result<ExitCode> {
+    let (flags, server) = match cli.command {
+        Some(Command::Operate(operation)) => {
+            return operation.run().await.map(|()| ExitCode::SUCCESS);
+        }
+        Some(Command::Stdio { flags, server }) => (*flags, server),
+        None => (cli.flags, Vec::new()),
+    };
+    // For drills and tests, which may be killed.
+    if std::env::var("EPOCHD_DIE_WITH_PARENT").is_ok_and(|it| it == "true") {
+        rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+    }
+    let settings = flags.load().context(WrongSettings)?;
+    let _flushes = start_log(settings.log.as_deref().unwrap_or("info")).context(WrongSettings)?;
+    let (mut terminate, mut interrupt) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::interrupt())?,
+    );
+    let stop = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    match server.split_first() {
+        Some((program, arguments)) => mcp::stdio::wrap(&settings, program, arguments, stop).await,
+        None => http::server::serve(flags, settings, stop)
+            .await
+            .map(|()| ExitCode::SUCCESS),
+    }
+}
+
+/// If nobody reads the log, its lines are dropped.
+fn start_log(filter: &str) -> Result<WorkerGuard> {
+    // An unknown word counts as a module's name, and must not hide the others' errors.
+    let filter = EnvFilter::try_new(format!("warn,{}", filter.replace(' ', ""))).context("log")?;
+    let (writer, guard) = NonBlockingBuilder::default()
+        .buffered_lines_limit(4_096)
+        .finish(stderr());
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .log_internal_errors(false)
+        .with_writer(writer);
+    match stderr().is_terminal() {
+        true => log.init(),
+        false => log.json().flatten_event(true).init(),
+    }
+    Ok(guard)
+}

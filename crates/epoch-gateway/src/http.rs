@@ -1,0 +1,13 @@
+//! The gateway as an HTTP/1.1 reverse proxy.
+
+pub(crate) mod answer;
+pub(crate) mod body;
+mod checks;
+mod dispatch;
+pub(crate) mod relay;
+pub(crate) mod request;
+pub(crate) mod route;
+pub(crate) mod server;
+pub(crate) mod site;
+pub(crate) mod upstream;
+pub(crate) mod write;

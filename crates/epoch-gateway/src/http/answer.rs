@@ -1,0 +1,133 @@
+//! The responses that the gateway makes, stores and replays.
+
+use bytes::Bytes;
+use epoch_core::Reason;
+use epoch_guard::ledger::OUTCOME_BYTES_MAX;
+use http_body_util::{BodyExt as _, Full};
+use hyper::header::{HeaderName, HeaderValue};
+use hyper::{HeaderMap, Response, StatusCode};
+use serde_json::json;
+
+use super::body::Body;
+use crate::gate::Passed;
+use crate::refusal::Refusal;
+
+/// A response with all of its body.
+pub(crate) type Answer = Response<Bytes>;
+
+/// Begins a stored answer. Its status, headers and body follow as in HTTP, with `\n` for CRLF.
+const MAGIC: &str = "http1 ";
+/// They belong to one response, or to one caller.
+const NOT_STORED: &[&str] = &["date", "server", "set-cookie", "content-length"];
+
+pub(crate) fn whole(answer: Answer) -> Response<Body> {
+    answer.map(|bytes| {
+        Full::new(bytes)
+            .map_err(|never| match never {})
+            .boxed_unsync()
+    })
+}
+
+pub(crate) fn set(headers: &mut HeaderMap, name: &'static str, value: impl ToString) {
+    if let Ok(value) = HeaderValue::try_from(value.to_string()) {
+        headers.insert(name, value);
+    }
+}
+
+pub(crate) fn typed(kind: &str, body: impl Into<Bytes>) -> Answer {
+    let mut answer = Answer::new(body.into());
+    set(answer.headers_mut(), "content-type", kind);
+    answer
+}
+
+pub(crate) fn refused(refusal: &Refusal) -> Answer {
+    let (reason, status) = (refusal.reason, epoch_proto::http_status(refusal.reason));
+    let mut problem =
+        json!({"status": status, "reason": reason.as_str(), "detail": refusal.detail});
+    let mut answer = typed("application/problem+json", "");
+    set(answer.headers_mut(), "epoch-reason", reason);
+    if let Some(call) = refusal.call {
+        problem["call"] = json!(call);
+        set(answer.headers_mut(), "epoch-call", call);
+    }
+    match reason {
+        Reason::EpochSuperseded => problem["intent_recorded"] = refusal.intent_recorded.into(),
+        Reason::CallInFlight | Reason::NotForwarded => set(answer.headers_mut(), "retry-after", 1),
+        _ => {}
+    }
+    *answer.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+    answer.map(|_| format!("{problem}\n").into())
+}
+
+pub(super) fn passed(passed: Passed<Answer>) -> Answer {
+    let (mut answer, revision) = match passed {
+        Passed::Answered {
+            mut answer,
+            doubt: Some(call),
+            ..
+        } => {
+            set(answer.headers_mut(), "epoch-reason", Reason::CallInDoubt);
+            set(answer.headers_mut(), "epoch-call", call);
+            (answer, None)
+        }
+        Passed::Answered {
+            answer, revision, ..
+        } => (answer, revision),
+        Passed::Replay { outcome, revision } => {
+            let mut answer = decode(&outcome).unwrap_or_else(|| omitted(StatusCode::OK));
+            set(answer.headers_mut(), "idempotent-replayed", true);
+            (answer, Some(revision))
+        }
+        Passed::Barrier(receipt) => (typed("application/json", format!("{receipt}\n")), None),
+    };
+    if let Some(revision) = revision {
+        set(answer.headers_mut(), "epoch-revision", revision);
+    }
+    answer
+}
+
+/// Stands in for an answer that is not stored.
+fn omitted(status: StatusCode) -> Answer {
+    let body = r#"{"detail":"this call was made before; its answer is not stored"}"#;
+    let mut answer = typed("application/json", body);
+    *answer.status_mut() = status;
+    set(answer.headers_mut(), "epoch-outcome", "omitted");
+    answer
+}
+
+/// What the ledger stores of an answer. Of a large one, that is the status.
+pub(crate) fn encode(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Vec<u8> {
+    let mut stored = format!("{MAGIC}{}\n", status.as_str()).into_bytes();
+    for (name, value) in headers
+        .iter()
+        .filter(|it| !NOT_STORED.contains(&it.0.as_str()))
+    {
+        stored.extend([name.as_ref(), &b":"[..], value.as_bytes(), b"\n"].concat());
+    }
+    if stored.len() + 1 + body.len() > OUTCOME_BYTES_MAX {
+        let omitted = omitted(status);
+        return encode(status, omitted.headers(), omitted.body());
+    }
+    [&stored, &b"\n"[..], body].concat()
+}
+
+pub(crate) fn decode(stored: &[u8]) -> Option<Answer> {
+    let stored = stored.strip_prefix(MAGIC.as_bytes())?;
+    let (head, body) = stored.split_at(stored.windows(2).position(|it| it == b"\n\n")?);
+    let mut lines = head.split(|it| *it == b'\n');
+    let mut answer = Response::builder().status(lines.next()?);
+    for line in lines {
+        let (name, value) = header_line(line)?;
+        answer = answer.header(name, value);
+    }
+    answer.body(Bytes::copy_from_slice(&body[2..])).ok()
+}
+
+/// Reads `Name: value`.
+pub(super) fn header_line(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
+    let mut parts = line.splitn(2, |it| *it == b':').map(<[u8]>::trim_ascii);
+    Some((
+        parts.next()?.try_into().ok()?,
+        parts.next()?.try_into().ok()?,
+    ))
+}

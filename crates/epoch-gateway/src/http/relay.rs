@@ -1,0 +1,101 @@
+//! Streams a write's answer to the caller, but holds back its end until the outcome is committed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::Response;
+use hyper::body::Frame;
+use hyper::http::response::Parts;
+use tokio::sync::mpsc;
+
+use super::answer::{Answer, refused, whole};
+use super::body::Body;
+use crate::refusal::{Refusal, Result};
+
+/// A caller that reads nothing for so long is dropped. It may be paused, and must not keep its call open.
+const READ_WITHIN: Duration = Duration::from_secs(10);
+
+enum Piece {
+    Head(Parts),
+    Chunk(Bytes),
+    End(Result<Answer>),
+}
+
+/// The way to the caller, who may have left.
+pub(crate) struct Relay {
+    pieces: mpsc::Sender<Piece>,
+    is_started: bool,
+    is_dropped: bool,
+}
+
+impl Relay {
+    /// Sends a chunk, and `head` before the first one.
+    pub(crate) async fn stream(&mut self, head: &Parts, chunk: Bytes) {
+        if !std::mem::replace(&mut self.is_started, true) {
+            self.send(Piece::Head(head.clone())).await;
+        }
+        self.send(Piece::Chunk(chunk)).await;
+    }
+
+    /// Ends the response before the call has ended.
+    pub(crate) async fn end(&mut self, answer: Answer) {
+        self.send(Piece::End(Ok(answer))).await;
+    }
+
+    async fn send(&mut self, piece: Piece) {
+        if self.is_dropped {
+            return;
+        }
+        // The second place stays free for the error, so that a cut answer never looks complete.
+        match tokio::time::timeout(READ_WITHIN, self.pieces.reserve_many(2)).await {
+            Ok(Ok(places)) => places.zip([piece]).for_each(|(place, it)| place.send(it)),
+            _ => {
+                self.is_dropped = true;
+                drop(self.pieces.try_send(Piece::End(Err(Refusal::invalid(
+                    "the caller does not read",
+                )))));
+            }
+        }
+    }
+}
+
+/// Responds with the answer of `call`. If that has streamed anything, `tail` turns the answer's body
+/// into the last chunk.
+pub(crate) async fn respond<F>(
+    call: impl FnOnce(Relay) -> F,
+    tail: fn(Bytes) -> Bytes,
+) -> Response<Body>
+where
+    F: Future<Output = Result<Answer>> + Send + 'static,
+{
+    let (sender, mut receiver) = mpsc::channel(4);
+    let call = call(Relay {
+        pieces: sender.clone(),
+        is_started: false,
+        is_dropped: false,
+    });
+    // The end takes the same channel, so that it overtakes no chunk.
+    let ending = call.then(|end| async move { drop(sender.send(Piece::End(end)).await) });
+    let ending = ending.into_stream().flat_map(|()| stream::empty());
+    let mut pieces =
+        stream::select(stream::poll_fn(move |it| receiver.poll_recv(it)), ending).boxed();
+    let mut head = match pieces.next().await {
+        Some(Piece::Head(head)) => head,
+        Some(Piece::End(end)) => return whole(end.unwrap_or_else(|it| refused(&it))),
+        Some(Piece::Chunk(_)) | None => unreachable!("a head or an end comes first"),
+    };
+    head.headers.remove("content-length");
+    let frames = stream::unfold(Some(pieces), move |pieces| async move {
+        let mut pieces = pieces?;
+        Some(match pieces.next().await? {
+            Piece::Chunk(chunk) => (Ok(Frame::data(chunk)), Some(pieces)),
+            Piece::End(Ok(answer)) => (Ok(Frame::data(tail(answer.into_body()))), None),
+            Piece::End(Err(_)) | Piece::Head(_) => {
+                (Err(std::io::Error::other("the answer broke off")), None)
+            }
+        })
+    });
+    Response::from_parts(head, StreamBody::new(frames).boxed_unsync())
+}

@@ -1,0 +1,246 @@
+//! Reads a request, and refuses what the upstream could read differently. hyper has checked its framing.
+
+use std::borrow::Cow;
+
+use epoch_core::{PayloadDigest, without_bom};
+use hyper::header::CONNECTION;
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method};
+use percent_encoding::percent_decode_str;
+
+use crate::json::{self, is_alike};
+use crate::refusal::{Refusal, Result, excerpt};
+
+/// Frameworks take the method or the path from these.
+const OVERRIDES: &[&str] = &[
+    "x-http-method-override",
+    "x-http-method",
+    "x-method-override",
+    "x-original-url",
+    "x-rewrite-url",
+];
+
+pub(super) fn is_read(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
+}
+
+/// Without the query, which may hold a credential.
+pub(crate) fn summary(head: &Parts) -> String {
+    excerpt(&format!("{} {}", head.method, head.uri.path()))
+}
+
+pub(crate) fn screen(head: &Parts) -> Result<()> {
+    let refuse = |what: &str| {
+        Err(Refusal::invalid(format!(
+            "the gateway does not take {what}"
+        )))
+    };
+    if head.uri.authority().is_some() || !head.uri.path().starts_with('/') {
+        return refuse("absolute URIs; use it as the base URL, not as a forward proxy");
+    }
+    // TRACE would echo the upstream's credential. Some servers read `delete` as DELETE.
+    let method = head.method.as_str();
+    if ["TRACE", "TRACK", "CONNECT"].contains(&method) || method.contains(char::is_lowercase) {
+        return refuse("this method");
+    }
+    for (name, value) in &head.headers {
+        let (name, value) = (name.as_str(), value.as_bytes());
+        if OVERRIDES.iter().any(|it| is_header(name, it)) {
+            return refuse(&format!("the header {name}; use the real method and path"));
+        } else if name == "upgrade" && value.eq_ignore_ascii_case(b"websocket") {
+            return refuse("WebSockets, whose messages it cannot fence");
+        } else if name == "transfer-encoding" && !value.eq_ignore_ascii_case(b"chunked") {
+            return refuse("transfer codings other than chunked");
+        }
+    }
+    header(&head.headers, "host")?;
+    refuse_override(field(query(head), "_method")?.is_some())
+}
+
+fn refuse_override(is_found: bool) -> Result<()> {
+    match is_found {
+        true => Err(Refusal::invalid(
+            "the gateway does not take _method; use the real method",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// CGI and WSGI read `_` as `-`.
+fn is_header(one: &str, other: &str) -> bool {
+    let fold = |it: u8| {
+        if it == b'_' {
+            b'-'
+        } else {
+            it.to_ascii_lowercase()
+        }
+    };
+    one.len() == other.len() && one.bytes().map(fold).eq(other.bytes().map(fold))
+}
+
+fn only<T>(mut values: impl Iterator<Item = T>, name: &str) -> Result<Option<T>> {
+    match (values.next(), values.next()) {
+        (value, None) => Ok(value),
+        _ => Err(Refusal::invalid(format!(
+            "{name} is given twice; send it once"
+        ))),
+    }
+}
+
+pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>> {
+    let found = only(
+        headers
+            .iter()
+            .filter(|(it, _)| is_header(it.as_str(), name)),
+        name,
+    )?;
+    if found.is_some()
+        && headers
+            .get_all(CONNECTION)
+            .iter()
+            .any(|it| lists(it.as_bytes(), name))
+    {
+        return Err(Refusal::invalid(format!("Connection must not list {name}")));
+    }
+    let text = found
+        .map(|(_, value)| str::from_utf8(value.as_bytes()))
+        .transpose();
+    text.map_err(|_bytes| Refusal::invalid(format!("the header {name} is not UTF-8")))
+}
+
+pub(super) fn lists(list: &[u8], name: &str) -> bool {
+    list.split(|it| *it == b',')
+        .any(|it| it.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+}
+
+pub(crate) fn query(head: &Parts) -> &[u8] {
+    head.uri.query().unwrap_or_default().as_bytes()
+}
+
+/// A field of a query or a form. Some parsers also split at `;`, or read `id[]` as `id`.
+pub(crate) fn field(form: &[u8], name: &str) -> Result<Option<String>> {
+    let loose = form
+        .split(|it| *it == b';')
+        .flat_map(form_urlencoded::parse);
+    let stem = |key: &str| {
+        key.split('[')
+            .next()
+            .unwrap_or(key)
+            .trim()
+            .replace('.', "_")
+    };
+    let loose = only(
+        loose.filter(|(key, _)| is_alike(key, name) || is_alike(&stem(key), name)),
+        name,
+    )?;
+    let exact = form_urlencoded::parse(form).find(|(key, _)| key == name);
+    if loose != exact {
+        let detail = format!("{name} is ambiguous; spell it exactly, and write ; as %3B");
+        return Err(Refusal::invalid(detail));
+    }
+    Ok(exact.map(|(_, value)| value.into_owned()))
+}
+
+/// The decoded segments, without that of a final slash. The path itself is forwarded unchanged.
+pub(crate) fn segments(path: &str, allows_slashes: bool) -> Result<Vec<Cow<'_, str>>> {
+    let decode = |raw| {
+        let segment = percent_decode_str(raw).decode_utf8().ok()?;
+        // Behind a further proxy, it may be decoded twice.
+        let twice = percent_decode_str(&segment).decode_utf8_lossy();
+        let is_ambiguous = raw.is_empty()
+            || raw.contains(';')
+            || twice
+                .contains(|it: char| it == '\\' || it.is_control() || it == '/' && !allows_slashes)
+            || twice.split(['/', ';']).any(|it| it == "." || it == "..");
+        (!is_ambiguous).then_some(segment)
+    };
+    let segments: Option<_> = path.split_terminator('/').skip(1).map(decode).collect();
+    segments.ok_or_else(|| {
+        Refusal::invalid(
+            "the path is ambiguous; it must be UTF-8, without . or .. as a segment, //, ;, backslashes \
+             or control characters; %2F needs the setting encoded_slashes",
+        )
+    })
+}
+
+/// A body, read as its headers say.
+pub(crate) struct Content<'a> {
+    bytes: &'a [u8],
+    /// Or why its fields cannot be read.
+    is_form: Result<bool>,
+    pub(crate) digest: PayloadDigest,
+}
+
+impl<'a> Content<'a> {
+    pub(crate) fn of(head: &Parts, bytes: &'a [u8]) -> Result<Self> {
+        let kind = media_type(&head.headers)?;
+        let (is_form, digest) = if kind == "application/json" || kind.ends_with("+json") {
+            let digest = json::digest(without_bom(bytes));
+            refuse_override(json::find(bytes, "_method")?.is_some())?;
+            (digest.clone().map(|_| false), digest.ok())
+        } else if kind == "application/x-www-form-urlencoded"
+            && !bytes.trim_ascii().starts_with(b"{")
+        {
+            refuse_override(field(bytes, "_method")?.is_some())?;
+            (Ok(true), None)
+        } else {
+            let detail = "the route reads the body; send it uncompressed and in UTF-8, with Content-Type: application/json, or as a URL-encoded form";
+            (
+                Err(Refusal::invalid(detail)),
+                multipart_digest(head, bytes)?,
+            )
+        };
+        Ok(Self {
+            bytes,
+            is_form,
+            digest: digest.unwrap_or_else(|| PayloadDigest::of(bytes)),
+        })
+    }
+
+    pub(crate) fn value(&self, name: &str) -> Result<Option<String>> {
+        match self.is_form.clone()? {
+            true => field(self.bytes, name),
+            false => json::find(without_bom(self.bytes), name),
+        }
+    }
+}
+
+/// Leaves out the boundary, which clients choose anew for each retry.
+fn multipart_digest(head: &Parts, bytes: &[u8]) -> Result<Option<PayloadDigest>> {
+    let kind = header(&head.headers, "content-type")?.unwrap_or_default();
+    let Some(boundary) = kind
+        .split(';')
+        .find_map(|it| it.trim().strip_prefix("boundary="))
+    else {
+        return Ok(None);
+    };
+    let delimiter = format!("--{}", boundary.trim_matches('"'));
+    let (mut digest, mut start, mut end) = (PayloadDigest::of(b""), 0, 0);
+    let mut add =
+        |part| digest = PayloadDigest::of([digest.0, PayloadDigest::of(part).0].as_flattened());
+    for line in bytes.split_inclusive(|it| *it == b'\n') {
+        refuse_override(line.ends_with(b"; name=\"_method\"\r\n"))?;
+        if line.starts_with(delimiter.as_bytes()) {
+            add(&bytes[start..end]);
+            start = end + delimiter.len();
+        }
+        end += line.len();
+    }
+    add(&bytes[start..]);
+    Ok(Some(digest))
+}
+
+/// In lower case. Empty if there is none, or if the bytes are not plain UTF-8.
+pub(crate) fn media_type(headers: &HeaderMap) -> Result<String> {
+    let kind = header(headers, "content-type")?
+        .unwrap_or_default()
+        .to_lowercase();
+    let mut charsets = kind
+        .split("charset")
+        .skip(1)
+        .map(|it| it.replace(['=', '"', ' ', '-'], ""));
+    let is_plain = charsets.all(|it| it.starts_with("utf8") || it.starts_with("usascii"))
+        && header(headers, "content-encoding")?.is_none_or(|it| it == "identity");
+    let kind = kind.split(';').next().filter(|_| is_plain);
+    Ok(kind.unwrap_or_default().trim().to_owned())
+}

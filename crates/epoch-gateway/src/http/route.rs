@@ -1,0 +1,129 @@
+//! Which requests a route takes, and what the upstream's status means.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_guard::ledger::Outcome;
+use hyper::{Method, StatusCode};
+
+use super::request::is_read;
+use crate::rule::Rule;
+use crate::settings::RuleSettings;
+use crate::template::Template;
+
+/// Servers send these before they act, and expect the request again.
+const NOT_DONE: &[u16] = &[307, 308, 401, 403, 407, 408, 421, 425, 429];
+
+/// The values of a path's variables.
+pub(crate) type Captures<'a> = Vec<(&'a str, String)>;
+
+pub(crate) struct Route {
+    /// Empty for all writes.
+    methods: Vec<String>,
+    /// Each has at most one variable.
+    segments: Vec<Template>,
+    /// The variable for all further segments.
+    rest: Option<String>,
+    done: Vec<StatusCode>,
+    not_done: Vec<StatusCode>,
+    pub(super) timeout: Duration,
+    /// `None` if it is read-only.
+    pub(crate) rule: Option<Rule>,
+}
+
+impl Route {
+    pub(crate) fn new(settings: RuleSettings, upstream: &str) -> Result<Self> {
+        ensure!(
+            settings.path.is_some() || settings.read_only != Some(true),
+            "read_only needs a path"
+        );
+        let path = settings.path.as_deref().map_or("/{*path}", str::trim);
+        let (fixed, rest) = match path.strip_suffix('}').and_then(|it| it.rsplit_once("/{*")) {
+            Some((fixed, rest)) if !rest.contains('}') => (fixed, Some(rest.to_owned())),
+            _ => (path, None),
+        };
+        let segments = fixed.split_terminator('/').skip(1).map(Template::parse);
+        let segments: Vec<_> = segments.collect::<Result<_>>()?;
+        ensure!(
+            path.starts_with('/')
+                && !["*", "?", "<", "%", "/:", "//"]
+                    .iter()
+                    .any(|it| fixed.contains(it))
+                && segments.iter().all(|it| it.variables.len() <= 1),
+            "the path is {path:?}; write it as in /reports/{{id}} or /files/{{*rest}}, without a query or escapes"
+        );
+        let names = segments
+            .iter()
+            .flat_map(|it| &it.variables)
+            .map(|it| &*it.0);
+        let variables = Vec::from_iter(
+            names
+                .chain(rest.as_deref())
+                .chain(["query.", "header.", "body."]),
+        );
+        Ok(Self {
+            methods: settings.methods.clone().unwrap_or_default().0,
+            done: settings
+                .done
+                .clone()
+                .unwrap_or_default()
+                .parsed()
+                .context("done")?,
+            not_done: settings
+                .not_done
+                .clone()
+                .unwrap_or_default()
+                .parsed()
+                .context("not_done")?,
+            timeout: settings.timeout(),
+            rule: Rule::new(settings, &variables, Some(upstream))?,
+            segments,
+            rest,
+        })
+    }
+
+    /// Many servers ignore letter case and a final slash, and run their GET handler for HEAD. A
+    /// stricter router would let such a request slip past its route.
+    pub(crate) fn matches(&self, method: &Method, path: &[Cow<'_, str>]) -> Option<Captures<'_>> {
+        let names = |method: &str| {
+            self.methods
+                .iter()
+                .any(|it| it.eq_ignore_ascii_case(method))
+        };
+        let takes_method = names(method.as_str())
+            || method == Method::HEAD && names("GET")
+            || self.methods.is_empty() && !is_read(method);
+        let (fixed, rest) = path.split_at_checked(self.segments.len())?;
+        if !takes_method || self.rest.is_none() && !rest.is_empty() {
+            return None;
+        }
+        let mut captures = Vec::from_iter(self.rest.as_deref().map(|name| (name, rest.join("/"))));
+        for (pattern, segment) in self.segments.iter().zip(fixed) {
+            let variable = pattern.variables.first();
+            let suffix = variable.map_or("", |(_, after)| after);
+            let (start, value) = segment.split_at_checked(pattern.start.len())?;
+            let (value, end) = value.split_at_checked(value.len().checked_sub(suffix.len())?)?;
+            if !start.eq_ignore_ascii_case(&pattern.start)
+                || !end.eq_ignore_ascii_case(suffix)
+                || value.is_empty() == variable.is_some()
+            {
+                return None;
+            }
+            captures.extend(variable.map(|(name, _)| (name.as_str(), value.to_owned())));
+        }
+        Some(captures)
+    }
+
+    pub(super) fn outcome(&self, status: StatusCode, stored: impl FnOnce() -> Vec<u8>) -> Outcome {
+        if self.done.contains(&status) {
+            Outcome::Done(stored())
+        } else if self.not_done.contains(&status) || NOT_DONE.contains(&status.as_u16()) {
+            Outcome::NotDone
+        } else if status.as_u16() >= 500 {
+            Outcome::InDoubt(format!("the upstream answered {status}"))
+        } else {
+            Outcome::Done(stored())
+        }
+    }
+}

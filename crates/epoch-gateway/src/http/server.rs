@@ -1,0 +1,184 @@
+//! The listener, and the life of the process: start, reload and drain.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use arc_swap::ArcSwap;
+use futures::FutureExt as _;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::body::Budget;
+use super::checks;
+use super::site::Site;
+use crate::gate::Gate;
+use crate::settings::{Settings, WrongSettings};
+
+/// Above the 60 s of common balancers, so that they close an idle connection first.
+const IDLE_MAX: Duration = Duration::from_secs(75);
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+/// How long reads and streams may go on after the last write of a drain.
+const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+/// A certificate with nine signatures fits.
+const HEAD_BYTES_MAX: usize = 128 * 1024;
+const CONNECTIONS_MAX: u64 = 10_000;
+const SECONDS_BUCKETS: &[f64] = &[0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0];
+
+pub(crate) struct Server {
+    pub(super) gate: Arc<Gate>,
+    pub(super) site: ArcSwap<Site>,
+    pub(super) budget: Budget,
+    pub(super) metrics: PrometheusHandle,
+    pub(super) reads: metrics::Counter,
+    draining: CancellationToken,
+}
+
+pub(crate) async fn serve(flags: Settings, settings: Settings, stop: impl Future) -> Result<()> {
+    let hangup = signal(SignalKind::hangup())?;
+    let listen = settings
+        .listen
+        .as_deref()
+        .map_or("127.0.0.1:7680", str::trim);
+    let listen = format!(
+        "{}{listen}",
+        if listen.starts_with(':') {
+            "0.0.0.0"
+        } else {
+            ""
+        }
+    );
+    let address = lookup_host(&listen).await.ok().and_then(Iterator::min);
+    let address = address
+        .context(format!("listen is {listen:?}; write HOST:PORT"))
+        .context(WrongSettings)?;
+    let site = Site::new(settings, address.ip().is_loopback()).context(WrongSettings)?;
+    let server = Arc::new(Server {
+        metrics: PrometheusBuilder::new()
+            .set_buckets(SECONDS_BUCKETS)?
+            .install_recorder()?,
+        reads: metrics::counter!("epoch_gateway_reads_total"),
+        gate: Gate::open(&site.settings).await?,
+        budget: Budget::new(site.settings.body_bytes_max()),
+        site: ArcSwap::from_pointee(site),
+        draining: CancellationToken::new(),
+    });
+    for result in ["done", "not_done", "in_doubt", "replayed"] {
+        metrics::counter!("epoch_gateway_writes_total", "result" => result).increment(0);
+    }
+    let listener = TcpListener::bind(address)
+        .await
+        .context(format!("cannot listen on {address}"))?;
+    tracing::info!(address = %listener.local_addr()?, "the gateway is listening");
+    tokio::spawn(checks::run(Arc::clone(&server)));
+    let connections = TaskTracker::new();
+    tokio::select! {
+        _ = stop => {}
+        () = server.accept(listener, &connections) => {}
+        () = server.follow_settings(&flags, hangup) => {}
+    }
+    tracing::info!("draining");
+    server.draining.cancel();
+    server.gate.drain().await;
+    connections.close();
+    let is_complete = timeout(LAST_ANSWERS_WITHIN, connections.wait())
+        .await
+        .is_ok();
+    tracing::info!(is_complete, "drained");
+    Ok(())
+}
+
+impl Server {
+    /// Never returns.
+    async fn accept(self: &Arc<Self>, listener: TcpListener, connections: &TaskTracker) {
+        let places = Arc::new(Semaphore::new(connections_max()));
+        while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let server = Arc::clone(self);
+                    connections.spawn(async move {
+                        if let Err(error) = server.converse(stream).await {
+                            tracing::debug!("a connection has failed: {error:#}");
+                        }
+                        drop(place);
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "a connection cannot be accepted");
+                    sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+    }
+
+    async fn converse(&self, stream: TcpStream) -> Result<()> {
+        stream.set_nodelay(true)?;
+        let tls = self.site.load().tls.clone();
+        let stream = match tls {
+            Some(tls) => Either::Left(Box::new(
+                timeout(HANDSHAKE_WITHIN, tls.accept(stream)).await??,
+            )),
+            None => Either::Right(stream),
+        };
+        let service = service_fn(|request| self.respond(request).map(Ok::<_, Infallible>));
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_MAX)
+            .max_buf_size(HEAD_BYTES_MAX)
+            .serve_connection(TokioIo::new(stream), service);
+        let mut connection = pin!(connection);
+        // A token of its own, because each poll locks it.
+        let draining = self.draining.child_token();
+        if let Some(ended) = draining.run_until_cancelled(&mut connection).await {
+            return Ok(ended?);
+        }
+        connection.as_mut().graceful_shutdown();
+        Ok(connection.await?)
+    }
+
+    /// Never returns. A changed TLS or header file does not load a half-edited settings file.
+    async fn follow_settings(&self, flags: &Settings, mut hangup: Signal) {
+        let mut files = self.site.load().files.clone();
+        loop {
+            let is_hangup = timeout(Duration::from_secs(1), hangup.recv()).await.is_ok();
+            self.metrics.run_upkeep();
+            let old = self.site.load_full();
+            let before = std::mem::replace(&mut files, Site::files(&old.settings));
+            let settings = match is_hangup {
+                true => flags.load(),
+                false if files == before => continue,
+                false => Ok(old.settings.clone()),
+            };
+            match settings.and_then(|settings| old.reloaded(settings)) {
+                Ok(site) => {
+                    self.site.store(Arc::new(site));
+                    tracing::info!("the settings are reloaded");
+                }
+                Err(error) => tracing::error!("the old settings stay in use: {error:#}"),
+            }
+        }
+    }
+}
+
+/// Raises the limit of open files, and leaves enough of them for the upstream and the ledger.
+fn connections_max() -> usize {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::debug!(%error, "the limit of open files stays");
+    }
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from((files.saturating_sub(64) / 2).clamp(1, CONNECTIONS_MAX)).unwrap_or(1)
+}

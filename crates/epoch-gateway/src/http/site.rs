@@ -1,0 +1,156 @@
+//! All that a reload replaces: routes, tools, the upstream and the TLS certificate.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use anyhow::{Context as _, Result, ensure};
+use hyper::http::request::Parts;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use tokio_rustls::TlsAcceptor;
+
+use super::request::header;
+use super::route::Route;
+use super::upstream::Upstream;
+use crate::gate::{Credentials, Proof};
+use crate::mcp::tools::Tools;
+use crate::refusal;
+use crate::settings::{Settings, pair, read_text};
+
+pub(crate) struct Site {
+    pub(crate) settings: Settings,
+    pub(crate) upstream: Arc<Upstream>,
+    pub(super) routes: Vec<Arc<Route>>,
+    /// If the upstream is an MCP server.
+    pub(super) tools: Option<Tools>,
+    pub(super) tls: Option<TlsAcceptor>,
+    /// [`Site::files`], before they were read.
+    pub(super) files: Vec<Option<SystemTime>>,
+    is_loopback: bool,
+}
+
+impl Site {
+    pub(super) fn new(settings: Settings, is_loopback: bool) -> Result<Self> {
+        let files = Self::files(&settings);
+        let upstream = Arc::new(Upstream::new(&settings)?);
+        let is_mcp = settings.mcp == Some(true);
+        let has_tools = !settings.tool.is_empty() || !settings.read_only_tools.is_empty();
+        ensure!(is_mcp || !has_tools, "tools need --mcp, or `mcp = true`");
+        let last = Some(&settings.rule).filter(|rule| rule.has_scope() && !is_mcp);
+        let routes = (1..)
+            .zip(settings.route.iter().chain(last))
+            .map(|(number, route)| {
+                let route = Route::new(route.with_defaults(&settings.rule), &upstream.url);
+                route.map(Arc::new).context(format!("route {number}"))
+            });
+        let routes: Vec<_> = routes.collect::<Result<_>>()?;
+        ensure!(
+            is_mcp || !routes.is_empty(),
+            "there is no route; give --scope or --scope-prefix, or a [[route]] in --config"
+        );
+        let tls = acceptor(&settings)?;
+        ensure!(
+            tls.is_some() || is_loopback || settings.allow_plaintext == Some(true),
+            "other hosts can reach this address, and certificates are credentials; give --tls-cert and --tls-key, or --allow-plaintext"
+        );
+        let tools = is_mcp
+            .then(|| Tools::new(&settings, Some(&upstream.url)))
+            .transpose()?;
+        Ok(Self {
+            settings,
+            upstream,
+            routes,
+            tools,
+            tls,
+            files,
+            is_loopback,
+        })
+    }
+
+    /// Refuses a change that would seem to be in effect, but is not.
+    pub(super) fn reloaded(&self, new: Settings) -> Result<Self> {
+        macro_rules! fixed {
+            ($($name:ident)*) => {$(
+                ensure!(new.$name == self.settings.$name, "changing {} takes a restart", stringify!($name));
+            )*};
+        }
+        fixed!(listen pin ledger schema endpoints ca cert key token_file audience signatures trust_file body_max log);
+        Self::new(new, self.is_loopback)
+    }
+
+    /// When the files that are renewed in place were last changed.
+    pub(super) fn files(it: &Settings) -> Vec<Option<SystemTime>> {
+        let paths = [
+            &it.header_file,
+            &it.tls_cert,
+            &it.tls_key,
+            &it.tls_client_ca,
+        ];
+        let files = paths.map(|path| path.as_ref()?.metadata().ok().filter(|it| it.is_file()));
+        files.map(|file| file?.modified().ok()).into()
+    }
+
+    pub(crate) fn credentials(&self, head: &Parts) -> refusal::Result<Credentials> {
+        let host = header(&head.headers, "host")?.unwrap_or_default();
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        let path = head.uri.path();
+        Ok(Credentials {
+            certificate: header(&head.headers, "epoch-certificate")?.map(Into::into),
+            proof: header(&head.headers, "epoch-proof")?.map(|text| Proof {
+                text: text.to_owned(),
+                method: head.method.to_string(),
+                url: match self.upstream.public_url.as_str() {
+                    "" => format!("{scheme}://{host}{path}"),
+                    public => format!("{public}{path}"),
+                },
+            }),
+        })
+    }
+}
+
+fn acceptor(settings: &Settings) -> Result<Option<TlsAcceptor>> {
+    let Some((cert, key)) = pair(
+        &settings.tls_cert,
+        &settings.tls_key,
+        "tls_cert and tls_key",
+    )?
+    else {
+        ensure!(
+            settings.tls_client_ca.is_none(),
+            "tls_client_ca needs tls_cert and tls_key"
+        );
+        return Ok(None);
+    };
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let clients = match &settings.tls_client_ca {
+        Some(path) => {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(certificates(path)?);
+            WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build()?
+        }
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
+    let key = PrivateKeyDer::from_pem_slice(read_text(key)?.as_bytes()).ok();
+    let key = key.context("tls_key is not an unencrypted private key in PEM")?;
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(clients)
+        .with_single_cert(certificates(cert)?, key)
+        .context("tls_cert cannot be used with tls_key")?;
+    Ok(Some(Arc::new(config).into()))
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let found: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(read_text(path)?.as_bytes()).collect();
+    let found = found.ok().filter(|it| !it.is_empty());
+    found.with_context(|| {
+        format!(
+            "{} has no certificate in PEM, or a damaged one",
+            path.display()
+        )
+    })
+}

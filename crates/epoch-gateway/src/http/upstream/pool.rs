@@ -1,0 +1,210 @@
+//! Connections to the upstream.
+//!
+//! hyper's own pool cannot check a permit between connecting and sending, or keep writes off
+//! connections that the upstream is about to close.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use epoch_client::Tls;
+use epoch_core::error_chain;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::{Request, Response, Uri};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_util::either::Either;
+use tower::ServiceExt as _;
+
+use crate::clock::uptime;
+use crate::gate::{Failure, Permit};
+
+/// A write that crosses the upstream's close is in doubt. gunicorn closes after 2 s of idleness.
+const WRITE_IDLE_MAX: Duration = Duration::from_millis(750);
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// Within a permit.
+const CONNECT_WITHIN: Duration = Duration::from_secs(4);
+/// A connection that takes longer is still sending a body that the upstream did not wait for.
+const READY_WITHIN: Duration = Duration::from_millis(50);
+
+pub(crate) type Outgoing = Request<Full<Bytes>>;
+type Connection = SendRequest<Full<Bytes>>;
+
+pub(super) struct Pool {
+    origin: Uri,
+    tls: Option<Tls>,
+    /// With the time since which each is idle, the oldest first.
+    idle: Mutex<VecDeque<(Connection, Duration)>>,
+}
+
+impl Pool {
+    pub(super) fn new(origin: Uri, tls: Option<Tls>) -> Arc<Self> {
+        Arc::new(Self {
+            origin,
+            tls,
+            idle: Mutex::default(),
+        })
+    }
+
+    /// Writes the request at most once. hyper hands it back only if it has written nothing.
+    pub(super) async fn send(
+        self: &Arc<Self>,
+        mut request: Outgoing,
+        can_repeat: bool,
+        permit: Option<Permit>,
+    ) -> Result<Response<Reply>, Failure> {
+        loop {
+            let reused = self
+                .reuse(if can_repeat { IDLE_MAX } else { WRITE_IDLE_MAX })
+                .await;
+            let is_reused = reused.is_some();
+            let mut connection = match reused {
+                Some(connection) => connection,
+                None => {
+                    let connected = timeout(CONNECT_WITHIN, Box::pin(self.connect())).await;
+                    let connected = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
+                    connected.map_err(|it| {
+                        Failure::NotSent(format!("the upstream is unreachable: {it:#}"))
+                    })?
+                }
+            };
+            permit.as_ref().map(Permit::check).transpose()?;
+            let mut error = match connection.try_send_request(request).await {
+                Ok(response) => {
+                    let from = Some((connection, Arc::clone(self), uptime()));
+                    return Ok(response.map(|body| Reply {
+                        body,
+                        from,
+                        is_read: false,
+                    }));
+                }
+                Err(error) => error,
+            };
+            request = match error.take_message() {
+                Some(request) if is_reused => request,
+                Some(_) => {
+                    return Err(Failure::NotSent(
+                        "the upstream closed the connection".into(),
+                    ));
+                }
+                None => return Err(lost(&error.into_error())),
+            };
+        }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, VecDeque<(Connection, Duration)>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn reuse(&self, idle_max: Duration) -> Option<Connection> {
+        loop {
+            let now = uptime();
+            let (mut connection, since) = {
+                let mut idle = self.idle();
+                idle.pop_front_if(|(_, since)| *since + IDLE_MAX < now);
+                idle.pop_back()?
+            };
+            if now < since + idle_max
+                && (connection.is_ready()
+                    || matches!(timeout(READY_WITHIN, connection.ready()).await, Ok(Ok(()))))
+            {
+                return Some(connection);
+            }
+        }
+    }
+
+    async fn connect(&self) -> anyhow::Result<Connection> {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_keepalive(Some(IDLE_MAX));
+        let stream = tcp.oneshot(self.origin.clone()).await?.into_inner();
+        let stream = match &self.tls {
+            Some(tls) => {
+                let name = self
+                    .origin
+                    .host()
+                    .unwrap_or_default()
+                    .replace(['[', ']'], "");
+                let tls = TlsConnector::from(Arc::new(tls.http_config()));
+                Either::Left(Box::new(tls.connect(name.try_into()?, stream).await?))
+            }
+            None => Either::Right(stream),
+        };
+        let (connection, driver) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(driver);
+        Ok(connection)
+    }
+}
+
+fn lost(error: &dyn std::error::Error) -> Failure {
+    Failure::Lost(format!(
+        "the upstream's answer was lost: {}",
+        error_chain(error)
+    ))
+}
+
+/// The body of a response. Once it is read, its connection returns to the pool.
+pub(crate) struct Reply {
+    body: Incoming,
+    /// With the time of the head: the upstream may count the connection as idle from then on.
+    from: Option<(Connection, Arc<Pool>, Duration)>,
+    is_read: bool,
+}
+
+impl Reply {
+    pub(crate) async fn chunk(&mut self) -> Result<Option<Bytes>, Failure> {
+        let frame = self
+            .frame()
+            .await
+            .transpose()
+            .map_err(|error| lost(&error))?;
+        Ok(frame.map(|it| it.into_data().unwrap_or_default()))
+    }
+
+    pub(crate) async fn whole(self, bytes_max: usize) -> Result<Bytes, Failure> {
+        let read = http_body_util::Limited::new(self, bytes_max)
+            .collect()
+            .await;
+        Ok(read.map_err(|error| lost(&*error))?.to_bytes())
+    }
+}
+
+impl Body for Reply {
+    type Data = Bytes;
+    type Error = std::io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<std::io::Result<Frame<Bytes>>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        self.is_read = frame.is_none();
+        Poll::Ready(frame.map(|it| it.map_err(std::io::Error::other)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for Reply {
+    fn drop(&mut self) {
+        if let Some((connection, pool, since)) = self.from.take()
+            && (self.is_read || self.is_end_stream())
+        {
+            pool.idle().push_back((connection, since));
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Reads JSON so that the upstream cannot read it differently, and changes it without touching the
+//! rest: numbers keep their digits.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use epoch_core::PayloadDigest;
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
+
+use crate::refusal::{Refusal, Result, excerpt};
+
+/// One level of a JSON object.
+#[derive(Default, Clone, Serialize)]
+pub(crate) struct Object<'a>(BTreeMap<String, Cow<'a, RawValue>>);
+
+impl<'a> Object<'a> {
+    /// It keeps the last of two equal keys, so give a caller's text to [`digest`] first.
+    pub(crate) fn parse(text: &'a [u8]) -> Option<Self> {
+        let members: BTreeMap<_, &RawValue> = serde_json::from_slice(text).ok()?;
+        let members = members
+            .into_iter()
+            .map(|(key, it)| (key, Cow::Borrowed(it)));
+        Some(Self(members.collect()))
+    }
+
+    /// A member's JSON text. Go and .NET match keys in any letter case, so a second spelling is refused.
+    pub(crate) fn member(&self, name: &str) -> Result<Option<&str>> {
+        if let Some(other) = self.0.keys().find(|it| *it != name && is_alike(it, name)) {
+            let detail = format!("the key {other:?} could be read as {name:?}; send only that");
+            return Err(Refusal::invalid(detail));
+        }
+        Ok(self
+            .0
+            .get(name)
+            .map(|it| it.get())
+            .filter(|it| *it != "null"))
+    }
+
+    /// An empty object if the member is missing, or of another type.
+    pub(crate) fn object(&self, name: &str) -> Result<Object<'_>> {
+        let object = self
+            .member(name)?
+            .and_then(|it| Object::parse(it.as_bytes()));
+        Ok(object.unwrap_or_default())
+    }
+
+    pub(crate) fn text(&self, name: &str) -> Result<Option<String>> {
+        self.member(name)?.map(|it| scalar(it, name)).transpose()
+    }
+
+    pub(crate) fn with(&self, name: &str, value: impl Serialize) -> Self {
+        // This fails only for maps whose keys are not strings.
+        let value = serde_json::value::to_raw_value(&value).unwrap_or_default();
+        let mut changed = self.clone();
+        changed.0.insert(name.to_owned(), Cow::Owned(value));
+        changed
+    }
+
+    /// Returns whether any member was removed.
+    pub(crate) fn retain(&mut self, keeps: impl Fn(&str) -> bool) -> bool {
+        let before = self.0.len();
+        self.0.retain(|name, _| keeps(name));
+        self.0.len() < before
+    }
+
+    pub(crate) fn to_vec(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+}
+
+/// Equal in any letter case, also by Unicode's rules, in which `ſ` is an `s`.
+pub(crate) fn is_alike(one: &str, other: &str) -> bool {
+    let fold = |letter: char| letter.to_uppercase().flat_map(char::to_lowercase);
+    one.chars().flat_map(fold).eq(other.chars().flat_map(fold))
+}
+
+/// A string, an integer or a boolean, as text.
+fn scalar(json: &str, name: &str) -> Result<String> {
+    let is_integer = json.bytes().all(|it| it.is_ascii_digit() || it == b'-') && json != "-0";
+    if is_integer || ["true", "false"].contains(&json) {
+        return Ok(json.to_owned());
+    }
+    let wrong = |_| {
+        Refusal::invalid(format!(
+            "{name:?} must be a string, an integer or a boolean"
+        ))
+    };
+    serde_json::from_str(json).map_err(wrong)
+}
+
+/// The scalar at a path such as `to.0.name`.
+pub(crate) fn find(json: &[u8], path: &str) -> Result<Option<String>> {
+    let (name, rest) = path.split_once('.').unwrap_or((path, ""));
+    let object = Object::parse(json);
+    let found = match &object {
+        Some(object) => object.member(name)?,
+        None => name.parse().ok().and_then(|index: usize| {
+            let items: Vec<&RawValue> = serde_json::from_slice(json).ok()?;
+            Some(items.get(index)?.get())
+        }),
+    };
+    match found {
+        Some(json) if !rest.is_empty() => find(json.as_bytes(), rest),
+        found => found.map(|json| scalar(json, name)).transpose(),
+    }
+}
+
+/// A hash that ignores white space and the order of keys. It refuses a duplicate key at any depth.
+/// Ledgers store it, so it must never change.
+pub(crate) fn digest(json: &[u8]) -> Result<PayloadDigest> {
+    let parsed = serde_json::from_slice(json).map(|Hashed(hash)| PayloadDigest(hash));
+    parsed.map_err(|error| Refusal::invalid(format!("the JSON is not valid: {error}")))
+}
+
+struct Hashed([u8; 32]);
+struct Hasher;
+
+fn hashed<E>(parts: &[&[u8]]) -> std::result::Result<Hashed, E> {
+    Ok(Hashed(PayloadDigest::of(&parts.concat()).0))
+}
+
+impl<'de> Deserialize<'de> for Hashed {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> std::result::Result<Self, D::Error> {
+        json.deserialize_any(Hasher)
+    }
+}
+
+macro_rules! visit_literals {
+    ($($visit:ident $type:ty),*) => {$(
+        fn $visit<E>(self, value: $type) -> std::result::Result<Hashed, E> {
+            hashed(&[value.to_string().as_bytes()])
+        }
+    )*};
+}
+
+impl<'de> Visitor<'de> for Hasher {
+    type Value = Hashed;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    visit_literals!(visit_bool bool, visit_u64 u64, visit_i64 i64, visit_f64 f64);
+
+    fn visit_unit<E>(self) -> std::result::Result<Hashed, E> {
+        hashed(&[b"null"])
+    }
+
+    fn visit_str<E>(self, value: &str) -> std::result::Result<Hashed, E> {
+        hashed(&[b"\"", &PayloadDigest::of(value.as_bytes()).0])
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> std::result::Result<Hashed, A::Error> {
+        let mut all = hashed::<A::Error>(&[b"["])?;
+        while let Some(Hashed(item)) = items.next_element()? {
+            all = hashed::<A::Error>(&[b"[", &all.0, &item])?;
+        }
+        Ok(all)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> std::result::Result<Hashed, A::Error> {
+        let mut members = BTreeMap::new();
+        while let Some((key, Hashed(value))) = map.next_entry::<String, _>()? {
+            if members.contains_key(&key) {
+                return Err(Error::custom(format!(
+                    "the key {:?} is given twice",
+                    excerpt(&key)
+                )));
+            }
+            members.insert(key, value);
+        }
+        members
+            .iter()
+            .try_fold(hashed::<A::Error>(&[b"{"])?, |all, (key, value)| {
+                hashed(&[b"{", &all.0, value, key.as_bytes()])
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_digest_ignores_only_white_space_and_the_order_of_keys() {
+        let of = |json: &str| digest(json.as_bytes()).unwrap().0;
+        assert_eq!(
+            of(r#"{"a":1,"b":["x"]}"#),
+            of(r#"{ "b": ["\u0078"], "a": 1 }"#)
+        );
+        let distinct = [
+            "1",
+            "\"1\"",
+            "[1]",
+            "[[1]]",
+            "[1,2]",
+            "[2,1]",
+            "[]",
+            "{}",
+            "{\"1\":1}",
+        ];
+        assert_eq!(
+            std::collections::BTreeSet::from(distinct.map(of)).len(),
+            distinct.len()
+        );
+        assert!(digest(br#"[{"a":1,"\u0061":1}]"#).is_err());
+    }
+
+    #[test]
+    fn a_value_that_parsers_read_differently_is_refused() {
+        let json = r#"{"to":[{"id":123456789012345678901234}],"n":1.0,"sku":1,"ſKU":2}"#.as_bytes();
+        assert_eq!(
+            find(json, "to.0.id").unwrap().unwrap(),
+            "123456789012345678901234"
+        );
+        assert_eq!(find(json, "to.1.id").unwrap(), None);
+        for path in ["n", "sku", "to"] {
+            assert!(find(json, path).is_err(), "{path}");
+        }
+    }
+}

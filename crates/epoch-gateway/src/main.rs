@@ -1,0 +1,5 @@
+//! The program `epoch-gateway`.
+
+fn main() -> std::process::ExitCode {
+    epoch_gateway::run()
+}

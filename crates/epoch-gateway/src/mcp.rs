@@ -1,0 +1,13 @@
+//! The Model Context Protocol, in its revisions 2025-11-25 and 2026-07-28. The gateway fences
+//! `tools/call`, and relays every other message.
+
+mod call;
+pub(crate) mod events;
+pub(crate) mod message;
+mod result;
+pub(crate) mod stdio;
+pub(crate) mod streamable;
+pub(crate) mod tools;
+
+/// The gateway's keys in `_meta` begin with this.
+const PREFIX: &str = "epochd/";

@@ -1,0 +1,165 @@
+//! A fenced tool call, over any transport.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use epoch_guard::ledger::Outcome;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::message::{Message, TOOLS_CALL, with_id};
+use super::result;
+use crate::gate::{Action, Failure, Gate, Passed, Permit, Sent};
+use crate::json::{self, Object};
+use crate::refusal::{Result, excerpt};
+
+/// Errors from before the tool runs: JSON-RPC's for the envelope, MCP's for headers, capabilities
+/// and version, and "URL elicitation required". Not "invalid params": servers also say that of a
+/// tool's output.
+const REJECTED: &[i32] = &[-32700, -32600, -32601, -32020, -32021, -32022, -32042];
+/// The SDKs' errors for a closed connection, a time-out and a cancellation. The tool may still run.
+const ABANDONED: &[i32] = &[-32000, -32001, -32800];
+const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+pub(super) enum Request<'a> {
+    Call(Permit),
+    /// The gateway's own question about a task.
+    Poll {
+        method: &'a str,
+        task: &'a str,
+    },
+}
+
+pub(super) enum Response<R> {
+    /// The JSON-RPC response with the request's id.
+    Message(Bytes),
+    /// The transport has turned the request away.
+    Rejected(R),
+}
+
+/// One call's way to the server, and back to its caller.
+pub(super) trait Transport: Send + 'static {
+    type Rejection: Send + 'static;
+
+    fn exchange(
+        &mut self,
+        request: Request<'_>,
+        id: &Value,
+        message: Bytes,
+    ) -> impl Future<Output = std::result::Result<Response<Self::Rejection>, Failure>> + Send;
+
+    /// Answers the caller while the call stays in flight. It then gets no other response.
+    fn answer_early(&mut self, response: Bytes) -> impl Future<Output = ()> + Send;
+}
+
+/// Returns the caller's response.
+pub(super) async fn pass<T: Transport>(
+    gate: Arc<Gate>,
+    action: Result<Action>,
+    message: Message,
+    transport: T,
+) -> Response<T::Rejection> {
+    let id = message.id.clone();
+    let passed = match action {
+        Ok(action) => {
+            gate.pass(action, |permit| send(transport, message, permit))
+                .await
+        }
+        Err(refusal) => {
+            let operation = format!("{TOOLS_CALL} {}", message.tool.unwrap_or_default());
+            gate.note(&refusal, &excerpt(&operation), None).await;
+            Err(refusal)
+        }
+    };
+    let response = match passed {
+        Ok(Passed::Answered {
+            answer: Response::Message(it),
+            revision,
+            ..
+        }) => result::answered(&it, revision),
+        Ok(Passed::Answered { answer, .. }) => return answer,
+        Ok(Passed::Replay { outcome, revision }) => result::replayed(&outcome, revision),
+        Ok(Passed::Barrier(receipt)) => result::receipt(&receipt),
+        Err(refusal) => result::refused(&refusal),
+    };
+    Response::Message(with_id(&response, &id))
+}
+
+fn at(message: &[u8], path: &str) -> Option<String> {
+    json::find(message, path).unwrap_or_default()
+}
+
+async fn send<T: Transport>(
+    mut transport: T,
+    call: Message,
+    permit: Permit,
+) -> Sent<Response<T::Rejection>> {
+    let sent = transport.exchange(Request::Call(permit), &call.id, call.bytes.clone());
+    let mut response = match sent.await? {
+        Response::Message(response) => response,
+        rejected => return Ok((rejected, Outcome::NotDone)),
+    };
+    let kind = at(&response, "result.resultType").unwrap_or_default();
+    let code = at(&response, "error.code")
+        .and_then(|it| it.parse().ok())
+        .unwrap_or(1);
+    if kind == "input_required" || REJECTED.contains(&code) {
+        return Ok((Response::Message(response), Outcome::NotDone));
+    } else if ABANDONED.contains(&code) {
+        let text = excerpt(&at(&response, "error.message").unwrap_or_default());
+        return Err(Failure::Lost(format!(
+            "the server gave up on it ({code}: {text})"
+        )));
+    }
+    let flat = at(&response, "result.taskId").filter(|_| kind == "task");
+    if let Some(task) = flat.or_else(|| at(&response, "result.task.taskId")) {
+        transport.answer_early(with_id(&response, &call.id)).await;
+        let ended = follow(&mut transport, &call, &task).await;
+        let lost = || Failure::Lost(format!("its task {} was cancelled or lost", excerpt(&task)));
+        response = ended.ok_or_else(lost)?;
+    }
+    let outcome = Outcome::Done(result::encode(&response));
+    Ok((Response::Message(response), outcome))
+}
+
+/// Polls a task, and returns the response that the call would have had without it.
+async fn follow(transport: &mut impl Transport, call: &Message, task: &str) -> Option<Bytes> {
+    let envelope = Object::parse(&call.bytes)?;
+    let params = envelope.object("params").ok()?;
+    let mut meta = params.object("_meta").ok()?;
+    meta.retain(|name| name.starts_with("io.modelcontextprotocol/"));
+    let (mut method, mut pause) = ("tasks/get", Duration::from_millis(25));
+    loop {
+        pause = POLL_PAUSE_MAX.min(pause * 2);
+        tokio::time::sleep(pause).await;
+        let id = json!(Uuid::new_v4());
+        let params = json!({"taskId": task, "_meta": meta});
+        let poll = json!({"jsonrpc": "2.0", "id": id, "method": method, "params": params});
+        let asked =
+            transport.exchange(Request::Poll { method, task }, &id, poll.to_string().into());
+        let Ok(Response::Message(response)) = asked.await else {
+            return None;
+        };
+        if method == "tasks/result" {
+            return Some(response);
+        }
+        match at(&response, "result.status")?.as_str() {
+            "cancelled" => return None,
+            "completed" | "failed" => method = "tasks/result",
+            _ => continue,
+        }
+        // The newer revision has the result in the task.
+        let response = Object::parse(&response)?;
+        let mut ended = response.object("result").ok()?;
+        ended.retain(|name| name == "result" || name == "error");
+        if ended
+            .member("result")
+            .ok()?
+            .or(ended.member("error").ok()?)
+            .is_some()
+        {
+            return Some(ended.with("jsonrpc", "2.0").to_vec().into());
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! A client's JSON-RPC message.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::PREFIX;
+use crate::json::{self, Object, is_alike};
+use crate::refusal::{Refusal, Result};
+
+pub(super) const TOOLS_CALL: &str = "tools/call";
+
+pub(crate) struct Message {
+    /// As it is forwarded: without the gateway's keys.
+    pub(crate) bytes: Bytes,
+    pub(super) id: Value,
+    pub(super) method: Option<String>,
+    /// If it is a tool call.
+    pub(crate) tool: Option<String>,
+    /// The id of the request that it cancels, as JSON.
+    pub(super) cancels: Option<String>,
+    /// The gateway's keys, without their prefix.
+    pub(super) own: BTreeMap<&'static str, String>,
+}
+
+impl Message {
+    pub(crate) fn parse(bytes: &Bytes) -> Result<Self> {
+        let text = epoch_core::without_bom(bytes);
+        json::digest(text)?;
+        let not_one =
+            || Refusal::invalid("send one JSON-RPC object at a time; batches are refused");
+        let message = Object::parse(text).ok_or_else(not_one)?;
+        let (method, params) = (message.text("method")?, message.object("params")?);
+        let value = |json: Option<&str>| {
+            json.and_then(|it| it.parse::<Value>().ok())
+                .unwrap_or_default()
+        };
+        let id = value(message.member("id")?);
+        let (mut tool, mut cancels) = (None, None);
+        match method.as_deref().unwrap_or_default() {
+            TOOLS_CALL => {
+                tool = params
+                    .text("name")?
+                    .filter(|_| id.is_string() || id.is_i64() || id.is_u64());
+                tool.as_ref()
+                    .ok_or_else(|| Refusal::invalid("a tool call needs an id and a name"))?;
+            }
+            "notifications/cancelled" => {
+                cancels = Some(value(params.member("requestId")?).to_string())
+            }
+            other if is_alike(other.trim(), TOOLS_CALL) || other.contains(char::is_control) => {
+                return Err(Refusal::invalid(
+                    "the method could be read as tools/call; spell it exactly",
+                ));
+            }
+            _ => {}
+        }
+        let mut meta = params.object("_meta")?;
+        let mut own = BTreeMap::new();
+        for name in ["certificate", "proof", "intent", "expected-revision"] {
+            own.extend(meta.text(&format!("{PREFIX}{name}"))?.map(|it| (name, it)));
+        }
+        let bytes = match meta.retain(|name| !name.starts_with(PREFIX)) {
+            true => message
+                .with("params", params.with("_meta", meta))
+                .to_vec()
+                .into(),
+            false => bytes.slice_ref(text),
+        };
+        Ok(Self {
+            bytes,
+            id,
+            method,
+            tool,
+            cancels,
+            own,
+        })
+    }
+}
+
+/// The id of a server's message, if that is a response. Its requests have ids too.
+pub(super) fn response_id(message: &[u8]) -> Option<Value> {
+    #[derive(Deserialize)]
+    struct Envelope {
+        id: Value,
+        method: Option<String>,
+    }
+    let envelope: Envelope = serde_json::from_slice(message).ok()?;
+    envelope.method.is_none().then_some(envelope.id)
+}
+
+pub(super) fn with_id(message: &[u8], id: &Value) -> Bytes {
+    Object::parse(message)
+        .unwrap_or_default()
+        .with("id", id)
+        .to_vec()
+        .into()
+}
+
+/// In JSON, a line break is white space. Python also ends a line at a lone CR, so one message could
+/// hide another.
+pub(super) fn one_line(message: &[u8]) -> Vec<u8> {
+    let blank = |it: &u8| if b"\r\n".contains(it) { b' ' } else { *it };
+    message
+        .trim_ascii()
+        .iter()
+        .map(blank)
+        .chain([b'\n'])
+        .collect()
+}

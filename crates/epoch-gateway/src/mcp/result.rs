@@ -1,0 +1,122 @@
+//! The responses that the gateway makes, stores and replays. They get their id later.
+
+use epoch_core::Reason;
+use epoch_guard::ledger::OUTCOME_BYTES_MAX;
+use serde_json::{Value, json};
+
+use super::PREFIX;
+use crate::json::Object;
+use crate::refusal::Refusal;
+
+/// Begins a stored response, whose JSON follows.
+const MAGIC: &[u8] = b"mcp1 ";
+
+/// Frameworks show the model the text of a result with `isError`, but not that of a JSON-RPC or
+/// HTTP error.
+fn text_result(text: &str, is_error: bool) -> Value {
+    let content = json!([{"type": "text", "text": text}]);
+    json!({"jsonrpc": "2.0", "result": {"resultType": "complete", "isError": is_error, "content": content}})
+}
+
+/// Replaces the gateway's keys in a result's `_meta`. An error stays as it is.
+fn annotated(response: &[u8], keys: &[(&str, Value)]) -> Vec<u8> {
+    let annotate = || {
+        let envelope = Object::parse(response)?;
+        let result = Object::parse(envelope.member("result").ok()??.as_bytes())?;
+        let mut meta = result.object("_meta").ok()?;
+        meta.retain(|name| !name.starts_with(PREFIX));
+        for (name, value) in keys.iter().filter(|(_, value)| !value.is_null()) {
+            meta = meta.with(&format!("{PREFIX}{name}"), value);
+        }
+        // A client of the newer revision demands it, also in the replay of an older one's call.
+        let kind = result.text("resultType").ok()?.unwrap_or("complete".into());
+        Some(
+            envelope
+                .with(
+                    "result",
+                    result.with("_meta", meta).with("resultType", kind),
+                )
+                .to_vec(),
+        )
+    };
+    annotate().unwrap_or_else(|| response.to_vec())
+}
+
+pub(super) fn answered(response: &[u8], revision: Option<u64>) -> Vec<u8> {
+    annotated(response, &[("revision", revision.into())])
+}
+
+pub(super) fn encode(response: &[u8]) -> Vec<u8> {
+    let fits = MAGIC.len() + response.len() <= OUTCOME_BYTES_MAX;
+    if fits {
+        [MAGIC, response].concat()
+    } else {
+        Vec::new()
+    }
+}
+
+pub(super) fn replayed(outcome: &[u8], revision: u64) -> Vec<u8> {
+    let stored = outcome.strip_prefix(MAGIC);
+    // As an error, because clients check any other result against the tool's output schema.
+    let text =
+        "Already done: this call was made before, but its result is not stored. Do not repeat it.";
+    let keys = [
+        ("replayed", true.into()),
+        ("revision", revision.into()),
+        ("outcome", stored.is_none().then_some("omitted").into()),
+    ];
+    annotated(
+        stored.unwrap_or(text_result(text, true).to_string().as_bytes()),
+        &keys,
+    )
+}
+
+pub(super) fn receipt(receipt: &Value) -> Vec<u8> {
+    let mut response = text_result(&receipt.to_string(), false);
+    response["result"]["structuredContent"] = receipt.clone();
+    annotated(
+        response.to_string().as_bytes(),
+        &[("revision", receipt["revision"].clone())],
+    )
+}
+
+pub(super) fn refused(refusal: &Refusal) -> Vec<u8> {
+    let advice = match refusal.reason {
+        Reason::EpochSuperseded | Reason::IncarnationVoid | Reason::EpochForked => {
+            "another worker owns this job. Not run. Do not retry; stop."
+        }
+        Reason::CallInDoubt | Reason::Internal => {
+            "this call or an earlier one may have taken effect, and a person must check. Do not retry in any form; stop."
+        }
+        Reason::CallInFlight => {
+            "an earlier call is still running. Not run. Try the same call again later."
+        }
+        Reason::NotForwarded => "the tool is unavailable. Not run. Try the same call again later.",
+        Reason::IntentReused => {
+            "this action was taken before, with other arguments. Not run. Do not retry."
+        }
+        Reason::RevisionMismatch => "the data has changed since it was read. Not run.",
+        Reason::InvalidArgument | Reason::TooLarge => &format!("{}. Not run.", refusal.detail),
+        _ => "this worker may not make this call. Not run. Do not retry; stop.",
+    };
+    let keys = [
+        ("reason", refusal.reason.as_str().into()),
+        ("detail", refusal.detail.as_str().into()),
+        ("call", json!(refusal.call)),
+        (
+            "intent-recorded",
+            refusal.intent_recorded.then_some(true).into(),
+        ),
+    ];
+    let response = text_result(&format!("{}: {advice}", refusal.reason), true);
+    annotated(response.to_string().as_bytes(), &keys)
+}
+
+/// The error for a message that is not forwarded. It has the message's id if that can be read, so
+/// that the client stops waiting.
+pub(super) fn malformed(message: &[u8], refusal: &Refusal) -> String {
+    let id = Object::parse(message).and_then(|it| it.member("id").ok()??.parse::<Value>().ok());
+    let error =
+        json!({"code": -32600, "message": format!("{}: {}", refusal.reason, refusal.detail)});
+    json!({"jsonrpc": "2.0", "id": id, "error": error}).to_string()
+}

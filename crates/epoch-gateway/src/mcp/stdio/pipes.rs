@@ -1,0 +1,128 @@
+//! The pipes to the server and to the client. Each message is one line.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::io::{
+    AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Stdout,
+};
+use tokio::process::{ChildStdin, ChildStdout};
+use tokio::sync::{Mutex, oneshot};
+use uuid::Uuid;
+
+use crate::gate::{Failure, Permit};
+use crate::mcp::message::{one_line, response_id, with_id};
+
+pub(super) struct Pipes {
+    server: Mutex<Option<ChildStdin>>,
+    client: Mutex<Stdout>,
+    /// The gateway's requests, by id. `None` once the server's output has ended.
+    awaited: Mutex<Option<BTreeMap<String, oneshot::Sender<Bytes>>>>,
+}
+
+fn gone() -> Failure {
+    Failure::NotSent("the server has exited".into())
+}
+
+impl Pipes {
+    pub(super) fn new(server: Option<ChildStdin>) -> Arc<Self> {
+        Arc::new(Self {
+            server: Mutex::new(server),
+            client: Mutex::new(tokio::io::stdout()),
+            awaited: Mutex::new(Some(BTreeMap::new())),
+        })
+    }
+
+    pub(super) async fn to_client(&self, message: &[u8]) {
+        let mut client = self.client.lock().await;
+        // If the client has left, its calls still need their outcomes.
+        drop(client.write_all(&one_line(message)).await);
+        drop(client.flush().await);
+    }
+
+    pub(super) async fn to_server(
+        &self,
+        message: &[u8],
+        permit: Option<Permit>,
+    ) -> Result<(), Failure> {
+        let line = one_line(message);
+        let mut server = self.server.lock().await;
+        permit.as_ref().map(Permit::check).transpose()?;
+        let written = server.as_mut().ok_or_else(gone)?.write_all(&line).await;
+        written.map_err(|error| Failure::Lost(format!("the server has stopped reading: {error}")))
+    }
+
+    /// Sends a request under an id of the gateway's, so that no other response can pass for its own.
+    pub(super) async fn exchange(
+        &self,
+        message: &[u8],
+        permit: Option<Permit>,
+    ) -> Result<Bytes, Failure> {
+        let id = permit
+            .as_ref()
+            .map_or_else(Uuid::new_v4, |it| it.call)
+            .to_string();
+        let (sender, response) = oneshot::channel();
+        self.awaited
+            .lock()
+            .await
+            .as_mut()
+            .ok_or_else(gone)?
+            .insert(id.clone(), sender);
+        self.to_server(&with_id(message, &id.into()), permit)
+            .await?;
+        let response = response.await;
+        response.map_err(|_ended| Failure::Lost("the server has exited without a result".into()))
+    }
+
+    /// Reads the server's output to its end.
+    pub(super) async fn relay(self: Arc<Self>, output: ChildStdout, bytes_max: usize) {
+        let mut output = BufReader::new(output);
+        while let Some(line) = read_line(&mut output, bytes_max).await {
+            if line.len() > bytes_max {
+                tracing::error!(
+                    bytes_max,
+                    "a message of the server is dropped; raise body_max"
+                );
+                continue;
+            }
+            let id = response_id(&line).unwrap_or_default();
+            let awaited = self
+                .awaited
+                .lock()
+                .await
+                .as_mut()
+                .and_then(|it| it.remove(id.as_str()?));
+            match awaited {
+                Some(request) => drop(request.send(line)),
+                None => self.to_client(&line).await,
+            }
+        }
+        self.awaited.lock().await.take();
+    }
+
+    pub(super) async fn close(&self) {
+        self.server.lock().await.take();
+    }
+}
+
+/// The next line. Of one above `bytes_max`, it keeps one byte more than that.
+pub(super) async fn read_line(
+    input: &mut (impl AsyncBufRead + Unpin),
+    bytes_max: usize,
+) -> Option<Bytes> {
+    let mut line = Vec::new();
+    loop {
+        let read = (&mut *input)
+            .take(64 * 1024)
+            .read_until(b'\n', &mut line)
+            .await
+            .ok()?;
+        let is_complete = read == 0 || line.ends_with(b"\n");
+        line.truncate(bytes_max + 1);
+        if is_complete {
+            return (!line.is_empty()).then(|| line.into());
+        }
+    }
+}

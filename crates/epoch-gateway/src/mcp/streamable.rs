@@ -1,0 +1,197 @@
+//! MCP over streamable HTTP.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use serde_json::Value;
+
+use super::call::{self, Request, Response, Transport};
+use super::events::EventReader;
+use super::message::{Message, one_line, response_id};
+use super::result;
+use super::tools::Tools;
+use crate::gate::{Failure, Gate};
+use crate::http::answer::{Answer, set, typed, whole};
+use crate::http::body::Body;
+use crate::http::relay::{self, Relay};
+use crate::http::request::{header, media_type, summary};
+use crate::http::site::Site;
+use crate::http::upstream::{Reply, is_event_stream};
+use crate::refusal::{self, Refusal};
+
+const JSON: &str = "application/json";
+const RESUME_AFTER: Duration = Duration::from_millis(250);
+
+pub(crate) async fn post(
+    gate: &Arc<Gate>,
+    site: &Arc<Site>,
+    tools: &Tools,
+    head: &Parts,
+    body: Bytes,
+) -> hyper::Response<Body> {
+    let message = match parse(head, &body) {
+        Ok(message) => message,
+        Err(refusal) => {
+            gate.note(&refusal, &summary(head), None).await;
+            let mut answer = typed(JSON, result::malformed(&body, &refusal));
+            *answer.status_mut() = StatusCode::BAD_REQUEST;
+            set(answer.headers_mut(), "epoch-reason", refusal.reason);
+            return whole(answer);
+        }
+    };
+    // A cancelled tool may still act, but its server sends no result. The call may be at another
+    // gateway, so all cancellations end here, as the protocol allows.
+    if message.cancels.is_some() {
+        let mut answer = Answer::default();
+        *answer.status_mut() = StatusCode::ACCEPTED;
+        return whole(answer);
+    }
+    if !tools.fences(&message) {
+        metrics::counter!("epoch_gateway_reads_total").increment(1);
+        return site
+            .upstream
+            .pass(head, message.bytes, site.settings.rule.timeout())
+            .await;
+    }
+    let action = site
+        .credentials(head)
+        .and_then(|it| tools.action(&message, it));
+    let call = |relay| {
+        let transport = Streamable {
+            site: Arc::clone(site),
+            head: head.clone(),
+            relay,
+        };
+        call::pass(Arc::clone(gate), action, message, transport).map(|response| match response {
+            Response::Message(message) => Ok(typed(JSON, message)),
+            Response::Rejected(answer) => Ok(answer),
+        })
+    };
+    relay::respond(call, |message| event(&message)).await
+}
+
+/// A proxy behind the gateway may route by the headers, so they must agree with the body.
+fn parse(head: &Parts, body: &Bytes) -> refusal::Result<Message> {
+    if media_type(&head.headers)? != JSON {
+        return Err(Refusal::invalid(
+            "send Content-Type: application/json, uncompressed and in UTF-8",
+        ));
+    }
+    let message = Message::parse(body)?;
+    let tool = message.tool.as_ref().map(|_| ("mcp-name", &message.tool));
+    for (name, value) in [("mcp-method", &message.method)].into_iter().chain(tool) {
+        let value = value.as_deref().unwrap_or_default();
+        let wrapped = || format!("=?base64?{}?=", BASE64_STANDARD.encode(value));
+        if header(&head.headers, name)?.is_some_and(|it| it != value && it != wrapped()) {
+            return Err(Refusal::invalid(format!(
+                "the header {name} disagrees with the body"
+            )));
+        }
+    }
+    Ok(message)
+}
+
+/// It has no id: the gateway resumes a stream itself, and would miss the result if the client did.
+fn event(data: &[u8]) -> Bytes {
+    match data {
+        [] => ":\n\n".into(),
+        _ => [b"event: message\ndata: ", &one_line(data)[..], b"\n"]
+            .concat()
+            .into(),
+    }
+}
+
+struct Streamable {
+    site: Arc<Site>,
+    /// The caller's, with its session and credentials.
+    head: Parts,
+    relay: Relay,
+}
+
+impl Transport for Streamable {
+    type Rejection = Answer;
+
+    async fn exchange(
+        &mut self,
+        request: Request<'_>,
+        id: &Value,
+        message: Bytes,
+    ) -> Result<Response<Answer>, Failure> {
+        let mut outgoing = self.site.upstream.request(&self.head, message);
+        let permit = match request {
+            Request::Call(permit) => Some(permit),
+            Request::Poll { method, task } => {
+                set(outgoing.headers_mut(), "mcp-method", method);
+                set(outgoing.headers_mut(), "mcp-name", task);
+                None
+            }
+        };
+        let response = self.site.upstream.call(outgoing, permit).await?;
+        if response.status().is_success() && is_event_stream(response.headers()) {
+            return self.read_events(response, id).await.map(Response::Message);
+        }
+        let (head, body) = response.into_parts();
+        let body = body.whole(self.site.settings.body_bytes_max()).await?;
+        match head.status.as_u16() {
+            300..500 => Ok(Response::Rejected(Answer::from_parts(head, body))),
+            200..300 if response_id(&body).as_ref() == Some(id) => Ok(Response::Message(body)),
+            _ => Err(Failure::Lost(format!(
+                "the server answered {} without a result",
+                head.status
+            ))),
+        }
+    }
+
+    async fn answer_early(&mut self, response: Bytes) {
+        self.relay.end(typed(JSON, response)).await;
+    }
+}
+
+impl Streamable {
+    /// Relays the server's notifications and requests until the response comes.
+    async fn read_events(
+        &mut self,
+        mut response: hyper::Response<Reply>,
+        id: &Value,
+    ) -> Result<Bytes, Failure> {
+        let lost = |cause: &str| Failure::Lost(format!("the server's stream {cause}"));
+        let mut resume = self.head.clone();
+        resume.method = Method::GET;
+        while response.status().is_success() {
+            let (head, mut body) = response.into_parts();
+            let mut reader = EventReader::default();
+            while let Ok(Some(chunk)) = body.chunk().await {
+                for data in reader.push(&chunk) {
+                    if response_id(&data).as_ref() == Some(id) {
+                        // Reading on to the stream's end keeps the connection.
+                        tokio::spawn(tokio::time::timeout(RESUME_AFTER, body.whole(1_024)));
+                        return Ok(data.into());
+                    }
+                    self.relay.stream(&head, event(&data)).await;
+                }
+                if reader.buffered_bytes() > self.site.settings.body_bytes_max() {
+                    return Err(lost("has a message above body_max"));
+                }
+            }
+            if let Some(last) = reader.last_id {
+                set(
+                    &mut resume.headers,
+                    "last-event-id",
+                    String::from_utf8_lossy(&last),
+                );
+            } else if !resume.headers.contains_key("last-event-id") {
+                break;
+            }
+            tokio::time::sleep(RESUME_AFTER).await;
+            let request = self.site.upstream.request(&resume, Bytes::new());
+            let resumed = self.site.upstream.call(request, None).await;
+            response = resumed.map_err(|it| lost(&format!("broke off, and {}", it.cause())))?;
+        }
+        Err(lost("ended without a result"))
+    }
+}

@@ -1,0 +1,100 @@
+//! The rules for tools, and the action that they make of a call.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use epoch_core::Reason;
+
+use super::message::{Message, TOOLS_CALL};
+use crate::gate::{Action, Credentials, Proof};
+use crate::json::{self, Object};
+use crate::refusal::{Refusal, Result, excerpt};
+use crate::rule::{Rule, Write};
+use crate::settings::Settings;
+
+/// The gateway answers this tool itself.
+const BARRIER: &str = "epochd/barrier";
+/// A proof needs a URL, and a call over stdio has none.
+const PROOF_URL: &str = "https://mcp.invalid/";
+
+pub(crate) struct Tools {
+    /// `None` for a read-only one. A server's own `readOnlyHint` is not trusted.
+    named: BTreeMap<String, Option<Rule>>,
+    others: Option<Rule>,
+    barrier_wait: Duration,
+}
+
+impl Tools {
+    pub(crate) fn new(settings: &Settings, upstream: Option<&str>) -> anyhow::Result<Self> {
+        let rule = |it| Rule::new(it, &["tool", "arguments."], upstream);
+        let read_only = settings.read_only_tools.iter().flat_map(|it| &it.0);
+        let mut named = BTreeMap::from_iter(read_only.map(|name| (name.clone(), None)));
+        for tool in &settings.tool {
+            let name = tool
+                .name
+                .as_deref()
+                .context("each [[tool]] needs a name")?
+                .trim();
+            let rule =
+                rule(tool.with_defaults(&settings.rule)).context(format!("the tool {name:?}"))?;
+            ensure!(
+                named.insert(name.to_owned(), rule).is_none(),
+                "the tool {name:?} is listed twice"
+            );
+        }
+        let has_others = settings.rule.has_scope() || settings.tool.is_empty();
+        let others = if has_others {
+            rule(settings.rule.clone())?
+        } else {
+            None
+        };
+        Ok(Self {
+            named,
+            others,
+            barrier_wait: settings.rule.wait(),
+        })
+    }
+
+    pub(crate) fn fences(&self, message: &Message) -> bool {
+        (message.tool.as_ref()).is_some_and(|tool| !matches!(self.named.get(tool), Some(None)))
+    }
+
+    /// What the message itself presents replaces the transport's `credentials`.
+    pub(crate) fn action(&self, message: &Message, mut credentials: Credentials) -> Result<Action> {
+        let tool = message.tool.as_deref().unwrap_or_default();
+        let operation = format!("{TOOLS_CALL} {tool}");
+        let own = |name| message.own.get(name).map(String::as_str);
+        credentials.certificate = own("certificate")
+            .map(Into::into)
+            .or(credentials.certificate);
+        if let Some(text) = own("proof") {
+            credentials.proof = Some(Proof {
+                text: text.into(),
+                method: operation.clone(),
+                url: PROOF_URL.into(),
+            });
+        }
+        if tool == BARRIER {
+            return Ok(Action::barrier(credentials, self.barrier_wait));
+        }
+        let unknown = "the gateway has no rule for this tool; have its operator add one";
+        let rule = self.named.get(tool).unwrap_or(&self.others).as_ref();
+        let rule = rule.ok_or_else(|| Refusal::new(Reason::PermissionDenied, unknown))?;
+        let envelope = Object::parse(&message.bytes).unwrap_or_default();
+        let params = envelope.object("params")?;
+        let arguments = params.member("arguments")?.unwrap_or("{}").as_bytes();
+        rule.action(Write {
+            credentials,
+            intent: own("intent"),
+            expected_revision: own("expected-revision"),
+            operation: &operation,
+            content: json::digest(arguments)?,
+            summary: excerpt(&operation),
+            values: &|name| match name.strip_prefix("arguments.") {
+                Some(path) => json::find(arguments, path),
+                None => Ok(Some(tool.to_owned())),
+            },
+        })
+    }
+}

@@ -1,0 +1,178 @@
+//! The operator's commands. They use the ledger directly.
+
+use std::io::{ErrorKind, Write as _};
+use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use epoch_guard::ledger::{Finish, Outcome, Resolution};
+use serde_json::Value;
+use uuid::Uuid;
+
+use crate::ledger::Ledger;
+use crate::settings::{Settings, WrongSettings};
+
+const CALL_COLUMNS: &str =
+    "id state begun_at_ms scope epoch holder summary intent cause resolved_by note";
+const REFUSAL_COLUMNS: &str = "at_ms reason operation scope epoch holder intent message";
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Operation {
+    /// List the calls whose outcome is unknown.
+    Doubts {
+        /// Also those in flight, and those that were resolved.
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        args: LedgerArgs,
+    },
+    /// End a doubt, after you have looked the call up at the upstream.
+    Resolve {
+        /// The call's id, from `doubts`.
+        #[arg(value_parser = |text: &str| text.trim().parse::<Uuid>())]
+        call: Uuid,
+        /// It took effect. A retry of its intent is not forwarded.
+        #[arg(long, required_unless_present = "not_done")]
+        done: bool,
+        /// It took no effect, and neither the upstream nor a paused gateway can still act on it.
+        #[arg(long, conflicts_with = "done")]
+        not_done: bool,
+        /// How you know. It is recorded with your user name.
+        #[arg(long)]
+        note: String,
+        #[command(flatten)]
+        args: LedgerArgs,
+    },
+    /// List the latest refusals, the newest first.
+    Refusals {
+        /// How many.
+        #[arg(long, default_value_t = 50)]
+        limit: u32,
+        #[command(flatten)]
+        args: LedgerArgs,
+    },
+}
+
+#[derive(clap::Args)]
+pub(crate) struct LedgerArgs {
+    /// The gateway's settings file.
+    #[arg(long)]
+    config: Option<PathBuf>,
+    /// Its SQLite file or PostgreSQL URL. The default is the same as the gateway's.
+    #[arg(long)]
+    ledger: Option<String>,
+    /// The PostgreSQL guard's schema.
+    #[arg(long)]
+    schema: Option<String>,
+    /// How to print results.
+    #[arg(short, long, value_parser = ["table", "json"], default_value = "table")]
+    output: String,
+}
+
+impl Operation {
+    pub(crate) async fn run(self) -> Result<()> {
+        let (Self::Doubts { args, .. } | Self::Resolve { args, .. } | Self::Refusals { args, .. }) =
+            &self;
+        let flags = Settings {
+            config: args.config.clone(),
+            ledger: args.ledger.clone(),
+            schema: args.schema.clone(),
+            ..Settings::default()
+        };
+        let ledger = Ledger::open(&flags.load().context(WrongSettings)?, false).await?;
+        let (rows, columns) = match &self {
+            Self::Doubts { all, .. } => (
+                serde_json::to_value(ledger.calls(*all).await?)?,
+                CALL_COLUMNS,
+            ),
+            Self::Resolve {
+                call, done, note, ..
+            } => (resolve(&ledger, *call, *done, note).await?, CALL_COLUMNS),
+            Self::Refusals { limit, .. } => {
+                (ledger.refusals((*limit).into()).await?, REFUSAL_COLUMNS)
+            }
+        };
+        let text = match &rows {
+            Value::Array(rows) if args.output == "table" => table(rows, columns),
+            json => json.to_string(),
+        };
+        match writeln!(std::io::stdout(), "{text}") {
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+            written => Ok(written?),
+        }
+    }
+}
+
+/// Returns a list with the call as it is now.
+async fn resolve(ledger: &Ledger, call: Uuid, is_done: bool, note: &str) -> Result<Value> {
+    ensure!(
+        !note.trim().is_empty(),
+        "say in --note how you know the outcome"
+    );
+    let user = ["SUDO_USER", "USER"]
+        .iter()
+        .find_map(|it| std::env::var(it).ok());
+    let by = user.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));
+    let finish = Finish {
+        call,
+        outcome: if is_done {
+            Outcome::Done(Vec::new())
+        } else {
+            Outcome::NotDone
+        },
+        resolution: Some(Resolution {
+            by,
+            note: note.to_owned(),
+        }),
+    };
+    let is_resolved = ledger.finish(finish).await?.is_some();
+    match ledger.calls(true).await?.iter().find(|it| it.id == call) {
+        Some(it) if is_resolved => Ok(serde_json::to_value([it])?),
+        Some(it) => bail!(
+            "the call {call} is {}, not in doubt; nothing was changed",
+            it.state.replace('_', " ")
+        ),
+        None => bail!(
+            "this ledger has no open call {call}; it may have ended since, so run `epoch-gateway doubts`"
+        ),
+    }
+}
+
+/// Leaves out the columns that no row has.
+fn table(rows: &[Value], columns: &str) -> String {
+    if rows.is_empty() {
+        return "none".to_owned();
+    }
+    let columns = columns
+        .split(' ')
+        .filter(|name| rows.iter().any(|row| !row[name].is_null()));
+    let mut table = comfy_table::Table::new();
+    table.load_style(comfy_table::presets::NOTHING);
+    table.add_row(Vec::from_iter(
+        columns
+            .clone()
+            .map(|it| it.trim_end_matches("_ms").to_uppercase()),
+    ));
+    for row in rows {
+        table.add_row(Vec::from_iter(
+            columns.clone().map(|name| cell(name, &row[name])),
+        ));
+    }
+    Vec::from_iter(table.lines().map(|line| line.trim().to_owned())).join("\n")
+}
+
+fn cell(name: &str, value: &Value) -> String {
+    match (value, value.as_u64()) {
+        (Value::Null, _) => "-".to_owned(),
+        // Workers wrote it, and it must not drive the terminal.
+        (Value::String(text), _) => text
+            .escape_debug()
+            .to_string()
+            .replace("\\\"", "\"")
+            .replace("\\'", "'"),
+        (_, Some(ms @ ..0x1000_0000_0000)) if name.ends_with("_ms") => {
+            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+        }
+        _ => value.to_string(),
+    }
+}

@@ -1,0 +1,68 @@
+//! Why the gateway gives no answer of the upstream.
+
+use std::fmt::Display;
+
+use epoch_core::Reason;
+use uuid::Uuid;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Refusal {
+    pub(crate) reason: Reason,
+    /// The cause and the next step. A model may read it, so it never says how to take a scope.
+    pub(crate) detail: String,
+    /// The open call that it is about.
+    pub(crate) call: Option<Uuid>,
+    /// Whether a superseded write had taken effect before.
+    pub(crate) intent_recorded: bool,
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Refusal>;
+
+impl Refusal {
+    pub(crate) fn new(reason: Reason, detail: impl Display) -> Self {
+        Self {
+            reason,
+            detail: format!("{detail:#}"),
+            call: None,
+            intent_recorded: false,
+        }
+    }
+
+    /// With the reason's own next step.
+    pub(crate) fn because(reason: Reason, cause: impl Display) -> Self {
+        Self::new(reason, format!("{cause:#}; {}", reason.next_step()))
+    }
+
+    pub(crate) fn invalid(detail: impl Display) -> Self {
+        Self::new(Reason::InvalidArgument, detail)
+    }
+
+    pub(crate) fn uncertified(detail: impl Display) -> Self {
+        Self::new(Reason::CertificateInvalid, detail)
+    }
+
+    pub(crate) fn not_forwarded(cause: impl Display) -> Self {
+        Self::because(Reason::NotForwarded, cause)
+    }
+
+    pub(crate) fn too_large(bytes_max: usize) -> Self {
+        let detail =
+            format!("the request has over {bytes_max} bytes; send less, or raise body_max");
+        Self::new(Reason::TooLarge, detail)
+    }
+
+    pub(crate) fn open_call(reason: Reason, call: Uuid, state: impl Display) -> Self {
+        Self {
+            call: Some(call),
+            ..Self::because(reason, format!("the call {call} {state}"))
+        }
+    }
+}
+
+/// A caller's text for a message or a record: cut, and without control characters.
+pub(crate) fn excerpt(text: &str) -> String {
+    text.chars()
+        .filter(|it| !it.is_control())
+        .take(200)
+        .collect()
+}

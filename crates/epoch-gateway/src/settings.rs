@@ -1,0 +1,349 @@
+//! The settings. Flags come first, then the file, then the environment.
+
+mod units;
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use epoch_client::{Client, Options, Tls, Token};
+use epoch_core::{Pin, trimmed};
+use serde::Deserialize;
+
+use self::units::{Size, Span, Words};
+use crate::ledger::is_url;
+
+/// The context of an error that a restart will not mend.
+#[derive(Debug)]
+pub(crate) struct WrongSettings;
+
+impl std::fmt::Display for WrongSettings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("wrong settings")
+    }
+}
+
+/// A struct of optional flags, which are also keys of the file, and of further fields.
+macro_rules! settings {
+    ($name:ident { $($(#[$meta:meta])* $flag:ident: $type:ty,)* } $($rest:tt)*) => {
+        #[derive(Clone, Default, clap::Args, Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        pub(crate) struct $name {
+            $(#[arg(long)] $(#[$meta])* pub(crate) $flag: Option<$type>,)*
+            $($rest)*
+        }
+
+        impl $name {
+            /// Fills in the flags that are not set.
+            fn or(mut self, other: &Self) -> Self {
+                $(self.$flag = self.$flag.or_else(|| other.$flag.clone());)*
+                self
+            }
+        }
+    };
+}
+
+settings! {
+    Settings {
+        /// A TOML file with any of these settings, and with routes and tools.
+        #[serde(skip)]
+        config: PathBuf,
+        /// HOST:PORT to serve on. Default: 127.0.0.1:7680.
+        listen: String,
+        /// The URL of the API or the MCP server.
+        upstream: String,
+        /// The cluster to trust, as `epochctl key pin` prints it. Default: EPOCH_PIN.
+        pin: String,
+        /// A SQLite file, or a PostgreSQL URL. All gateways of a resource must share it. Default:
+        /// EPOCH_LEDGER, or ~/.local/state/epoch-gateway/ledger.db.
+        ledger: String,
+        /// The PostgreSQL guard's schema.
+        schema: String,
+        /// The upstream is an MCP server.
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        mcp: bool,
+        /// For `stdio`: the certificate of calls that bring none. Default: EPOCH_CERT_FILE.
+        certificate_file: PathBuf,
+        /// A file of headers for the upstream, such as "Authorization: Bearer …".
+        header_file: PathBuf,
+        /// The cluster's nodes. Default: EPOCHCTL_ENDPOINTS, or those of `epochd dev`.
+        endpoints: Words,
+        /// The CAs of the nodes' certificates (PEM). Default: EPOCHCTL_CA.
+        ca: PathBuf,
+        /// The gateway's client certificate for the cluster. Default: EPOCHCTL_CERT.
+        cert: PathBuf,
+        /// Its private key. Default: EPOCHCTL_KEY.
+        key: PathBuf,
+        /// A token that may read the scopes. Default: EPOCHCTL_TOKEN_FILE.
+        token_file: PathBuf,
+        /// The name that certificates must be for.
+        audience: String,
+        /// How many nodes must have signed a certificate.
+        signatures: NonZeroUsize,
+        /// Where to keep the trust bundle. Default: beside the SQLite ledger.
+        trust_file: PathBuf,
+        /// Serve TLS with this certificate chain (PEM).
+        tls_cert: PathBuf,
+        /// Its private key.
+        tls_key: PathBuf,
+        /// Demand client certificates by these CAs.
+        tls_client_ca: PathBuf,
+        /// Serve without TLS even on an address that other hosts can reach.
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        allow_plaintext: bool,
+        /// The CAs of the upstream's certificate, instead of the system's.
+        upstream_ca: PathBuf,
+        /// The gateway's client certificate for the upstream.
+        upstream_cert: PathBuf,
+        /// Its private key.
+        upstream_key: PathBuf,
+        /// The gateway's URL as workers write it, if a proxy is in front.
+        public_url: String,
+        /// The largest request body or MCP message. Default: 32MiB.
+        body_max: Size,
+        /// Allow %2F within a path segment.
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        encoded_slashes: bool,
+        /// A level, or a tracing filter. Default: info.
+        log: String,
+    }
+    /// The tools that pass without a certificate.
+    #[arg(long = "read-only", alias = "read-only-tools", value_name = "TOOL,…")]
+    #[serde(deserialize_with = "units::one")]
+    pub(crate) read_only_tools: Vec<Words>,
+    #[command(flatten, next_help_heading = "The route, or the rule for all tools")]
+    #[serde(flatten)]
+    pub(crate) rule: RuleSettings,
+    #[arg(skip)]
+    pub(crate) route: Vec<RuleSettings>,
+    #[arg(skip)]
+    pub(crate) tool: Vec<RuleSettings>,
+}
+
+settings! {
+    RuleSettings {
+        /// A template for the scope, such as reports/{id}, mail/{body.to} or mail/{arguments.to}.
+        scope: String,
+        /// Instead: take the certificate's scope, if it begins with this.
+        scope_prefix: String,
+        /// A pattern such as /reports/{id}. Default: every path.
+        path: String,
+        /// Such as POST,PUT. Default: all but GET, HEAD and OPTIONS.
+        #[arg(visible_alias = "method")]
+        #[serde(alias = "method")]
+        methods: Words,
+        /// A template for the intent id. Default: the caller's idempotency key.
+        intent: String,
+        /// Demand the holder's proof of possession.
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        proof: bool,
+        /// How long a write waits for open calls before it is refused. Default: 3s.
+        wait: Span,
+        /// How long the upstream has to answer. Default: 60s.
+        timeout: Span,
+        /// Further HTTP statuses that mean that the call has ended, and must not be repeated.
+        done: Words,
+        /// Further HTTP statuses that mean that it had no effect.
+        not_done: Words,
+    }
+    /// A tool's.
+    #[arg(skip)]
+    pub(crate) name: Option<String>,
+    #[arg(skip)]
+    pub(crate) read_only: Option<bool>,
+    #[arg(skip)]
+    pub(crate) check: Option<CheckSettings>,
+}
+
+#[derive(Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CheckSettings {
+    pub(crate) path: String,
+    pub(crate) contains: Option<String>,
+    pub(crate) absent_after: Option<Span>,
+}
+
+impl RuleSettings {
+    pub(crate) fn has_scope(&self) -> bool {
+        self.scope.is_some() || self.scope_prefix.is_some()
+    }
+
+    pub(crate) fn with_defaults(&self, defaults: &Self) -> Self {
+        let scoped = if self.has_scope() { self } else { defaults };
+        Self {
+            scope: scoped.scope.clone(),
+            scope_prefix: scoped.scope_prefix.clone(),
+            check: self.check.as_ref().or(defaults.check.as_ref()).cloned(),
+            ..self.clone().or(defaults)
+        }
+    }
+
+    /// The default is below the 5 s after which common clients give up.
+    pub(crate) fn wait(&self) -> Duration {
+        self.wait.map_or(Duration::from_secs(3), |it| it.0)
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.map_or(Duration::from_secs(60), |it| it.0)
+    }
+}
+
+impl Settings {
+    /// These flags, completed by the file and the environment.
+    pub(crate) fn load(&self) -> Result<Self> {
+        let file = self
+            .config
+            .as_deref()
+            .map(Self::read)
+            .transpose()?
+            .unwrap_or_default();
+        let variable = |name| std::env::var(name).ok().filter(|it| !it.trim().is_empty());
+        let environment = Self {
+            pin: variable("EPOCH_PIN"),
+            ledger: variable("EPOCH_LEDGER"),
+            certificate_file: variable("EPOCH_CERT_FILE").map(Into::into),
+            endpoints: variable("EPOCHCTL_ENDPOINTS").map(Into::into),
+            ca: variable("EPOCHCTL_CA").map(Into::into),
+            cert: variable("EPOCHCTL_CERT").map(Into::into),
+            key: variable("EPOCHCTL_KEY").map(Into::into),
+            token_file: variable("EPOCHCTL_TOKEN_FILE").map(Into::into),
+            ..Self::default()
+        };
+        let mut all = self.clone().or(&file).or(&environment);
+        all.rule = self.rule.with_defaults(&file.rule);
+        all.read_only_tools.extend(file.read_only_tools);
+        (all.route, all.tool) = (file.route, file.tool);
+        Ok(all)
+    }
+
+    fn read(path: &Path) -> Result<Self> {
+        let mut it = Self::parse(&read_text(path)?).with_context(|| path.display().to_string())?;
+        let folder = path.parent().unwrap_or(path);
+        let paths = [
+            &mut it.certificate_file,
+            &mut it.header_file,
+            &mut it.ca,
+            &mut it.cert,
+            &mut it.key,
+            &mut it.token_file,
+            &mut it.trust_file,
+            &mut it.tls_cert,
+            &mut it.tls_key,
+            &mut it.tls_client_ca,
+            &mut it.upstream_ca,
+            &mut it.upstream_cert,
+            &mut it.upstream_key,
+        ];
+        for path in paths.into_iter().flatten() {
+            *path = folder.join(&path);
+        }
+        if let Some(ledger) = it
+            .ledger
+            .as_mut()
+            .filter(|it| !is_url(it) && !it.starts_with("~/"))
+        {
+            *ledger = folder.join(trimmed(ledger)).display().to_string();
+        }
+        Ok(it)
+    }
+
+    /// No error repeats a line: it may hold a password.
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let settings: Self = toml::from_str(text).map_err(|error| {
+            let before = error.span().and_then(|span| text.get(..span.start));
+            match before.filter(|it| !it.is_empty()) {
+                Some(it) => anyhow!("line {}: {}", it.split('\n').count(), error.message()),
+                None => anyhow!(
+                    "{}; `epoch-gateway --help` lists the settings",
+                    error.message()
+                ),
+            }
+        })?;
+        ensure!(
+            settings.rule.read_only.is_none() && settings.rule.name.is_none(),
+            "`read_only` and `name` belong under [[route]] or [[tool]]"
+        );
+        Ok(settings)
+    }
+
+    pub(crate) fn pin(&self) -> Result<Pin> {
+        let pin = self
+            .pin
+            .as_deref()
+            .context("give --pin, as `epochctl key pin` prints it")?;
+        Ok(trimmed(pin).parse()?)
+    }
+
+    /// The default does not depend on the working folder, so that all wrappers of a user share it.
+    /// MCP clients start them without a shell, which would expand `~`.
+    pub(crate) fn ledger(&self) -> Result<String> {
+        let ledger = self
+            .ledger
+            .as_deref()
+            .map_or("~/.local/state/epoch-gateway/ledger.db", trimmed);
+        let path = match ledger.strip_prefix("~/") {
+            _ if is_url(ledger) => return Ok(ledger.to_owned()),
+            Some(rest) => std::env::home_dir()
+                .context("there is no home folder; give --ledger")?
+                .join(rest),
+            None if ledger.contains("dbname=") => bail!("write the ledger as a postgresql:// URL"),
+            // SQLite would keep `:memory:` in memory.
+            None => std::path::absolute(ledger).context("ledger")?,
+        };
+        Ok(path.display().to_string())
+    }
+
+    pub(crate) fn trust_file(&self, pin: &Pin) -> Option<PathBuf> {
+        let ledger = self.ledger().ok().filter(|it| !is_url(it));
+        let beside = ledger.map(|ledger| format!("{ledger}.{}.trust", pin.cluster).into());
+        self.trust_file.clone().or(beside)
+    }
+
+    pub(crate) fn body_bytes_max(&self) -> usize {
+        self.body_max.map_or(32 << 20, |it| it.0)
+    }
+
+    pub(crate) fn cluster(&self) -> Result<Client> {
+        let pair = pair(&self.cert, &self.key, "cert and key")?;
+        let has_tls = self.ca.is_some() || pair.is_some();
+        let options = Options {
+            // A write may wait for this. An election fits in it.
+            deadline: Duration::from_secs(3),
+            attempt_timeout: Duration::from_secs(1),
+            tls: has_tls
+                .then(|| Tls::from_files(self.ca.as_deref(), pair))
+                .transpose()?,
+            token: self
+                .token_file
+                .as_ref()
+                .map(Token::from_file)
+                .transpose()
+                .context("token_file")?,
+            ..Options::default()
+        };
+        let local = "127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602".to_owned();
+        let endpoints = self.endpoints.clone().unwrap_or(local.into()).parsed()?;
+        Ok(Client::connect(endpoints, options)?)
+    }
+}
+
+/// A certificate and its key.
+pub(crate) fn pair<'a>(
+    cert: &'a Option<PathBuf>,
+    key: &'a Option<PathBuf>,
+    names: &str,
+) -> Result<Option<(&'a Path, &'a Path)>> {
+    ensure!(cert.is_some() == key.is_some(), "give both {names}");
+    Ok(cert.as_deref().zip(key.as_deref()))
+}
+
+/// Also reads a byte-order mark, and UTF-16.
+pub(crate) fn read_text(path: &Path) -> Result<String> {
+    let read = || {
+        anyhow::Ok(String::from_utf8(
+            epoch_core::to_utf8(&std::fs::read(path)?)?.into(),
+        )?)
+    };
+    read().with_context(|| format!("cannot read {}", path.display()))
+}

@@ -1,0 +1,100 @@
+//! Values of settings, as people type them in a flag or in the file.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context as _, Error, Result, ensure};
+use serde::{Deserialize, Deserializer};
+use toml::Value;
+
+/// A value of the file, as a flag would have it.
+fn text(value: Value) -> String {
+    match value {
+        Value::String(text) => text,
+        Value::Array(items) => Vec::from_iter(items.into_iter().map(text)).join(","),
+        other => other.to_string(),
+    }
+}
+
+macro_rules! deserialize_as_text {
+    ($($type:ty),*) => {$(
+        impl<'de> Deserialize<'de> for $type {
+            fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
+                text(Value::deserialize(value)?).parse().map_err(serde::de::Error::custom)
+            }
+        }
+    )*};
+}
+deserialize_as_text!(Span, Size);
+
+/// A duration.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct Span(pub(crate) Duration);
+
+impl FromStr for Span {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let span = epoch_proto::duration::parse(text)
+            .map_err(|error| anyhow::anyhow!("{text:?}: {error}"))?;
+        ensure!(
+            span <= Duration::from_hours(30 * 24),
+            "{text:?} is above 30 days"
+        );
+        Ok(Self(span))
+    }
+}
+
+/// A number of bytes. As in nginx, every unit is a power of 1,024.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct Size(pub(crate) usize);
+
+impl FromStr for Size {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let plain = text.trim().to_lowercase().replace(['_', ' '], "");
+        let number = plain.trim_end_matches(char::is_alphabetic);
+        let unit = plain[number.len()..].trim_end_matches(['i', 'b']);
+        let power = ["", "k", "m", "g"].iter().position(|it| *it == unit);
+        let bytes = power.and_then(|it| number.parse::<usize>().ok()?.checked_mul(1 << (10 * it)));
+        let bytes = bytes.filter(|it| (1..=1 << 30).contains(it)).map(Self);
+        bytes.with_context(|| {
+            format!("{text:?} is not a size of up to 1GiB, such as 512KiB or 32MiB")
+        })
+    }
+}
+
+/// A list, separated by commas or spaces.
+#[derive(Clone, Default, PartialEq, Deserialize)]
+#[serde(from = "Value")]
+pub(crate) struct Words(pub(crate) Vec<String>);
+
+impl From<String> for Words {
+    fn from(text: String) -> Self {
+        Self(
+            text.split(',')
+                .flat_map(str::split_whitespace)
+                .map(Into::into)
+                .collect(),
+        )
+    }
+}
+
+impl From<Value> for Words {
+    fn from(value: Value) -> Self {
+        text(value).into()
+    }
+}
+
+impl Words {
+    pub(crate) fn parsed<T: FromStr<Err: Into<Error>>>(&self) -> Result<Vec<T>> {
+        let parse = |it: &String| it.parse().map_err(Into::into).context(format!("{it:?}"));
+        self.0.iter().map(parse).collect()
+    }
+}
+
+/// For a flag that can be repeated.
+pub(super) fn one<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<Words>, D::Error> {
+    Ok(vec![Words::deserialize(value)?])
+}
