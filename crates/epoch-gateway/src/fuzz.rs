@@ -1,1 +1,88 @@
-//! Fuzz.
+//! Every parser of the gateway, as one fuzz target.
+
+use bytes::Bytes;
+
+use crate::gate::Credentials;
+use crate::http::request::{self, Content};
+use crate::http::route::Route;
+use crate::http::{answer, write};
+use crate::mcp::events::EventReader;
+use crate::mcp::message::Message;
+use crate::mcp::tools::Tools;
+use crate::settings::Settings;
+
+const SETTINGS: &str = r#"
+    route = [{ path = "/a/x{id}.json/{*rest}", scope = "{id}/{query.q}/{body.to}/{rest}" }]
+    tool = [{ name = "send", scope = "{tool}/{arguments.to.0}", intent = "{digest}" }]"#;
+
+/// Returns whether any parser has accepted the input. Panics if an invariant is broken.
+#[must_use]
+pub fn parse(input: &[u8]) -> bool {
+    [settings, http_write, tool_call, events, stored_answer]
+        .map(|it| it(input))
+        .contains(&Some(()))
+}
+
+fn rules(text: &str) -> Option<(Route, Tools)> {
+    let mut settings = Settings::parse(text).ok()?;
+    let tools = Tools::new(&settings, None).ok()?;
+    Some((Route::new(settings.route.pop()?, "").ok()?, tools))
+}
+
+fn settings(input: &[u8]) -> Option<()> {
+    rules(str::from_utf8(input).ok()?).map(drop)
+}
+
+/// A line with the target, one with the content type, and the body.
+fn http_write(input: &[u8]) -> Option<()> {
+    let mut lines = input.splitn(3, |it| *it == b'\n');
+    let request = hyper::Request::post(lines.next()?).header("content-type", lines.next()?);
+    let (head, body) = request.body(lines.next()?).ok()?.into_parts();
+    request::screen(&head).ok()?;
+    let path = request::segments(head.uri.path(), false).ok()?;
+    assert!(
+        path.iter()
+            .all(|it| !it.contains(['/', '\\']) && !["", ".", ".."].contains(&&**it))
+    );
+    let (content, (route, _)) = (Content::of(&head, body).ok()?, rules(SETTINGS)?);
+    let (rule, captures) = (route.rule.as_ref()?, route.matches(&head.method, &path)?);
+    write::action(Credentials::default(), rule, &head, &content, &captures)
+        .ok()
+        .map(drop)
+}
+
+/// Another parser finds the same tool in what is forwarded, and no certificate.
+fn tool_call(input: &[u8]) -> Option<()> {
+    let message = Message::parse(&Bytes::copy_from_slice(input)).ok()?;
+    let forwarded: serde_json::Value = serde_json::from_slice(&message.bytes).ok()?;
+    assert_eq!(forwarded["method"] == "tools/call", message.tool.is_some());
+    assert!(forwarded["params"]["_meta"]["epochd/certificate"].is_null());
+    let tool = message.tool.as_ref()?;
+    assert!(
+        forwarded["params"]["name"]
+            .as_str()
+            .is_none_or(|it| it == tool)
+    );
+    rules(SETTINGS)?
+        .1
+        .action(&message, Credentials::default())
+        .ok()
+        .map(drop)
+}
+
+/// The size of the chunks makes no difference.
+fn events(input: &[u8]) -> Option<()> {
+    let (whole, mut reader) = (EventReader::default().push(input), EventReader::default());
+    assert_eq!(
+        whole,
+        Vec::from_iter(input.chunks(1).flat_map(|it| reader.push(it)))
+    );
+    whole.first().map(drop)
+}
+
+fn stored_answer(input: &[u8]) -> Option<()> {
+    let encode = |it: answer::Answer| answer::encode(it.status(), it.headers(), it.body());
+    let stored = encode(answer::decode(input)?);
+    assert_eq!(answer::decode(&stored).map(encode), Some(stored));
+    Some(())
+}

@@ -25,13 +25,14 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 16] = [
+pub const TARGETS: [(&str, FuzzTarget); 17] = [
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
     ("certificate", signed::certificate),
     ("cluster_name", stored::cluster_name),
     ("database_url", stored::database_url),
+    ("gateway", epoch_gateway::fuzz::parse),
     ("grpc", requests::grpc),
     ("http", requests::http),
     ("key_offer", signed::key_offer),

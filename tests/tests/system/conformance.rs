@@ -4,6 +4,7 @@ mod bypass;
 mod dropped;
 #[path = "../../../crates/epochd/docs/examples/guarded_write.rs"]
 mod example;
+mod ledger;
 mod library;
 mod paused;
 mod planted;

@@ -71,7 +71,8 @@ impl Server {
             Some((route, captures)) => {
                 let content = request::Content::of(head, &body)?;
                 if let Some(rule) = &route.rule {
-                    let action = write::action(&site, rule, head, &content, &captures)?;
+                    let action =
+                        write::action(site.credentials(head)?, rule, head, &content, &captures)?;
                     let passing = write::pass(&self.gate, &site, route, action, head, body.clone());
                     return Ok(Box::pin(passing).await);
                 }

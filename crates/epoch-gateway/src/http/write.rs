@@ -15,12 +15,12 @@ use super::request::{self, Content, field, header, query};
 use super::route::{Captures, Route};
 use super::site::Site;
 use super::upstream::{Reply, is_event_stream};
-use crate::gate::{Action, Gate, Permit, Sent};
+use crate::gate::{Action, Credentials, Gate, Permit, Sent};
 use crate::refusal::{Refusal, Result};
 use crate::rule::{Rule, Write, hash};
 
 pub(crate) fn action(
-    site: &Site,
+    credentials: Credentials,
     rule: &Rule,
     head: &Parts,
     content: &Content<'_>,
@@ -48,7 +48,7 @@ pub(crate) fn action(
             .map(|it| it.1.clone())),
     };
     rule.action(Write {
-        credentials: site.credentials(head)?,
+        credentials,
         // The IETF's draft puts it in quotes, and most clients do not.
         intent: header(&head.headers, "idempotency-key")?.map(|it| it.trim_matches('"')),
         expected_revision: header(&head.headers, "epoch-expected-revision")?,

@@ -59,6 +59,7 @@ pub(crate) fn all() -> Vec<Seed> {
             "refused-ports",
             "postgresql:///db?host=a,b,c&port=1,2",
         ),
+        seed("gateway", "valid-answer", "http1 201\nlocation:/a\n\nbody"),
     ]);
     all.extend(batches());
     all.extend(requests::all());
