@@ -21,7 +21,7 @@ pub struct Error {
 /// The kinds of failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// A node refused the call, for this reason.
+    /// A node or a gateway refused the call, for this reason.
     Refused(Reason),
     /// No node gave a final answer before the deadline. Carries the last reason that a node gave.
     Unavailable(Option<Reason>),

@@ -192,6 +192,12 @@
 //! # }
 //! ```
 //!
+//! # Call through a gateway
+//!
+//! `epoch-gateway` fences an HTTP API or an MCP server. [`GatewayLayer`] adds a grant's certificate
+//! to an HTTP client's requests, and [`GatewayService::barrier`] shuts earlier holders out. For tool
+//! calls, use [`Grant::tool_meta`] and [`Grant::check_tool_result`].
+//!
 //! # Connect over TLS
 //!
 //! An `https://host:port` endpoint is verified against the system's CAs, or those in
@@ -329,6 +335,7 @@ mod client;
 mod clock;
 mod error;
 mod event;
+mod gateway;
 mod loss;
 mod session;
 mod sync;
@@ -344,6 +351,7 @@ pub use client::{Backup, Client};
 pub use clock::Clock;
 pub use error::{Error, ErrorKind};
 pub use event::{Event, EventKind};
+pub use gateway::{GatewayLayer, GatewayService};
 pub use loss::{GrantLoss, Loss};
 pub use session::{
     Acquire, Grant, Holding, OpenOptions, Record, RecordDeleted, RecordOptions, RecordWritten,
@@ -359,7 +367,7 @@ pub use trust::{REFETCH_AFTER_DEFAULT, TrustFileError, TrustFollower, TrustSetti
 pub use watch::{Watch, Watched};
 
 pub use epoch_core::{
-    Certificate, Cursor, Epoch, Holder, Incarnation, IntentId, OpenId, Pin, Position, Reason,
-    RequestId, Scope, SessionHash, SessionId, Thumbprint, VerifyError,
+    Certificate, Cursor, Epoch, Holder, HolderKey, Incarnation, IntentId, OpenId, Pin, Position,
+    Reason, Receipt, RequestId, Scope, SessionHash, SessionId, Thumbprint, VerifyError,
 };
 pub use epoch_proto::v1;

@@ -7,6 +7,7 @@ mod acquire;
 mod calls;
 mod clusters;
 mod fake_node;
+mod gateway;
 mod grants;
 mod lease;
 mod proxies;

@@ -1,5 +1,6 @@
 //! One scope held by a session.
 
+use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -67,10 +68,17 @@ pub(super) struct GrantOptions {
     pub(super) signatures: u32,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct CurrentCertificate {
     pub(super) token: Arc<str>,
     pub(super) requested_ms: u64,
+}
+
+/// Hides the token, which lets anyone write under the grant.
+impl fmt::Debug for CurrentCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CurrentCertificate").finish_non_exhaustive()
+    }
 }
 
 impl Grant {
@@ -250,6 +258,13 @@ impl Grant {
     /// Its [`lost_token`](Self::lost_token) still signals the loss.
     pub fn keep(self) {
         self.handle.kept.store(true, Ordering::Relaxed);
+    }
+
+    /// Loses the grant because a resource has refused it for good. Only the cluster can say that it
+    /// has ended there, so dropping it still releases it.
+    pub(crate) fn superseded(&self) {
+        let (session, key) = (self.session().shared(), self.shared().key());
+        session.registry().give_up(&key, GrantLoss::Superseded);
     }
 
     pub(super) fn shared(&self) -> &Arc<SharedGrant> {

@@ -1,0 +1,68 @@
+//! Calls through `epoch-gateway`: what HTTP requests and tool calls have in common.
+
+mod barrier;
+mod layer;
+mod origin;
+mod tool;
+
+use std::time::UNIX_EPOCH;
+
+use epoch_core::{HolderKey, Reason};
+use tonic::Code;
+use uuid::Uuid;
+
+pub use self::layer::{GatewayLayer, GatewayService};
+use crate::error::Error;
+use crate::session::Grant;
+
+/// What one call shows to the gateway.
+struct Credentials {
+    certificate: String,
+    proof: Option<String>,
+}
+
+impl Credentials {
+    /// Fails for a lost grant: the gateway would admit it until a higher epoch arrives there.
+    fn new(grant: &Grant, key: Option<&HolderKey>, method: &str, url: &str) -> Result<Self, Error> {
+        if let Some(loss) = grant.loss() {
+            return Err(Error::grant_lost(grant.scope(), loss));
+        }
+        let certificate = grant.certificate().to_string();
+        let proof = key.map(|key| {
+            let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+            key.proof(
+                method,
+                url,
+                &certificate,
+                now_s,
+                &Uuid::new_v4().to_string(),
+            )
+        });
+        Ok(Self { certificate, proof })
+    }
+}
+
+/// The error for a gateway's refusal. If that says that the grant has ended, the grant is lost.
+fn refused(grant: &Grant, reason: &str, detail: &str, call: Option<&str>) -> Error {
+    let call = call.map(|id| format!(" (call {id})")).unwrap_or_default();
+    let message = format!("the gateway answered {reason}{call}: {detail}");
+    match Reason::parse(reason) {
+        Some(
+            reason @ (Reason::EpochSuperseded | Reason::IncarnationVoid | Reason::EpochForked),
+        ) => {
+            grant.superseded();
+            Error::refused(reason, message)
+        }
+        Some(reason @ (Reason::CallInFlight | Reason::CallInDoubt | Reason::Internal)) => {
+            Error::refused(reason, message).with_outcome_unknown(true)
+        }
+        Some(reason) => Error::refused(reason, message),
+        None => not_understood(message),
+    }
+}
+
+fn not_understood(message: String) -> Error {
+    Error::protocol(Code::Unknown, message)
+        .with_outcome_unknown(true)
+        .with_next_step("check that the URL leads to an epoch-gateway of this version")
+}

@@ -1,0 +1,26 @@
+//! Scheme, host and port (RFC 6454): what decides whether a request gets the certificate.
+
+use hyper::Uri;
+
+/// An origin in one form, such as `https://example.org`: lower case, and without a default port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Origin(String);
+
+impl Origin {
+    /// `None` unless the URL is absolute HTTP. A URL with a user name has none either, since
+    /// parsers disagree on where its host begins.
+    pub(super) fn of(url: &Uri) -> Option<Self> {
+        let (scheme, authority) = (url.scheme_str()?, url.authority()?.as_str());
+        let default_port = match scheme {
+            "http" => ":80",
+            "https" => ":443",
+            _ => return None,
+        };
+        let host = authority.strip_suffix(default_port).unwrap_or(authority);
+        (!host.contains('@')).then(|| Self(format!("{scheme}://{}", host.to_ascii_lowercase())))
+    }
+
+    pub(super) fn url(&self, path: &str) -> String {
+        format!("{}{path}", self.0)
+    }
+}

@@ -1,0 +1,46 @@
+//! MCP tool calls, for any MCP client and transport.
+
+use epoch_core::HolderKey;
+use serde_json::{Map, Value};
+
+use super::{Credentials, refused};
+use crate::error::Error;
+use crate::session::Grant;
+
+/// What a tool call's proof names in place of a URL, which stdio lacks.
+const PROOF_URL: &str = "https://mcp.invalid/";
+
+impl Grant {
+    /// The `_meta` for one call of `tool` through a gateway: the current certificate, and a proof
+    /// of possession if you give the holder's key. Send it only to a gateway, and do not log it.
+    ///
+    /// # Errors
+    /// The grant is lost.
+    pub fn tool_meta(
+        &self,
+        tool: &str,
+        key: Option<&HolderKey>,
+    ) -> Result<Map<String, Value>, Error> {
+        let shown = Credentials::new(self, key, &format!("tools/call {tool}"), PROOF_URL)?;
+        let mut meta = Map::new();
+        meta.insert("epochd/certificate".to_owned(), shown.certificate.into());
+        if let Some(proof) = shown.proof {
+            meta.insert("epochd/proof".to_owned(), proof.into());
+        }
+        Ok(meta)
+    }
+
+    /// Looks for a gateway's refusal in the `result` of a tool call under this grant. A tool's own
+    /// error is not one.
+    ///
+    /// # Errors
+    /// The refusal. After `EPOCH_SUPERSEDED` the grant is lost.
+    pub fn check_tool_result(&self, result: &Value) -> Result<(), Error> {
+        let meta = |key: &str| result["_meta"][key].as_str();
+        let Some(reason) = meta("epochd/reason") else {
+            return Ok(());
+        };
+        let detail = meta("epochd/detail").unwrap_or("it gave no detail");
+        Err(refused(self, reason, detail, meta("epochd/call")))
+    }
+}
