@@ -18,6 +18,7 @@ use futures::future::LocalBoxFuture;
 
 use crate::local::postgres;
 use crate::own::{OwnCluster, Setup};
+use crate::resource::gateway;
 use crate::run::Run;
 use crate::runner::Target;
 use crate::running::RunningCluster;
@@ -43,6 +44,7 @@ pub struct Drill {
 pub(crate) enum Needs {
     Nothing,
     Postgres,
+    Gateway,
     RestartCommand,
 }
 
@@ -129,6 +131,8 @@ pub const DRILLS: &[Drill] = &[
         "A replaced holder writes to SQLite"),
     Drill { needs: Needs::Postgres, ..anywhere!("late-writer-postgres", late_writer::postgres,
         "A replaced holder writes to PostgreSQL") },
+    Drill { needs: Needs::Gateway, ..anywhere!("late-writer-gateway", late_writer::gateway,
+        "A replaced holder mails through a gateway") },
     Drill {
         own: Some((Setup::Plain, |run, own| Box::pin(queue_storm::across_a_snapshot(run, own)))),
         running: Some(|run, _| Box::pin(queue_storm::plain(run))),
@@ -156,7 +160,7 @@ impl Drill {
     pub(crate) fn lock_delay(&self) -> Duration {
         match self.needs {
             Needs::RestartCommand => restart_command::OUTLASTS_DRILL,
-            Needs::Nothing | Needs::Postgres => Duration::ZERO,
+            Needs::Nothing | Needs::Postgres | Needs::Gateway => Duration::ZERO,
         }
     }
 
@@ -173,6 +177,10 @@ impl Drill {
             (_, Needs::Postgres) if !postgres::is_installed() => {
                 "it starts a PostgreSQL of its own, and initdb was not found: install the \
                  postgresql package, or set EPOCHD_POSTGRES_BIN to the folder of its programs"
+            }
+            (_, Needs::Gateway) if gateway::program(target).is_none() => {
+                "it starts a gateway of its own, and epoch-gateway was not found: install it \
+                 beside epochctl, or set EPOCH_GATEWAY_BIN to its path"
             }
             _ => return None,
         };

@@ -21,5 +21,5 @@ mod running;
 pub mod wait;
 
 pub use drills::{DRILLS, Drill};
-pub use runner::{NotRun, Settings, Target};
+pub use runner::{CredentialFile, NotRun, Settings, Target};
 pub use running::RunningCluster;

@@ -1,10 +1,11 @@
 //! A cluster of real processes on this machine, for drills and for the system tests.
 //!
 //! `setup` creates the nodes' folders, `process` starts and harms the nodes, `proxy` stands between
-//! them, and `checks` reads their logs and folders. `postgres` runs a database beside them.
+//! them, and `checks` reads their logs and folders. `postgres` and `gateway` run beside them.
 
 mod checks;
 pub mod folder;
+pub mod gateway;
 pub mod ports;
 pub mod postgres;
 mod process;

@@ -1,8 +1,9 @@
-//! A guarded database that the drill creates and throws away.
+//! A guarded database, or an API behind a gateway, that the drill creates and throws away.
 //!
 //! Each write appends a row. The history's admitted writes are read back from those rows, so they
 //! show what took effect and in which order, whatever the guard answered.
 
+pub(crate) mod gateway;
 mod postgres;
 mod sqlite;
 
@@ -13,6 +14,7 @@ use epoch_core::{Epoch, Reason};
 use epoch_lab::{AdmissionKind, Answer, Event, Request};
 use tokio::sync::oneshot;
 
+use self::gateway::GatewayResource;
 use self::postgres::PostgresResource;
 use self::sqlite::SqliteResource;
 use crate::caller::{HeldGrant, RecordedSession};
@@ -28,13 +30,14 @@ type WrittenRow = (String, String, i64);
 /// If given, a write sends on it from inside its transaction, and then lingers for [`RACE_OVERLAP`].
 type Inside = Option<oneshot::Sender<()>>;
 
-enum Database {
+enum Backend {
     Sqlite(SqliteResource),
     Postgres(Box<PostgresResource>),
+    Gateway(GatewayResource),
 }
 
 pub(crate) struct Resource {
-    database: Database,
+    backend: Backend,
     name: String,
     log: Recorder,
     /// The rows that are in the history already.
@@ -52,7 +55,7 @@ fn row_of(grant: &HeldGrant) -> Result<WrittenRow> {
 impl Resource {
     pub(crate) fn sqlite(run: &Run) -> Result<Self> {
         Ok(Self::new(
-            Database::Sqlite(SqliteResource::create(run)?),
+            Backend::Sqlite(SqliteResource::create(run)?),
             "SQLite",
             run,
         ))
@@ -60,12 +63,17 @@ impl Resource {
 
     pub(crate) async fn postgres(run: &Run) -> Result<Self> {
         let database = Box::new(PostgresResource::create(run).await?);
-        Ok(Self::new(Database::Postgres(database), "PostgreSQL", run))
+        Ok(Self::new(Backend::Postgres(database), "PostgreSQL", run))
     }
 
-    fn new(database: Database, name: &str, run: &Run) -> Self {
+    pub(crate) async fn gateway(run: &Run) -> Result<Self> {
+        let api = GatewayResource::create(run).await?;
+        Ok(Self::new(Backend::Gateway(api), "mail API", run))
+    }
+
+    fn new(backend: Backend, name: &str, run: &Run) -> Self {
         Self {
-            database,
+            backend,
             name: name.to_owned(),
             log: run.log.clone(),
             recorded: 0,
@@ -74,7 +82,7 @@ impl Resource {
 
     /// Gives SQLite's guard the keys that the run trusts now.
     pub(crate) fn trust(&mut self, run: &Run) {
-        if let Database::Sqlite(database) = &mut self.database {
+        if let Backend::Sqlite(database) = &mut self.backend {
             database.trust(run);
         }
     }
@@ -87,9 +95,10 @@ impl Resource {
         inside: Inside,
     ) -> Result<Option<Reason>> {
         let sent_us = self.log.now_us();
-        let refused = match &self.database {
-            Database::Sqlite(database) => database.write(grant, inside).await?,
-            Database::Postgres(database) => database.write(grant, inside).await?,
+        let refused = match &self.backend {
+            Backend::Sqlite(database) => database.write(grant, inside).await?,
+            Backend::Postgres(database) => database.write(grant, inside).await?,
+            Backend::Gateway(api) => api.write(grant, inside).await?,
         };
         let answer = refused.map_or(Answer::Ok, |reason| Answer::Refused {
             reason: reason.to_string(),
@@ -136,18 +145,20 @@ impl Resource {
     }
 
     pub(crate) async fn barrier(&self, grant: &HeldGrant) -> Result<()> {
-        match &self.database {
-            Database::Sqlite(database) => database.barrier(grant)?,
-            Database::Postgres(database) => database.barrier(grant).await?,
+        match &self.backend {
+            Backend::Sqlite(database) => database.barrier(grant)?,
+            Backend::Postgres(database) => database.barrier(grant).await?,
+            Backend::Gateway(api) => api.barrier(grant).await?,
         }
         self.record(AdmissionKind::Barrier, row_of(grant)?)
     }
 
     /// Records the table's new rows, of which there should be `admitted`.
     async fn record_rows(&mut self, admitted: usize) -> Result<()> {
-        let rows = match &self.database {
-            Database::Sqlite(database) => database.rows()?,
-            Database::Postgres(database) => database.rows().await?,
+        let rows = match &self.backend {
+            Backend::Sqlite(database) => database.rows()?,
+            Backend::Postgres(database) => database.rows().await?,
+            Backend::Gateway(api) => api.rows().await,
         };
         let known = std::mem::replace(&mut self.recorded, rows.len());
         for row in rows.into_iter().skip(known) {
@@ -155,7 +166,7 @@ impl Resource {
         }
         ensure!(
             self.recorded == known + admitted,
-            "the table differs from the guard's answers"
+            "what took effect differs from the guard's answers"
         );
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! What every drill has: its history, its random choices, its scopes and its clients.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use tokio_util::task::TaskTracker;
 use crate::caller::Caller;
 use crate::load::Load;
 use crate::recorder::Recorder;
+use crate::resource::gateway;
+use crate::runner::{CredentialFile, Settings};
 
 /// Grants that show that a cluster serves.
 const GRANTS_ENOUGH: u64 = 50;
@@ -57,7 +60,10 @@ pub(crate) struct Run {
     pub(crate) lock: Option<Grant>,
     /// Whether a restart command may still take a node down.
     pub(crate) is_restart_pending: bool,
-    prefix: String,
+    /// The program `epoch-gateway`, if it is installed.
+    pub(crate) gateway: Option<PathBuf>,
+    pub(crate) credentials: Vec<CredentialFile>,
+    pub(crate) prefix: String,
     /// Counts the names made, so that no round or load reuses one.
     names: u32,
     clients: usize,
@@ -84,21 +90,22 @@ async fn caller(access: &Access, log: &Recorder) -> Result<Caller> {
 impl Run {
     pub(crate) async fn new(
         log: Recorder,
-        seed: u64,
+        settings: &Settings,
         access: Access,
         prefix: String,
-        clients: usize,
     ) -> Result<Self> {
         Ok(Self {
             caller: caller(&access, &log).await?,
             log,
-            random: Rng::with_seed(seed),
+            random: Rng::with_seed(settings.seed),
             access,
             lock: None,
             is_restart_pending: false,
+            gateway: gateway::program(&settings.target),
+            credentials: Vec::new(),
             prefix,
             names: 0,
-            clients,
+            clients: settings.clients,
             load: None,
         })
     }

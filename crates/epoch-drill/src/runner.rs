@@ -32,6 +32,9 @@ pub enum Target {
     Running(Box<RunningCluster>),
 }
 
+/// A flag of `epochctl`, such as `--ca` or `--token-file`, and its file.
+pub type CredentialFile = (&'static str, PathBuf);
+
 /// How drills run.
 #[derive(Clone)]
 pub struct Settings {
@@ -91,13 +94,25 @@ impl From<anyhow::Error> for NotRun {
 impl Drill {
     /// Runs the drill. Whatever happens after its setup is in the history: see [`Verdict::of`].
     pub async fn run(&self, settings: &Settings) -> Result<History, NotRun> {
+        self.run_with_credentials(settings, &[]).await
+    }
+
+    /// As [`run`](Self::run), with the files behind [`RunningCluster::options`]. A gateway that the
+    /// drill starts needs them to reach that cluster.
+    pub async fn run_with_credentials(
+        &self,
+        settings: &Settings,
+        credentials: &[CredentialFile],
+    ) -> Result<History, NotRun> {
         if let Some(why) = self.unfit_for(&settings.target) {
             return Err(NotRun::Unfit(why));
         }
         let log = Recorder::new(settings.on_step.clone());
         match &settings.target {
             Target::Own(epochd) => Box::pin(self.run_on_own(epochd, settings, log)).await,
-            Target::Running(cluster) => Box::pin(self.run_on_running(cluster, settings, log)).await,
+            Target::Running(cluster) => {
+                Box::pin(self.run_on_running(cluster, credentials, settings, log)).await
+            }
         }
     }
 
@@ -136,8 +151,7 @@ impl Drill {
             holder: "drill".to_owned(),
         };
         let prefix = "drill/".to_owned();
-        let mut run =
-            Run::new(log.clone(), settings.seed, access, prefix, settings.clients).await?;
+        let mut run = Run::new(log.clone(), settings, access, prefix).await?;
         let drill = async {
             run.start_load().await?;
             for _ in 0..settings.rounds {
@@ -186,13 +200,21 @@ impl Drill {
     async fn run_on_running(
         &self,
         cluster: &RunningCluster,
+        credentials: &[CredentialFile],
         settings: &Settings,
         log: Recorder,
     ) -> Result<History, NotRun> {
+        if self.needs == Needs::Gateway
+            && let Some((flag, _)) = credentials.iter().find(|(_, file)| !file.is_file())
+        {
+            let why = format!("its gateway reads {flag} too, so that must be a file, not a pipe");
+            return Err(NotRun::Unfit(why));
+        }
         let client = cluster.access().client(0)?;
         self.check(cluster, &client).await?;
         let lock = Lock::take(&client, cluster, self.name, self.lock_delay()).await?;
-        let ran = Box::pin(self.run_locked(cluster, client, &lock, settings, log)).await;
+        let running = self.run_locked(cluster, credentials, client, &lock, settings, log);
+        let ran = Box::pin(running).await;
         match ran {
             Ok((_, true)) => lock.abandon(),
             _ => lock.release().await,
@@ -204,6 +226,7 @@ impl Drill {
     async fn run_locked(
         &self,
         cluster: &RunningCluster,
+        credentials: &[CredentialFile],
         client: Client,
         lock: &Lock,
         settings: &Settings,
@@ -221,8 +244,8 @@ impl Drill {
         log.record(self.start(settings, name));
         let _observer = AbortOnDropHandle::new(tokio::spawn(running::observe(client, log.clone())));
         let access = cluster.access();
-        let mut run =
-            Run::new(log.clone(), settings.seed, access, prefix, settings.clients).await?;
+        let mut run = Run::new(log.clone(), settings, access, prefix).await?;
+        run.credentials = credentials.to_vec();
         run.lock = Some(lock.grant.clone());
         run.start_load().await?;
         let rounds = async {

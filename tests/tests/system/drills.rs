@@ -109,6 +109,7 @@ drills! {
     #[ignore = "soak"] leader_transfer,
     #[ignore = "soak"] late_writer_sqlite,
     late_writer_postgres,
+    late_writer_gateway,
     queue_storm,
 }
 

@@ -23,6 +23,11 @@ pub(super) async fn postgres(run: &mut Run) -> Result<()> {
     every_order(run, resource).await
 }
 
+pub(super) async fn gateway(run: &mut Run) -> Result<()> {
+    let resource = Box::pin(Resource::gateway(run)).await?;
+    every_order(run, resource).await
+}
+
 async fn every_order(run: &mut Run, mut resource: Resource) -> Result<()> {
     let (a, b) = (
         run.caller.open(STALLED_TTL).await?,
@@ -32,6 +37,7 @@ async fn every_order(run: &mut Run, mut resource: Resource) -> Result<()> {
     for (request_id, order) in (1..).zip(["new-first", "old-first", "barrier", "race"]) {
         stale.push(a.acquire(&run.new_scope(order)?, request_id, None).await?);
     }
+    // A new gateway asks the cluster at a grant's first write. After these, only its fence decides.
     for grant in &stale {
         resource.write_expecting(&a, grant, None).await?;
     }

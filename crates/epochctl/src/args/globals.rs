@@ -114,6 +114,20 @@ impl Globals {
         Ok(Some(tls.renewed_from(self.ca.as_deref(), pair)))
     }
 
+    /// The files that were given for TLS and the token, each with its flag.
+    pub(crate) fn credential_files(&self) -> Vec<(&'static str, PathBuf)> {
+        let files = [
+            ("--ca", &self.ca),
+            ("--cert", &self.cert),
+            ("--key", &self.key),
+            ("--token-file", &self.token_file),
+        ];
+        files
+            .into_iter()
+            .filter_map(|(flag, file)| Some((flag, file.clone()?)))
+            .collect()
+    }
+
     fn token(&self) -> CliResult<Option<Token>> {
         let Some(path) = &self.token_file else {
             return Ok(None);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::value_parser;
 use epoch_core::{Holder, Pin, Reason, Scope};
 use epoch_drill::report::Section;
-use epoch_drill::{DRILLS, Drill, NotRun, RunningCluster, Settings, Target};
+use epoch_drill::{CredentialFile, DRILLS, Drill, NotRun, RunningCluster, Settings, Target};
 use epoch_lab::History;
 use indicatif::ProgressBar;
 use tokio_util::sync::CancellationToken;
@@ -233,8 +233,9 @@ impl DrillRunArgs {
                 "its sessions expire by themselves; after --cluster, run `epochctl status`",
             ))
         };
+        let credentials = cli.credential_files();
         let ran = tokio::select! {
-            ran = run_all(&drills, &settings, &bar, &mut results) => ran,
+            ran = run_all(&drills, &settings, &credentials, &bar, &mut results) => ran,
             error = interrupted => error,
         };
         bar.finish_and_clear();
@@ -251,6 +252,7 @@ impl DrillRunArgs {
 async fn run_all(
     drills: &[(&Drill, bool)],
     settings: &Settings,
+    credentials: &[CredentialFile],
     bar: &ProgressBar,
     results: &mut Results,
 ) -> CliResult {
@@ -267,7 +269,7 @@ async fn run_all(
         bar.set_prefix(drill.name);
         bar.set_message("starting");
         let mut stopped = Ok(());
-        match drill.run(settings).await {
+        match drill.run_with_credentials(settings, credentials).await {
             Ok(history) => {
                 let section = Section::of(&history);
                 let verdict = &section.verdict;

@@ -11,12 +11,16 @@ use super::{checks, finished, on_own_cluster};
 
 const PAGE: &str = include_str!("../../../../crates/epochd/docs/assurance.md");
 
-/// The drill and the check in the bug's row of the page's table.
-fn documented(bug: &str) -> Result<(&'static str, &'static str)> {
+fn row(bug: &str) -> Result<&'static str> {
     let row = PAGE
         .lines()
         .find(|line| line.starts_with(&format!("| `{bug}` |")));
-    let cells: Vec<_> = row.context("it is not on the page")?.split('|').collect();
+    row.with_context(|| format!("{bug} is not on the page"))
+}
+
+/// The drill and the check in the bug's row of the page's table.
+fn documented(bug: &str) -> Result<(&'static str, &'static str)> {
+    let cells: Vec<_> = row(bug)?.split('|').collect();
     Ok((cells[3].trim_matches([' ', '`']), cells[4].trim()))
 }
 
@@ -24,8 +28,8 @@ fn documented(bug: &str) -> Result<(&'static str, &'static str)> {
     clippy::print_stdout,
     reason = "with --no-capture, the evidence is the point"
 )]
-async fn is_caught(bug: &str) -> Result<()> {
-    let ((drill, name), out) = (documented(bug)?, tempfile::tempdir()?);
+async fn is_caught(bug: &str, (drill, name): (&str, &str)) -> Result<()> {
+    let out = tempfile::tempdir()?;
     let ran = finished(on_own_cluster(drill, out.path())?.env(VARIABLE, bug)).await?;
     ran.exits(1, &["FAILED"])?;
     let found = checks(&ran)?;
@@ -57,7 +61,8 @@ macro_rules! bugs {
         $(#[tokio::test]
         $(#[$ignored])?
         async fn $test() -> Result<()> {
-            is_caught(&stringify!($test).replace('_', "-")).await
+            let bug = stringify!($test).replace('_', "-");
+            is_caught(&bug, documented(&bug)?).await
         })*
     };
 }
@@ -76,14 +81,27 @@ bugs! {
     #[ignore = "soak"] snapshot_without_queue,
 }
 
+#[tokio::test]
+#[ignore = "soak"]
+async fn fence_not_raised_in_a_gateway() -> Result<()> {
+    is_caught(
+        "fence-not-raised",
+        ("late-writer-gateway", "P5 no late write"),
+    )
+    .await
+}
+
+/// These show only when a gateway is killed, which the tests in `gateway` do and no drill does.
+const TESTED_WITH_THE_GATEWAY: &[&str] = &["forward_before_begin", "doubt_forgotten"];
+
 #[test]
 fn every_bug_has_a_test_and_a_row_on_the_page() -> Result<()> {
     let names: Vec<_> = Bug::NAMED
         .iter()
         .map(|(_, name)| name.replace('-', "_"))
         .collect();
-    assert_eq!(names, TESTED);
+    assert_eq!(names, [TESTED, TESTED_WITH_THE_GATEWAY].concat());
     Bug::NAMED
         .iter()
-        .try_for_each(|(_, name)| documented(name).map(drop))
+        .try_for_each(|(_, name)| row(name).map(drop))
 }

@@ -153,3 +153,20 @@ async fn an_interrupted_storm_closes_its_sessions_and_a_wrong_restart_is_named()
     assert_eq!(fs::read_to_string(&asked)?.lines().count(), 1);
     cluster.unharmed()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak"]
+async fn the_drills_gateway_gets_its_credentials_and_not_the_hosts_ledger() -> Result<()> {
+    let mut cluster = Cluster::init_with_certificates()?.started().await?;
+    let hosts_ledger = cluster.path().join("ledger.db");
+    let (mut command, _) = drill(&cluster, &["late-writer-gateway"])?;
+    command.arg("--ca").arg(cluster.client_ca());
+    command.env("EPOCH_LEDGER", &hosts_ledger);
+    finished(&mut command).await?.exits(0, &[])?;
+    ensure!(!hosts_ledger.exists());
+
+    command.env("EPOCH_GATEWAY_BIN", cluster.path().join("missing"));
+    let ran = finished(&mut command).await?;
+    ran.exits(2, &["epoch-gateway was not found"])?;
+    cluster.unharmed()
+}

@@ -1,0 +1,120 @@
+//! The resource as a mail API behind `epoch-gateway`. The API knows no fence: it sends every mail
+//! that reaches it. Its outbox takes the place of the table.
+
+use std::env;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, ensure};
+use axum::extract::State;
+use axum::routing::post;
+use axum::{Json, Router};
+use epoch_core::Reason;
+use tokio::sync::Mutex;
+
+use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
+use crate::caller::HeldGrant;
+use crate::local::gateway::LocalGateway;
+use crate::run::Run;
+use crate::runner::Target;
+
+const PROGRAM: &str = "epoch-gateway";
+
+/// The gateway's program: `EPOCH_GATEWAY_BIN`, or else beside the drill's `epochd`, beside this
+/// program, or on the `PATH`.
+pub(crate) fn program(target: &Target) -> Option<PathBuf> {
+    if let Some(file) = env::var_os("EPOCH_GATEWAY_BIN") {
+        return std::path::absolute(file).ok().filter(|file| file.is_file());
+    }
+    let epochd = match target {
+        Target::Own(epochd) => Some(epochd.clone()),
+        Target::Running(_) => None,
+    };
+    let siblings = epochd.into_iter().chain(env::current_exe());
+    let path = env::var_os("PATH").unwrap_or_default();
+    siblings
+        .map(|sibling| sibling.with_file_name(PROGRAM))
+        .chain(env::split_paths(&path).map(|folder| folder.join(PROGRAM)))
+        .find(|file| file.is_file())
+}
+
+#[derive(Default)]
+struct MailApi {
+    outbox: Mutex<Vec<WrittenRow>>,
+    /// For the next mail.
+    inside: Mutex<Inside>,
+}
+
+async fn send(State(api): State<Arc<MailApi>>, Json(mail): Json<WrittenRow>) {
+    api.outbox.lock().await.push(mail);
+    let inside = api.inside.lock().await.take();
+    if inside.is_some_and(|inside| inside.send(()).is_ok()) {
+        tokio::time::sleep(RACE_OVERLAP).await;
+    }
+}
+
+pub(super) struct GatewayResource {
+    gateway: LocalGateway,
+    api: Arc<MailApi>,
+}
+
+impl GatewayResource {
+    pub(super) async fn create(run: &Run) -> Result<Self> {
+        let program = run
+            .gateway
+            .as_ref()
+            .context("epoch-gateway was not found")?;
+        let endpoints = run.access.endpoints.iter().map(|it| match it.is_tls() {
+            true => it.to_string(),
+            // Without a scheme, the credentials decide, as they do for the drill's own clients.
+            false => it.authority().to_owned(),
+        });
+        let endpoints = endpoints.collect::<Vec<_>>().join(",");
+        let mut command = LocalGateway::command(program, &endpoints, &run.access.pin);
+        command.arg(format!("--scope-prefix={}", run.prefix));
+        for (flag, file) in &run.credentials {
+            // A name such as /dev/stdin means another file in another process.
+            command.arg(flag).arg(file.canonicalize()?);
+        }
+        let api = Arc::<MailApi>::default();
+        let upstream = Router::new().route("/mail", post(send));
+        let gateway = LocalGateway::start(command, upstream.with_state(Arc::clone(&api))).await?;
+        Ok(Self { gateway, api })
+    }
+
+    fn post(&self, path: &str, grant: &HeldGrant) -> reqwest::RequestBuilder {
+        let request = self.gateway.post(path);
+        request.header("epoch-certificate", &grant.certificate)
+    }
+
+    pub(super) async fn write(&self, grant: &HeldGrant, inside: Inside) -> Result<Option<Reason>> {
+        *self.api.inside.lock().await = inside;
+        let answer = self
+            .post("/mail", grant)
+            .json(&row_of(grant)?)
+            .send()
+            .await?;
+        // If the mail was refused, a race must not wait for it.
+        self.api.inside.lock().await.take();
+        let reason = answer.headers().get("epoch-reason");
+        match reason.and_then(|reason| Reason::parse(reason.to_str().ok()?)) {
+            // A call in doubt may have taken effect, so the history must not list it as refused.
+            Some(Reason::CallInDoubt) | None => succeeded(answer).await.map(|()| None),
+            refused => Ok(refused),
+        }
+    }
+
+    pub(super) async fn barrier(&self, grant: &HeldGrant) -> Result<()> {
+        succeeded(self.post("/.epoch/barrier", grant).send().await?).await
+    }
+
+    pub(super) async fn rows(&self) -> Vec<WrittenRow> {
+        self.api.outbox.lock().await.clone()
+    }
+}
+
+async fn succeeded(answer: reqwest::Response) -> Result<()> {
+    let (status, body) = (answer.status(), answer.text().await?);
+    ensure!(status.is_success(), "the gateway answered {status}: {body}");
+    Ok(())
+}
