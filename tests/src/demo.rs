@@ -1,5 +1,8 @@
 //! The demo: on real processes, a resource refuses the late write of a paused holder.
 
+pub mod mail_tool;
+mod tool_call;
+
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
@@ -11,6 +14,7 @@ use epoch_guard::sqlite::{SqliteGuard, WriteError};
 use epoch_lab::{AdmissionKind, CallSpan, History};
 use tokio::process::Command;
 
+pub use self::tool_call::late_tool_call;
 use crate::agent::{Agent, EXIT_SUPERSEDED};
 use crate::binaries::binary;
 use crate::clock::{boot, boot_ns, since, unix_ms};
@@ -28,7 +32,7 @@ fn narrate(event: impl Display) {
     println!("{:7.3} s  {event}", since(*START).as_secs_f64());
 }
 
-/// Starts a cluster and plays the three scenes in turn. Fails if a promise breaks.
+/// Starts a cluster and plays the four scenes in turn. Fails if a promise breaks.
 pub async fn run() -> Result<()> {
     narrate("starting three nodes (epochd serve)");
     let mut cluster = Cluster::start().await?;
@@ -36,6 +40,7 @@ pub async fn run() -> Result<()> {
     late_write(&mut cluster).await?;
     early_write_without_barrier(&cluster).await?;
     early_write_with_barrier(&cluster).await?;
+    late_tool_call(&cluster).await?;
     narrate("every promise held");
     cluster.unharmed()
 }
@@ -109,6 +114,15 @@ pub async fn early_write_with_barrier(cluster: &Cluster) -> Result<()> {
     scene.check(&b)
 }
 
+/// The command of an agent, without its resource.
+fn agent_command(cluster: &Cluster, name: &str, scope: &str) -> Result<Command> {
+    let mut command = Command::new(binary("report-agent")?);
+    command.args(["--holder", name, "--scope", scope, "--ttl", TTL]);
+    command.arg("--endpoints").arg(cluster.endpoints());
+    command.arg("--pin").arg(cluster.pin()?.to_string());
+    Ok(command)
+}
+
 /// One scope, and the SQLite file that its holders write to.
 struct Scene {
     scope: Scope,
@@ -148,10 +162,7 @@ impl Scene {
         barrier: bool,
     ) -> Result<ReportAgent> {
         let (scope, sent_ns) = (&self.scope, boot_ns());
-        let mut command = Command::new(binary("report-agent")?);
-        command.args(["--holder", name, "--scope", scope.as_str(), "--ttl", TTL]);
-        command.arg("--endpoints").arg(cluster.endpoints());
-        command.arg("--pin").arg(cluster.pin()?.to_string());
+        let mut command = agent_command(cluster, name, scope.as_str())?;
         command.arg("--database").arg(&self.database);
         command.args(barrier.then_some("--barrier"));
         let mut agent = Agent::run(name, command)?;

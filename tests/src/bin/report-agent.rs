@@ -1,22 +1,23 @@
-//! The demo's agent: it acquires one scope and writes one report.
+//! The demo's agent: it acquires one scope and writes or mails one report.
 //!
 //! It reports each step as a line of JSON. Before the write it waits for a line on stdin, where a
 //! real agent would hang in a long call. It deliberately does not check its session again: the
 //! resource must stop a late write, whatever the writer does.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Parser;
-use epoch_client::{Client, Endpoint, Options};
+use epoch_client::{Client, Endpoint, Grant, Options};
 use epoch_core::{Holder, Pin, Reason, Scope};
-use epoch_guard::sqlite::WriteError;
+use epoch_guard::sqlite::{SqliteGuard, WriteError};
 use epoch_tests::agent::{EXIT_SUPERSEDED, report_step};
+use epoch_tests::demo::mail_tool;
 use epoch_tests::report::{Byline, Reports, pinned_guard};
 use epoch_tests::wait;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Writes one report as the holder of one scope.
 #[derive(Debug, Parser)]
@@ -35,7 +36,10 @@ struct AgentArguments {
     pin: Pin,
     /// The SQLite file to write to.
     #[arg(long)]
-    database: PathBuf,
+    database: Option<PathBuf>,
+    /// Instead: the URL of an MCP server that mails the report.
+    #[arg(long, conflicts_with = "barrier")]
+    mcp: Option<String>,
     /// The session's TTL in whole seconds, such as 2s.
     #[arg(long, value_parser = |text: &str| text.trim_end_matches('s').parse().map(Duration::from_secs))]
     ttl: Duration,
@@ -48,34 +52,28 @@ struct AgentArguments {
 async fn main() -> Result<ExitCode> {
     let arguments = AgentArguments::parse();
     let (holder, scope) = (&arguments.holder, &arguments.scope);
-    let client = Client::connect(arguments.endpoints, Options::default())?;
+    let client = Client::connect(arguments.endpoints.clone(), Options::default())?;
     // The trust bundles are fetched now, so the write needs no cluster.
-    let (_trust, guard) = pinned_guard(client.clone(), arguments.pin).await?;
+    let (_trust, guard) = pinned_guard(client.clone(), arguments.pin.clone()).await?;
     let session = client.open_session(holder, arguments.ttl).await?;
     let grant = session.request(scope).wait(wait::BOUND).send().await?;
-    let certificate = grant.certificate().to_string();
-    let acquired = json!({ "certificate": certificate, "session_id": session.id().to_string() });
+    let acquired = json!({
+        "certificate": grant.certificate(),
+        "epoch": grant.epoch().get(),
+        "session_id": session.id().to_string(),
+    });
     report_step("acquired", &acquired);
 
-    let mut reports = Reports::open(&arguments.database)?;
-    if arguments.barrier {
-        let receipt = reports.barrier(&guard, scope, &certificate)?;
-        report_step("barrier", &json!({ "raised": receipt.raised }));
+    let refusal = match (&arguments.database, &arguments.mcp) {
+        (Some(database), None) => write(&grant, &guard, database, &arguments).await?,
+        (None, Some(url)) => mail(&grant, url, holder).await?,
+        _ => bail!("give either --database or --mcp"),
+    };
+    if let Some(refusal) = refusal {
+        report_step("refused", &refusal);
+        return Ok(EXIT_SUPERSEDED.into());
     }
-    report_step("ready", &json!({}));
-    let line = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
-    ensure!(line.await?? > 0, "stdin was closed before the write");
-
-    let byline = Byline(holder.as_str(), grant.epoch().get());
-    match reports.write(&guard, scope, &certificate, byline) {
-        Ok(_admitted) => report_step("written", &json!({})),
-        Err(WriteError::Guard(error)) if error.refusal().is_some() => {
-            let (reason, message) = (error.reason().as_str(), error.to_string());
-            report_step("refused", &json!({ "reason": reason, "message": message }));
-            return Ok(EXIT_SUPERSEDED.into());
-        }
-        Err(error) => return Err(error.into()),
-    }
+    report_step("written", &json!({}));
     match grant.release().await {
         Ok(released) => report_step("released", &json!({ "released": released })),
         Err(error) => {
@@ -86,4 +84,47 @@ async fn main() -> Result<ExitCode> {
     }
     session.close().await?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Writes the report to SQLite. Returns the refusal, if any.
+async fn write(
+    grant: &Grant,
+    guard: &SqliteGuard,
+    database: &Path,
+    arguments: &AgentArguments,
+) -> Result<Option<Value>> {
+    let (scope, certificate) = (grant.scope(), grant.certificate());
+    let mut reports = Reports::open(database)?;
+    if arguments.barrier {
+        let receipt = reports.barrier(guard, scope, &certificate)?;
+        report_step("barrier", &json!({ "raised": receipt.raised }));
+    }
+    hang().await?;
+    let byline = Byline(arguments.holder.as_str(), grant.epoch().get());
+    match reports.write(guard, scope, &certificate, byline) {
+        Ok(_admitted) => Ok(None),
+        Err(WriteError::Guard(error)) if error.refusal().is_some() => {
+            let (reason, message) = (error.reason().as_str(), error.to_string());
+            Ok(Some(json!({ "reason": reason, "message": message })))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Mails the report with a tool call. Returns the refusal, if any.
+async fn mail(grant: &Grant, url: &str, holder: &Holder) -> Result<Option<Value>> {
+    let meta = grant.tool_meta(mail_tool::TOOL, None)?;
+    hang().await?;
+    let result = mail_tool::call(url, holder.as_str(), meta).await?;
+    Ok(grant.check_tool_result(&result).err().map(|error| {
+        let reason = error.reason().map(Reason::as_str);
+        json!({ "reason": reason, "message": result["content"][0]["text"] })
+    }))
+}
+
+async fn hang() -> Result<()> {
+    report_step("ready", &json!({}));
+    let line = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
+    ensure!(line.await?? > 0, "stdin was closed before the write");
+    Ok(())
 }

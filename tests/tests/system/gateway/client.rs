@@ -1,0 +1,232 @@
+//! The Rust client, through a real gateway.
+
+#[path = "../../../../crates/epochd/docs/examples/gateway_client.rs"]
+mod example;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use axum::Router;
+use axum::response::Redirect;
+use axum::routing::{any, post};
+use epoch_client::{Error, GatewayLayer, GatewayService, Grant, HolderKey, OpenOptions, Reason};
+use epoch_drill::local::gateway::LocalGateway;
+use epoch_tests::binaries::binary;
+use epoch_tests::cluster::Cluster;
+use epoch_tests::demo::mail_tool::{self, TOOL};
+use epoch_tests::{eventually, wait};
+use http::{HeaderMap, Request, Response};
+use reqwest::Body;
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, Notify};
+use tower::util::BoxCloneService;
+use tower::{Layer as _, ServiceExt as _, service_fn};
+
+const SCOPE: &str = "jobs/mail";
+
+type Http = GatewayService<BoxCloneService<Request<String>, Response<Body>, reqwest::Error>>;
+
+struct Fixture {
+    gateway: LocalGateway,
+    cluster: Cluster,
+    key: Arc<HolderKey>,
+}
+
+impl Fixture {
+    async fn start(flags: &[&str], upstream: Router) -> Result<Self> {
+        let cluster = Cluster::init_nodes(1, &[])?.started().await?;
+        let program = binary("epoch-gateway")?;
+        let mut command = LocalGateway::command(&program, &cluster.endpoints(), &cluster.pin()?);
+        command.arg("--scope-prefix=jobs/").args(flags);
+        Ok(Self {
+            gateway: LocalGateway::start(command, upstream).await?,
+            cluster,
+            key: Arc::new(HolderKey::from_seed(&rand::random())?),
+        })
+    }
+
+    async fn grant(&self) -> Result<Grant> {
+        let options = OpenOptions::new(Duration::from_secs(3_600));
+        let options = options.with_holder_key(self.key.thumbprint());
+        let client = self.cluster.library_client()?;
+        let session = client
+            .open_session_with(&"worker".parse()?, options)
+            .await?;
+        Ok(session.acquire(&SCOPE.parse()?).await?)
+    }
+
+    async fn successor(&self) -> Result<Grant> {
+        self.cluster.epochctl_ok(&["revoke", SCOPE]).await?;
+        self.grant().await
+    }
+
+    fn layer(&self, grant: &Grant) -> Result<GatewayLayer, Error> {
+        GatewayLayer::new(&self.gateway.url(""), grant)
+    }
+
+    fn mail(&self, text: &str) -> Result<Request<String>> {
+        Ok(Request::post(self.gateway.url("/mail?to=x")).body(text.to_owned())?)
+    }
+}
+
+/// The layer over a client that follows redirects, as reqwest does by default.
+fn http(layer: &GatewayLayer) -> Result<Http> {
+    let client = reqwest::Client::builder().no_proxy().build()?;
+    let inner = service_fn(move |request: Request<String>| {
+        let sent = request.try_into().map(|request| client.execute(request));
+        async { sent?.await.map(Response::from) }
+    });
+    Ok(layer.layer(inner.boxed_clone()))
+}
+
+#[derive(Default)]
+struct Mails {
+    sent: Mutex<Vec<String>>,
+    /// The mail `slow` is answered only after this.
+    finish: Notify,
+}
+
+fn mail_api() -> (Router, Arc<Mails>) {
+    let mails = Arc::<Mails>::default();
+    let own = Arc::clone(&mails);
+    let send = async move |text: String| {
+        own.sent.lock().await.push(text.clone());
+        if text == "slow" {
+            own.finish.notified().await;
+        }
+    };
+    (Router::new().route("/mail", post(send)), mails)
+}
+
+fn reason<T>(result: Result<T, Error>) -> Option<Reason> {
+    result.err()?.reason()
+}
+
+#[tokio::test]
+async fn the_manuals_worker_mails_once_and_stops_when_it_is_replaced() -> Result<()> {
+    let (api, mails) = mail_api();
+    let mut fixture = Fixture::start(&[], api).await?;
+    let (url, old) = (fixture.gateway.url(""), fixture.grant().await?);
+    example::send_mail(&url, &old, "hello").await?;
+    let new = fixture.successor().await?;
+    example::send_mail(&url, &new, "hello").await?;
+    let other = example::send_mail(&url, &new, "another text").await;
+    let other: Error = other.err().context("it was sent")?.downcast()?;
+    assert_eq!(other.reason(), Some(Reason::IntentReused));
+
+    let late = http(&fixture.layer(&old)?)?.oneshot(fixture.mail("late")?);
+    assert_eq!(reason(late.await), Some(Reason::EpochSuperseded));
+    ensure!(old.is_lost() && !new.is_lost());
+    assert_eq!(*mails.sent.lock().await, ["hello"]);
+    fixture.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_barrier_waits_for_the_earlier_holders_call() -> Result<()> {
+    let (api, mails) = mail_api();
+    let mut fixture = Fixture::start(&["--wait=0s"], api).await?;
+    let old = http(&fixture.layer(&fixture.grant().await?)?)?;
+    let slow = tokio::spawn(old.oneshot(fixture.mail("slow")?));
+    eventually!(!mails.sent.lock().await.is_empty());
+
+    let mut new = http(&fixture.layer(&fixture.successor().await?)?)?;
+    let barrier = tokio::spawn(async move { new.barrier(wait::BOUND).await });
+    let metrics = fixture.gateway.url("/.epoch/metrics");
+    let is_refusal = |line: &str| line.contains("CALL_IN_FLIGHT") && !line.ends_with(" 0");
+    eventually!(
+        reqwest::get(&metrics)
+            .await?
+            .text()
+            .await?
+            .lines()
+            .any(is_refusal)
+    );
+    ensure!(!barrier.is_finished());
+    mails.finish.notify_one();
+    assert_eq!(barrier.await??.scope.as_str(), SCOPE);
+    ensure!(slow.await??.status().is_success());
+    fixture.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_redirect_takes_the_certificate_to_no_other_origin() -> Result<()> {
+    let seen = Arc::<Mutex<Vec<HeaderMap>>>::default();
+    let own = Arc::clone(&seen);
+    let record = any(async move |headers: HeaderMap| own.lock().await.push(headers));
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let other = format!("http://{}/", listener.local_addr()?);
+    tokio::spawn(axum::serve(listener, Router::new().route("/", record)).into_future());
+    let api = Router::new()
+        .route("/303", any(Redirect::to(&other)))
+        .route("/307", any(Redirect::temporary(&other)));
+    let mut fixture = Fixture::start(&[], api).await?;
+    let http = http(&fixture.layer(&fixture.grant().await?)?)?;
+
+    // The last is a replay.
+    for (method, status) in [("GET", 307), ("POST", 307), ("POST", 303), ("POST", 303)] {
+        let request = Request::builder()
+            .method(method)
+            .header("idempotency-key", status);
+        let request = request.uri(fixture.gateway.url(&format!("/{status}")));
+        let answer = http.clone().oneshot(request.body(String::new())?).await?;
+        ensure!(
+            seen.lock().await.is_empty(),
+            "it was followed below the layer"
+        );
+        assert_eq!(answer.status(), status);
+
+        // What a service above the layer does to follow it.
+        let next = Request::get(answer.headers()["location"].to_str()?);
+        http.clone().oneshot(next.body(String::new())?).await?;
+        let headers = seen.lock().await.pop().context("it did not arrive")?;
+        ensure!(headers.keys().all(|it| !it.as_str().starts_with("epoch")));
+    }
+    fixture.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn each_request_has_a_fresh_proof_for_the_current_certificate() -> Result<()> {
+    let (api, mails) = mail_api();
+    let mut fixture = Fixture::start(&["--proof"], api).await?;
+    let grant = fixture.grant().await?;
+    let layer = fixture.layer(&grant)?;
+    let unproven = http(&layer)?.oneshot(fixture.mail("unproven")?);
+    assert_eq!(reason(unproven.await), Some(Reason::CertificateInvalid));
+
+    let mut http = http(&layer.with_holder_key(Arc::clone(&fixture.key)))?;
+    ensure!(!format!("{http:?}").contains(&*grant.certificate()));
+    ensure!(http.barrier(wait::BOUND).await?.raised);
+    for text in ["one", "two"] {
+        http.clone().oneshot(fixture.mail(text)?).await?;
+        grant.certify().await?;
+    }
+    assert_eq!(*mails.sent.lock().await, ["one", "two"]);
+    fixture.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_tool_call_carries_certificate_and_proof_and_a_late_one_is_an_error() -> Result<()> {
+    let (server, senders) = mail_tool::server();
+    let mut fixture = Fixture::start(&["--mcp", "--proof"], server).await?;
+    let (url, key) = (fixture.gateway.url("/mcp"), Some(&*fixture.key));
+    let old = fixture.grant().await?;
+    let late = old.tool_meta(TOOL, key)?;
+    let new = fixture.successor().await?;
+    let invalid = Some(Reason::CertificateInvalid);
+    for (grant, from, meta, expected) in [
+        (&new, "unproven", new.tool_meta(TOOL, None)?, invalid),
+        (&new, "misproven", new.tool_meta("other", key)?, invalid),
+        (&new, "new", new.tool_meta(TOOL, key)?, None),
+        (&old, "old", late, Some(Reason::EpochSuperseded)),
+    ] {
+        let result = mail_tool::call(&url, from, meta).await?;
+        assert_eq!(
+            reason(grant.check_tool_result(&result)),
+            expected,
+            "{result}"
+        );
+    }
+    assert_eq!(*senders.lock().await, ["new"]);
+    fixture.cluster.unharmed()
+}
