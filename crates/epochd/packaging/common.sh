@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # What scripts/package and scripts/test-package share.
 
+PROGRAMS=(epochd epochctl epoch-gateway)
+
 fail() {
     echo "${0##*/}: $1" >&2
     exit "${2:-1}"
@@ -24,22 +26,23 @@ need() {
         apt-get install -y -qq --no-install-recommends "${missing[@]}" >&2
 }
 
-# Builds the sources in $1 into the target folder $2, and prints the binaries' folder.
+# Builds the programs $3... from the sources in $1 into the target folder $2, and prints their folder.
 release_build() {
+    local programs=("${@:3}")
     command -v cargo >/dev/null || fail "cargo is not on the PATH: install Rust, or give binaries"
-    (cd "$1" && CARGO_TARGET_DIR=$2 cargo build --release --locked --bin epochd --bin epochctl) &&
+    (cd "$1" && CARGO_TARGET_DIR=$2 cargo build --release --locked "${programs[@]/#/--bin=}") &&
         echo "$2/release"
 }
 
-# Prints the absolute path of a folder, if it has both programs, they run here, and they have no
+# Prints the absolute path of a folder, if it has all programs, they run here, and they have no
 # planted bugs. Only a build with those has their names (epoch-lab/src/planted.rs).
 checked_binaries() {
     local program
-    for program in epochd epochctl; do
+    for program in "${PROGRAMS[@]}"; do
         "$1/$program" --version >/dev/null ||
-            fail "$1/$program does not run: give a folder with epochd and epochctl, built for this host" 2
+            fail "$1/$program does not run: give a folder with the programs ${PROGRAMS[*]}, built for this host" 2
         ! grep -q --fixed-strings fence-outside-transaction "$1/$program" ||
-            fail "$1/$program was built with the tests, and has their planted bugs. Build it with: cargo build --release --bin epochd --bin epochctl" 2
+            fail "$1/$program was built with the tests, and has their planted bugs. Build it with: cargo build --release ${PROGRAMS[*]/#/--bin }" 2
     done
     realpath "$1"
 }

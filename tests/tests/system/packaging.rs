@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use epoch_core::RootKey;
 use epoch_tests::binaries::binary;
 use epoch_tests::command_line::{ProcessOutput, Subprocess, epochd, run, run_epochctl};
 use epoch_tests::eventually;
@@ -16,7 +17,7 @@ use tokio::process::Command;
 
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package");
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epochd/packaging");
-const PROGRAMS: [&str; 2] = ["epochd", "epochctl"];
+const PROGRAMS: [&str; 3] = ["epochd", "epochctl", "epoch-gateway"];
 const DATA_DIR: &str = "/var/lib/epochd";
 
 /// Runs `epochd init` into `folder/cluster`.
@@ -46,8 +47,9 @@ async fn unpacked_deb(folder: &Path) -> Result<PathBuf> {
         std::os::unix::fs::symlink(fs::canonicalize(binary(program)?)?, folder.join(program))?;
     }
     for program in PROGRAMS {
-        // EPOCHD_BIN and EPOCHCTL_BIN may name a release build.
-        if std::env::var_os(format!("{}_BIN", program.to_uppercase())).is_none() {
+        // EPOCHD_BIN and the like may name a release build.
+        let variable = format!("{}_BIN", program.to_uppercase().replace('-', "_"));
+        if std::env::var_os(variable).is_none() {
             let cause = format!("./{program} was built with the tests");
             run(&mut package).await?.exits(2, &[&cause])?;
         }
@@ -73,7 +75,7 @@ async fn the_package_has_no_planted_bugs_names_its_own_files_and_serves_once_see
         value.with_context(|| format!("the unit has no {name}"))
     };
     let conffile = fs::read_to_string(root.join("DEBIAN/conffiles"))?;
-    let conffile = conffile.trim();
+    let conffile = conffile.lines().next().context("no conffile")?;
     let start: Vec<_> = setting("ExecStart=")?.split(' ').collect();
     ensure!(start.contains(&conffile), "{start:?} without {conffile}");
 
@@ -107,6 +109,41 @@ async fn the_package_has_no_planted_bugs_names_its_own_files_and_serves_once_see
     let _node = Subprocess::spawn(&mut service)?;
     let endpoint = format!("127.0.0.1:{}", ports.client());
     eventually!(run_epochctl(&endpoint, &["status"]).await?.code == Some(0));
+    gateway_serves_once_configured(&root, &endpoint).await
+}
+
+/// Runs the unit's command on the packaged settings: as they are, and with their examples filled in.
+async fn gateway_serves_once_configured(root: &Path, endpoint: &str) -> Result<()> {
+    let unit = fs::read_to_string(root.join("usr/lib/systemd/system/epoch-gateway.service"))?;
+    let start = unit.lines().find_map(|it| it.strip_prefix("ExecStart="));
+    let mut words = start.context("no ExecStart")?.split(' ');
+    let mut service = Command::new(root.join(&words.next().context("no program")?[1..]));
+    service.args(words.map(|word| word.trim_start_matches('/')));
+    service
+        .current_dir(root)
+        .env("EPOCHCTL_ENDPOINTS", endpoint);
+
+    let file = root.join("etc/epochd/gateway.toml");
+    let settings = fs::read_to_string(&file)?.replace("/var/lib/epoch-gateway/", "");
+    fs::write(&file, &settings)?;
+    // systemd does not restart it after this code.
+    run(&mut service).await?.exits(2, &[])?;
+
+    let pin = RootKey::from_json(&fs::read(root.join("../cluster/root-key.json"))?)?.pin();
+    let ports = Ports::claim()?;
+    let [listen, upstream] = [ports.client(), ports.peer()].map(|it| format!("127.0.0.1:{it}"));
+    let settings = settings
+        .replace("\n# ", "\n## ")
+        .replace("\n#", "\n")
+        .replace("127.0.0.1:7680", &listen)
+        .replace("https://api.example.com", &format!("http://{upstream}"))
+        .replace("what `epochctl key pin` prints", &pin.to_string())
+        .replace("/etc/epochd/", "");
+    fs::write(&file, settings)?;
+    fs::write(file.with_file_name("gateway-headers"), "X-Key: test\n")?;
+    let _gateway = Subprocess::spawn(&mut service)?;
+    let ready = format!("http://{listen}/.epoch/readyz");
+    eventually!(reqwest::get(&ready).await?.status().is_success());
     Ok(())
 }
 

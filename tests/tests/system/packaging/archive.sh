@@ -12,3 +12,4 @@ write_data
 check_data
 test -s share/bash-completion/completions/epochctl -a -s share/doc/epochd/packaging/kubernetes.yaml
 test -s share/doc/epochd/monitoring/alerts.yml -a -s share/doc/epochd/docs/ui.png
+bin/epoch-gateway --version

@@ -11,6 +11,8 @@ inside() {
 ctl() { inside epochctl "$@"; }
 unit() { inside systemctl show epochd --value --property "$1"; }
 unit_has() { same "$(unit "$1")" "$2"; }
+gateway() { inside systemctl show epoch-gateway --value --property "$1"; }
+gateway_is_ready() { curl -fsS http://127.0.0.1:7680/.epoch/readyz; }
 runs_binary_of() { inside cat "/proc/$(unit MainPID)/exe" | cmp - "$1/epochd"; }
 
 has_booted() {
@@ -30,7 +32,7 @@ shut_down() {
 # systemd-nspawn moves into a cgroup below its own, and wants that to be its alone.
 mkdir /sys/fs/cgroup/test
 echo $$ >/sys/fs/cgroup/test/cgroup.procs
-trap '(($? == 0)) || { tail boot.log; inside journalctl --unit epochd --lines 20 --no-pager; }' EXIT
+trap '(($? == 0)) || { tail boot.log; inside journalctl --unit 'epoch*' --lines 20 --no-pager; }' EXIT
 cp -a root upgraded
 
 step "a clean system serves after the two commands of install.md"
@@ -41,7 +43,7 @@ inside sh -ec "$(printed debian 1)"
 inside epochctl status
 write_data
 runs_binary_of "$binaries"
-same "$(inside systemd-analyze verify epochd.service 2>&1 && echo clean)" clean
+same "$(inside systemd-analyze verify epochd.service epoch-gateway.service 2>&1 && echo clean)" clean
 same "$(inside dpkg --verify epochd && echo clean)" clean
 
 step "the node is confined, and has neither the root key nor a second copy"
@@ -56,6 +58,25 @@ inside journalctl --unit epochd --output cat >journal.log
 grep -q '"message":"up"' journal.log
 same "$(grep -E '"WARN"|"ERROR"|os error' journal.log || echo none)" none
 inside systemd-analyze security epochd.service | tail -n 1
+
+step "the gateway is off until it is enabled, and then fences under its own user"
+same "$(gateway UnitFileState) $(gateway ActiveState)" 'disabled inactive'
+# The node's admin port stands in for an API.
+printf '%s\n' 'upstream = "http://127.0.0.1:7620"' 'scope = "kept"' \
+    "pin = \"$(ctl key pin --root epochd-keys/root-key.json)\"" >>root/etc/epochd/gateway.toml
+inside sh -ec "$(printed debian 2)"
+await gateway_is_ready
+same "$(inside stat -c %U "/proc/$(gateway MainPID)")" epoch-gateway
+curl -fsS -o /dev/null http://127.0.0.1:7680/metrics
+refused 401 curl -fsS -X POST http://127.0.0.1:7680/mail
+certificate=$(ctl certify kept --session "$session" --epoch "$epoch" -o json | jq -r .certificate)
+same "$(curl -fsS -X POST -H "Epoch-Certificate: $certificate" http://127.0.0.1:7680/.epoch/barrier |
+    jq .raised)" true
+inside sh -ec "$(printed debian 3)"
+printf '%s\n' '[[route]]' 'path = "/mail"' 'read_only = true' >>root/etc/epochd/gateway.toml
+inside systemctl reload epoch-gateway
+await refused 404 curl -fsS -X POST http://127.0.0.1:7680/mail
+same "$(gateway NRestarts)" 0
 
 step "a second setup is refused"
 refused 'has a node already' inside epochd-setup --new other-keys
@@ -86,16 +107,21 @@ step "the node comes back after a reboot"
 shut_down
 boot root
 check_data
+await gateway_is_ready
 
 step "removing stops the node, and installing again starts it"
 inside apt-get remove -qq -y epochd
 unit_has ActiveState inactive
+same "$(gateway ActiveState)" inactive
 inside sh -ec "$(printed debian 1 | head -n 1)"
 check_data
+await gateway_is_ready
 
 step "a purge keeps the data"
 inside apt-get purge -qq -y epochd
 test ! -e root/etc/epochd -a ! -L root/etc/systemd/system/multi-user.target.wants/epochd.service
+test ! -L root/etc/systemd/system/multi-user.target.wants/epoch-gateway.service
+test -s root/var/lib/epoch-gateway/ledger.db
 inside sh -ec "$(printed debian 1 | head -n 1)"
 inside systemctl start epochd
 check_data

@@ -20,6 +20,9 @@ jq --arg root "$PWD/bundles/new/rootfs" '.root.path = $root | .process.terminal 
     bundles/new/config.json >plain/config.json
 same "$(jq .process.user.uid plain/config.json)" 65532
 refused '/var/lib/epochd has no seed.json' runc run --bundle plain plain
+mkdir gateway
+jq '.process.args = ["epoch-gateway", "--version"]' plain/config.json >gateway/config.json
+same "$(runc run --bundle gateway gateway)" "$("$binaries/epoch-gateway" --version)"
 
 step "the API server and its controllers start"
 start_kubelet
