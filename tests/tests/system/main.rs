@@ -15,6 +15,7 @@ mod dev;
 mod disk;
 mod drills;
 mod failover;
+mod gateway;
 mod handover;
 mod host;
 mod inspect;

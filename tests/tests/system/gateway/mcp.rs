@@ -1,0 +1,315 @@
+//! Tool calls on the wire. The same cases run over HTTP with JSON, with event streams, and over stdio.
+
+mod transports;
+mod wire;
+
+use anyhow::Result;
+use epoch_tests::grants::JsonGrant;
+use epoch_tests::{clock, eventually};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use self::wire::{Http, Wire, Wrapper};
+use super::credentials::bound;
+use super::site::Site;
+
+const TOOLS: &str = "scope = '{arguments.job}'
+wait = '0s'
+read_only_tools = ['look']
+tool = [
+    { name = 'mail', scope_prefix = 'mail', intent = '{tool} to {arguments.job}' },
+    { name = 'pay', scope = 'pay', proof = true },
+]
+";
+
+fn request(method: &str, params: Value) -> Value {
+    json!({"jsonrpc": "2.0", "id": Uuid::new_v4(), "method": method, "params": params})
+}
+
+/// A call of the tool `send`, under a new id.
+fn call(grant: &JsonGrant, intent: &str) -> Value {
+    let meta = json!({"epochd/certificate": grant.certificate, "epochd/intent": intent});
+    let arguments = json!({"job": grant.scope, "text": intent});
+    request(
+        "tools/call",
+        json!({"name": "send", "arguments": arguments, "_meta": meta}),
+    )
+}
+
+fn uncertified(tool: &str, job: &str) -> Value {
+    request(
+        "tools/call",
+        json!({"name": tool, "arguments": {"job": job}}),
+    )
+}
+
+fn with_meta(mut call: Value, key: &str, value: impl Into<Value>) -> Value {
+    call["params"]["_meta"][key] = value.into();
+    call
+}
+
+fn sent() -> Value {
+    json!({"result": {"content": [{"type": "text", "text": "sent"}]}})
+}
+
+/// Returns the text for the model.
+#[track_caller]
+fn assert_refused<'a>(response: &'a Value, reason: &str) -> &'a str {
+    let result = &response["result"];
+    let text = result["content"][0]["text"].as_str().unwrap_or_default();
+    let is_complete = result["isError"] == true
+        && result["resultType"] == "complete"
+        && result["_meta"]["epochd/reason"] == reason
+        && result["_meta"]["epochd/detail"].is_string();
+    assert!(is_complete && text.starts_with(reason), "{response}");
+    text
+}
+
+#[track_caller]
+fn assert_replayed(response: &Value) {
+    assert_eq!(
+        response["result"]["content"],
+        sent()["result"]["content"],
+        "{response}"
+    );
+    assert_eq!(
+        response["result"]["_meta"]["epochd/replayed"], true,
+        "{response}"
+    );
+}
+
+#[tokio::test]
+async fn tool_calls_are_fenced_over_http_with_json() -> Result<()> {
+    let site = Site::sqlite().await?;
+    all_cases(Http::start(&site, TOOLS, false).await?, site).await
+}
+
+#[tokio::test]
+async fn tool_calls_are_fenced_over_http_with_event_streams() -> Result<()> {
+    let site = Site::sqlite().await?;
+    all_cases(Http::start(&site, TOOLS, true).await?, site).await
+}
+
+#[tokio::test]
+async fn tool_calls_are_fenced_over_stdio() -> Result<()> {
+    let site = Site::sqlite().await?;
+    all_cases(Wrapper::start(&site, TOOLS).await?, site).await
+}
+
+/// A message that is wrongly forwarded fails the next `forward`.
+async fn all_cases(mut wire: impl Wire, mut site: Site) -> Result<()> {
+    a_late_call_is_told_to_stop(&site, &mut wire).await?;
+    each_tool_has_its_rule(&site, &mut wire).await?;
+    ambiguous_messages_are_refused(&site, &mut wire).await?;
+    only_an_outcome_is_replayed(&site, &mut wire).await?;
+    a_task_is_in_flight_until_it_ends(&site, &mut wire).await?;
+
+    let received = wire.forward(&call(&site.grant("dies").await?, "1")).await?;
+    wire.die(received).await?;
+    let response = wire.response().await?;
+    assert_refused(&response, "CALL_IN_DOUBT");
+    let call = site.call("dies").await?;
+    assert_eq!(call["state"], "in_doubt");
+    assert_eq!(call["id"], response["result"]["_meta"]["epochd/call"]);
+    site.unharmed()
+}
+
+async fn a_late_call_is_told_to_stop(site: &Site, wire: &mut impl Wire) -> Result<()> {
+    let old = site.grant("late").await?;
+    let open = wire
+        .forward(&with_meta(call(&old, "1"), "progressToken", 7))
+        .await?;
+    assert_eq!(open.message["params"]["_meta"], json!({"progressToken": 7}));
+    let new = site.successor(&old).await?;
+    let barrier = with_meta(
+        uncertified("epochd/barrier", ""),
+        "epochd/certificate",
+        &*new.certificate,
+    );
+    assert_refused(&wire.ask(&barrier).await?, "CALL_IN_FLIGHT");
+    wire.finish(open, sent()).await?;
+    assert_eq!(
+        wire.response().await?["result"]["_meta"]["epochd/revision"],
+        1
+    );
+    let receipt = wire.ask(&barrier).await?;
+    assert!(
+        receipt["result"]["isError"] != true
+            && receipt.to_string().contains(&new.epoch.to_string()),
+        "{receipt}"
+    );
+
+    let text =
+        assert_refused(&wire.ask(&call(&old, "2")).await?, "EPOCH_SUPERSEDED").to_lowercase();
+    assert!(
+        text.contains("stop") && !text.contains("acquire") && !text.contains("epochctl"),
+        "{text}"
+    );
+    assert_replayed(&wire.ask(&call(&new, "1")).await?);
+    let reused = with_meta(call(&new, "2"), "epochd/intent", "1");
+    assert_refused(&wire.ask(&reused).await?, "INTENT_REUSED");
+    let expecting = |revision| with_meta(call(&new, "2"), "epochd/expected-revision", revision);
+    assert_refused(&wire.ask(&expecting(0)).await?, "REVISION_MISMATCH");
+    wire.round_trip(&expecting(1), sent()).await.map(drop)
+}
+
+async fn each_tool_has_its_rule(site: &Site, wire: &mut impl Wire) -> Result<()> {
+    let grant = site.grant("mail").await?;
+    let certified = |call| with_meta(call, "epochd/certificate", &*grant.certificate);
+    for read in [request("tools/list", json!({})), uncertified("look", "a")] {
+        for read in [read.clone(), certified(read)] {
+            assert_eq!(
+                wire.round_trip(&read, sent()).await?["result"],
+                sent()["result"]
+            );
+        }
+    }
+    for write in [
+        uncertified("unlisted", "a"),
+        certified(uncertified("send", "another job")),
+    ] {
+        assert_refused(&wire.ask(&write).await?, "CERTIFICATE_INVALID");
+    }
+    wire.round_trip(&certified(uncertified("mail", "x")), sent())
+        .await?;
+    assert_replayed(&wire.ask(&certified(uncertified("mail", "x"))).await?);
+
+    let (key, certificate) = bound(site, "pay").await?;
+    let stolen = with_meta(uncertified("pay", ""), "epochd/certificate", &*certificate);
+    let [proven, misdirected] = ["tools/call pay", "tools/call send"].map(|method| {
+        let proof = key.proof(
+            method,
+            "https://mcp.invalid/",
+            &certificate,
+            clock::unix_ms() / 1_000,
+            method,
+        );
+        with_meta(stolen.clone(), "epochd/proof", proof)
+    });
+    wire.round_trip(&proven, sent()).await?;
+    for wrong in [stolen, misdirected, proven] {
+        assert_refused(&wire.ask(&wrong).await?, "CERTIFICATE_INVALID");
+    }
+    Ok(())
+}
+
+async fn ambiguous_messages_are_refused(site: &Site, wire: &mut impl Wire) -> Result<()> {
+    let mut good = call(&site.grant("odd").await?, "1");
+    good["id"] = json!(1);
+    let good = good.to_string();
+    let changes = [
+        (r#""id":1,"#, ""),
+        (r#""id":1"#, r#""id":null"#),
+        (r#""id":"#, r#""id":2,"id":"#),
+        (r#""method":"#, r#""method":"ping","method":"#),
+        (r#""method":"#, r#""method":"ping","Method":"#),
+        (r#""method":"#, r#""METHOD":"#),
+        (r#""name":"send""#, r#""name":"send","n\u0061me":"look""#),
+        (r#""name":"#, r#""name":"look","Name":"#),
+        (r#""params":"#, r#""params":{"name":"look"},"params":"#),
+        (r#""job":"#, r#""job":"other","job":"#),
+    ];
+    let changed = changes.map(|(old, new)| good.replace(old, new));
+    let ping = request("ping", json!({}));
+    for message in
+        changed
+            .into_iter()
+            .chain([format!("[{good}]"), format!("{ping}{good}"), "{".into()])
+    {
+        wire.send(&message).await?;
+        let response = wire
+            .response()
+            .await
+            .map_err(|error| error.context(message))?;
+        if !response["error"]["code"].is_i64() {
+            assert_refused(&response, "INVALID_ARGUMENT");
+        }
+    }
+    Ok(())
+}
+
+async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Result<()> {
+    let grant = site.grant("outcomes").await?;
+    for (part, is_done, outcome) in [
+        (
+            "/result/isError",
+            true,
+            json!({"result": {"content": [], "isError": true}}),
+        ),
+        (
+            "/error/code",
+            true,
+            json!({"error": {"code": -32603, "message": "internal"}}),
+        ),
+        (
+            "/error/message",
+            false,
+            json!({"error": {"code": -32601, "message": "no such method"}}),
+        ),
+        (
+            "/result/requestState",
+            false,
+            json!({"result": {"resultType": "input_required", "requestState": "s"}}),
+        ),
+    ] {
+        let first = wire
+            .round_trip(&call(&grant, part), outcome.clone())
+            .await?;
+        assert_eq!(first.pointer(part), outcome.pointer(part));
+        if is_done {
+            assert_eq!(
+                wire.ask(&call(&grant, part)).await?.pointer(part),
+                outcome.pointer(part)
+            );
+        } else {
+            wire.round_trip(&call(&grant, part), sent()).await?;
+            assert_replayed(&wire.ask(&call(&grant, part)).await?);
+        }
+    }
+    let timed_out = json!({"error": {"code": -32001, "message": "timed out"}});
+    assert_refused(
+        &wire.round_trip(&call(&grant, "1"), timed_out).await?,
+        "CALL_IN_DOUBT",
+    );
+    assert_refused(&wire.ask(&call(&grant, "1")).await?, "CALL_IN_DOUBT");
+    Ok(())
+}
+
+async fn a_task_is_in_flight_until_it_ends(site: &Site, wire: &mut impl Wire) -> Result<()> {
+    let grant = site.grant("task").await?;
+    let working =
+        json!({"taskId": "t", "status": "working", "pollInterval": 10, "pollIntervalMs": 10});
+    for revision in ["2025-11-25", "2026-07-28"] {
+        let (mut created, mut completed) = (
+            working.clone(),
+            json!({"taskId": "t", "status": "completed"}),
+        );
+        if revision == "2025-11-25" {
+            created = json!({"task": created});
+        } else {
+            created["resultType"] = json!("task");
+            completed["result"] = sent()["result"].take();
+        }
+        let first = wire
+            .round_trip(&call(&grant, revision), json!({"result": created}))
+            .await?;
+        assert_eq!(first["result"], created);
+        let mut states = [&working, &completed].into_iter();
+        let mut has_result = false;
+        while !has_result {
+            let poll = wire.receive().await?;
+            assert_eq!(poll.message["params"]["taskId"], "t");
+            assert_refused(&wire.ask(&call(&grant, revision)).await?, "CALL_IN_FLIGHT");
+            let outcome = match (revision, poll.message["method"].as_str()) {
+                (_, Some("tasks/get")) => json!({"result": states.next()}),
+                ("2025-11-25", Some("tasks/result")) => sent(),
+                other => anyhow::bail!("unexpected: {other:?}"),
+            };
+            has_result = outcome.to_string().contains("sent");
+            wire.finish(poll, outcome).await?;
+        }
+        eventually!(site.call("task").await?.is_null());
+        assert_replayed(&wire.ask(&call(&grant, revision)).await?);
+    }
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! What only HTTP has, and what only stdio has.
+
+use anyhow::Result;
+use epoch_tests::{eventually, wait};
+use serde_json::{Value, json};
+
+use super::wire::{EVENT_STREAM, Http, Wire as _, Wrapper, last_message};
+use super::{TOOLS, assert_refused, assert_replayed, call, request, sent, uncertified};
+use crate::gateway::answer::Call as _;
+use crate::gateway::site::Site;
+
+fn cancellation(call: &Value) -> String {
+    json!({"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": call["id"]}}).to_string()
+}
+
+fn result_of(call: &Value) -> Value {
+    json!({"jsonrpc": "2.0", "id": call["id"], "result": sent()["result"]})
+}
+
+#[tokio::test]
+async fn over_http_the_body_decides_and_a_call_outlives_its_stream() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    let mut wire = Http::start(&site, TOOLS, true).await?;
+    headers_must_agree(&site, &mut wire).await?;
+    a_cancelled_call_completes(&site, &mut wire).await?;
+    a_broken_stream_is_resumed(&site, &mut wire).await?;
+    site.unharmed()
+}
+
+async fn headers_must_agree(site: &Site, wire: &mut Http) -> Result<()> {
+    let grant = site.grant("headers").await?;
+    let (write, read) = (call(&grant, "1"), uncertified("look", "a"));
+    for wrong in [
+        wire.post(&write).header("mcp-method", "tools/list"),
+        wire.post(&write).header("mcp-name", "look"),
+        wire.post(&read).header("mcp-name", "send"),
+        wire.post(&read)
+            .header("mcp-name", "look")
+            .header("mcp-name", "send"),
+        wire.post(&request("ping", json!({})))
+            .header("mcp-method", "tools/call"),
+        wire.post(&json!([read, write])),
+    ] {
+        let answer = wrong.answer().await?;
+        assert!(
+            answer.status == 400 && answer.json()["error"].is_object(),
+            "{answer:?}"
+        );
+    }
+    let beside = wire.gateway.post("other").json(&write).answer().await?;
+    assert_eq!(
+        (beside.status / 100, site.upstream.requests().len()),
+        (4, 0)
+    );
+
+    // The same payload and key each time: only the doubt at the end stops the next one.
+    let write = uncertified("send", "headers");
+    let post = || {
+        let request = wire
+            .post(&write)
+            .header("epoch-certificate", &grant.certificate);
+        request
+            .header("idempotency-key", "ignored")
+            .header("mcp-method", "tools/call")
+            .header("mcp-name", "send")
+    };
+    for status in [200, 404, 200, 500] {
+        let caller = post().start();
+        let held = site.upstream.held("mcp").await?;
+        assert_eq!(held.request.header("epoch-certificate"), None);
+        let body = (status == 200).then(|| result_of(&write).to_string());
+        held.answer(status, &body.unwrap_or_default()).await?;
+        let answer = caller.await??;
+        assert!(answer.status == status || status == 500, "{answer:?}");
+    }
+    assert_refused(&post().answer().await?.json(), "CALL_IN_DOUBT");
+    Ok(())
+}
+
+async fn a_cancelled_call_completes(site: &Site, wire: &mut Http) -> Result<()> {
+    let grant = site.grant("cancelled").await?;
+    let first = call(&grant, "1");
+    let caller = tokio::spawn(wire.post(&first).send());
+    let mut held = site.upstream.held("mcp").await?;
+    let progress = json!({"jsonrpc": "2.0", "method": "notifications/progress"});
+    held.write(&format!("{EVENT_STREAM}data: {progress}\n\n"))
+        .await?;
+    // Events pass before the call has ended. Then the caller leaves.
+    assert!(caller.await??.chunk().await?.is_some());
+    wire.post(&cancellation(&first)).answer().await?.is(202);
+    assert_refused(&wire.ask(&call(&grant, "1")).await?, "CALL_IN_FLIGHT");
+    held.write(&format!(
+        "data: {progress}\n\ndata: {}\n\n",
+        result_of(&first)
+    ))
+    .await?;
+    eventually!(site.call("cancelled").await?.is_null());
+    assert_replayed(&wire.ask(&call(&grant, "1")).await?);
+    Ok(())
+}
+
+async fn a_broken_stream_is_resumed(site: &Site, wire: &mut Http) -> Result<()> {
+    let grant = site.grant("resumed").await?;
+    let first = call(&grant, "1");
+    let caller = wire.post(&first).header("mcp-session-id", "s").start();
+    let primed = format!("{EVENT_STREAM}id: e1\nretry: 10\ndata:\n\n");
+    site.upstream.held("mcp").await?.write(&primed).await?;
+
+    let mut resumed = site.upstream.held("mcp").await?;
+    assert!(resumed.request.head.starts_with("GET "));
+    let headers = ["last-event-id", "mcp-session-id"].map(|name| resumed.request.header(name));
+    assert_eq!(headers, [Some("e1"), Some("s")]);
+    assert_refused(&wire.ask(&call(&grant, "1")).await?, "CALL_IN_FLIGHT");
+    resumed
+        .write(&format!(
+            "{EVENT_STREAM}id: e2\ndata: {}\n\n",
+            result_of(&first)
+        ))
+        .await?;
+    assert_eq!(
+        last_message(&caller.await??)?["result"]["content"],
+        sent()["result"]["content"]
+    );
+    assert_replayed(&wire.ask(&call(&grant, "1")).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn wrappers_share_a_ledger_reread_the_certificate_and_outlast_their_client() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    let old = site.grant("a").await?;
+    site.put("certificate", &format!("{}\n", old.certificate))?;
+    let mut one =
+        Wrapper::start(&site, &format!("{TOOLS}certificate_file = 'certificate'")).await?;
+    let mut other = Wrapper::start(&site, TOOLS).await?;
+    one.round_trip(&uncertified("send", "a"), sent()).await?;
+    let new = site.successor(&old).await?;
+    other.round_trip(&call(&new, "1"), sent()).await?;
+    assert_refused(
+        &one.ask(&uncertified("send", "a")).await?,
+        "EPOCH_SUPERSEDED",
+    );
+    site.put("certificate", &new.certificate)?;
+    one.round_trip(&uncertified("send", "a"), sent()).await?;
+
+    // A server that got the cancellation would never answer.
+    let cancelled = call(&new, "2");
+    let open = one.forward(&cancelled).await?;
+    one.send(&cancellation(&cancelled)).await?;
+    let ping = one.forward(&request("ping", json!({}))).await?;
+    // The server asks back, under the id of the open call.
+    let question = json!({"jsonrpc": "2.0", "id": open.message["id"], "method": "roots/list"});
+    one.reply(ping, question.clone()).await?;
+    assert_eq!(one.response().await?, question);
+    let answer = one.forward(&result_of(&question)).await?;
+    assert_eq!(answer.message, result_of(&question));
+
+    drop(one.process.stdin.take());
+    assert_refused(&other.ask(&call(&new, "2")).await?, "CALL_IN_FLIGHT");
+    one.finish(open, sent()).await?;
+    one.die(answer).await?;
+    assert!(
+        wait::bounded("it exits", one.process.wait())
+            .await??
+            .success()
+    );
+    assert_replayed(&other.ask(&call(&new, "2")).await?);
+    site.unharmed()
+}

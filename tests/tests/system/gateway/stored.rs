@@ -1,0 +1,140 @@
+//! What the ledger keeps of requests and answers, and that an earlier ledger still works.
+
+use anyhow::Result;
+use serde_json::json;
+
+use super::answer::{Call as _, IN_DOUBT, IN_FLIGHT};
+use super::process::Gateway;
+use super::site::{BY_PATH, Site};
+
+/// A changed digest would refuse each retry across an upgrade, or forward it again.
+#[tokio::test]
+async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    let dump = include_str!("../../../samples/ledger-1.sql")
+        .replace("http://127.0.0.1:7830", &site.upstream.url)
+        // Its incarnation must be older than this cluster's, whatever the clock says.
+        .replace("01a2c085-45d8", "00000000-0001");
+    let unexpired = "UPDATE epoch_intent SET recorded_at_ms = unixepoch() * 1000";
+    rusqlite::Connection::open(&site.ledger)?.execute_batch(&(dump + unexpired))?;
+    assert_eq!(site.call("doubt").await?["state"], "in_doubt");
+    site.upstream.set_page("/sent/1", 200, "found");
+    let (gateway, mail) = (
+        site.gateway(BY_PATH).await?,
+        json!({"to": "a", "n": [1, 2.5]}),
+    );
+    for (scope, status, text, etag) in [
+        ("mail", 201, r#"{"sent":1}"#, Some(r#""v1""#)),
+        ("doubt", 200, "found", None),
+    ] {
+        let retry = gateway.write(&site.grant(scope).await?, "1").json(&mail);
+        let replay = retry.answer_after(IN_DOUBT).await?.replays(status, text);
+        assert_eq!(replay.header("etag"), etag);
+    }
+
+    let tools = site
+        .gateway("mcp = true\nscope = 'tool'\nintent = '{tool} {digest}'")
+        .await?;
+    let params = json!({"name": "send", "arguments": mail});
+    let call = json!({"jsonrpc": "2.0", "id": 2, "method": "tools/call", "params": params});
+    let replay = tools
+        .post_as(&site.grant("tool").await?, "mcp")
+        .json(&call)
+        .answer()
+        .await?
+        .json();
+    assert!(
+        replay["id"] == 2 && replay["result"]["content"][0]["text"] == "sent",
+        "{replay}"
+    );
+    assert_eq!(
+        site.upstream.requests().len(),
+        site.upstream.count("sent/1")
+    );
+    site.unharmed()
+}
+
+#[tokio::test]
+async fn streams_uploads_and_redirects_are_forwarded_once() -> Result<()> {
+    let mut site = Site::sqlite().await?;
+    let gateway = site.gateway(BY_PATH).await?;
+    a_streamed_call_is_open_until_its_last_byte(&site, &gateway).await?;
+    a_new_boundary_is_the_same_payload(&site, &gateway).await?;
+    no_redirect_leads_around_the_gateway(&site, &gateway).await?;
+    site.unharmed()
+}
+
+async fn a_streamed_call_is_open_until_its_last_byte(site: &Site, gateway: &Gateway) -> Result<()> {
+    for (scope, is_complete) in [("complete", true), ("broken", false)] {
+        let grant = site.grant(scope).await?;
+        let write = || gateway.write(&grant, "1");
+        let caller = tokio::spawn(write().header("x-hold", 1).send());
+        let mut held = site.upstream.held(scope).await?;
+        held.write(
+            "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\
+             Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n",
+        )
+        .await?;
+        let mut response = caller.await??;
+        assert_eq!(response.chunk().await?, Some("a".into()));
+        write().answer().await?.refuses(IN_FLIGHT);
+        if is_complete {
+            held.write("1\r\nb\r\n0\r\n\r\n").await?;
+            assert_eq!(response.text().await?, "b");
+            write().answer().await?.replays(200, "ab");
+        } else {
+            drop(held);
+            assert!(response.text().await.is_err());
+            write().answer().await?.refuses(IN_DOUBT);
+        }
+        assert_eq!(site.upstream.count(scope), 1);
+    }
+    Ok(())
+}
+
+async fn a_new_boundary_is_the_same_payload(site: &Site, gateway: &Gateway) -> Result<()> {
+    let grant = site.grant("upload").await?;
+    let upload = |boundary: &str, text: &str| {
+        let part = format!("Content-Disposition: form-data; name=\"a\"\r\n\r\n{text}");
+        gateway
+            .write(&grant, "1")
+            .header(
+                "content-type",
+                format!("multipart/form-data; boundary={boundary}"),
+            )
+            .body(format!("--{boundary}\r\n{part}\r\n--{boundary}--\r\n"))
+            .answer()
+    };
+    let first = upload("one", "same").await?.is(200);
+    upload("another", "same").await?.replays(200, &first.text);
+    upload("one", "changed")
+        .await?
+        .refuses((422, "INTENT_REUSED"));
+    Ok(())
+}
+
+async fn no_redirect_leads_around_the_gateway(site: &Site, gateway: &Gateway) -> Result<()> {
+    let own = format!("{}/next?a=b", site.upstream.url);
+    let foreign = format!("http://127.0.0.1:{}/next", site.port()?);
+    for (scope, location, expected) in [("own", &own, "/next?a=b"), ("foreign", &foreign, &foreign)]
+    {
+        let grant = site.grant(scope).await?;
+        let (caller, mut held) = site.open_call(gateway, &grant).await?;
+        let headers = "Set-Cookie: a=b\r\nContent-Length: 0\r\nConnection: close";
+        held.write(&format!(
+            "HTTP/1.1 303 See Other\r\nLocation: {location}\r\n{headers}\r\n\r\n"
+        ))
+        .await?;
+        let first = caller.await??.is(303);
+        let replay = gateway
+            .write(&grant, "open")
+            .answer()
+            .await?
+            .replays(303, "");
+        for (answer, cookie) in [(first, Some("a=b")), (replay, None)] {
+            assert_eq!(answer.header("location"), Some(expected));
+            assert_eq!(answer.header("set-cookie"), cookie);
+        }
+    }
+    Ok(())
+}
