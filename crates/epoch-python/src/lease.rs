@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use epoch_client::{Error, Grant, OpenOptions, Scope, Session};
+use epoch_core::HolderKey;
 use pyo3::prelude::*;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -41,16 +42,22 @@ pub(crate) struct NativeLease(PerProcess<(Arc<SharedNativeLease>, DropGuard)>);
 #[derive(Debug, Default)]
 struct SharedNativeLease {
     grant: OnceLock<Grant>,
+    key: Option<HolderKey>,
     ending: CancellationToken,
 }
 
 #[pymethods]
 impl NativeLease {
+    /// With a seed of 32 random bytes, the session gets a holder's key.
     #[new]
-    fn new() -> Self {
-        let state = Arc::<SharedNativeLease>::default();
+    fn new(seed: Option<[u8; 32]>) -> Result<Self, ErrorDetail> {
+        let key = seed.as_ref().map(HolderKey::from_seed).transpose();
+        let state = Arc::new(SharedNativeLease {
+            key: key.map_err(ErrorDetail::usage)?,
+            ..SharedNativeLease::default()
+        });
         let ends_when_dropped = state.ending.clone().drop_guard();
-        Self(PerProcess::new((state, ends_when_dropped)))
+        Ok(Self(PerProcess::new((state, ends_when_dropped))))
     }
 
     /// Cancels the wait, or releases the grant.
@@ -76,6 +83,19 @@ impl NativeLease {
         Ok(self.grant()?.certificate().to_string())
     }
 
+    /// The proof of possession for one request, if the session has a key.
+    fn proof(
+        &self,
+        method: &str,
+        url: &str,
+        certificate: &str,
+        now_s: u64,
+        id: &str,
+    ) -> Result<Option<String>, ErrorDetail> {
+        let key = self.state()?.key.as_ref();
+        Ok(key.map(|key| key.proof(method, url, certificate, now_s, id)))
+    }
+
     /// The grant's incarnation and epoch.
     fn rank(&self) -> Result<(String, u64), ErrorDetail> {
         let grant = self.grant()?;
@@ -87,10 +107,11 @@ impl NativeLease {
     pub(crate) fn start(
         &self,
         client: Arc<SharedNativeClient>,
-        request: LeaseRequest,
+        mut request: LeaseRequest,
         tickets: Tickets,
     ) -> Result<(), ErrorDetail> {
         let state = Arc::clone(self.state()?);
+        request.open.holder_key = state.key.as_ref().map(HolderKey::thumbprint);
         client.runtime.clone().spawn(async move {
             let mut session = None;
             let Tickets(granted, lost, closed) = tickets;

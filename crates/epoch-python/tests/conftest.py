@@ -7,11 +7,13 @@ import sqlite3
 import uuid
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 from databases import POOLED, POSTGRES, SQLITE, Database
+from stage import Stage
 from support import Workers
 
 import epochd
@@ -102,3 +104,9 @@ def workers() -> Iterator[Workers]:
     started = Workers()
     yield started
     started.kill()
+
+
+@pytest.fixture
+def stage(tmp_path: Path) -> Iterator[Stage]:
+    with Stage(tmp_path) as started:
+        yield started

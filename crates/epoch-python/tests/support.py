@@ -84,9 +84,9 @@ class Worker:
         assert line, f"it has ended: {self.process.communicate(timeout=PATIENCE)[1]}"
         return line.rstrip("\n")
 
-    def send_line(self) -> None:
+    def send_line(self, line: str = "") -> None:
         assert self.process.stdin is not None
-        self.process.stdin.write("\n")
+        self.process.stdin.write(f"{line}\n")
         self.process.stdin.flush()
 
     def wait(self) -> tuple[int, str]:

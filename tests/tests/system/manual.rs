@@ -40,6 +40,8 @@ pages! {
     the_fencing_page_runs_as_printed: "fencing.md" in Checkout;
     the_postgres_page_runs_as_printed: "postgres.md" in Database;
     the_postgres_reference_runs_as_printed: "postgres-reference.md" in Database;
+    the_gateway_page_runs_as_printed: "gateway.md" in Python;
+    the_tools_page_runs_as_printed: "tools.md" in Python;
     the_trust_page_runs_as_printed: "trust.md" in Checkout;
     the_health_page_runs_as_printed: "ui.md" in Checkout;
     the_deployment_page_runs_as_printed: "deploy.md" in Empty;

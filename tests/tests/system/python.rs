@@ -25,6 +25,7 @@ use tokio::process::Command;
 
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epoch-python");
 const UNATTENDED: &str = "tests/test_unattended.py";
+const GATEWAY: &str = "tests/gateway";
 
 /// An interpreter that can import `epochd`, and that finds a cluster as `epochctl` does.
 struct Python {
@@ -68,7 +69,7 @@ impl Python {
     }
 }
 
-fn lay_out(package: &Path) -> Result<()> {
+pub(crate) fn lay_out(package: &Path) -> Result<()> {
     fs::create_dir(package)?;
     for entry in fs::read_dir(format!("{PACKAGE}/python/epochd"))? {
         let entry = entry?;
@@ -101,7 +102,7 @@ async fn the_package_passes_its_suite() -> Result<()> {
         .env("EPOCHD_TEST_POSTGRES_LOG", postgres.log())
         .env("DATABASE_URL", postgres.url("app", "python"));
     let suite = [
-        "-m", "pytest", "-q", "-m", "not tls", "--ignore", UNATTENDED,
+        "-m", "pytest", "-q", "-m", "not tls", "--ignore", UNATTENDED, "--ignore", GATEWAY,
     ];
     python.run(&suite).await?;
     cluster.unharmed()
@@ -116,6 +117,20 @@ async fn workers_go_on_unattended_after_failovers_restores_and_upgrades() -> Res
     let pin = cluster.pin()?.to_string();
     python.command.env("EPOCHD_TEST_PIN", pin);
     python.run(&["-m", "pytest", "-q", UNATTENDED]).await?;
+    cluster.unharmed()
+}
+
+/// In a process of its own: a program that uses a gateway reports each loss as `Superseded`.
+#[tokio::test]
+async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
+    let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
+    let mut python = Python::of(&cluster)?;
+    python
+        .command
+        .env("EPOCH_PIN", cluster.pin()?.to_string())
+        .env("EPOCH_GATEWAY_BIN", binary("epoch-gateway")?)
+        .env("EPOCHD_TEST_NODE_MODULES", installed("node/node_modules")?);
+    python.run(&["-m", "pytest", "-q", GATEWAY]).await?;
     cluster.unharmed()
 }
 

@@ -7,7 +7,10 @@ with epochd.connect() as client, client.grant("reports/x", wait=30) as g:
 
 from . import _native, sqlite
 from ._client import Client, connect
+from ._current import current_grant
 from ._errors import (
+    CallInDoubt,
+    CallInFlight,
     CertificateInvalid,
     Denied,
     EpochForked,
@@ -15,6 +18,7 @@ from ._errors import (
     GrantLost,
     IncarnationVoid,
     IntentReused,
+    NotForwarded,
     NotReady,
     Refused,
     RevisionMismatch,
@@ -24,8 +28,10 @@ from ._errors import (
     UsageError,
 )
 from ._fenced import fenced
+from ._gateway.http import Gateway
+from ._gateway.tools import fence_tools
 from ._grant import Grant
-from ._hold import Hold, current_grant
+from ._hold import Hold
 from ._lease import Lost
 from ._template import scope
 from ._write import Admission
@@ -34,17 +40,21 @@ __version__ = _native.VERSION
 
 __all__ = [
     "Admission",
+    "CallInDoubt",
+    "CallInFlight",
     "CertificateInvalid",
     "Client",
     "Denied",
     "EpochForked",
     "Error",
+    "Gateway",
     "Grant",
     "GrantLost",
     "Hold",
     "IncarnationVoid",
     "IntentReused",
     "Lost",
+    "NotForwarded",
     "NotReady",
     "Refused",
     "RevisionMismatch",
@@ -54,6 +64,7 @@ __all__ = [
     "UsageError",
     "connect",
     "current_grant",
+    "fence_tools",
     "fenced",
     "scope",
     "sqlite",

@@ -9,6 +9,8 @@ from typing import Any
 
 from ._drivers import driver_for, kinds_of
 from ._errors import UsageError
+from ._gateway.http import Gateway
+from ._gateway.tools import is_fenced, raise_tool_barrier
 from ._grant import Grant
 
 #: What lends connections, and the method whose context manager does so.
@@ -24,12 +26,14 @@ _ASYNC_LENDERS = {
 
 
 def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
-    """Returns when the barrier is committed in each target: a connection, an engine or a pool."""
+    """Returns when the barrier is committed in each connection, engine, pool or gateway."""
     for target in targets:
-        if lend := _lender(target, _LENDERS):
+        if isinstance(target, Gateway):
+            target._raise_barrier(grant._lease)
+        elif lend := _lender(target, _LENDERS):
             with lend() as connection:
                 grant.advance(connection)
-        elif _lender(target, _ASYNC_LENDERS) or driver_for(target).is_async:
+        elif is_fenced(target) or _lender(target, _ASYNC_LENDERS) or driver_for(target).is_async:
             raise UsageError(
                 f"the barrier's {type(target).__name__} is async; use `async with` for the grant"
             )
@@ -41,10 +45,12 @@ def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
 async def raise_barriers_async(grant: Grant, targets: Sequence[Any]) -> None:
     """As `raise_barriers`. A blocking connection may be bound to its thread, so it blocks here."""
     for target in targets:
-        if lend := _lender(target, _ASYNC_LENDERS):
+        if is_fenced(target):
+            await raise_tool_barrier(target, grant._lease)
+        elif lend := _lender(target, _ASYNC_LENDERS):
             async with lend() as connection:
                 await grant.advance(connection)
-        elif _lender(target, _LENDERS):
+        elif isinstance(target, Gateway) or _lender(target, _LENDERS):
             await asyncio.to_thread(raise_barriers, grant, [target])
         elif inspect.isawaitable(raised := grant.advance(target)):
             await raised

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Callable, Optional, TypeVar, cast
 
 from . import _native, _settings
+from ._current import current_grant
 from ._errors import UsageError
 from ._grant import Grant
-from ._hold import current_grant
 
 GrantFor = Callable[[str], Optional[Grant]]
 Method = TypeVar("Method", bound=Callable[..., Any])

@@ -84,6 +84,7 @@ class Client:
         metadata: str = "",
         audience: str | Iterable[str] = (),
         signatures: int = 1,
+        proof: bool = False,
         barriers: Iterable[object] = (),
     ) -> Hold:
         """Holds `scope` for a `with` or `async with` block, which gets the `Grant`.
@@ -92,8 +93,9 @@ class Client:
         then raises `ScopeHeld`. With a `stall_limit`, the grant is kept only while
         `Grant.progress` is called at least that often. `lock_delay` keeps the scope from everyone
         for so long after this worker has died. `metadata` is shown with the grant. `audience` and
-        `signatures` are for guards that demand them of a certificate. The block is entered only
-        after a barrier has committed in each database of `barriers`.
+        `signatures` are for guards that demand them of a certificate. With `proof`, the grant gets
+        a key of its own, which signs each call to a gateway. The block is entered only after a
+        barrier has committed in each database or gateway of `barriers`.
 
         If a transaction that the block admitted is open at its end, the scope stays held until
         that transaction ends. Meanwhile the same thread or task gets the same grant again.
@@ -107,6 +109,7 @@ class Client:
             metadata=text("metadata", metadata),
             audience=_settings.texts("audience", audience),
             signatures=_settings.whole("signatures", signatures, 1, _SIGNATURES_MAX),
+            proof=bool(proof),
         )
         return Hold(lambda: Lease(self._open_cluster(), arguments), _targets(barriers))
 

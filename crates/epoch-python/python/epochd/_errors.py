@@ -63,7 +63,10 @@ class Refused(Error):
 
 
 class Superseded(Refused, GrantLost):
-    """The database has seen a later holder. Save the unwritten work elsewhere; do not retry."""
+    """A guard has seen a later holder. Save the unwritten work elsewhere; do not retry.
+
+    In a program that uses a gateway, a block also raises it if its grant expires or is revoked.
+    """
 
     @property
     def intent_recorded(self) -> bool:
@@ -91,8 +94,29 @@ class RevisionMismatch(Refused):
     """The scope is not at the expected revision. Read again and redo the change."""
 
 
+class CallInFlight(Refused):
+    """The gateway waits for a call with the same intent, or for one of an earlier holder."""
+
+    retryable = True
+
+
+class CallInDoubt(Error):
+    """This call, or one that blocks it, may have taken effect. Do not repeat it another way."""
+
+    @property
+    def call(self) -> str | None:
+        """The id for `epoch-gateway resolve`."""
+        return self.detail.get("call")
+
+
+class NotForwarded(Unavailable):
+    """The gateway cannot serve now, and has sent nothing to its upstream."""
+
+
 _BY_KIND: dict[str | None, type[Error]] = {"lost": GrantLost, "unavailable": Unavailable}
 _BY_REASON: dict[str | None, type[Error]] = {
+    "CALL_IN_DOUBT": CallInDoubt,
+    "CALL_IN_FLIGHT": CallInFlight,
     "CERTIFICATE_INVALID": CertificateInvalid,
     "EPOCH_FORKED": EpochForked,
     "EPOCH_SUPERSEDED": Superseded,
@@ -100,6 +124,7 @@ _BY_REASON: dict[str | None, type[Error]] = {
     "INTENT_REUSED": IntentReused,
     "INVALID_ARGUMENT": UsageError,
     "LOCK_DELAYED": ScopeHeld,
+    "NOT_FORWARDED": NotForwarded,
     "NOT_READY": NotReady,
     "PERMISSION_DENIED": Denied,
     "REVISION_MISMATCH": RevisionMismatch,
@@ -128,6 +153,12 @@ def from_json(text: str) -> Error:
         parts.append("nothing of this transaction is stored: save its content outside the scope")
     message = "; ".join(parts)
     return kind(f"{detail['reason']}: {message}" if issubclass(kind, Refused) else message, detail)
+
+
+def from_gateway(gateway: str, reason: str, message: object, **detail: object) -> Error:
+    """The exception for a gateway's refusal. Only these have `gateway` in their detail."""
+    kind = _BY_REASON.get(reason, Error)
+    return kind(f"{reason}: {message}", {**detail, "reason": reason, "gateway": gateway})
 
 
 @contextmanager

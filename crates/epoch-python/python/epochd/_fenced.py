@@ -35,6 +35,7 @@ def fenced(
     metadata: str = "",
     audience: str | Iterable[str] = (),
     signatures: int = 1,
+    proof: bool = False,
     barriers: Sequence[object] = (),
 ) -> Callable[[Function], Function]:
     """Runs each call of a function or coroutine function inside `client.grant(scope, ...)`.
@@ -65,6 +66,7 @@ def fenced(
                 metadata=metadata,
                 audience=audience,
                 signatures=signatures,
+                proof=proof,
                 barriers=barriers,
             )
 

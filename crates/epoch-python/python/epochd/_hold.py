@@ -5,41 +5,21 @@ from __future__ import annotations
 import functools
 import weakref
 from collections.abc import Coroutine, Sequence
-from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Callable, TypeVar, cast
 
 from ._barriers import raise_barriers, raise_barriers_async
 from ._calls import awaitable
 from ._canceller import Canceller
+from ._current import set_current, unset_current
 from ._drivers import is_disconnect
 from ._errors import GrantLost, UsageError
+from ._gateway.ending import raise_ending
 from ._grant import Grant
 from ._lease import Lease, release, release_async
 from ._session import RELEASE_SECONDS
 
 Method = TypeVar("Method", bound=Callable[..., Any])
-
-#: The blocks that the caller is in, the innermost first. An interrupt can leave one behind here,
-#: so nothing in it may own a lease.
-_current: ContextVar[tuple[tuple[Lease, weakref.ref[Grant]], ...]] = ContextVar(
-    "epochd.grants", default=()
-)
-
-
-def current_grant(scope: str | None = None) -> Grant:
-    """The grant of the innermost `grant()` block or `@fenced` function, or the one for `scope`.
-
-    Tasks and `asyncio.to_thread` inherit it. A plain thread or greenlet does not.
-    """
-    for lease, grant in _current.get():
-        if scope in (None, lease.arguments.scope) and not lease.is_abandoned:
-            return grant() or Grant(lease)
-    wanted = "grant" if scope is None else f"grant of {scope!r}"
-    raise UsageError(
-        f"no {wanted} is held here; call this inside `with client.grant(...)` or a @fenced "
-        "function, and start threads with contextvars.copy_context().run"
-    )
 
 
 class _Exit:
@@ -83,7 +63,7 @@ class Hold:
             if barriers := self._missing_barriers(lease):
                 raise_barriers(grant, barriers)
                 lease.barriers.extend(barriers)
-            _set_current(lease, grant)
+            set_current(lease, grant)
             return grant
         except BaseException:
             release([self._leave()], RELEASE_SECONDS)
@@ -113,7 +93,7 @@ class Hold:
             if barriers := self._missing_barriers(lease):
                 await raise_barriers_async(grant, barriers)
                 lease.barriers.extend(barriers)
-            _set_current(lease, grant)
+            set_current(lease, grant)
             self._canceller.start()
             return grant
         except GeneratorExit:
@@ -168,14 +148,8 @@ class Hold:
 
     def _leave(self) -> Lease:
         assert self._lease is not None
-        # Not ContextVar.reset, which fails where a framework leaves the block in another task.
-        _current.set(tuple(block for block in _current.get() if block[0] is not self._lease))
+        unset_current(self._lease)
         return self._lease
-
-
-def _set_current(lease: Lease, grant: Grant) -> None:
-    outer = [block for block in _current.get() if not block[0].is_abandoned]
-    _current.set(((lease, weakref.ref(grant)), *outer))
 
 
 def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
@@ -190,6 +164,7 @@ def _end(lease: Lease, error: BaseException | None) -> GrantLost | None:
 
 def _raise_loss(lease: Lease, loss: GrantLost | None, error: BaseException | None) -> None:
     """The block's own error comes first, unless the guard caused it by ending the connection."""
+    raise_ending(lease, loss, error)
     if error is None:
         if loss is not None:
             raise loss

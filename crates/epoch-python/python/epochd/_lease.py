@@ -16,7 +16,7 @@ from . import _native
 from ._calls import awaitable, calls, can_wait
 from ._calls import log as log
 from ._cluster import Cluster
-from ._errors import Error, GrantLost, ScopeHeld, UsageError, translated
+from ._errors import CallInDoubt, Error, GrantLost, ScopeHeld, UsageError, translated
 from ._reply import Reply
 from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
 from ._settings import Duration, GrantArguments, seconds
@@ -44,6 +44,10 @@ class Lease:
         self.has_offered_keys = False
         #: What earlier blocks had admitted when this one took their kept grant over.
         self.earlier = Transactions()
+        #: The tool call that has ended this block's run.
+        self.call_in_doubt: CallInDoubt | None = None
+        #: The intent ids of the tool calls that got no answer, by a hash of the call.
+        self.unanswered: dict[bytes, list[str]] = {}
         self.granted = Reply()
         #: The cluster has taken the grant, or the lease has ended.
         self.lost = Reply()
@@ -126,6 +130,12 @@ class Lease:
     def certificate(self) -> str:
         with translated():
             return self._session.native.certificate()
+
+    def proof(self, method: str, url: str, certificate: str) -> str | None:
+        """A new proof of possession, if the grant has a key."""
+        now_s, unique = int(time.time()), os.urandom(16).hex()
+        with translated():
+            return self._session.native.proof(method, url, certificate, now_s, unique)
 
     def certify(self) -> Future[str]:
         return self._session.certify()
@@ -225,14 +235,16 @@ class Lease:
 
     def _take_over(self, session: Session) -> None:
         kept, wanted = session.arguments, self.arguments
-        if (set(kept.audience), kept.signatures) == (set(wanted.audience), wanted.signatures):
+        is_alike = (kept.signatures, kept.proof) == (wanted.signatures, wanted.proof)
+        if is_alike and set(kept.audience) == set(wanted.audience):
             session.resume()
             self.earlier = session.transactions.copy()
             self._use(session)
             return
         message = (
             f"{kept.scope!r} is still held for your open transaction, with audience="
-            f"{kept.audience} and signatures={kept.signatures}; give the same, or commit first"
+            f"{kept.audience}, proof={kept.proof} and signatures={kept.signatures}; "
+            "give the same, or commit first"
         )
         self.granted.settle(UsageError(message))
 

@@ -54,7 +54,7 @@ class Session:
         self.kept_since: float | None = None
         self.is_ended = False
         self._loss_at_end: GrantLost | None = None
-        self.native = _native.Lease()
+        self.native = _native.Lease(os.urandom(32) if arguments.proof else None)
         granted, self.granted = calls().expect()
         lost, self.lost = calls().expect()
         closed, self.closed = calls().expect()

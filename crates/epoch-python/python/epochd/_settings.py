@@ -57,6 +57,7 @@ class GrantArguments:
     metadata: str
     audience: list[str]
     signatures: int
+    proof: bool
 
 
 def seconds(name: str, value: Duration, least: float = 0) -> float:

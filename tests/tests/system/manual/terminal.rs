@@ -27,6 +27,8 @@ pub(super) enum PageFolder {
     Checkout,
     /// The same, with a new PostgreSQL server.
     Database,
+    /// A checkout, in a virtual environment that has the Python package.
+    Python,
     /// An empty one. The page starts its own nodes.
     Empty,
 }
@@ -45,10 +47,16 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
         std::os::unix::fs::symlink(Path::new(ROOT).join("crates"), work.join("crates"))?;
         commands += START_DEV;
     }
+    if matches!(folder, PageFolder::Python) {
+        crate::python::lay_out(&outside.path().join("epochd"))?;
+        let (venv, package) = (installed("venv/bin")?, outside.path());
+        let gateway = binary("epoch-gateway")?.with_file_name("");
+        commands += &format!("export PATH={venv:?}:{gateway:?}:$PATH PYTHONPATH={package:?}\n");
+    }
     commands.extend(page.blocks("sh"));
     let postgres = match folder {
         PageFolder::Database => Some(database().await?),
-        PageFolder::Checkout | PageFolder::Empty => None,
+        PageFolder::Checkout | PageFolder::Python | PageFolder::Empty => None,
     };
     if let Some(postgres) = &postgres {
         commands = commands.replace(":5432/", &format!(":{}/", postgres.port()));
@@ -120,7 +128,7 @@ fn shell(ports: &Ports) -> Result<Command> {
     Ok(shell)
 }
 
-/// With the claimed ports in place of the default ones of five nodes.
+/// With the claimed ports in place of the default ones of five nodes, a gateway and its upstream.
 fn on_ports(text: &str, ports: &Ports) -> String {
     let firsts = [
         (7600, ports.client()),
@@ -129,7 +137,8 @@ fn on_ports(text: &str, ports: &Ports) -> String {
     ];
     let all = firsts
         .into_iter()
-        .flat_map(|(from, to)| (0..5).map(move |n| (from + n, to + n)));
+        .flat_map(|(from, to)| (0..5).map(move |n| (from + n, to + n)))
+        .chain([(7680, ports.admin() + 5), (8025, ports.admin() + 6)]);
     all.fold(text.to_owned(), |text, (from, to)| {
         text.replace(&format!(":{from}"), &format!(":{to}"))
     })

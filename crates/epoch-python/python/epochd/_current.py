@@ -1,0 +1,49 @@
+"""The grants whose blocks the caller is in."""
+
+from __future__ import annotations
+
+import weakref
+from contextvars import ContextVar
+
+from ._errors import UsageError
+from ._grant import Grant
+from ._lease import Lease
+
+#: The blocks that the caller is in, the innermost first. An interrupt can leave one behind here,
+#: so nothing in it may own a lease.
+_current: ContextVar[tuple[tuple[Lease, weakref.ref[Grant]], ...]] = ContextVar(
+    "epochd.grants", default=()
+)
+
+
+def current_grant(scope: str | None = None) -> Grant:
+    """The grant of the innermost `grant()` block or `@fenced` function, or the one for `scope`.
+
+    Tasks and `asyncio.to_thread` inherit it. A plain thread or greenlet does not.
+    """
+    for lease, grant in _current.get():
+        if scope in (None, lease.arguments.scope) and not lease.is_abandoned:
+            return grant() or Grant(lease)
+    wanted = "grant" if scope is None else f"grant of {scope!r}"
+    raise UsageError(
+        f"no {wanted} is held here; call this inside `with client.grant(...)` or a @fenced "
+        "function, and start threads with contextvars.copy_context().run"
+    )
+
+
+def current_lease(scope_prefix: str) -> Lease | None:
+    """The lease of the innermost block whose scope begins with `scope_prefix`."""
+    for lease, _ in _current.get():
+        if lease.arguments.scope.startswith(scope_prefix) and not lease.is_abandoned:
+            return lease
+    return None
+
+
+def set_current(lease: Lease, grant: Grant) -> None:
+    outer = [block for block in _current.get() if not block[0].is_abandoned]
+    _current.set(((lease, weakref.ref(grant)), *outer))
+
+
+def unset_current(lease: Lease) -> None:
+    # Not ContextVar.reset, which fails where a framework leaves the block in another task.
+    _current.set(tuple(block for block in _current.get() if block[0] is not lease))

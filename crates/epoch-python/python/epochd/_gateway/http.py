@@ -1,0 +1,108 @@
+"""A gateway that serves HTTP, and its barrier."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import ssl
+import time
+from typing import TypeVar
+
+from .._errors import Error, UsageError, from_gateway
+from .._lease import Lease
+from .._settings import Duration, seconds, text
+from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, attempt_seconds, raise_unless_retried
+from .ending import note_gateway
+from .http_clients import origins_of
+from .http_wire import headers_for, json_object, origin_of, refusal_of
+
+HttpClient = TypeVar("HttpClient")
+
+_BARRIER_PATH = "/.epoch/barrier"
+#: Far more than a receipt or a refusal takes.
+_ANSWER_BYTES_MAX = 64 * 1024
+
+
+class Gateway:
+    """An `epoch-gateway` that serves HTTP. It fences clients, and can be one of `barriers`.
+
+    Only the scheme, host and port of `url` count. A request carries the innermost grant whose scope
+    begins with `scope_prefix`. A barrier is repeated for `barrier_wait` while an earlier call is in
+    flight or the gateway cannot serve. It has its own connection, which uses `barrier_tls`.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        *,
+        scope_prefix: str = "",
+        barrier_wait: Duration = BARRIER_WAIT_SECONDS,
+        barrier_tls: ssl.SSLContext | None = None,
+    ) -> None:
+        origin = origin_of(text("url", url))
+        if origin is None:
+            raise UsageError(f"{url!r} is no gateway's URL; write it as in http://127.0.0.1:7680")
+        #: The URL as it was given, for a client's `base_url`.
+        self.url = url
+        self._origin = origin
+        self._scope_prefix = text("scope_prefix", scope_prefix)
+        self._barrier_wait = seconds("barrier_wait", barrier_wait)
+        self._tls = barrier_tls
+        note_gateway()
+
+    def fence(self, client: HttpClient) -> HttpClient:
+        """Changes and returns a client of httpx or httpx2, or a `requests.Session`.
+
+        Its requests to this gateway carry the grant of the block in which they are sent, and a
+        refusal raises this package's error. All other requests stay as they are.
+        """
+        prefix = origins_of(client).setdefault(self._origin, self._scope_prefix)
+        if prefix != self._scope_prefix:
+            raise UsageError(
+                f"this client is fenced for {self._origin} with scope_prefix={prefix!r}; use "
+                "another client for another prefix"
+            )
+        return client
+
+    def __repr__(self) -> str:
+        return f"<epochd.Gateway at {self._origin}>"
+
+    def _raise_barrier(self, lease: Lease) -> None:
+        deadline = time.monotonic() + self._barrier_wait
+        while refusal := self._send_barrier(lease, deadline):
+            raise_unless_retried(lease, refusal, deadline)
+            lease.over.wait(BARRIER_PAUSE_SECONDS)
+
+    def _send_barrier(self, lease: Lease, deadline: float) -> Error | None:
+        url = self._origin + _BARRIER_PATH
+        timeout = attempt_seconds(deadline)
+        try:
+            with contextlib.closing(self._connection(timeout)) as connection:
+                connection.request("POST", _BARRIER_PATH, headers=headers_for(lease, "POST", url))
+                with connection.getresponse() as answer:
+                    body = answer.read(_ANSWER_BYTES_MAX)
+        except ssl.SSLCertVerificationError as error:
+            raise UsageError(f"{url}: {error}; give its CA in barrier_tls") from error
+        except (OSError, http.client.HTTPException) as error:
+            return self._unreachable(error)
+        headers = {name.lower(): value for name, value in answer.getheaders()}
+        if "epoch-reason" in headers:
+            return refusal_of(self._origin, answer.status, headers, body)
+        if answer.status >= 500:
+            return self._unreachable(f"HTTP {answer.status}")
+        if answer.status != 200 or json_object(body).get("scope") != lease.arguments.scope:
+            raise UsageError(
+                f"{url} answered {answer.status} without a receipt; give the URL of "
+                "epoch-gateway, not that of its upstream"
+            )
+        return None
+
+    def _connection(self, timeout: float) -> http.client.HTTPConnection:
+        scheme, _, address = self._origin.partition("://")
+        if scheme == "https":
+            return http.client.HTTPSConnection(address, timeout=timeout, context=self._tls)
+        return http.client.HTTPConnection(address, timeout=timeout)
+
+    def _unreachable(self, cause: object) -> Error:
+        message = f"the barrier at {self._origin} failed: {cause}; check that the gateway runs"
+        return from_gateway(self._origin, "NOT_FORWARDED", message)

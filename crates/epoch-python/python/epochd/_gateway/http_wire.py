@@ -1,0 +1,52 @@
+"""Origins, headers and refusals, for any HTTP library."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import urlsplit
+
+from .._errors import Error, from_gateway
+from .._lease import Lease
+from .call import credentials
+
+_PORTS = {"http": 80, "https": 443}
+
+
+def origin_of(url: str) -> str | None:
+    """`scheme://host:port` in one spelling, or None if this is no HTTP URL."""
+    try:
+        parts = urlsplit(url)
+        port = _PORTS[parts.scheme]
+        port = port if parts.port is None else parts.port
+        host = (parts.hostname or "").encode("idna").decode()
+    except (KeyError, ValueError):
+        return None
+    host = f"[{host}]" if ":" in host else host
+    return f"{parts.scheme}://{host}:{port}" if host else None
+
+
+def headers_for(lease: Lease | None, method: str, url: str) -> dict[str, str]:
+    values = credentials(lease, method, f"{origin_of(url)}{urlsplit(url).path}")
+    return {f"Epoch-{name.title()}": str(value) for name, value in values.items()}
+
+
+def refusal_of(origin: str, status: int, headers: Mapping[str, str], body: bytes) -> Error:
+    """The error for an answer with `Epoch-Reason`. After a 5xx, the body is the upstream's."""
+    reason, call, problem = headers["epoch-reason"], headers.get("epoch-call"), json_object(body)
+    if problem.get("reason") != reason:
+        advice = f"; find out whether call {call} took effect, and run `epoch-gateway resolve`"
+        problem = {"detail": f"{origin} answered {status}{advice if call else ''}"}
+    detail = {"status": status, "body": body, "call": call}
+    recorded = problem.get("intent_recorded")
+    return from_gateway(origin, reason, problem.get("detail"), intent_recorded=recorded, **detail)
+
+
+def json_object(body: bytes) -> dict[str, Any]:
+    """Empty unless `body` is a JSON object."""
+    try:
+        value = json.loads(body)
+    except ValueError:
+        return {}
+    return value if isinstance(value, dict) else {}

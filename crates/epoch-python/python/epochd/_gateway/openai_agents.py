@@ -1,0 +1,46 @@
+"""OpenAI Agents. By default it turns every error of a tool into text for the model."""
+
+from __future__ import annotations
+
+import functools
+from typing import Any
+
+from agents import RunContextWrapper
+from agents.mcp import MCPServer
+from agents.tool import ToolErrorFunction
+from mcp.types import CallToolResult
+
+from .._lease import Lease
+from .ending import ending_in
+from .mcp import call_fenced, raise_barrier
+from .tools import ToolSettings
+
+
+class FencedServer(MCPServer):
+    _epochd: ToolSettings
+
+    async def call_tool(
+        self, tool_name: str, arguments: dict[str, Any] | None, meta: dict[str, Any] | None = None
+    ) -> CallToolResult:
+        # The server's own class comes next in the method order, not the abstract one.
+        own: Any = super()
+        send = functools.partial(own.call_tool, tool_name, arguments)
+        result: CallToolResult = await call_fenced(self._epochd, tool_name, arguments, meta, send)
+        return result
+
+    def _get_failure_error_function(
+        self, agent_failure_error_function: ToolErrorFunction | None
+    ) -> ToolErrorFunction | None:
+        describe = super()._get_failure_error_function(agent_failure_error_function)
+        if describe is None:
+            return None
+
+        def describe_or_end(context: RunContextWrapper[Any], error: Exception) -> Any:
+            if ending_in(error) is not None:
+                raise error
+            return describe(context, error)
+
+        return describe_or_end
+
+    async def _epochd_barrier(self, lease: Lease) -> None:
+        await raise_barrier(self._epochd, getattr(self, "session", None), lease)

@@ -1,0 +1,224 @@
+"""Fenced HTTP clients, and a gateway as a barrier."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import socket
+import ssl
+import subprocess
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from typing import Any
+
+import httpx
+import pytest
+import requests
+from stage import Stage, long, new_job
+from support import PATIENCE, in_event_loop, revoke, until
+
+import epochd
+
+CLIENTS = ["httpx.Client", "httpx.AsyncClient", "httpx2.Client", "httpx2.AsyncClient"]
+
+
+class Http:
+    """Any of the clients, called as a blocking one that follows redirects."""
+
+    def __init__(self, name: str) -> None:
+        module, kind = name.split(".")
+        self.library = pytest.importorskip(module)
+        options = {} if module == "requests" else {"follow_redirects": True, "timeout": PATIENCE}
+        self.client = getattr(self.library, kind)(**options)
+        self._loop = asyncio.new_event_loop()
+
+    def post(self, url: str, to: str = "ada", **options: Any) -> Any:
+        return self.wait(self.client.post(url, json={"to": to}, **options))
+
+    def wait(self, result: Any) -> Any:
+        return self._loop.run_until_complete(result) if inspect.isawaitable(result) else result
+
+    def close(self) -> None:
+        self.wait(self.client.aclose() if hasattr(self.client, "aclose") else self.client.close())
+        self.wait(self._loop.shutdown_asyncgens())
+        self._loop.close()
+
+
+@pytest.fixture(params=[*CLIENTS, "requests.Session"])
+def http(request: pytest.FixtureRequest) -> Iterator[Http]:
+    with closing(Http(request.param)) as opened:
+        yield opened
+
+
+def test_only_the_gateways_origin_gets_the_certificate(
+    client: epochd.Client, stage: Stage, http: Http
+) -> None:
+    # A recorder stands in for the gateway, which would strip the headers.
+    own, other = stage.api(), stage.api()
+    epochd.Gateway(own.url).fence(http.client)
+    with client.grant(new_job(), proof=True) as g:
+        answer = http.post(f"{own.url}/redirect?/redirect?{other.url}/mail")
+        assert [seen["Epoch-Certificate"] for seen in own.seen] == [g.certificate] * 2
+        assert own.seen.pop()["Epoch-Proof"] != own.seen.pop()["Epoch-Proof"]
+        assert "Epoch-Certificate" not in answer.history[0].request.headers
+        http.post(f"{other.url}/redirect?{own.url}/redirect?/mail")
+        http.post(own.url.replace("127.0.0.1", "localhost"))
+    http.post(own.url)
+    assert (len(own.seen), len(other.seen)) == (4, 2)
+    assert not [name for seen in own.seen + other.seen for name in seen if "epoch" in name.lower()]
+
+
+def test_proofs_work_with_auth_and_redirects_and_refusals_are_raised(
+    client: epochd.Client, stage: Stage, http: Http
+) -> None:
+    api, job, key = stage.api(), new_job(), {"Idempotency-Key": "one"}
+    gateway = epochd.Gateway(url := stage.gateway(api.url, "--proof", "--wait", "0s"))
+    gateway.fence(gateway.fence(http.client))
+    assert http.wait(http.client.get(url)).status_code == 200
+    with pytest.raises(epochd.CertificateInvalid):
+        http.post(f"{url}/mail")
+    with client.grant(job), pytest.raises(epochd.CertificateInvalid):
+        http.post(f"{url}/mail")
+    with client.grant(job, proof=True) as g:
+        digest = getattr(http.library, "DigestAuth", requests.auth.HTTPDigestAuth)
+        assert http.post(f"{url}/digest", auth=digest("me", "secret")).status_code == 200
+        assert api.seen[-1]["Authorization"].startswith("Digest")
+        assert http.post(f"{url}/redirect?/caf%C3%A9%20x").status_code == 200
+        assert httpx.post(url, headers={"Epoch-Certificate": g.certificate}).status_code == 401
+        http.post(f"{url}/mail", headers=key)
+        with pytest.raises(epochd.IntentReused):
+            http.post(f"{url}/mail", "grace", headers=key)
+        leftover = contextvars.copy_context()
+    with pytest.raises(epochd.GrantLost, match="released"):
+        leftover.run(http.post, f"{url}/mail", "after the block")
+    with client.grant(job, proof=True, barriers=[gateway]):
+        with pytest.raises(epochd.Superseded) as late:
+            leftover.run(http.post, f"{url}/mail", headers=key)
+        assert late.value.intent_recorded
+        with pytest.raises(epochd.CallInDoubt) as doubt:
+            http.post(f"{url}/fail")
+        assert (doubt.value.detail["status"], doubt.value.detail["body"]) == (500, b"{}")
+    with pytest.raises(epochd.CallInDoubt), client.grant(job, proof=True, barriers=[gateway]):
+        pytest.fail("the block has begun")
+    stage.ask("resolve", str(doubt.value.call), "--done", "--note", "seen")
+    with client.grant(job, proof=True, barriers=[gateway]):
+        assert stage.take_mails() == ["ada"]
+
+
+def test_each_gateway_picks_its_own_of_nested_grants(
+    client: epochd.Client, stage: Stage, http: Http, scope: str
+) -> None:
+    jobs, innermost = stage.api(), stage.api()
+    epochd.Gateway(jobs.url, scope_prefix="jobs/").fence(http.client)
+    epochd.Gateway(innermost.url).fence(http.client)
+    with client.grant(new_job()) as outer, client.grant(scope) as inner:
+        for api, grant in [(jobs, outer), (innermost, inner)]:
+            http.post(api.url)
+            assert api.seen[0]["Epoch-Certificate"] == grant.certificate
+    with pytest.raises(epochd.UsageError, match="another client"):
+        epochd.Gateway(jobs.url).fence(http.client)
+
+
+@in_event_loop
+async def test_threads_and_tasks_share_a_client(client: epochd.Client, stage: Stage) -> None:
+    api, together = stage.api(), threading.Barrier(4)
+    gateway = epochd.Gateway(api.url)
+    session = stage.enter_context(gateway.fence(requests.Session()))
+
+    shared = gateway.fence(httpx.AsyncClient())
+
+    async def work() -> None:
+        async with client.grant(new_job()) as g:
+            await asyncio.to_thread(together.wait, PATIENCE)
+            await shared.post(api.url, headers={"Wanted": g.certificate})
+            await asyncio.to_thread(session.post, api.url, headers={"Wanted": g.certificate})
+
+    async with shared:
+        await asyncio.gather(*(work() for _ in range(4)))
+    assert [seen["Epoch-Certificate"] == seen["Wanted"] for seen in api.seen] == [True] * 8
+
+
+def test_a_barrier_waits_for_a_call_in_flight(client: epochd.Client, stage: Stage) -> None:
+    api, job = stage.api(), new_job()
+    gateway = epochd.Gateway(stage.gateway(api.url, "--wait", "0s"))
+    session = stage.enter_context(gateway.fence(requests.Session()))
+
+    def take_over(barrier: epochd.Gateway) -> bool:
+        with client.grant(job, barriers=[barrier]):
+            return api.may_answer.is_set()
+
+    def refusals() -> list[str]:
+        lines = session.get(f"{gateway.url}/.epoch/metrics").text.splitlines()
+        return [line for line in lines if "CALL_IN_FLIGHT" in line]
+
+    with ThreadPoolExecutor() as pool:
+        with client.grant(job):
+            pool.submit(contextvars.copy_context().run, session.post, f"{gateway.url}/hang")
+            until(lambda: api.seen)
+        with pytest.raises(epochd.CallInFlight):
+            take_over(epochd.Gateway(gateway.url, barrier_wait=0))
+        before = refusals()
+        patient = pool.submit(take_over, gateway)
+        until(lambda: refusals() != before)
+        api.may_answer.set()
+        assert patient.result()
+
+
+def test_a_barrier_needs_a_gateway(client: epochd.Client, stage: Stage) -> None:
+    closed = stage.enter_context(socket.socket())
+    closed.bind(("127.0.0.1", 0))
+    nowhere = f"http://127.0.0.1:{closed.getsockname()[1]}"
+    for url, error in [(nowhere, epochd.NotForwarded), (stage.api().url, epochd.UsageError)]:
+        gateway = epochd.Gateway(url, barrier_wait=0.1)
+        with pytest.raises(error), client.grant(new_job(), barriers=[gateway]):
+            pytest.fail("the block has begun")
+
+
+def test_a_barrier_verifies_tls(client: epochd.Client, stage: Stage) -> None:
+    cert, key = str(stage.folder / "cert.pem"), str(stage.folder / "key.pem")
+    command = (
+        "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a -addext subjectAltName=IP:127.0.0.1"
+    )
+    subprocess.run([*command.split(), "-out", cert, "-keyout", key], check=True)
+    url = stage.gateway(stage.api().url, "--proof", "--tls-cert", cert, "--tls-key", key)
+    url = url.replace("http:", "https:")
+    untrusted = client.grant(new_job(), barriers=[epochd.Gateway(url)])
+    with pytest.raises(epochd.UsageError, match="barrier_tls"), untrusted:
+        pytest.fail("the block has begun")
+    gateway = epochd.Gateway(url, barrier_tls=ssl.create_default_context(cafile=cert))
+    with client.grant(new_job(), proof=True, barriers=[gateway]):
+        session = stage.enter_context(gateway.fence(requests.Session()))
+        assert session.post(url, verify=cert).status_code == 200
+
+
+@long
+def test_an_sdk_ends_with_superseded(client: epochd.Client, stage: Stage) -> None:
+    import openai
+
+    api = stage.api()
+    gateway = epochd.Gateway(stage.gateway(api.url))
+    http = gateway.fence(openai.DefaultHttpxClient())
+    sdk = openai.OpenAI(api_key="key", base_url=gateway.url, http_client=http)
+    with sdk, pytest.raises(epochd.Superseded), client.grant(new_job(), ttl="1h") as g:
+        sdk.files.delete("first")
+        revoke(g)
+        with client.grant(g.scope, barriers=[gateway]):
+            pass
+        sdk.files.delete("late")
+    assert [seen["Authorization"] for seen in api.seen] == ["Bearer key"]
+
+
+@pytest.mark.parametrize("url", ["", "localhost:7680", "ftp://a", "http://", "http://a:b", None])
+def test_a_wrong_url_is_refused(url: Any) -> None:
+    with pytest.raises(epochd.UsageError):
+        epochd.Gateway(url)
+
+
+def test_an_unknown_client_is_refused() -> None:
+    with pytest.raises(epochd.UsageError, match="requests.Session"):
+        epochd.Gateway("http://127.0.0.1").fence(requests)
+    with pytest.raises(epochd.UsageError, match="MCPToolset"):
+        epochd.fence_tools([])

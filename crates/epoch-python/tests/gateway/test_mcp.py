@@ -1,0 +1,176 @@
+"""Unchanged MCP servers and clients of PyPI and npm, in both revisions."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sqlite3
+import subprocess
+from contextlib import closing
+from typing import Any
+
+import pytest
+from stage import Stage, long, needs_mcp, new_job
+from support import PATIENCE, TESTS, former_grant, in_event_loop, revoke, until
+
+import epochd
+
+pytestmark = needs_mcp
+REVISIONS = {"legacy": "2025-11-25", "auto": "2026-07-28"}
+
+
+def python_client(library: str, target: list[str], mode: str = "auto") -> Any:
+    command, *args = target
+    if library == "mcp":
+        import mcp
+
+        server = mcp.StdioServerParameters(command=command, args=args) if args else command
+        return mcp.Client(server, mode=mode)
+    from fastmcp.client import Client, StdioTransport
+
+    transport: Any = StdioTransport(command, args, keep_alive=False) if args else command
+    return Client(transport, mode=mode)
+
+
+def npm_calls(stage: Stage, target: list[str], mode: str, calls: list[Any]) -> Any:
+    program = shutil.copy(TESTS.parents[2] / "tests/interop/call_tool.mjs", stage.folder)
+    if not (packages := stage.folder / "node_modules").exists():
+        packages.symlink_to(os.environ["EPOCHD_TEST_NODE_MODULES"])
+    command = ["node", program, mode, json.dumps(calls), *target]
+    return json.loads(subprocess.check_output(command, timeout=PATIENCE))
+
+
+def filesystem(stage: Stage, *flags: str) -> list[str]:
+    server = f"{os.environ['EPOCHD_TEST_NODE_MODULES']}/.bin/mcp-server-filesystem"
+    return stage.wrapper([server, str(stage.folder)], "--read-only", "read_text_file", *flags)
+
+
+@long
+@pytest.mark.parametrize("server", ["mcp", "fastmcp"])
+@pytest.mark.parametrize("transport", ["http", "stdio"])
+@pytest.mark.parametrize("mode", REVISIONS)
+@in_event_loop
+async def test_each_client_calls_replays_and_is_refused(
+    client: epochd.Client, stage: Stage, server: str, transport: str, mode: str
+) -> None:
+    target = stage.tools(transport, library=server)
+    for library in ["mcp", "fastmcp"]:
+        async with epochd.fence_tools(python_client(library, target, mode)) as mail:
+            assert mail.protocol_version == REVISIONS[mode]
+            # A plain block is not cancelled by the loss, so the late call is made.
+            with pytest.raises(epochd.Superseded), client.grant(new_job()) as g:
+                for _ in range(2):
+                    sent = await mail.call_tool(
+                        "send", {"to": library}, meta={"epochd/intent": "a"}
+                    )
+                    assert sent.structured_content == {"result": "sent"}
+                revoke(g)
+                async with client.grant(g.scope, barriers=[mail]):
+                    pass
+                await mail.call_tool("send", {"to": "late"})
+            assert stage.refusals(g.scope) == [("tester", "EPOCH_SUPERSEDED")]
+    former = former_grant(client, new_job())
+    with client.grant(former.scope) as g:
+        metas = [
+            {"epochd/certificate": it.certificate, "epochd/intent": "a"} for it in (g, g, former)
+        ]
+        calls = [{"name": "send", "arguments": {"to": "npm"}, "_meta": meta} for meta in metas]
+        revision, (first, replay, late) = npm_calls(stage, target, mode, calls)
+    assert revision == REVISIONS[mode]
+    assert first["structuredContent"] == replay["structuredContent"] == {"result": "sent"}
+    assert late["isError"] and late["content"][0]["text"].startswith("EPOCH_SUPERSEDED")
+    assert stage.take_mails() == ["mcp", "fastmcp", "npm"]
+
+
+@long
+def test_a_client_that_knows_no_epochs_is_fenced_by_the_certificates_file(
+    client: epochd.Client, stage: Stage
+) -> None:
+    file, path = stage.folder / "certificate", str(stage.folder / "report")
+    target = filesystem(stage, "--certificate-file", str(file))
+    former = former_grant(client, new_job())
+    with client.grant(former.scope) as g:
+        for grant, content in [(g, "current"), (former, "late")]:
+            file.write_text(grant.certificate)
+            write = {"name": "write_file", "arguments": {"path": path, "content": content}}
+            read = {"name": "read_text_file", "arguments": {"path": path}}
+            _, (written, text) = npm_calls(stage, target, "legacy", [write, read])
+            assert written.get("isError", False) == (grant is former)
+            assert text["content"][0]["text"] == "current"
+
+
+@in_event_loop
+async def test_the_ledgers_file_is_a_barrier_and_the_block_unwraps_a_group(
+    client: epochd.Client, stage: Stage
+) -> None:
+    report = stage.folder / "report"
+    files = epochd.fence_tools(python_client("mcp", filesystem(stage)))
+    with pytest.raises(epochd.Superseded) as late, client.grant(new_job()) as g:
+        async with files:
+            await files.call_tool("write_file", {"path": str(report), "content": "first"})
+            revoke(g)
+            with closing(sqlite3.connect(stage.ledger)) as db, client.grant(g.scope, barriers=[db]):
+                pass
+            await files.call_tool("write_file", {"path": str(report), "content": "late"})
+    assert type(late.value.__cause__).__name__ == "ExceptionGroup"
+    assert stage.refusals(g.scope) == [("tester", "EPOCH_SUPERSEDED")]
+    assert report.read_text() == "first"
+
+
+@in_event_loop
+async def test_a_swallowed_doubt_stops_later_calls_and_ends_the_block(
+    client: epochd.Client, stage: Stage
+) -> None:
+    async with epochd.fence_tools(python_client("mcp", stage.tools("http"))) as mail:
+        with pytest.raises(epochd.CallInDoubt) as doubt:
+            async with client.grant(new_job()):
+                for to in ["crash", "in other words"]:
+                    with pytest.raises(epochd.CallInDoubt):
+                        await mail.call_tool("send", {"to": to})
+    (listed,) = json.loads(stage.ask("doubts", "-o", "json"))
+    assert str(listed["id"]) == doubt.value.call
+
+
+@pytest.mark.parametrize("transport", ["stdio", pytest.param("http", marks=long)])
+@in_event_loop
+async def test_a_call_that_is_repeated_after_a_time_out_runs_once(
+    client: epochd.Client, stage: Stage, transport: str
+) -> None:
+    from mcp import MCPError
+
+    mail = epochd.fence_tools(python_client("mcp", stage.tools(transport, "--wait", "0s")))
+    async with mail, client.grant(new_job(), proof=True, barriers=[mail]):
+        with pytest.raises(MCPError, match="[Tt]imed out"):
+            await mail.call_tool("send", {"to": "slow"}, read_timeout_seconds=1)
+        until(stage.take_mails)
+        early = await mail.call_tool("send", {"to": "slow"})
+        assert early.meta["epochd/reason"] == "CALL_IN_FLIGHT"
+        (stage.folder / "outbox.txt.go").touch()
+        while (retry := await mail.call_tool("send", {"to": "slow"})).is_error:
+            pass
+        assert retry.meta["epochd/replayed"] and stage.take_mails() == []
+        await mail.call_tool("send", {"to": "slow"})
+        assert stage.take_mails() == ["slow"], "after its answer, the same call is a new one"
+
+
+@long
+@in_event_loop
+async def test_other_servers_get_no_certificate(client: epochd.Client, stage: Stage) -> None:
+    from fastmcp import Client
+    from fastmcp.client.group import ClientGroup
+    from langchain.mcp import MCPAdapter
+
+    (url,) = stage.tools("http")
+    group = ClientGroup({"fenced": epochd.fence_tools(Client(url)), "other": Client(url)})
+    async with client.grant(new_job()):
+        fenced, other = await MCPAdapter(group).list_tools()
+        await fenced.ainvoke({"to": "ada"})
+        assert "CERTIFICATE_INVALID" in str(await other.ainvoke({"to": "grace"}))
+    assert stage.take_mails() == ["ada"]
+    for several in [
+        MCPAdapter(group),
+        Client({"mcpServers": {"a": {"url": url}, "b": {"url": url}}}),
+    ]:
+        with pytest.raises(epochd.UsageError):
+            epochd.fence_tools(several)

@@ -1,0 +1,136 @@
+"""A is paused, B takes over, A resumes: one mail, and A ends with `Superseded`."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import pytest
+from stage import Stage, long, new_job
+from support import IS_LONG, Workers, epochctl
+
+FRAMEWORKS = [
+    pytest.param(f"{library} {transport}", marks=long)
+    for library in ("openai", "pydantic", "langchain")
+    for transport in ("http", "stdio")
+]
+CASTS = [
+    pytest.param("requests api", marks=long),
+    "httpx api",
+    pytest.param("mcp stdio", marks=long),
+    pytest.param("mcp http", marks=long),
+    *FRAMEWORKS,
+]
+
+
+class Mailer:
+    """Steers `programs/mailer.py`."""
+
+    def __init__(self, stage: Stage, holder: str, library: str, target: list[str]) -> None:
+        workers = Workers()
+        stage.callback(workers.kill)
+        self._worker = workers.start("mailer.py", holder, library, *target)
+
+    def begin(self, job: str, barrier: bool, expires: bool = False) -> None:
+        lease = {"ttl": 3 if expires else 600, "unaware": not expires}
+        assert self.say(json.dumps({"scope": job, "barrier": barrier, **lease})) == "turn"
+
+    def pause(self) -> None:
+        self._worker.process.send_signal(signal.SIGSTOP)
+        os.waitpid(self._worker.process.pid, os.WUNTRACED)
+
+    def say(self, line: str) -> str:
+        """Resumes it with this line. Returns `turn` if the run goes on, else how it ended."""
+        self._worker.send_line(line)
+        self._worker.process.send_signal(signal.SIGCONT)
+        return self._worker.read_line()
+
+
+@dataclass
+class Cast:
+    stage: Stage
+    a: Mailer
+    b: Mailer
+
+    def hand_over(self, barrier: bool, expires: bool) -> str:
+        """Unless its lease expires, A is revoked and knows nothing of that."""
+        job = new_job()
+        self.a.begin(job, barrier, expires)
+        # A new gateway asks the cluster about a grant's first call. Then only the fence counts.
+        assert self.a.say("first") == "turn"
+        self.a.pause()
+        assert self.stage.take_mails() == ["first"]
+        if not expires:
+            epochctl("revoke", job, "--epoch", str(epochctl("get", job)["epoch"]))
+        self.b.begin(job, barrier)
+        return job
+
+    def let_b_mail(self, to: str) -> None:
+        assert (self.b.say(to), self.b.say("")) == ("turn", "done")
+
+
+@pytest.fixture(scope="module", params=CASTS)
+def cast(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cast]:
+    library, transport = request.param.split()
+    with Stage(tmp_path_factory.mktemp("story")) as stage:
+        if transport == "api":
+            target = [stage.gateway(stage.api().url, "--proof", "--intent", "{body.to}")]
+        else:
+            target = stage.tools(transport, "--proof", "--intent", "{arguments.to}")
+        yield Cast(stage, *(Mailer(stage, name, library, target) for name in "ab"))
+
+
+@pytest.mark.parametrize("barrier", [False, True])
+def test_the_fence_stops_a_after_b_has_mailed(cast: Cast, barrier: bool) -> None:
+    job = cast.hand_over(barrier, expires=False)
+    cast.let_b_mail("by-b")
+    assert cast.a.say("by-a") == "Superseded"
+    assert cast.stage.take_mails() == ["by-b"]
+    assert cast.stage.refusals(job) == [("a", "EPOCH_SUPERSEDED")]
+
+
+def test_the_barrier_stops_a_before_b_has_mailed(cast: Cast) -> None:
+    job = cast.hand_over(barrier=True, expires=False)
+    assert cast.a.say("by-a") == "Superseded"
+    cast.let_b_mail("by-b")
+    assert cast.stage.take_mails() == ["by-b"]
+    assert cast.stage.refusals(job) == [("a", "EPOCH_SUPERSEDED")]
+
+
+def test_without_a_barrier_a_mails_first_and_b_gets_the_replay(cast: Cast) -> None:
+    """This also shows that A's own client does not stop it in the tests above."""
+    cast.hand_over(barrier=False, expires=False)
+    assert cast.a.say("ada") == "turn"
+    assert cast.stage.take_mails() == ["ada"]
+    cast.let_b_mail("ada")
+    assert cast.a.say("grace") == "Superseded"
+    assert cast.stage.take_mails() == []
+
+
+@pytest.mark.parametrize("barrier", [False, True] if IS_LONG else [False])
+@pytest.mark.parametrize("first", "ab" if IS_LONG else "a")
+def test_a_wakes_after_its_lease_has_run_out(cast: Cast, first: str, barrier: bool) -> None:
+    cast.hand_over(barrier, expires=True)
+    if first == "b":
+        cast.let_b_mail("by-b")
+    assert cast.a.say("by-a") == "Superseded"
+    if first == "a":
+        cast.let_b_mail("by-b")
+    assert cast.stage.take_mails() == ["by-b"]
+
+
+@pytest.mark.parametrize("kind", FRAMEWORKS)
+def test_a_call_in_doubt_ends_the_run(stage: Stage, kind: str) -> None:
+    library, transport = kind.split()
+    target = stage.tools(transport, "--proof")
+    worker = Mailer(stage, "a", library, target)
+    worker.begin(f"other-{new_job()}", barrier=False)
+    assert (worker.say("ada"), worker.say("")) == ("turn", "done"), "other refusals end no run"
+    worker.begin(new_job(), barrier=False)
+    assert worker.say("crash") == "CallInDoubt"
+    assert stage.take_mails() == ["crash"]

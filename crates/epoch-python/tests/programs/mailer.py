@@ -1,0 +1,162 @@
+"""A worker that mails with the library in its arguments. The test plays its model, line by line.
+
+For each job, it reads the grant's arguments. At each turn it prints `turn`, and reads a recipient,
+or an empty line to end the run. Then it prints how the block ended. One client serves all jobs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import sys
+import uuid
+from collections.abc import Awaitable, Iterator
+from typing import Any, Callable
+from unittest import mock
+
+import epochd
+
+Mailer = tuple[object, Callable[[], Awaitable[object]]]
+
+os.environ.update(OPENAI_AGENTS_DISABLE_TRACING="1", LANGSMITH_TRACING="false")
+holder, library, target, *arguments = sys.argv[1:]
+stack = contextlib.AsyncExitStack()
+
+
+def turn() -> str:
+    print("turn")
+    return input()
+
+
+@contextlib.contextmanager
+def unaware() -> Iterator[None]:
+    """Switches the client's own loss signal off, as if the pause came just after its last check."""
+    no_loss = mock.patch("epochd._session.Session.loss", return_value=None)
+    with no_loss, mock.patch("epochd._canceller.Canceller.start"):
+        yield
+
+
+async def with_httpx() -> Mailer:
+    import httpx
+
+    gateway = epochd.Gateway(target)
+    http = await stack.enter_async_context(gateway.fence(httpx.AsyncClient(timeout=60)))
+
+    async def run() -> None:
+        while to := turn():
+            (await http.post(f"{target}/mail", json={"to": to})).raise_for_status()
+
+    return gateway, run
+
+
+async def with_requests() -> Mailer:
+    import requests
+
+    gateway = epochd.Gateway(target)
+    http = gateway.fence(requests.Session())
+
+    async def run() -> None:
+        while to := turn():
+            http.post(f"{target}/mail", json={"to": to}).raise_for_status()
+
+    return gateway, run
+
+
+async def with_mcp() -> Mailer:
+    from mcp import Client, StdioServerParameters
+
+    server = StdioServerParameters(command=target, args=arguments) if arguments else target
+    mail = await stack.enter_async_context(epochd.fence_tools(Client(server)))
+
+    async def run() -> None:
+        while to := turn():
+            await mail.call_tool("send", {"to": to})
+
+    return mail, run
+
+
+async def with_openai() -> Mailer:
+    from agents import Agent, Runner
+    from agents.mcp import MCPServerStdio, MCPServerStreamableHttp
+    from agents.testing import ScriptedModel, assistant_message, function_call
+
+    class Model(ScriptedModel):
+        async def get_response(self, *args: Any, **kwargs: Any) -> Any:
+            to = turn()
+            call = function_call("send", {"to": to}, call_id=uuid.uuid4().hex)
+            step = ScriptedModel([[call if to else assistant_message("done")]])
+            return await step.get_response(*args, **kwargs)
+
+    server = (
+        MCPServerStdio({"command": target, "args": arguments}, client_session_timeout_seconds=60)
+        if arguments
+        else MCPServerStreamableHttp({"url": target}, client_session_timeout_seconds=60)
+    )
+    mail = await stack.enter_async_context(epochd.fence_tools(server))
+    agent = Agent(name="mailer", model=Model(), mcp_servers=[mail])
+    return mail, lambda: Runner.run(agent, "Mail.")
+
+
+def fastmcp_target() -> Any:
+    from fastmcp.client.transports import StdioTransport
+
+    return StdioTransport(target, arguments) if arguments else target
+
+
+async def with_pydantic() -> Mailer:
+    from pydantic_ai import Agent, ModelResponse, TextPart, ToolCallPart
+    from pydantic_ai.mcp import MCPToolset
+    from pydantic_ai.models.function import FunctionModel
+
+    async def model(*_: object) -> ModelResponse:
+        to = turn()
+        return ModelResponse([ToolCallPart("send", {"to": to}) if to else TextPart("done")])
+
+    # With a function for the headers, each run builds a client of its own.
+    headers: Any = None if arguments else lambda _: {"X-Run": "1"}
+    mail = epochd.fence_tools(MCPToolset(fastmcp_target(), init_timeout=60, headers=headers))
+    if arguments:
+        await stack.enter_async_context(mail)
+    agent = Agent(FunctionModel(model), toolsets=[mail])
+    return mail, lambda: agent.run("Mail.")
+
+
+async def with_langchain() -> Mailer:
+    from langchain.agents import create_agent
+    from langchain.mcp import MCPAdapter
+    from langchain_core.language_models import GenericFakeChatModel
+    from langchain_core.messages import AIMessage
+
+    class Model(GenericFakeChatModel):
+        def bind_tools(self, *_: Any, **__: Any) -> Any:
+            return self
+
+    def message() -> AIMessage:
+        to = turn()
+        call = {"name": "send", "args": {"to": to}, "id": uuid.uuid4().hex}
+        return AIMessage("done", tool_calls=[call] if to else [])
+
+    mail = epochd.fence_tools(MCPAdapter(fastmcp_target()))
+    agent = create_agent(Model(messages=iter(message, None)), await mail.list_tools())
+    return mail, lambda: agent.ainvoke({"messages": [{"role": "user", "content": "Mail."}]})
+
+
+async def main() -> None:
+    async with stack, epochd.connect(holder=holder) as client:
+        barrier, run = await globals()[f"with_{library}"]()
+        for line in sys.stdin:
+            job = json.loads(line)
+            barriers = [barrier] if job.pop("barrier") else []
+            try:
+                with unaware() if job.pop("unaware") else contextlib.nullcontext():
+                    async with client.grant(**job, wait=60, proof=True, barriers=barriers):
+                        await run()
+                print("done")
+            except epochd.Error as error:
+                print(type(error).__name__)
+                print(error, file=sys.stderr)
+
+
+asyncio.run(main())

@@ -1,0 +1,18 @@
+"""An agent of Pydantic AI. Its argument is a gateway's URL. The model `test` calls each tool."""
+
+import asyncio
+import sys
+
+import epochd
+from pydantic_ai import Agent
+from pydantic_ai.mcp import MCPToolset
+
+
+async def main(url: str) -> None:
+    mail = epochd.fence_tools(MCPToolset(url))
+    agent = Agent("test", toolsets=[mail])
+    async with epochd.connect() as client, client.grant("jobs/42", wait=30, barriers=[mail]):
+        print((await agent.run("Mail the report.")).output)
+
+
+asyncio.run(main(sys.argv[1]))

@@ -1,0 +1,12 @@
+"""Sends one mail through the gateway whose URL is the argument."""
+
+import sys
+
+import epochd
+import httpx
+
+mail = epochd.Gateway(sys.argv[1])
+http = mail.fence(httpx.Client(base_url=mail.url))
+with epochd.connect() as client, client.grant("jobs/42", wait=30, barriers=[mail]):
+    sent = http.post("/mail", content="Hello, Ada", headers={"Idempotency-Key": "greeting"})
+    print(sent.status_code, "replayed" if "Idempotent-Replayed" in sent.headers else "sent")
