@@ -44,10 +44,12 @@ class Lease:
         self.has_offered_keys = False
         #: What earlier blocks had admitted when this one took their kept grant over.
         self.earlier = Transactions()
-        #: The tool call that has ended this block's run.
+        #: The call to a gateway that has ended this block's writes.
         self.call_in_doubt: CallInDoubt | None = None
         #: The intent ids of the tool calls that got no answer, by a hash of the call.
         self.unanswered: dict[bytes, list[str]] = {}
+        #: That hash and the intent id of each tool call that has returned a task, by the task's id.
+        self.tool_tasks: dict[str, tuple[bytes, str]] = {}
         self.granted = Reply()
         #: The cluster has taken the grant, or the lease has ended.
         self.lost = Reply()

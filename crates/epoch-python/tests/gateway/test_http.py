@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
+import re
 import socket
 import ssl
 import subprocess
@@ -98,14 +99,41 @@ def test_proofs_work_with_auth_and_redirects_and_refusals_are_raised(
         with pytest.raises(epochd.Superseded) as late:
             leftover.run(http.post, f"{url}/mail", headers=key)
         assert late.value.intent_recorded
-        with pytest.raises(epochd.CallInDoubt) as doubt:
-            http.post(f"{url}/fail")
-        assert (doubt.value.detail["status"], doubt.value.detail["body"]) == (500, b"{}")
+    with pytest.raises(epochd.CallInDoubt) as doubt, client.grant(job, proof=True):
+        for path in ["fail", "mail"]:
+            with pytest.raises(epochd.CallInDoubt):
+                http.post(f"{url}/{path}")
+        read = http.wait(http.client.get(url))
+    assert read.status_code == 200
+    assert (doubt.value.detail["status"], doubt.value.detail["body"]) == (500, b"{}")
     with pytest.raises(epochd.CallInDoubt), client.grant(job, proof=True, barriers=[gateway]):
         pytest.fail("the block has begun")
     stage.ask("resolve", str(doubt.value.call), "--done", "--note", "seen")
     with client.grant(job, proof=True, barriers=[gateway]):
         assert stage.take_mails() == ["ada"]
+
+
+def test_a_time_out_shows_no_certificate_and_its_retry_gets_the_replay(
+    client: epochd.Client, stage: Stage, http: Http
+) -> None:
+    api, key = stage.api(), {"Idempotency-Key": "one"}
+    gateway = epochd.Gateway(url := stage.gateway(api.url, "--proof", "--wait", "0s"))
+    gateway.fence(http.client)
+
+    def answer_after_a_refusal() -> None:
+        until(
+            lambda: re.search("CALL_IN_FLIGHT.* [1-9]", requests.get(f"{url}/.epoch/metrics").text)
+        )
+        api.may_answer.set()
+
+    with ThreadPoolExecutor() as pool, client.grant(new_job(), proof=True, barriers=[gateway]):
+        with pytest.raises(http.library.ReadTimeout) as late:
+            http.post(f"{url}/hang", headers=key, timeout=0.5)
+        assert "Epoch-Certificate" not in late.value.request.headers
+        until(lambda: api.seen)
+        pool.submit(answer_after_a_refusal)
+        assert "Idempotent-Replayed" in http.post(f"{url}/hang", headers=key).headers
+    assert len(api.seen) == 1
 
 
 def test_each_gateway_picks_its_own_of_nested_grants(

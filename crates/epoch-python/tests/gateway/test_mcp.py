@@ -7,8 +7,9 @@ import os
 import shutil
 import sqlite3
 import subprocess
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
+from unittest import mock
 
 import pytest
 from stage import Stage, long, needs_mcp, new_job
@@ -174,3 +175,25 @@ async def test_other_servers_get_no_certificate(client: epochd.Client, stage: St
     ]:
         with pytest.raises(epochd.UsageError):
             epochd.fence_tools(several)
+
+
+@long
+@in_event_loop
+async def test_a_task_keeps_its_intent_until_its_result_arrives(client: epochd.Client) -> None:
+    from fastmcp import Client
+
+    from epochd._gateway.mcp import call_fenced
+
+    mail: Any = epochd.fence_tools(Client("http://127.0.0.1/never-connected"))
+    send = mock.AsyncMock(return_value=mock.Mock(task_id="one", meta=None))
+    waits = mock.AsyncMock(side_effect=[TimeoutError, None, None])
+    async with client.grant(new_job()):
+        for _ in range(3):
+            task = await call_fenced(mail._epochd, "send", {}, None, send)
+            with (
+                mock.patch.object(Client, "_resolve_claimed_result", waits),
+                suppress(TimeoutError),
+            ):
+                await mail._resolve_claimed_result("send", task, None)
+    first, retry, new = (call.kwargs["meta"]["epochd/intent"] for call in send.call_args_list)
+    assert first == retry != new

@@ -25,7 +25,7 @@ def credentials(lease: Lease | None, method: str, url: str) -> dict[str, str | i
     values: dict[str, str | int] = {"certificate": certificate}
     if proof := lease.proof(method, url, certificate):
         values["proof"] = proof
-    if lease.loss() is not None:
+    if lease.loss() is not None or lease.call_in_doubt is not None:
         # Only the gateway knows whether this is a write, and whether its intent took effect. But
         # until it has seen the successor, it would forward the write. This makes it refuse.
         values["expected-revision"] = _REVISION_UNREACHABLE
@@ -34,10 +34,14 @@ def credentials(lease: Lease | None, method: str, url: str) -> dict[str, str | i
 
 def refused(lease: Lease | None, refusal: Error) -> Error:
     """What to raise. A lost grant explains other refusals, but must not hide a doubt."""
-    if lease is None or isinstance(refusal, CallInDoubt):
+    if lease is None:
         return refusal
-    if isinstance(refusal, GrantLost):
+    if isinstance(refusal, CallInDoubt):
+        lease.call_in_doubt = refusal
+    elif isinstance(refusal, GrantLost):
         lease.lose(refusal)
+    elif lease.call_in_doubt is not None:
+        return lease.call_in_doubt
     elif (loss := lease.loss()) is not None:
         return as_superseded(loss, gateway=refusal.detail["gateway"])
     return refusal

@@ -8,6 +8,7 @@ from fastmcp import Client
 from fastmcp.client.transports.config import MCPConfigTransport
 from mcp import ClientSession
 
+from .._current import current_lease
 from .._errors import UsageError
 from .._lease import Lease
 from .mcp import raise_barrier
@@ -20,6 +21,18 @@ class FencedClient(Client[Any]):
     @property
     def session(self) -> ClientSession:
         return fence(super().session, self._epochd)
+
+    async def _resolve_claimed_result(self, name: str, result: Any, *args: Any, **more: Any) -> Any:
+        """Waits for a task. If the wait fails, the call that began the task has no answer."""
+        lease = current_lease(self._epochd.scope_prefix)
+        begun = lease.tool_tasks.pop(getattr(result, "task_id", ""), None) if lease else None
+        try:
+            return await super()._resolve_claimed_result(name, result, *args, **more)
+        except BaseException:
+            if lease and begun:
+                call, intent = begun
+                lease.unanswered.setdefault(call, []).append(intent)
+            raise
 
     def _epochd_prepare(self, _: ToolSettings) -> None:
         transport = self.transport

@@ -6,17 +6,19 @@ redirect, so the certificate is on a request only while it is being sent.
 
 from __future__ import annotations
 
-import weakref
+import contextlib
+import functools
+import time
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
 
 from .._current import current_lease
 from .._drivers import kinds_of
-from .._errors import Error, UsageError
-from .call import refused
+from .._errors import CallInFlight, UsageError
+from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, refused
 from .http_wire import headers_for, origin_of, refusal_of
 
 if TYPE_CHECKING:
-    import httpx
     import requests
 
 #: The scope prefix of each gateway that a client is fenced for, by origin.
@@ -34,10 +36,9 @@ def origins_of(client: Any) -> Origins:
     kinds, origins = kinds_of(client), Origins()
     is_async = kinds & {("httpx", "AsyncClient"), ("httpx2", "AsyncClient")}
     if is_async or kinds & {("httpx", "Client"), ("httpx2", "Client")}:
-        hooks = _HttpxHooks(origins)
-        # Nearest to the wire: the user's hooks may change the URL, log headers, or raise on 4xx.
-        client.event_hooks["request"].append(hooks.before_async if is_async else hooks.before)
-        client.event_hooks["response"].insert(0, hooks.after_async if is_async else hooks.after)
+        # Not `event_hooks`: they do not see a request fail, and cannot send it again.
+        send: Any = _send_httpx_async if is_async else _send_httpx
+        client._send_single_request = functools.partial(send, origins, client._send_single_request)
     elif ("requests", "Session") in kinds:
         # Not `mount`: it matches by prefix, and would compete with the user's adapters.
         get_adapter = client.get_adapter
@@ -51,48 +52,69 @@ def origins_of(client: Any) -> Origins:
     return origins
 
 
-def _error(origins: Origins, url: str, response: httpx.Response | requests.Response) -> Error:
-    origin = str(origin_of(url))
-    refusal = refusal_of(origin, response.status_code, response.headers, response.content)
-    return refused(current_lease(origins[origin]), refusal)
+class _Hop:
+    """One request to a gateway, which is sent again while its first attempt is in flight."""
 
+    def __init__(self, prefix: str, request: Any, is_body_kept: bool) -> None:
+        self._lease, self._request, self._url = current_lease(prefix), request, str(request.url)
+        is_repeatable = is_body_kept and "idempotency-key" in request.headers
+        self._deadline = time.monotonic() + (BARRIER_WAIT_SECONDS if is_repeatable else 0)
 
-class _HttpxHooks:
-    def __init__(self, origins: Origins) -> None:
-        self._origins = origins
-        #: The caller's own headers, of each request that is on its way to a gateway.
-        self._own: weakref.WeakKeyDictionary[httpx.Request, httpx.Headers]
-        self._own = weakref.WeakKeyDictionary()
-
-    def before(self, request: httpx.Request) -> None:
-        # A request whose connection failed can be sent again, under another grant or URL.
-        self._restore(request)
-        url = str(request.url)
-        prefix = self._origins.get(origin_of(url) or "")
-        if prefix is None or _FOREIGN in request.extensions:
-            request.extensions = {**request.extensions, _FOREIGN: True}
-        else:
-            self._own[request] = request.headers.copy()
-            request.headers.update(headers_for(current_lease(prefix), request.method, url))
-
-    async def before_async(self, request: httpx.Request) -> None:
-        self.before(request)
-
-    def after(self, response: httpx.Response) -> None:
-        if self._restore(response.request) and "epoch-reason" in response.headers:
-            response.read()
-            raise _error(self._origins, str(response.url), response)
-
-    async def after_async(self, response: httpx.Response) -> None:
-        if response.request in self._own and "epoch-reason" in response.headers:
-            await response.aread()
-        self.after(response)
-
-    def _restore(self, request: httpx.Request) -> bool:
-        own = self._own.pop(request, None)
-        if own is not None:
+    @contextlib.contextmanager
+    def credentials(self) -> Iterator[None]:
+        request, own = self._request, self._request.headers
+        request.headers = own.copy()
+        try:
+            request.headers.update(headers_for(self._lease, request.method, self._url))
+            yield
+        finally:
             request.headers = own
-        return own is not None
+
+    def raise_unless_repeated(self, response: Any, body: bytes) -> None:
+        origin = str(origin_of(self._url))
+        refusal = refusal_of(origin, response.status_code, response.headers, body)
+        error = refused(self._lease, refusal)
+        # An SDK does not know our exception, and would give up a retry that is safe.
+        if not isinstance(error, CallInFlight) or time.monotonic() >= self._deadline:
+            raise error
+
+
+def _httpx_hop(origins: Origins, request: Any) -> _Hop | None:
+    prefix = origins.get(origin_of(str(request.url)) or "")
+    if prefix is None or _FOREIGN in request.extensions:
+        request.extensions = {**request.extensions, _FOREIGN: True}
+        return None
+    return _Hop(prefix, request, type(request.stream).__name__ == "ByteStream")
+
+
+def _send_httpx(origins: Origins, send: Any, request: Any) -> Any:
+    if (hop := _httpx_hop(origins, request)) is None:
+        return send(request)
+    while True:
+        with hop.credentials():
+            response = send(request)
+        if "epoch-reason" not in response.headers:
+            return response
+        with contextlib.closing(response):
+            hop.raise_unless_repeated(response, response.read())
+        time.sleep(BARRIER_PAUSE_SECONDS)
+
+
+async def _send_httpx_async(origins: Origins, send: Any, request: Any) -> Any:
+    import anyio
+
+    if (hop := _httpx_hop(origins, request)) is None:
+        return await send(request)
+    while True:
+        with hop.credentials():
+            response = await send(request)
+        if "epoch-reason" not in response.headers:
+            return response
+        try:
+            hop.raise_unless_repeated(response, await response.aread())
+        finally:
+            await response.aclose()
+        await anyio.sleep(BARRIER_PAUSE_SECONDS)
 
 
 class _RequestsAdapter:
@@ -112,10 +134,13 @@ class _RequestsAdapter:
             request.hooks = {**request.hooks, _FOREIGN: []}
             return self._inner.send(request, **options)
         sent = request.copy()
-        sent.headers.update(headers_for(current_lease(prefix), str(request.method), url))
-        response = self._inner.send(sent, **options)
-        # Digest auth answers a challenge through these two.
-        response.request, response.connection = request, self
-        if "epoch-reason" in response.headers:
-            raise _error(self._origins, url, response)
-        return response
+        hop = _Hop(prefix, sent, sent.body is None or isinstance(sent.body, (bytes, str)))
+        while True:
+            with hop.credentials():
+                response = self._inner.send(sent, **options)
+            # Digest auth answers a challenge through these two.
+            response.request, response.connection = request, self
+            if "epoch-reason" not in response.headers:
+                return response
+            hop.raise_unless_repeated(response, response.content)
+            time.sleep(BARRIER_PAUSE_SECONDS)

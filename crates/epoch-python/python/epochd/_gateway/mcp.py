@@ -48,8 +48,6 @@ async def call_fenced(
         result = await _send_with_intent(lease, hashlib.sha256(call.encode()).digest(), meta, send)
     if refusal := _refusal_of(result):
         error = refused(lease, refusal)
-        if lease is not None and isinstance(error, CallInDoubt):
-            lease.call_in_doubt = error
         if isinstance(error, (GrantLost, CallInDoubt)):
             raise error
     return result
@@ -66,6 +64,8 @@ async def _send_with_intent(
     try:
         result = await send(meta={**meta, "epochd/intent": intent})
         is_answered = _refusal_of(result) is None
+        if task := getattr(result, "task_id", None):
+            lease.tool_tasks[task] = call, intent
         return result
     except MCPError as error:
         is_answered = error.code not in (types.REQUEST_TIMEOUT, types.CONNECTION_CLOSED)
