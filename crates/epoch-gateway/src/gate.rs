@@ -28,6 +28,8 @@ use crate::settings::{Settings, WrongSettings};
 const RENEW_EVERY: Duration = Duration::from_millis(CALL_LEASE_MS / 5);
 /// How long a late answer can still end a doubt, and how long a failed finish is tried again.
 const LINGER: Duration = Duration::from_secs(300);
+/// How long a drain waits for a ledger that is away.
+const LAST_OUTCOMES_WITHIN: Duration = Duration::from_secs(10);
 
 pub(crate) struct Gate {
     pub(crate) ledger: Ledger,
@@ -35,6 +37,8 @@ pub(crate) struct Gate {
     trust: TrustFollower,
     /// The actions that have no result yet. It is closed by a drain.
     running: TaskTracker,
+    /// The outcomes that are not stored yet.
+    unstored: TaskTracker,
 }
 
 impl Gate {
@@ -44,6 +48,7 @@ impl Gate {
         let ledger = Ledger::open(settings, true).await?;
         #[cfg(feature = "planted-bugs")]
         crate::planted::forget_doubts(&ledger).await?;
+        tokio::spawn(admission::warn_if_unknown(cluster.clone()));
         let trust = TrustSettings {
             audience: settings.audience.clone(),
             signatures: settings.signatures.map_or(1, usize::from),
@@ -57,6 +62,7 @@ impl Gate {
             trust: TrustFollower::start(cluster.clone(), pin, trust).await?,
             cluster,
             running: TaskTracker::new(),
+            unstored: TaskTracker::new(),
         }))
     }
 
@@ -133,12 +139,12 @@ impl Gate {
                 (Err(refusal), Outcome::InDoubt(cause))
             }
         };
-        let (result, doubt) = match &outcome {
-            Outcome::Done(_) => ("done", None),
-            Outcome::NotDone => ("not_done", None),
+        let result = match &outcome {
+            Outcome::Done(_) => "done",
+            Outcome::NotDone => "not_done",
             Outcome::InDoubt(cause) => {
                 tracing::warn!(%call, cause, "a call is in doubt");
-                ("in_doubt", Some(call))
+                "in_doubt"
             }
         };
         counter!("epoch_gateway_writes_total", "result" => result).increment(1);
@@ -151,7 +157,6 @@ impl Gate {
         Ok(Passed::Answered {
             answer: answer?,
             revision,
-            doubt,
         })
     }
 
@@ -174,7 +179,7 @@ impl Gate {
     /// Until this succeeds, the call stays open, and falls into doubt by itself.
     fn finish_later(self: &Arc<Self>, call: Uuid, outcome: Outcome) {
         let gate = Arc::clone(self);
-        tokio::spawn(timeout(LINGER, async move {
+        self.unstored.spawn(timeout(LINGER, async move {
             while gate.finish(call, outcome.clone()).await.is_err() {
                 sleep(RENEW_EVERY).await;
             }
@@ -212,5 +217,16 @@ impl Gate {
     pub(crate) async fn drain(&self) {
         self.running.close();
         self.running.wait().await;
+        self.unstored.close();
+        if timeout(LAST_OUTCOMES_WITHIN, self.unstored.wait())
+            .await
+            .is_err()
+        {
+            tracing::error!("some outcomes are not stored, so their calls stay in doubt");
+        } else if let Ledger::Sqlite(file) = &self.ledger
+            && let Err(error) = file.checkpoint().await
+        {
+            tracing::warn!("the ledger's -wal file is still needed: {error:#}");
+        }
     }
 }

@@ -111,8 +111,14 @@ pub(crate) fn find(json: &[u8], path: &str) -> Result<Option<String>> {
 /// A hash that ignores white space and the order of keys. It refuses a duplicate key at any depth.
 /// Ledgers store it, so it must never change.
 pub(crate) fn digest(json: &[u8]) -> Result<PayloadDigest> {
-    let parsed = serde_json::from_slice(json).map(|Hashed(hash)| PayloadDigest(hash));
-    parsed.map_err(|error| Refusal::invalid(format!("the JSON is not valid: {error}")))
+    let invalid = |error| Refusal::invalid(format!("the JSON is not valid: {error}"));
+    let Hashed(hash) = serde_json::from_slice(json).map_err(invalid)?;
+    // The parser rounds to 15 digits or more, so longer numbers also count as they are written.
+    let numbers = json.split(|it| !it.is_ascii_digit() && *it != b'.');
+    let mut long = Vec::from_iter(numbers.filter(|it| it.len() > 15));
+    long.sort_unstable();
+    let add = |all: PayloadDigest, number| PayloadDigest::of(&[&all.0[..], number].concat());
+    Ok(long.into_iter().fold(PayloadDigest(hash), add))
 }
 
 struct Hashed([u8; 32]);
@@ -191,6 +197,7 @@ mod tests {
             of(r#"{"a":1,"b":["x"]}"#),
             of(r#"{ "b": ["\u0078"], "a": 1 }"#)
         );
+        assert_ne!(of("100000000000000000001"), of("100000000000000000999"));
         let distinct = [
             "1",
             "\"1\"",

@@ -12,6 +12,7 @@ mod http;
 mod json;
 mod ledger;
 mod mcp;
+mod meaning;
 mod operate;
 #[cfg(feature = "planted-bugs")]
 mod planted;

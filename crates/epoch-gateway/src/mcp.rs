@@ -5,6 +5,7 @@ mod call;
 pub(crate) mod events;
 pub(crate) mod message;
 mod result;
+pub(crate) mod sessions;
 pub(crate) mod stdio;
 pub(crate) mod streamable;
 pub(crate) mod tools;

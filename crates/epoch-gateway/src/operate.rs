@@ -27,15 +27,16 @@ pub(crate) enum Operation {
         args: LedgerArgs,
     },
     /// End a doubt, after you have looked the call up at the upstream.
+    #[command(group = clap::ArgGroup::new("outcome").required(true))]
     Resolve {
         /// The call's id, from `doubts`.
         #[arg(value_parser = |text: &str| text.trim().parse::<Uuid>())]
         call: Uuid,
         /// It took effect. A retry of its intent is not forwarded.
-        #[arg(long, required_unless_present = "not_done")]
+        #[arg(long, group = "outcome")]
         done: bool,
         /// It took no effect, and neither the upstream nor a paused gateway can still act on it.
-        #[arg(long, conflicts_with = "done")]
+        #[arg(long, group = "outcome")]
         not_done: bool,
         /// How you know. It is recorded with your user name.
         #[arg(long)]

@@ -9,16 +9,25 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::gate::{Action, Credentials, Target};
+use crate::meaning::Meanings;
 use crate::refusal::{Refusal, Result};
 use crate::settings::RuleSettings;
 use crate::template::{Template, Values};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+/// Different actions would share such an id.
+const UNSET: &[&str] = &[
+    "null",
+    "None",
+    "undefined",
+    "00000000-0000-0000-0000-000000000000",
+];
 /// Common servers take no longer URL.
 const CHECK_BYTES_MAX: usize = 8 * 1024;
 
 pub(crate) struct Rule {
-    pub(crate) settings: RuleSettings,
+    settings: RuleSettings,
+    pub(crate) meanings: Meanings,
     target: Target<Template>,
     intent: Option<Template>,
     check: Option<Check<Template>>,
@@ -106,6 +115,7 @@ impl Rule {
             target,
             intent: intent.transpose()?,
             check: check.transpose()?,
+            meanings: Meanings::new(&settings)?,
             settings,
         }))
     }
@@ -135,6 +145,10 @@ impl Rule {
                     }
                 };
                 Some(IntentId::parse(&text).or_else(hashed))
+            }
+            None if write.intent.is_some_and(|it| UNSET.contains(&it)) => {
+                let detail = "the intent id looks like an unset variable; give each action its own";
+                return Err(Refusal::invalid(detail));
             }
             None => write.intent.map(IntentId::parse),
         };

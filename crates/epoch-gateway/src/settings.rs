@@ -142,10 +142,15 @@ settings! {
         wait: Span,
         /// How long the upstream has to answer. Default: 60s.
         timeout: Span,
-        /// Further HTTP statuses that mean that the call has ended, and must not be repeated.
+        /// Answers that end a call for good: HTTP statuses, JSON-RPC errors or isError.
+        #[arg(allow_hyphen_values = true)]
         done: Words,
-        /// Further HTTP statuses that mean that it had no effect.
+        /// Answers that mean that it had no effect, and may be repeated.
+        #[arg(allow_hyphen_values = true)]
         not_done: Words,
+        /// Answers after which it may still take effect.
+        #[arg(allow_hyphen_values = true)]
+        in_doubt: Words,
     }
     /// A tool's.
     #[arg(skip)]
@@ -272,7 +277,7 @@ impl Settings {
             .pin
             .as_deref()
             .context("give --pin, as `epochctl key pin` prints it")?;
-        Ok(trimmed(pin).parse()?)
+        trimmed(pin).parse().context("pin")
     }
 
     /// The default does not depend on the working folder, so that all wrappers of a user share it.
@@ -288,6 +293,11 @@ impl Settings {
                 .context("there is no home folder; give --ledger")?
                 .join(rest),
             None if ledger.contains("dbname=") => bail!("write the ledger as a postgresql:// URL"),
+            None if ledger.contains('$')
+                || ["sqlite:", "file:"].iter().any(|it| ledger.starts_with(it)) =>
+            {
+                bail!("ledger is {ledger:?}; give a plain path: variables are not expanded")
+            }
             // SQLite would keep `:memory:` in memory.
             None => std::path::absolute(ledger).context("ledger")?,
         };

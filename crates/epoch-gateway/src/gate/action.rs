@@ -105,8 +105,6 @@ pub(crate) enum Passed<A> {
     Answered {
         answer: A,
         revision: Option<u64>,
-        /// The call, if this answer leaves it in doubt.
-        doubt: Option<Uuid>,
     },
     Replay {
         outcome: Vec<u8>,

@@ -186,6 +186,21 @@ impl Gate {
     }
 }
 
+/// Otherwise the first sign would be refused writes after the next restart.
+pub(super) async fn warn_if_unknown(cluster: epoch_client::Client) {
+    let request = GetRequest {
+        scope: "epoch-gateway".to_owned(),
+        queue_limit: 1,
+    };
+    let answer = Box::pin(cluster.get(request)).await;
+    if answer.is_err_and(|it| it.reason() == Some(Reason::Unauthenticated)) {
+        tracing::error!(
+            "the cluster does not know this gateway, so grants from before its start cannot write; \
+             give --token-file, with `read` on the scopes"
+        );
+    }
+}
+
 fn unverified(error: &VerifyError) -> Refusal {
     match error {
         VerifyError::NoBundle | VerifyError::BundleExpired { .. } => Refusal::not_forwarded(
@@ -219,7 +234,12 @@ fn authorize(action: &Action, entry: &mut Entry) -> Result<()> {
             url: &proof.url,
         };
         let used = ProofVerifier::default().check(&proof.text, presented, wall_ms());
-        call.proof = Some(used.map_err(Refusal::uncertified)?);
+        call.proof = Some(used.map_err(|error| match error {
+            epoch_core::ProofError::Url { .. } => {
+                Refusal::uncertified(format!("{error}, or set the gateway's public_url"))
+            }
+            _ => Refusal::uncertified(error),
+        })?);
     }
     Ok(())
 }

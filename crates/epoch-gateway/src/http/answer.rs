@@ -61,18 +61,7 @@ pub(crate) fn refused(refusal: &Refusal) -> Answer {
 
 pub(super) fn passed(passed: Passed<Answer>) -> Answer {
     let (mut answer, revision) = match passed {
-        Passed::Answered {
-            mut answer,
-            doubt: Some(call),
-            ..
-        } => {
-            set(answer.headers_mut(), "epoch-reason", Reason::CallInDoubt);
-            set(answer.headers_mut(), "epoch-call", call);
-            (answer, None)
-        }
-        Passed::Answered {
-            answer, revision, ..
-        } => (answer, revision),
+        Passed::Answered { answer, revision } => (answer, revision),
         Passed::Replay { outcome, revision } => {
             let mut answer = decode(&outcome).unwrap_or_else(|| omitted(StatusCode::OK));
             set(answer.headers_mut(), "idempotent-replayed", true);

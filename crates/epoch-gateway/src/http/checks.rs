@@ -9,6 +9,7 @@ use bytes::Bytes;
 use epoch_guard::ledger::{CallRecord, Finish, Outcome, Resolution};
 use futures::StreamExt as _;
 use hyper::Request;
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::answer;
@@ -72,9 +73,10 @@ async fn check(server: &Server, call: &CallRecord) -> Result<()> {
         .whole(site.settings.body_bytes_max())
         .await
         .map_err(failed)?;
-    let is_found = check
+    let text = String::from_utf8_lossy(&body);
+    let found = check
         .contains
-        .is_none_or(|it| mentions(&String::from_utf8_lossy(&body), &it));
+        .map_or(Some(true), |it| finds(&text, &it, check.path.contains('?')));
     // Without a cause, the call's gateway has not reported, and may still send it.
     let is_over = call.cause.is_some()
         && check
@@ -82,7 +84,10 @@ async fn check(server: &Server, call: &CallRecord) -> Result<()> {
             .is_some_and(|it| call.doubted_ms >= it);
     let note = format!("GET {} answered {}", check.path, head.status);
     let outcome = match head.status.as_u16() {
-        200 if is_found => Outcome::Done(answer::encode(head.status, &head.headers, &body)),
+        200 if found.is_none() => bail!("{note}, with neither a hit nor a clear miss"),
+        200 if found == Some(true) => {
+            Outcome::Done(answer::encode(head.status, &head.headers, &body))
+        }
         200 | 404 if is_over => Outcome::NotDone,
         200 | 404 => return Ok(()),
         _ => bail!(note),
@@ -108,18 +113,35 @@ async fn check(server: &Server, call: &CallRecord) -> Result<()> {
     Ok(())
 }
 
+/// `None` if the answer is unclear. A search may repeat its query, so in JSON only a whole value
+/// within a list is a hit.
+fn finds(body: &str, wanted: &str, is_search: bool) -> Option<bool> {
+    fn is_listed(json: &Value, in_list: bool, wanted: &str) -> bool {
+        match json {
+            Value::Array(items) => items.iter().any(|it| is_listed(it, true, wanted)),
+            Value::Object(members) => members.values().any(|it| is_listed(it, in_list, wanted)),
+            Value::String(text) => in_list && text == wanted,
+            other => in_list && wanted.parse().is_ok_and(|it: Value| it == *other),
+        }
+    }
+    match body.parse().ok().filter(|_| is_search) {
+        Some(json) if is_listed(&json, false, wanted) => Some(true),
+        Some(_) => (!mentions(body, wanted)).then_some(false),
+        None => Some(mentions(body, wanted)),
+    }
+}
+
 /// Whether `wanted` occurs, but not within a longer word: `order-1` is not in `order-12`. In JSON,
 /// it may be escaped in any way.
 fn mentions(body: &str, wanted: &str) -> bool {
-    let joins = |a: &str, b: &str| {
-        a.ends_with(char::is_alphanumeric) && b.starts_with(char::is_alphanumeric)
-    };
+    let is_word = |it: char| it.is_alphanumeric() || "-_".contains(it);
+    let joins = |a: &str, b: &str| a.ends_with(is_word) && b.starts_with(is_word);
     let has = |text: &str, wanted: &str| {
         let mut found = text.match_indices(wanted);
         found.any(|(at, it)| !joins(&text[..at], it) && !joins(it, &text[at + it.len()..]))
     };
     has(body, wanted)
-        || serde_json::from_str::<serde_json::Value>(body).is_ok_and(|json| {
+        || serde_json::from_str::<Value>(body).is_ok_and(|json| {
             let (json, quoted) = (json.to_string(), serde_json::json!(wanted).to_string());
             has(&json, wanted) || has(&json, &quoted[1..quoted.len() - 1])
         })
@@ -128,6 +150,18 @@ fn mentions(body: &str, wanted: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_search_that_repeats_its_query_has_no_hit() {
+        for (body, found) in [
+            (r#"{"query":"a-1","data":[{"ref":"a-1"}]}"#, Some(true)),
+            (r#"{"query":"a-1","data":[]}"#, None),
+            (r#"{"links":["/mail?ref=a-1"],"data":[]}"#, None),
+            (r#"[{"ref":"a-1-b"}]"#, Some(false)),
+        ] {
+            assert_eq!(finds(body, "a-1", true), found, "{body}");
+        }
+    }
 
     #[test]
     fn a_check_finds_escaped_text_and_no_part_of_a_word() {

@@ -58,9 +58,8 @@ impl Server {
                 let posting = mcp::streamable::post(&self.gate, &site, tools, head, body);
                 return Ok(Box::pin(posting).await);
             }
-            // It ends a session.
             if head.method == Method::DELETE && body.is_empty() {
-                return Ok(site.upstream.pass(head, body, timeout).await);
+                return Ok(Box::pin(mcp::streamable::delete(site.clone(), head.clone())).await);
             }
         }
         let found = site
@@ -73,7 +72,7 @@ impl Server {
                 if let Some(rule) = &route.rule {
                     let action =
                         write::action(site.credentials(head)?, rule, head, &content, &captures)?;
-                    let passing = write::pass(&self.gate, &site, route, action, head, body.clone());
+                    let passing = write::pass(&self.gate, &site, rule, action, head, body.clone());
                     return Ok(Box::pin(passing).await);
                 }
                 route.timeout

@@ -86,7 +86,8 @@ where
         Some(Piece::End(end)) => return whole(end.unwrap_or_else(|it| refused(&it))),
         Some(Piece::Chunk(_)) | None => unreachable!("a head or an end comes first"),
     };
-    head.headers.remove("content-length");
+    // Otherwise nginx holds events back.
+    super::answer::set(&mut head.headers, "x-accel-buffering", "no");
     let frames = stream::unfold(Some(pieces), move |pieces| async move {
         let mut pieces = pieces?;
         Some(match pieces.next().await? {

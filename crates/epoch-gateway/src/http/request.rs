@@ -168,22 +168,25 @@ pub(crate) struct Content<'a> {
     bytes: &'a [u8],
     /// Or why its fields cannot be read.
     is_form: Result<bool>,
+    /// Whether it is neither JSON nor a form.
+    is_opaque: bool,
     pub(crate) digest: PayloadDigest,
 }
 
 impl<'a> Content<'a> {
     pub(crate) fn of(head: &Parts, bytes: &'a [u8]) -> Result<Self> {
-        let kind = media_type(&head.headers)?;
+        let (kind, mut is_opaque) = (media_type(&head.headers)?, bytes.is_empty());
+        // As `curl -d` sends JSON. Without `=`, it has no field as a form either.
+        let is_mislabelled = || bytes.starts_with(b"{") && !bytes.contains(&b'=');
         let (is_form, digest) = if kind == "application/json" || kind.ends_with("+json") {
             let digest = json::digest(without_bom(bytes));
             refuse_override(json::find(bytes, "_method")?.is_some())?;
             (digest.clone().map(|_| false), digest.ok())
-        } else if kind == "application/x-www-form-urlencoded"
-            && !bytes.trim_ascii().starts_with(b"{")
-        {
+        } else if kind == "application/x-www-form-urlencoded" && !is_mislabelled() {
             refuse_override(field(bytes, "_method")?.is_some())?;
             (Ok(true), None)
         } else {
+            is_opaque = true;
             let detail = "the route reads the body; send it uncompressed and in UTF-8, with Content-Type: application/json, or as a URL-encoded form";
             (
                 Err(Refusal::invalid(detail)),
@@ -193,8 +196,17 @@ impl<'a> Content<'a> {
         Ok(Self {
             bytes,
             is_form,
+            is_opaque,
             digest: digest.unwrap_or_else(|| PayloadDigest::of(bytes)),
         })
+    }
+
+    pub(super) fn value_if_readable(&self, name: &str) -> Result<Option<String>> {
+        if self.is_opaque {
+            Ok(None)
+        } else {
+            self.value(name)
+        }
     }
 
     pub(crate) fn value(&self, name: &str) -> Result<Option<String>> {

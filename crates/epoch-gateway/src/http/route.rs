@@ -3,17 +3,17 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use epoch_guard::ledger::Outcome;
-use hyper::{Method, StatusCode};
+use anyhow::{Result, ensure};
+use hyper::Method;
 
 use super::request::is_read;
 use crate::rule::Rule;
 use crate::settings::RuleSettings;
 use crate::template::Template;
 
-/// Servers send these before they act, and expect the request again.
-const NOT_DONE: &[u16] = &[307, 308, 401, 403, 407, 408, 421, 425, 429];
+/// HTTP's and WebDAV's. A route with a mistyped method would leave its requests to a laxer one.
+const METHODS: &str = "GET HEAD OPTIONS POST PUT PATCH DELETE QUERY PURGE \
+    COPY LOCK MERGE MKCOL MOVE PROPFIND PROPPATCH REPORT SEARCH UNLOCK";
 
 /// The values of a path's variables.
 pub(crate) type Captures<'a> = Vec<(&'a str, String)>;
@@ -25,8 +25,6 @@ pub(crate) struct Route {
     segments: Vec<Template>,
     /// The variable for all further segments.
     rest: Option<String>,
-    done: Vec<StatusCode>,
-    not_done: Vec<StatusCode>,
     pub(super) timeout: Duration,
     /// `None` if it is read-only.
     pub(crate) rule: Option<Rule>,
@@ -38,6 +36,18 @@ impl Route {
             settings.path.is_some() || settings.read_only != Some(true),
             "read_only needs a path"
         );
+        ensure!(
+            settings.name.is_none(),
+            "`name` belongs under [[tool]]; a route has a path"
+        );
+        let methods = settings.methods.clone().unwrap_or_default().0;
+        for method in &methods {
+            let is_known = METHODS.split(' ').any(|it| it.eq_ignore_ascii_case(method));
+            ensure!(
+                is_known,
+                "{method:?} is no method; list them as in POST,PUT, or none for all writes"
+            );
+        }
         let path = settings.path.as_deref().map_or("/{*path}", str::trim);
         let (fixed, rest) = match path.strip_suffix('}').and_then(|it| it.rsplit_once("/{*")) {
             Some((fixed, rest)) if !rest.contains('}') => (fixed, Some(rest.to_owned())),
@@ -63,19 +73,7 @@ impl Route {
                 .chain(["query.", "header.", "body."]),
         );
         Ok(Self {
-            methods: settings.methods.clone().unwrap_or_default().0,
-            done: settings
-                .done
-                .clone()
-                .unwrap_or_default()
-                .parsed()
-                .context("done")?,
-            not_done: settings
-                .not_done
-                .clone()
-                .unwrap_or_default()
-                .parsed()
-                .context("not_done")?,
+            methods,
             timeout: settings.timeout(),
             rule: Rule::new(settings, &variables, Some(upstream))?,
             segments,
@@ -115,15 +113,22 @@ impl Route {
         Some(captures)
     }
 
-    pub(super) fn outcome(&self, status: StatusCode, stored: impl FnOnce() -> Vec<u8>) -> Outcome {
-        if self.done.contains(&status) {
-            Outcome::Done(stored())
-        } else if self.not_done.contains(&status) || NOT_DONE.contains(&status.as_u16()) {
-            Outcome::NotDone
-        } else if status.as_u16() >= 500 {
-            Outcome::InDoubt(format!("the upstream answered {status}"))
-        } else {
-            Outcome::Done(stored())
-        }
+    /// Whether it takes every request of a later route.
+    pub(super) fn hides(&self, later: &Self) -> bool {
+        let sample = |it: &Template| {
+            it.render(&|_| Ok(Some("\0".into())), false)
+                .unwrap_or_default()
+                .into()
+        };
+        let path = Vec::from_iter(later.segments.iter().map(sample));
+        let takes = |method: &str| {
+            method
+                .to_uppercase()
+                .parse()
+                .is_ok_and(|it| self.matches(&it, &path).is_some())
+        };
+        (self.rest.is_some() || later.rest.is_none())
+            && later.methods.iter().all(|it| takes(it))
+            && (!later.methods.is_empty() || takes("ANY"))
     }
 }

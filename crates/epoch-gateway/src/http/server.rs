@@ -106,10 +106,14 @@ impl Server {
         let places = Arc::new(Semaphore::new(connections_max()));
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
             match listener.accept().await {
-                Ok((stream, _)) => {
+                Ok((mut stream, _)) => {
                     let server = Arc::clone(self);
                     connections.spawn(async move {
-                        if let Err(error) = server.converse(stream).await {
+                        if let Err(error) = server.converse(&mut stream).await {
+                            // To HTTP/1.0, which nginx speaks, only a reset shows that an answer was cut.
+                            if error.downcast_ref().is_some_and(hyper::Error::is_user) {
+                                drop(stream.set_zero_linger());
+                            }
                             tracing::debug!("a connection has failed: {error:#}");
                         }
                         drop(place);
@@ -123,7 +127,7 @@ impl Server {
         }
     }
 
-    async fn converse(&self, stream: TcpStream) -> Result<()> {
+    async fn converse(&self, stream: &mut TcpStream) -> Result<()> {
         stream.set_nodelay(true)?;
         let tls = self.site.load().tls.clone();
         let stream = match tls {

@@ -1,8 +1,8 @@
 //! All that a reload replaces: routes, tools, the upstream and the TLS certificate.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
 use hyper::http::request::Parts;
@@ -16,6 +16,7 @@ use super::request::header;
 use super::route::Route;
 use super::upstream::Upstream;
 use crate::gate::{Credentials, Proof};
+use crate::mcp::sessions::Sessions;
 use crate::mcp::tools::Tools;
 use crate::refusal;
 use crate::settings::{Settings, pair, read_text};
@@ -26,9 +27,10 @@ pub(crate) struct Site {
     pub(super) routes: Vec<Arc<Route>>,
     /// If the upstream is an MCP server.
     pub(super) tools: Option<Tools>,
+    pub(crate) sessions: Arc<Sessions>,
     pub(super) tls: Option<TlsAcceptor>,
     /// [`Site::files`], before they were read.
-    pub(super) files: Vec<Option<SystemTime>>,
+    pub(super) files: Vec<Option<(i64, i64)>>,
     is_loopback: bool,
 }
 
@@ -46,11 +48,19 @@ impl Site {
                 let route = Route::new(route.with_defaults(&settings.rule), &upstream.url);
                 route.map(Arc::new).context(format!("route {number}"))
             });
-        let routes: Vec<_> = routes.collect::<Result<_>>()?;
+        let routes: Vec<Arc<Route>> = routes.collect::<Result<_>>()?;
         ensure!(
             is_mcp || !routes.is_empty(),
             "there is no route; give --scope or --scope-prefix, or a [[route]] in --config"
         );
+        for (index, route) in routes.iter().enumerate().take(settings.route.len()) {
+            let is_hidden = routes[..index].iter().any(|it| it.hides(route));
+            ensure!(
+                !is_hidden,
+                "route {} never applies; put it before the wider one",
+                index + 1
+            );
+        }
         let tls = acceptor(&settings)?;
         ensure!(
             tls.is_some() || is_loopback || settings.allow_plaintext == Some(true),
@@ -64,6 +74,7 @@ impl Site {
             upstream,
             routes,
             tools,
+            sessions: Arc::default(),
             tls,
             files,
             is_loopback,
@@ -78,11 +89,14 @@ impl Site {
             )*};
         }
         fixed!(listen pin ledger schema endpoints ca cert key token_file audience signatures trust_file body_max log);
-        Self::new(new, self.is_loopback)
+        Ok(Self {
+            sessions: Arc::clone(&self.sessions),
+            ..Self::new(new, self.is_loopback)?
+        })
     }
 
     /// When the files that are renewed in place were last changed.
-    pub(super) fn files(it: &Settings) -> Vec<Option<SystemTime>> {
+    pub(super) fn files(it: &Settings) -> Vec<Option<(i64, i64)>> {
         let paths = [
             &it.header_file,
             &it.tls_cert,
@@ -90,7 +104,9 @@ impl Site {
             &it.tls_client_ca,
         ];
         let files = paths.map(|path| path.as_ref()?.metadata().ok().filter(|it| it.is_file()));
-        files.map(|file| file?.modified().ok()).into()
+        files
+            .map(|file| file.map(|it| (it.ctime(), it.ctime_nsec())))
+            .into()
     }
 
     pub(crate) fn credentials(&self, head: &Parts) -> refusal::Result<Credentials> {

@@ -168,6 +168,18 @@ impl Upstream {
         {
             set(headers, "location", location);
         }
+        // Clients follow links for their next page, and most take only absolute ones.
+        if !self.public_url.is_empty()
+            && let hyper::header::Entry::Occupied(mut links) = headers.entry(hyper::header::LINK)
+        {
+            for link in links.iter_mut() {
+                let own = String::from_utf8_lossy(link.as_bytes()).replace(
+                    &format!("<{}/", self.url),
+                    &format!("<{}/", self.public_url),
+                );
+                *link = own.try_into().unwrap_or_else(|_| link.clone());
+            }
+        }
         Ok(response)
     }
 

@@ -3,19 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use epoch_guard::ledger::OUTCOME_BYTES_MAX;
+use epoch_guard::ledger::{OUTCOME_BYTES_MAX, Outcome};
 use futures::TryFutureExt as _;
 use hyper::Response;
+use hyper::body::Body as _;
 use hyper::http::request::Parts;
+use uuid::Uuid;
 
 use super::answer::{self, Answer};
 use super::body::Body;
 use super::relay::{self, Relay};
 use super::request::{self, Content, field, header, query};
-use super::route::{Captures, Route};
+use super::route::Captures;
 use super::site::Site;
-use super::upstream::{Reply, is_event_stream};
+use super::upstream::Reply;
 use crate::gate::{Action, Credentials, Gate, Permit, Sent};
+use crate::meaning::{Meaning, Meanings};
 use crate::refusal::{Refusal, Result};
 use crate::rule::{Rule, Write, hash};
 
@@ -38,7 +41,7 @@ pub(crate) fn action(
         Some(("header", name)) => Ok(header(&head.headers, name)?.map(Into::into)),
         Some(("query", name)) => agreed(
             field(query(head), name)?,
-            content.value(name).unwrap_or(None),
+            content.value_if_readable(name)?,
             name,
         ),
         Some((_, name)) => agreed(content.value(name)?, field(query(head), name)?, name),
@@ -62,13 +65,13 @@ pub(crate) fn action(
 pub(super) async fn pass(
     gate: &Arc<Gate>,
     site: &Site,
-    route: &Arc<Route>,
+    rule: &Rule,
     action: Action,
     head: &Parts,
     body: Bytes,
 ) -> Response<Body> {
     let mut request = site.upstream.request(head, body);
-    let (gate, upstream, route) = (gate.clone(), site.upstream.clone(), route.clone());
+    let (gate, upstream, meanings) = (gate.clone(), site.upstream.clone(), rule.meanings.clone());
     let call = |relay| {
         let send = |permit: Permit| async move {
             if let Some((scope, intent)) = &permit.intent
@@ -78,30 +81,50 @@ pub(super) async fn pass(
                 let key = hash(&format!("{}\n{}", scope.as_str(), intent.as_str()));
                 answer::set(request.headers_mut(), "idempotency-key", key);
             }
-            receive(upstream.call(request, Some(permit)).await?, &route, relay).await
+            let call = permit.call;
+            let response = upstream.call(request, Some(permit)).await?;
+            receive(response, call, &meanings, relay).await
         };
         gate.pass(action, send).map_ok(answer::passed)
     };
-    relay::respond(call, |_streamed| Bytes::new()).await
+    relay::respond(call, |rest| rest).await
 }
 
 /// Reads the answer to its end, because the upstream may act until then.
-async fn receive(response: Response<Reply>, route: &Route, mut relay: Relay) -> Sent<Answer> {
-    let (head, mut body) = response.into_parts();
-    let (mut kept, mut is_streamed) = (Vec::new(), is_event_stream(&head.headers));
-    while let Some(mut chunk) = body.chunk().await? {
+/// Returns what it has not streamed.
+async fn receive(
+    response: Response<Reply>,
+    call: Uuid,
+    meanings: &Meanings,
+    mut relay: Relay,
+) -> Sent<Answer> {
+    let (mut head, mut body) = response.into_parts();
+    let meaning = meanings.of(head.status.as_str());
+    if meaning == Meaning::InDoubt {
+        answer::set(
+            &mut head.headers,
+            "epoch-reason",
+            epoch_core::Reason::CallInDoubt,
+        );
+        answer::set(&mut head.headers, "epoch-call", call);
+    }
+    let kind = request::media_type(&head.headers).unwrap_or_default();
+    let is_stream = ["text/event-stream", "application/x-ndjson"].contains(&kind.as_str());
+    let (mut kept, mut rest) = (Vec::new(), Vec::new());
+    while let Some(chunk) = body.chunk().await? {
         if kept.len() <= OUTCOME_BYTES_MAX {
             kept.extend_from_slice(&chunk);
         }
-        if !is_streamed && kept.len() > OUTCOME_BYTES_MAX {
-            (is_streamed, chunk) = (true, kept.clone().into());
-        }
-        if is_streamed {
-            relay.stream(&head, chunk).await;
+        rest.extend_from_slice(&chunk);
+        // With a known length, the last chunk would complete the answer.
+        if (is_stream || kept.len() > OUTCOME_BYTES_MAX) && !body.is_end_stream() {
+            relay.stream(&head, std::mem::take(&mut rest).into()).await;
         }
     }
-    let outcome = route.outcome(head.status, || {
-        answer::encode(head.status, &head.headers, &kept)
-    });
-    Ok((Answer::from_parts(head, kept.into()), outcome))
+    let outcome = match meaning {
+        Meaning::Done => Outcome::Done(answer::encode(head.status, &head.headers, &kept)),
+        Meaning::NotDone => Outcome::NotDone,
+        Meaning::InDoubt => Outcome::InDoubt(format!("the upstream answered {}", head.status)),
+    };
+    Ok((Answer::from_parts(head, rest.into()), outcome))
 }

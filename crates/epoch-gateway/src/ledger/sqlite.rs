@@ -33,6 +33,7 @@ impl<T, F> Operation<T> for F where
 
 struct Job {
     writes: bool,
+    /// `None` asks for a checkpoint.
     operation: Option<Box<dyn Operation<()>>>,
     committed: oneshot::Sender<Result<(), String>>,
 }
@@ -62,6 +63,9 @@ impl Committer {
                 opened => break opened?,
             }
         };
+        tracing::info!(?path, "the ledger is open");
+        // SQLite takes no locks on this file, so closing it drops none.
+        let turn = File::open(format!("{}-wal", path.canonicalize()?.display()))?;
         let (path, inode) = (path.to_owned(), path.metadata()?.ino());
         let (sender, mut queue) = mpsc::channel::<Job>(QUEUED_MAX);
         let work = move || {
@@ -69,9 +73,8 @@ impl Committer {
             while queue.blocking_recv_many(&mut jobs, BATCH_MAX) > 0 {
                 // Other processes would open the new file, and see none of this one's fences.
                 let result = match path.metadata().is_ok_and(|it| it.ino() == inode) {
-                    true => {
-                        commit(&mut ledger, &mut jobs).map_err(|it| epoch_core::error_chain(&it))
-                    }
+                    true => commit(&mut ledger, &turn, &mut jobs)
+                        .map_err(|it| epoch_core::error_chain(&it)),
                     false => Err(
                         "its file was deleted or replaced, so the gateway needs a restart".into(),
                     ),
@@ -100,25 +103,43 @@ impl Committer {
         writes: bool,
         operation: impl Operation<T>,
     ) -> Result<T> {
-        let ((keep, value), (committed, commit)) = (oneshot::channel(), oneshot::channel());
+        let (keep, value) = oneshot::channel();
         let operation =
             |batch: &mut LedgerBatch<'_>| operation(batch).map(|it| drop(keep.send(it)));
+        self.submit(writes, Some(Box::new(operation))).await?;
+        Ok(value.await?)
+    }
+
+    pub(crate) async fn checkpoint(&self) -> Result<()> {
+        self.submit(false, None).await
+    }
+
+    async fn submit(&self, writes: bool, operation: Option<Box<dyn Operation<()>>>) -> Result<()> {
+        let (committed, commit) = oneshot::channel();
         let job = Job {
             writes,
-            operation: Some(Box::new(operation)),
+            operation,
             committed,
         };
         ensure!(self.0.try_send(job).is_ok(), "its disk is too slow");
         let result = timeout(ANSWER_WITHIN, commit)
             .await
             .context(MayHaveCommitted)??;
-        result.map_err(|cause| anyhow!(cause))?;
-        Ok(value.await?)
+        result.map_err(|cause| anyhow!(cause))
     }
 }
 
-fn commit(ledger: &mut SqliteLedger, jobs: &mut [Job]) -> Result<(), GuardError> {
-    let mut batch = ledger.batch(jobs.iter().any(|job| job.writes), wall_ms)?;
+fn commit(ledger: &mut SqliteLedger, turn: &File, jobs: &mut [Job]) -> Result<(), GuardError> {
+    if jobs.iter().any(|job| job.operation.is_none()) {
+        ledger.checkpoint()?;
+    }
+    let writes = jobs.iter().any(|job| job.writes);
+    // SQLite's waiters poll, so a busy process would starve the others. The one that holds `turn` is
+    // next. This is only for fairness, so its errors do not matter.
+    drop(writes.then(|| turn.lock()));
+    let batch = ledger.batch(writes, wall_ms);
+    drop(turn.unlock());
+    let mut batch = batch?;
     for operation in jobs.iter_mut().filter_map(|job| job.operation.take()) {
         operation(&mut batch)?;
     }

@@ -12,14 +12,9 @@ use super::message::{Message, TOOLS_CALL, with_id};
 use super::result;
 use crate::gate::{Action, Failure, Gate, Passed, Permit, Sent};
 use crate::json::{self, Object};
+use crate::meaning::{IS_ERROR, Meaning, Meanings};
 use crate::refusal::{Result, excerpt};
 
-/// Errors from before the tool runs: JSON-RPC's for the envelope, MCP's for headers, capabilities
-/// and version, and "URL elicitation required". Not "invalid params": servers also say that of a
-/// tool's output.
-const REJECTED: &[i32] = &[-32700, -32600, -32601, -32020, -32021, -32022, -32042];
-/// The SDKs' errors for a closed connection, a time-out and a cancellation. The tool may still run.
-const ABANDONED: &[i32] = &[-32000, -32001, -32800];
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 pub(super) enum Request<'a> {
@@ -58,12 +53,13 @@ pub(super) async fn pass<T: Transport>(
     gate: Arc<Gate>,
     action: Result<Action>,
     message: Message,
+    meanings: Meanings,
     transport: T,
 ) -> Response<T::Rejection> {
     let id = message.id.clone();
     let passed = match action {
         Ok(action) => {
-            gate.pass(action, |permit| send(transport, message, permit))
+            gate.pass(action, |permit| send(transport, message, meanings, permit))
                 .await
         }
         Err(refusal) => {
@@ -86,13 +82,14 @@ pub(super) async fn pass<T: Transport>(
     Response::Message(with_id(&response, &id))
 }
 
-fn at(message: &[u8], path: &str) -> Option<String> {
+pub(super) fn at(message: &[u8], path: &str) -> Option<String> {
     json::find(message, path).unwrap_or_default()
 }
 
 async fn send<T: Transport>(
     mut transport: T,
     call: Message,
+    meanings: Meanings,
     permit: Permit,
 ) -> Sent<Response<T::Rejection>> {
     let sent = transport.exchange(Request::Call(permit), &call.id, call.bytes.clone());
@@ -101,25 +98,32 @@ async fn send<T: Transport>(
         rejected => return Ok((rejected, Outcome::NotDone)),
     };
     let kind = at(&response, "result.resultType").unwrap_or_default();
-    let code = at(&response, "error.code")
-        .and_then(|it| it.parse().ok())
-        .unwrap_or(1);
-    if kind == "input_required" || REJECTED.contains(&code) {
+    if kind == "input_required" {
         return Ok((Response::Message(response), Outcome::NotDone));
-    } else if ABANDONED.contains(&code) {
-        let text = excerpt(&at(&response, "error.message").unwrap_or_default());
-        return Err(Failure::Lost(format!(
-            "the server gave up on it ({code}: {text})"
-        )));
     }
     let flat = at(&response, "result.taskId").filter(|_| kind == "task");
-    if let Some(task) = flat.or_else(|| at(&response, "result.task.taskId")) {
+    let task = flat.or_else(|| at(&response, "result.task.taskId"));
+    if let Some(task) = &task {
         transport.answer_early(with_id(&response, &call.id)).await;
-        let ended = follow(&mut transport, &call, &task).await;
-        let lost = || Failure::Lost(format!("its task {} was cancelled or lost", excerpt(&task)));
+        let ended = follow(&mut transport, &call, task).await;
+        let lost = || Failure::Lost(format!("its task {} was cancelled or lost", excerpt(task)));
         response = ended.ok_or_else(lost)?;
     }
-    let outcome = Outcome::Done(result::encode(&response));
+    let failure = at(&response, "result.isError")
+        .filter(|it| it == "true")
+        .map(|_| IS_ERROR.to_owned());
+    let code = failure
+        .or_else(|| at(&response, "error.code").filter(|it| it.starts_with('-')))
+        .unwrap_or_default();
+    let outcome = match meanings.of(&code) {
+        // A task has run, whatever the server says of the request for its result.
+        Meaning::NotDone if task.is_none() || code == IS_ERROR => Outcome::NotDone,
+        Meaning::Done => Outcome::Done(result::encode(&response)),
+        Meaning::InDoubt | Meaning::NotDone => {
+            let text = excerpt(&at(&response, "error.message").unwrap_or_default());
+            return Err(Failure::Lost(format!("the server answered {code} {text}")));
+        }
+    };
     Ok((Response::Message(response), outcome))
 }
 

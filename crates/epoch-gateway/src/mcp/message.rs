@@ -91,6 +91,11 @@ pub(super) fn response_id(message: &[u8]) -> Option<Value> {
     envelope.method.is_none().then_some(envelope.id)
 }
 
+/// Some servers cut a text within a character. Clients replace such bytes too.
+pub(super) fn as_utf8(message: &[u8]) -> Bytes {
+    String::from_utf8_lossy(message).into_owned().into()
+}
+
 pub(super) fn with_id(message: &[u8], id: &Value) -> Bytes {
     Object::parse(message)
         .unwrap_or_default()

@@ -58,8 +58,7 @@ pub(super) fn encode(response: &[u8]) -> Vec<u8> {
 pub(super) fn replayed(outcome: &[u8], revision: u64) -> Vec<u8> {
     let stored = outcome.strip_prefix(MAGIC);
     // As an error, because clients check any other result against the tool's output schema.
-    let text =
-        "Already done: this call was made before, but its result is not stored. Do not repeat it.";
+    let text = "This call was made before, but its result is not stored. Do not repeat it.";
     let keys = [
         ("replayed", true.into()),
         ("revision", revision.into()),
@@ -93,7 +92,7 @@ pub(super) fn refused(refusal: &Refusal) -> Vec<u8> {
         }
         Reason::NotForwarded => "the tool is unavailable. Not run. Try the same call again later.",
         Reason::IntentReused => {
-            "this action was taken before, with other arguments. Not run. Do not retry."
+            "this action was tried before, with other arguments. Not run. Do not retry."
         }
         Reason::RevisionMismatch => "the data has changed since it was read. Not run.",
         Reason::InvalidArgument | Reason::TooLarge => &format!("{}. Not run.", refusal.detail),

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tokio::io::BufReader;
 use tokio::process::{Child, Command};
+use tokio::signal::unix;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -28,8 +29,10 @@ use crate::gate::{Action, Credentials, Failure, Gate};
 use crate::refusal::{self, Refusal};
 use crate::settings::{Settings, WrongSettings, read_text};
 
-/// How long the server has to exit after the end of its input, and again after SIGTERM.
-const EXIT_WITHIN: Duration = Duration::from_secs(5);
+/// How long the server has to exit after the end of its input, and again after SIGTERM. Clients
+/// give the wrapper 2 s for each.
+const EXIT_WITHIN: Duration = Duration::from_millis(1_500);
+const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
 struct Wrapper<'a> {
     settings: &'a Settings,
@@ -52,11 +55,20 @@ pub(crate) async fn wrap(
         .args(arguments)
         .env_remove("EPOCH_CERT_FILE")
         .env_remove("EPOCH_LEDGER")
+        .env_remove("EPOCHCTL_TOKEN_FILE")
+        .env_remove("EPOCHCTL_KEY")
+        // A signal to the client's group must not end it in the middle of a call.
+        .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot start {}", program.display()))?;
+    let group = server
+        .id()
+        .and_then(|it| Pid::from_raw(it.try_into().ok()?));
+    let signal = |signal| group.is_some_and(|it| kill_process_group(it, signal).is_ok());
+    let mut hangup = unix::signal(unix::SignalKind::hangup())?;
     let output = server.stdout.take().context("the server has no output")?;
     let pipes = Pipes::new(server.stdin.take());
     let mut relaying = tokio::spawn(Arc::clone(&pipes).relay(output, settings.body_bytes_max()));
@@ -71,33 +83,41 @@ pub(crate) async fn wrap(
     tokio::select! {
         () = wrapper.serve() => {}
         _ = stop => {}
-        _ = server.wait() => {}
+        _ = hangup.recv() => {}
+        // Its children would keep the output open.
+        _ = server.wait() => { signal(Signal::TERM); }
         _ = &mut relaying => {}
     }
     // Many servers exit at the end of their input, in the middle of a call.
     wrapper.gate.drain().await;
-    let code = end(&mut server, &wrapper.pipes).await;
+    let code = end(&mut server, &wrapper.pipes, signal).await;
+    if code.is_err() {
+        signal(Signal::KILL);
+    }
     let last_answers = async {
         wrapper.calls.wait().await;
         if !relaying.is_finished() {
             drop(relaying.await);
         }
+        wrapper.pipes.flush().await;
     };
-    timeout(EXIT_WITHIN, last_answers).await.unwrap_or_default();
+    timeout(LAST_ANSWERS_WITHIN, last_answers)
+        .await
+        .unwrap_or_default();
     code
 }
 
-async fn end(server: &mut Child, pipes: &Pipes) -> Result<ExitCode> {
+async fn end(
+    server: &mut Child,
+    pipes: &Pipes,
+    signal: impl Fn(Signal) -> bool,
+) -> Result<ExitCode> {
     let closing = async {
         pipes.close().await;
         server.wait().await
     };
-    if timeout(EXIT_WITHIN, closing).await.is_err()
-        && let Some(pid) = server
-            .id()
-            .and_then(|it| Pid::from_raw(it.try_into().ok()?))
-    {
-        kill_process(pid, Signal::TERM)?;
+    if timeout(EXIT_WITHIN, closing).await.is_err() {
+        signal(Signal::TERM);
     }
     let status = timeout(EXIT_WITHIN, server.wait())
         .await
@@ -148,7 +168,8 @@ impl Wrapper<'_> {
             pipes: Arc::clone(&pipes),
             early,
         };
-        let passing = call::pass(self.gate.clone(), self.action(&message), message, transport);
+        let (action, meanings) = (self.action(&message), self.tools.meanings(&message));
+        let passing = call::pass(self.gate.clone(), action, message, meanings, transport);
         let token = over.clone();
         self.calls.spawn(async move {
             let response = tokio::select! {

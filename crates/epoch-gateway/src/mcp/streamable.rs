@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::call::{self, Request, Response, Transport};
 use super::events::EventReader;
-use super::message::{Message, one_line, response_id};
+use super::message::{Message, as_utf8, one_line, response_id};
 use super::result;
 use super::tools::Tools;
 use crate::gate::{Failure, Gate};
@@ -22,6 +22,7 @@ use crate::http::relay::{self, Relay};
 use crate::http::request::{header, media_type, summary};
 use crate::http::site::Site;
 use crate::http::upstream::{Reply, is_event_stream};
+use crate::meaning::{Meaning, Meanings};
 use crate::refusal::{self, Refusal};
 
 const JSON: &str = "application/json";
@@ -61,18 +62,41 @@ pub(crate) async fn post(
     let action = site
         .credentials(head)
         .and_then(|it| tools.action(&message, it));
+    let meanings = tools.meanings(&message);
     let call = |relay| {
         let transport = Streamable {
             site: Arc::clone(site),
             head: head.clone(),
             relay,
+            meanings: meanings.clone(),
+            _session: site.sessions.enter(&head.headers),
         };
-        call::pass(Arc::clone(gate), action, message, transport).map(|response| match response {
-            Response::Message(message) => Ok(typed(JSON, message)),
-            Response::Rejected(answer) => Ok(answer),
+        call::pass(Arc::clone(gate), action, message, meanings, transport).map(|response| {
+            match response {
+                Response::Message(message) => Ok(typed(JSON, message)),
+                Response::Rejected(answer) => Ok(answer),
+            }
         })
     };
     relay::respond(call, |message| event(&message)).await
+}
+
+/// Ends a session, but only after its calls. The caller need not wait for those.
+pub(crate) async fn delete(site: Arc<Site>, head: Parts) -> hyper::Response<Body> {
+    let is_busy = site.sessions.open_call(&head.headers).is_some();
+    let deleting = async move {
+        while let Some(call) = site.sessions.open_call(&head.headers) {
+            call.cancelled().await;
+        }
+        site.upstream
+            .pass(&head, Bytes::new(), site.settings.rule.timeout())
+            .await
+    };
+    if !is_busy {
+        return deleting.await;
+    }
+    tokio::spawn(deleting);
+    whole(Answer::default())
 }
 
 /// A proxy behind the gateway may route by the headers, so they must agree with the body.
@@ -111,6 +135,8 @@ struct Streamable {
     /// The caller's, with its session and credentials.
     head: Parts,
     relay: Relay,
+    meanings: Meanings,
+    _session: Option<tokio_util::sync::DropGuard>,
 }
 
 impl Transport for Streamable {
@@ -137,9 +163,22 @@ impl Transport for Streamable {
         }
         let (head, body) = response.into_parts();
         let body = body.whole(self.site.settings.body_bytes_max()).await?;
-        match head.status.as_u16() {
-            300..500 => Ok(Response::Rejected(Answer::from_parts(head, body))),
-            200..300 if response_id(&body).as_ref() == Some(id) => Ok(Response::Message(body)),
+        let code = call::at(&body, "error.code").unwrap_or_default();
+        let is_response = response_id(&body).as_ref() == Some(id);
+        match (
+            head.status.as_u16(),
+            self.meanings.listed(head.status.as_str()),
+        ) {
+            (200..300, _) | (_, Some(Meaning::Done)) if is_response => {
+                Ok(Response::Message(as_utf8(&body)))
+            }
+            // Some servers send a tool's own error with this status.
+            (400, None) if is_response && self.meanings.of(&code) == Meaning::Done => {
+                Ok(Response::Message(as_utf8(&body)))
+            }
+            (300..500, None) | (_, Some(Meaning::NotDone)) => {
+                Ok(Response::Rejected(Answer::from_parts(head, body)))
+            }
             _ => Err(Failure::Lost(format!(
                 "the server answered {} without a result",
                 head.status
@@ -163,14 +202,15 @@ impl Streamable {
         let mut resume = self.head.clone();
         resume.method = Method::GET;
         while response.status().is_success() {
-            let (head, mut body) = response.into_parts();
+            let (mut head, mut body) = response.into_parts();
+            head.headers.remove("content-length");
             let mut reader = EventReader::default();
             while let Ok(Some(chunk)) = body.chunk().await {
                 for data in reader.push(&chunk) {
                     if response_id(&data).as_ref() == Some(id) {
                         // Reading on to the stream's end keeps the connection.
                         tokio::spawn(tokio::time::timeout(RESUME_AFTER, body.whole(1_024)));
-                        return Ok(data.into());
+                        return Ok(as_utf8(&data));
                     }
                     self.relay.stream(&head, event(&data)).await;
                 }

@@ -9,6 +9,7 @@ use epoch_core::Reason;
 use super::message::{Message, TOOLS_CALL};
 use crate::gate::{Action, Credentials, Proof};
 use crate::json::{self, Object};
+use crate::meaning::Meanings;
 use crate::refusal::{Refusal, Result, excerpt};
 use crate::rule::{Rule, Write};
 use crate::settings::Settings;
@@ -60,6 +61,19 @@ impl Tools {
         (message.tool.as_ref()).is_some_and(|tool| !matches!(self.named.get(tool), Some(None)))
     }
 
+    fn rule(&self, message: &Message) -> Option<&Rule> {
+        self.named
+            .get(message.tool.as_ref()?)
+            .unwrap_or(&self.others)
+            .as_ref()
+    }
+
+    pub(super) fn meanings(&self, message: &Message) -> Meanings {
+        self.rule(message)
+            .map(|it| it.meanings.clone())
+            .unwrap_or_default()
+    }
+
     /// What the message itself presents replaces the transport's `credentials`.
     pub(crate) fn action(&self, message: &Message, mut credentials: Credentials) -> Result<Action> {
         let tool = message.tool.as_deref().unwrap_or_default();
@@ -79,7 +93,7 @@ impl Tools {
             return Ok(Action::barrier(credentials, self.barrier_wait));
         }
         let unknown = "the gateway has no rule for this tool; have its operator add one";
-        let rule = self.named.get(tool).unwrap_or(&self.others).as_ref();
+        let rule = self.rule(message);
         let rule = rule.ok_or_else(|| Refusal::new(Reason::PermissionDenied, unknown))?;
         let envelope = Object::parse(&message.bytes).unwrap_or_default();
         let params = envelope.object("params")?;

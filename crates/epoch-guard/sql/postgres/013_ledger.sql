@@ -147,7 +147,8 @@ BEGIN
     SELECT * INTO blocker FROM (
         SELECT c.id, c.state = 'in_doubt' AS in_doubt, c.payload_sha256,
             (c.incarnation, c.epoch) <> (fence.incarnation, fence.epoch) AS is_older,
-            (c.intent = intent OR c.state = 'in_doubt' AND c.payload_sha256 = payload) IS TRUE AS is_same
+            (c.intent = intent OR (c.state = 'in_doubt' OR intent IS NULL) AND c.payload_sha256 = payload)
+                IS TRUE AS is_same
         FROM epoch_guard.calls c WHERE c.scope = scope AND c.resolved IS NULL
     ) o WHERE is_older OR is_same OR expected IS NOT NULL ORDER BY is_same DESC, in_doubt DESC LIMIT 1;
     IF blocker.is_same AND blocker.payload_sha256 <> payload

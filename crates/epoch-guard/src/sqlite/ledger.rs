@@ -58,6 +58,12 @@ impl SqliteLedger {
         Ok(Self { connection, cutoff })
     }
 
+    /// Moves the write-ahead log into the file, so that a copy of the file alone is complete.
+    pub fn checkpoint(&self) -> Result<(), GuardError> {
+        let sql = "PRAGMA wal_checkpoint(TRUNCATE)";
+        query_row(&self.connection, "checkpoint", sql, [], |_| Ok(())).map(drop)
+    }
+
     /// Begins a batch. Only one that `writes` locks the file. `clock` is read after that wait, in
     /// milliseconds since 1970.
     ///

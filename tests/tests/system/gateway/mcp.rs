@@ -15,6 +15,7 @@ use super::site::Site;
 
 const TOOLS: &str = "scope = '{arguments.job}'
 wait = '0s'
+not_done = [-32050]
 read_only_tools = ['look']
 tool = [
     { name = 'mail', scope_prefix = 'mail', intent = '{tool} to {arguments.job}' },
@@ -245,6 +246,11 @@ async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Resul
             "/error/message",
             false,
             json!({"error": {"code": -32601, "message": "no such method"}}),
+        ),
+        (
+            "/error",
+            false,
+            json!({"error": {"code": -32050, "message": "listed"}}),
         ),
         (
             "/result/requestState",

@@ -140,6 +140,10 @@ async fn sigterm_waits_until_each_call_has_ended_or_timed_out() -> Result<()> {
 #[rustfmt::skip]
 const WRONG_SETTINGS: &[(&str, &str, &str)] = &[
     ("", "", "scope"),
+    ("route = [{ scope = 'a' }, { path = '/b', scope = 'b' }]", "", "route 2 never applies"),
+    ("route = [{ scope = 'a', name = 'send' }]", "", "[[tool]]"),
+    ("scope = 'a'", "--method POTS", "POTS"),
+    ("scope = 'a'", "--not-done 200", "success"),
     ("scope = ", "", "line 3"),
     ("scoep = 'a'", "", "scoep"),
     ("route = [{ path = '/a', scope = 'a', prof = true }]", "", "prof"),
@@ -183,6 +187,8 @@ async fn wrong_settings_are_named_and_exit_with_2() -> Result<()> {
     run(site.configured(BY_PATH)?.env_remove("EPOCH_PIN"))
         .await?
         .exits(2, &["pin"])?;
+    site.new_ledger("$HOME.db").await?;
+    site.run("doubts").await?.exits(2, &["not expanded"])?;
     // An empty list would say that nothing is in doubt.
     site.new_ledger("mistyped.db").await?;
     site.run("doubts").await?.exits(1, &["mistyped.db"])?;

@@ -46,6 +46,7 @@ async fn each_failure_has_its_outcome_and_no_second_effect(mut site: Site) -> Re
         a_kept_connection_closes(&site, gateway),
         an_upstream_answers_late(&site, gateway),
         a_caller_leaves(&site, gateway),
+        a_proxy_repeats_a_write_without_a_key(&site, gateway),
         a_gateway_is_killed(&site, gateway),
         a_gateway_is_paused(&site, gateway),
         an_operator_resolves(&site, gateway),
@@ -73,10 +74,10 @@ async fn doubt(site: &Site, gateway: &Gateway, scope: &str) -> Result<(JsonGrant
 
 async fn the_status_decides(site: &Site, gateway: &Gateway) -> Result<()> {
     for (scope, statuses) in [
-        ("status/done", &[200, 201, 303, 400, 404, 409, 422][..]),
+        ("status/done", &[200, 201, 303, 400, 402, 409][..]),
         (
             "status/not-done",
-            &[307, 308, 401, 403, 407, 408, 421, 425, 429],
+            &[307, 308, 401, 403, 404, 408, 413, 422, 425, 429],
         ),
         ("status/doubt", &[500, 502, 503, 504]),
         ("own/done", &[500, 200]),
@@ -192,6 +193,18 @@ async fn a_caller_leaves(site: &Site, gateway: &Gateway) -> Result<()> {
     held.answer(201, "kept").await?;
     retry().answer_after(IN_FLIGHT).await?.replays(201, "kept");
     assert_eq!(site.upstream.count("leaves"), 1);
+    Ok(())
+}
+
+async fn a_proxy_repeats_a_write_without_a_key(site: &Site, gateway: &Gateway) -> Result<()> {
+    let grant = site.grant("keyless").await?;
+    let write = || gateway.post_as(&grant, "keyless").body("same");
+    let caller = write().header("x-hold", "keyless").start();
+    let held = site.upstream.held("keyless").await?;
+    write().answer().await?.refuses(IN_FLIGHT);
+    held.answer(500, &"large".repeat(100_000)).await?;
+    assert_eq!(caller.await??.reason(), Some(IN_DOUBT.1));
+    assert_eq!(site.upstream.count("keyless"), 1);
     Ok(())
 }
 

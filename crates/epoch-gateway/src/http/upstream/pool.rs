@@ -76,9 +76,11 @@ impl Pool {
                 }
             };
             permit.as_ref().map(Permit::check).transpose()?;
+            // Some servers close after a HEAD without saying so.
+            let is_kept = request.method() != hyper::Method::HEAD;
             let mut error = match connection.try_send_request(request).await {
                 Ok(response) => {
-                    let from = Some((connection, Arc::clone(self), uptime()));
+                    let from = is_kept.then(|| (connection, Arc::clone(self), uptime()));
                     return Ok(response.map(|body| Reply {
                         body,
                         from,
@@ -94,7 +96,7 @@ impl Pool {
                         "the upstream closed the connection".into(),
                     ));
                 }
-                None => return Err(lost(&error.into_error())),
+                None => return Err(unanswered(&error.into_error())),
             };
         }
     }
@@ -141,6 +143,20 @@ impl Pool {
         let (connection, driver) = http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(driver);
         Ok(connection)
+    }
+}
+
+/// TLS 1.3 refuses a client's certificate after the client has begun to send, but reads none of that.
+fn unanswered(error: &hyper::Error) -> Failure {
+    use rustls::AlertDescription::{
+        BadCertificate, CertificateExpired, CertificateRequired, UnknownCA,
+    };
+    let io = std::error::Error::source(error).and_then(|it| it.downcast_ref::<std::io::Error>());
+    match io.and_then(|it| it.get_ref()?.downcast_ref()) {
+        Some(rustls::Error::AlertReceived(
+            BadCertificate | CertificateExpired | CertificateRequired | UnknownCA,
+        )) => Failure::NotSent("the upstream demands a valid upstream_cert of the gateway".into()),
+        _ => lost(error),
     }
 }
 

@@ -5,18 +5,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::io::{
-    AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Stdout,
+    AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
 };
 use tokio::process::{ChildStdin, ChildStdout};
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use uuid::Uuid;
 
 use crate::gate::{Failure, Permit};
-use crate::mcp::message::{one_line, response_id, with_id};
+use crate::mcp::message::{as_utf8, one_line, response_id, with_id};
+
+/// A client that is paused reads nothing. So much may queue for it before its calls are held up.
+const QUEUED_BYTES_MAX: u32 = 64 << 20;
 
 pub(super) struct Pipes {
     server: Mutex<Option<ChildStdin>>,
-    client: Mutex<Stdout>,
+    client: mpsc::UnboundedSender<(Vec<u8>, Option<OwnedSemaphorePermit>)>,
+    room: Arc<Semaphore>,
     /// The gateway's requests, by id. `None` once the server's output has ended.
     awaited: Mutex<Option<BTreeMap<String, oneshot::Sender<Bytes>>>>,
 }
@@ -27,18 +31,31 @@ fn gone() -> Failure {
 
 impl Pipes {
     pub(super) fn new(server: Option<ChildStdin>) -> Arc<Self> {
+        let (client, mut queue) = mpsc::unbounded_channel::<(Vec<u8>, _)>();
+        tokio::spawn(async move {
+            let mut output = tokio::io::stdout();
+            while let Some((line, _room)) = queue.recv().await {
+                // If the client has left, its calls still need their outcomes.
+                drop(output.write_all(&line).await);
+                drop(output.flush().await);
+            }
+        });
         Arc::new(Self {
             server: Mutex::new(server),
-            client: Mutex::new(tokio::io::stdout()),
+            client,
+            room: Arc::new(Semaphore::new(QUEUED_BYTES_MAX as usize)),
             awaited: Mutex::new(Some(BTreeMap::new())),
         })
     }
 
     pub(super) async fn to_client(&self, message: &[u8]) {
-        let mut client = self.client.lock().await;
-        // If the client has left, its calls still need their outcomes.
-        drop(client.write_all(&one_line(message)).await);
-        drop(client.flush().await);
+        let bytes = QUEUED_BYTES_MAX.min(message.len().try_into().unwrap_or(u32::MAX));
+        let room = Arc::clone(&self.room).acquire_many_owned(bytes).await;
+        drop(self.client.send((one_line(message), room.ok())));
+    }
+
+    pub(super) async fn flush(&self) {
+        drop(self.room.acquire_many(QUEUED_BYTES_MAX).await);
     }
 
     pub(super) async fn to_server(
@@ -73,7 +90,9 @@ impl Pipes {
         self.to_server(&with_id(message, &id.into()), permit)
             .await?;
         let response = response.await;
-        response.map_err(|_ended| Failure::Lost("the server has exited without a result".into()))
+        response.map_err(|_ended| {
+            Failure::Lost("the server has exited, or sent more than body_max".into())
+        })
     }
 
     /// Reads the server's output to its end.
@@ -81,11 +100,12 @@ impl Pipes {
         let mut output = BufReader::new(output);
         while let Some(line) = read_line(&mut output, bytes_max).await {
             if line.len() > bytes_max {
+                // Its id is unknown, so only an exit ends the wait for it.
                 tracing::error!(
                     bytes_max,
-                    "a message of the server is dropped; raise body_max"
+                    "a message of the server is too large; raise body_max"
                 );
-                continue;
+                break;
             }
             let id = response_id(&line).unwrap_or_default();
             let awaited = self
@@ -95,7 +115,7 @@ impl Pipes {
                 .as_mut()
                 .and_then(|it| it.remove(id.as_str()?));
             match awaited {
-                Some(request) => drop(request.send(line)),
+                Some(request) => drop(request.send(as_utf8(&line))),
                 None => self.to_client(&line).await,
             }
         }

@@ -76,10 +76,12 @@ impl LedgerBatch<'_> {
 
     /// The open call that the entry must not overtake or repeat. A doubt also blocks the same
     /// payload under another intent id, because callers invent new ids for their retries.
+    /// Without an intent id, so does a call in flight, because proxies and SDKs retry unasked.
     fn blocked(&self, entry: &Entry, raised: bool) -> Result<Option<Begun>, GuardError> {
         let sql = "SELECT id, in_doubt, is_same AND NOT is_older AS is_repeat, is_reused FROM (
             SELECT *, (incarnation, epoch) <> (:incarnation, :epoch) AS is_older,
-                (intent = :intent OR in_doubt AND payload = :payload) IS TRUE AS is_same,
+                (intent = :intent OR (in_doubt OR :intent IS NULL) AND payload = :payload)
+                    IS TRUE AS is_same,
                 (intent = :intent AND payload <> :payload AND epoch = :epoch) IS TRUE AS is_reused
             FROM (SELECT *, cause IS NOT NULL OR doubt_at_ms <= :now AS in_doubt
                 FROM main.epoch_call WHERE scope = :scope AND resolved IS NULL)

@@ -24,6 +24,7 @@ async fn over_http_the_body_decides_and_a_call_outlives_its_stream() -> Result<(
     headers_must_agree(&site, &mut wire).await?;
     a_cancelled_call_completes(&site, &mut wire).await?;
     a_broken_stream_is_resumed(&site, &mut wire).await?;
+    a_session_outlasts_its_call_whose_error_is_an_outcome(&site, &mut wire).await?;
     site.unharmed()
 }
 
@@ -96,6 +97,32 @@ async fn a_cancelled_call_completes(site: &Site, wire: &mut Http) -> Result<()> 
     .await?;
     eventually!(site.call("cancelled").await?.is_null());
     assert_replayed(&wire.ask(&call(&grant, "1")).await?);
+    Ok(())
+}
+
+async fn a_session_outlasts_its_call_whose_error_is_an_outcome(
+    site: &Site,
+    wire: &mut Http,
+) -> Result<()> {
+    let first = call(&site.grant("session").await?, "1");
+    let caller = wire.post(&first).header("mcp-session-id", "t").start();
+    let held = site.upstream.held("mcp").await?;
+    let delete = crate::gateway::process::http()
+        .build()?
+        .delete(wire.gateway.url("mcp"));
+    delete.header("mcp-session-id", "t").answer().await?.is(200);
+    let is_deleted = || {
+        site.upstream
+            .requests()
+            .iter()
+            .any(|it| it.head.starts_with("DELETE "))
+    };
+    assert!(!is_deleted());
+    let error = json!({"jsonrpc": "2.0", "id": first["id"], "error": {"code": -32602}});
+    held.answer(400, &error.to_string()).await?;
+    assert_eq!(caller.await??.json(), error);
+    eventually!(is_deleted());
+    assert_eq!(wire.ask(&first).await?, error);
     Ok(())
 }
 

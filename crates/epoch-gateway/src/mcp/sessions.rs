@@ -1,0 +1,33 @@
+//! The sessions of revision 2025-11-25 that have fenced calls. Ending one would cut off their results.
+
+use std::sync::{Mutex, PoisonError};
+
+use hyper::HeaderMap;
+use hyper::header::HeaderValue;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+const HEADER: &str = "mcp-session-id";
+
+#[derive(Default)]
+pub(crate) struct Sessions(Mutex<Vec<(HeaderValue, CancellationToken)>>);
+
+impl Sessions {
+    /// Counts a call in the request's session, until the guard is dropped.
+    pub(super) fn enter(&self, headers: &HeaderMap) -> Option<DropGuard> {
+        let (session, over) = (headers.get(HEADER)?.clone(), CancellationToken::new());
+        let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        calls.retain(|(_, over)| !over.is_cancelled());
+        calls.push((session, over.clone()));
+        Some(over.drop_guard())
+    }
+
+    /// A call of the request's session. The token is cancelled at its end.
+    pub(super) fn open_call(&self, headers: &HeaderMap) -> Option<CancellationToken> {
+        let session = headers.get(HEADER)?;
+        let calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = calls
+            .iter()
+            .find(|(id, over)| id == session && !over.is_cancelled());
+        found.map(|(_, over)| over.clone())
+    }
+}

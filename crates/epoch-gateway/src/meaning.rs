@@ -1,0 +1,71 @@
+//! What an upstream's answer says about the effect.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+
+use crate::settings::RuleSettings;
+
+/// The code of a tool's result that reports a failure.
+pub(crate) const IS_ERROR: &str = "isError";
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Meaning {
+    Done,
+    NotDone,
+    InDoubt,
+}
+
+/// A rule's exceptions from the defaults. A code is an HTTP status, a JSON-RPC error or [`IS_ERROR`].
+#[derive(Clone, Default)]
+pub(crate) struct Meanings(Arc<BTreeMap<String, Meaning>>);
+
+impl Meanings {
+    pub(crate) fn new(settings: &RuleSettings) -> Result<Self> {
+        let mut listed = BTreeMap::new();
+        for (name, codes, meaning) in [
+            ("done", &settings.done, Meaning::Done),
+            ("not_done", &settings.not_done, Meaning::NotDone),
+            ("in_doubt", &settings.in_doubt, Meaning::InDoubt),
+        ] {
+            for code in codes.iter().flat_map(|it| &it.0) {
+                let is_code = code == IS_ERROR || matches!(code.parse::<i32>(), Ok(..0 | 200..600));
+                ensure!(
+                    is_code,
+                    "{name} has {code:?}; list HTTP statuses, JSON-RPC errors or isError"
+                );
+                ensure!(
+                    meaning != Meaning::NotDone || !code.starts_with('2'),
+                    "not_done cannot have the success {code}"
+                );
+                let before = listed.insert(code.clone(), meaning);
+                ensure!(
+                    before.is_none_or(|it| it == meaning),
+                    "{code} is in {name} and in another list"
+                );
+            }
+        }
+        Ok(Self(Arc::new(listed)))
+    }
+
+    pub(crate) fn listed(&self, code: &str) -> Option<Meaning> {
+        self.0.get(code).copied()
+    }
+
+    pub(crate) fn of(&self, code: &str) -> Meaning {
+        self.listed(code)
+            .unwrap_or(match code.parse::<i32>().unwrap_or(0) {
+                // Servers send these before they act. Some send 400, 402 or 409 after a first step.
+                307 | 308 | 401 | 403..=408 | 411..=417 | 421..=423 | 425 | 428 | 429 | 431 => {
+                    Meaning::NotDone
+                }
+                // JSON-RPC's errors for the envelope, and MCP's for headers, capabilities, version and
+                // elicitation. Not "invalid params": servers also say that of a tool's output.
+                -32700 | -32600 | -32601 | -32022..=-32020 | -32042 => Meaning::NotDone,
+                // The last three are the SDKs' closed connection, time-out and cancellation.
+                500..600 | -32000 | -32001 | -32800 => Meaning::InDoubt,
+                _ => Meaning::Done,
+            })
+    }
+}
