@@ -57,9 +57,18 @@ impl Meanings {
         self.listed(code)
             .unwrap_or(match code.parse::<i32>().unwrap_or(0) {
                 // Servers send these before they act. Some send 400, 402 or 409 after a first step.
-                307 | 308 | 401 | 403..=408 | 411..=417 | 421..=423 | 425 | 428 | 429 | 431 => {
-                    Meaning::NotDone
-                }
+                301
+                | 307
+                | 308
+                | 401
+                | 403..=408
+                | 411..=417
+                | 421..=423
+                | 425
+                | 426
+                | 428
+                | 429
+                | 431 => Meaning::NotDone,
                 // JSON-RPC's errors for the envelope, and MCP's for headers, capabilities, version and
                 // elicitation. Not "invalid params": servers also say that of a tool's output.
                 -32700 | -32600 | -32601 | -32022..=-32020 | -32042 => Meaning::NotDone,

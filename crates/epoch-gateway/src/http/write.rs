@@ -50,12 +50,17 @@ pub(crate) fn action(
             .find(|it| it.0 == variable)
             .map(|it| it.1.clone())),
     };
+    let mut operation = format!("{} {}", head.method, head.uri);
+    // These say what a request does. Other headers may differ between its retries.
+    for name in ["content-range", "destination", "soapaction", "x-amz-target"] {
+        operation.extend(header(&head.headers, name)?.map(|value| format!("\n{name}: {value}")));
+    }
     rule.action(Write {
         credentials,
         // The IETF's draft puts it in quotes, and most clients do not.
         intent: header(&head.headers, "idempotency-key")?.map(|it| it.trim_matches('"')),
         expected_revision: header(&head.headers, "epoch-expected-revision")?,
-        operation: &format!("{} {}", head.method, head.uri),
+        operation: &operation,
         content: content.digest,
         summary: request::summary(head),
         values: &values,

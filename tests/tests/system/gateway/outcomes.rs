@@ -205,6 +205,11 @@ async fn a_proxy_repeats_a_write_without_a_key(site: &Site, gateway: &Gateway) -
     held.answer(500, &"large".repeat(100_000)).await?;
     assert_eq!(caller.await??.reason(), Some(IN_DOUBT.1));
     assert_eq!(site.upstream.count("keyless"), 1);
+    write()
+        .header("x-amz-target", "Other")
+        .answer()
+        .await?
+        .is(200);
     Ok(())
 }
 
