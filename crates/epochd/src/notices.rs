@@ -1,4 +1,4 @@
-//! Notices of lost sessions and grants, sent at once to the keepalive streams that subscribed.
+//! Notices of lost sessions and grants, sent at once to the streams that subscribed.
 //! Every node sends them, because every node applies the log.
 
 use std::collections::{BTreeMap, BTreeSet};

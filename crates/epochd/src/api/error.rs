@@ -97,8 +97,8 @@ impl ApiError {
         if let Some(members) = problem.as_object_mut() {
             for (name, text) in self.details {
                 // An epoch is a JSON number everywhere. It is below 2^53, so the number is exact.
-                let number = text.parse::<u64>();
-                let value = number.map_or_else(|_text| json!(text), |n| json!(n));
+                let number = text.parse::<u64>().ok().filter(|_| name == "epoch");
+                let value = number.map_or_else(|| json!(text), |n| json!(n));
                 members.entry(name).or_insert(value);
             }
         }

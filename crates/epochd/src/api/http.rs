@@ -14,7 +14,7 @@ use axum::{Json, Router};
 use epoch_core::Reason;
 use epoch_machine::Verb;
 use epoch_proto::{duration, v1};
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio_util::sync::CancellationToken;
@@ -32,6 +32,9 @@ const METRICS: Rpc = Rpc {
     name: "/metrics",
     needs: Needs::Verb(Verb::Metrics),
 };
+
+/// The media type of a stream with one JSON object a line.
+pub(super) const NDJSON: &str = "application/x-ndjson";
 
 /// For a stream. Without this header, nginx holds it back until a buffer is full.
 pub(super) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
@@ -212,18 +215,33 @@ pub(super) async fn delete_record(api: Api, uri: Uri, body: JsonBody) -> Respons
 /// Streams one JSON object a line. A refusal is the last line, as `{"error": …}`.
 pub(super) async fn watch(api: Api, uri: Uri) -> Result<impl IntoResponse> {
     let replies = api.count_refusal(async { api.watch(query(&uri)?).await }.await)?;
-    let lines = replies.map(|reply| {
-        let line = match reply {
-            Ok(reply) => serde_json::to_string(&reply),
-            Err(error) => serde_json::to_string(&serde_json::json!({"error": {
-                "reason": error.reason.as_str(),
-                "detail": error.message,
-            }})),
-        };
-        line.map(|line| line + "\n")
-    });
-    let content_type = [(header::CONTENT_TYPE, "application/x-ndjson")];
-    Ok((content_type, UNBUFFERED, Body::from_stream(lines)))
+    Ok(ndjson(replies.map(|reply| match reply {
+        Ok(reply) => serde_json::to_string(&reply),
+        Err(error) => serde_json::to_string(&serde_json::json!({"error": {
+            "reason": error.reason.as_str(),
+            "detail": error.message,
+        }})),
+    })))
+}
+
+pub(super) async fn losses(api: Api, path: SessionPath) -> Result<impl IntoResponse> {
+    let lines = api.count_refusal(async { api.losses(&session_id(path)?).await }.await)?;
+    Ok(ndjson(lines.map(|line| serde_json::to_string(&line))))
+}
+
+fn ndjson(lines: impl Stream<Item = serde_json::Result<String>> + Send + 'static) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, NDJSON),
+        // A proxy that compresses or caches the stream would hold its lines back.
+        (header::CACHE_CONTROL, "no-store, no-transform"),
+    ];
+    let body = Body::from_stream(lines.map_ok(|line| line + "\n"));
+    (headers, UNBUFFERED, body).into_response()
+}
+
+pub(super) async fn openapi() -> Result<impl IntoResponse> {
+    let content_type = [(header::CONTENT_TYPE, "application/json")];
+    Ok((content_type, super::openapi::document()?))
 }
 
 pub(super) async fn backup(api: Api, proxy: JsonProxy, uri: Uri) -> Response {

@@ -42,10 +42,7 @@ impl Api {
             .buffered(BATCHES_IN_FLIGHT_MAX)
             .flat_map(stream::iter);
         let notices = ReceiverStream::new(notices).map(|notice| Ok(notice_reply(notice)));
-        let notices = notices.chain(stream::once(async {
-            let why = "this node may have missed a loss; begin another stream";
-            Err(ApiError::new(Reason::NoLeader, why).into())
-        }));
+        let notices = notices.chain(stream::once(async { Err(missed_notice().into()) }));
         // The stream ends when the requests end, or with that error when the notices do.
         let replies = replies.map(Some).chain(stream::once(ready(None)));
         let all = stream::select(replies, notices.map(Some));
@@ -172,7 +169,13 @@ fn missing_reply() -> Result<v1::KeepAliveResponse> {
     Err(ApiError::new(Reason::Internal, "a keepalive got no reply"))
 }
 
-fn refusal_reply(session: Option<SessionId>, error: ApiError) -> v1::KeepAliveResponse {
+/// Why a stream ends when its notices do.
+pub(super) fn missed_notice() -> ApiError {
+    let why = "this node may have missed a loss; begin another stream";
+    ApiError::new(Reason::NoLeader, why)
+}
+
+pub(super) fn refusal_reply(session: Option<SessionId>, error: ApiError) -> v1::KeepAliveResponse {
     v1::KeepAliveResponse {
         session_id: session.map_or_else(String::new, |id| id.to_string()),
         reason: Some(error.reason.to_string()),
@@ -182,7 +185,7 @@ fn refusal_reply(session: Option<SessionId>, error: ApiError) -> v1::KeepAliveRe
 }
 
 /// An unsolicited reply that reports a loss.
-fn notice_reply(notice: Notice) -> v1::KeepAliveResponse {
+pub(super) fn notice_reply(notice: Notice) -> v1::KeepAliveResponse {
     match notice {
         Notice::Session(id) => refusal_reply(Some(id), CommandError::SessionExpired.into()),
         Notice::Grant(id, scope, epoch, kind) => v1::KeepAliveResponse {

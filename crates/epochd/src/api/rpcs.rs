@@ -1,5 +1,5 @@
 //! The table of RPCs. Each row yields the gRPC method, the JSON route, the call by which a follower
-//! forwards the request, and the access rule.
+//! forwards the request, the access rule, and the operation in the OpenAPI document.
 //!
 //! To add an RPC: declare it in the proto, add a row here, and write its handler as a method of
 //! [`Api`] in the file of its subject.
@@ -34,6 +34,15 @@ pub(super) struct Rpc {
     /// `Service.Method`, or the path of a route that is not in the proto.
     pub(super) name: &'static str,
     pub(super) needs: Needs,
+}
+
+/// Where an RPC is served as JSON.
+#[derive(Debug)]
+pub(super) struct JsonRoute {
+    pub(super) rpc: Rpc,
+    /// In lower case.
+    pub(super) method: &'static str,
+    pub(super) path: &'static str,
 }
 
 /// The request of an RPC that has one request and one reply.
@@ -95,6 +104,9 @@ macro_rules! rpcs {
         fn rpc_json_routes() -> Router<Api> {
             Router::new()$($(.route($path, $http_method(rpcs!(@json $json $request))))*)*
         }
+
+        pub(super) const JSON_ROUTES: &[JsonRoute] =
+            &[$($(JsonRoute { rpc: $rpc, method: stringify!($http_method), path: $path },)*)*];
 
         pub(super) const ALL: &[Rpc] = &[$($($rpc,)*)*];
     };
@@ -234,12 +246,24 @@ rpcs! {
     }
 }
 
+/// gRPC has no such method: its keepalive stream carries the notices.
+pub(super) const LOSSES: Rpc = Rpc {
+    name: "/v1/sessions/{id}/losses",
+    needs: OwnSession,
+};
+pub(super) const JWKS: &str = "/.well-known/jwks.json";
+pub(super) const LIVE: &str = "/livez";
+pub(super) const READY: &str = "/readyz";
+pub(super) const OPENAPI: &str = "/openapi.json";
+
 /// The JSON routes of the client listener: those of the table, and those that are not in the proto.
 pub(super) fn json_routes() -> Router<Api> {
     rpc_json_routes()
-        .route("/.well-known/jwks.json", get(http::jwks))
-        .route("/livez", get(|| async { "ok" }))
-        .route("/readyz", get(http::ready))
+        .route(LOSSES.name, get(http::losses))
+        .route(OPENAPI, get(http::openapi))
+        .route(JWKS, get(http::jwks))
+        .route(LIVE, get(|| async { "ok" }))
+        .route(READY, get(http::ready))
 }
 
 #[cfg(test)]

@@ -23,10 +23,10 @@ use super::Coalescing;
 use crate::node::WATCHES_MAX;
 
 /// The most concurrent calls on one connection. HTTP/2 silently delays calls beyond this, so it
-/// exceeds all long-lived calls together: a cluster's waits and a node's watches. Those have their
-/// own limits, with refusals that name them.
+/// exceeds all long-lived calls together: a cluster's waits, a node's watches and as many loss
+/// streams. Those have their own limits, with refusals that name them.
 const STREAMS_MAX: u32 = 1 << 20;
-const _: () = assert!(WAITS_MAX + WATCHES_MAX < STREAMS_MAX as usize);
+const _: () = assert!(WAITS_MAX + 2 * WATCHES_MAX < STREAMS_MAX as usize);
 /// How much a caller may send on one connection before this node reads it. The HTTP/2 library
 /// closes a connection whose unread small messages take half of this, at 256 bytes each. That is
 /// 8,192 messages here, more than arrive between two reads.

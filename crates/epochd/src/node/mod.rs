@@ -66,7 +66,7 @@ pub(crate) use renewal_service::RenewalServer;
 use renewals::{RenewalTable, RenewalTimes};
 pub(crate) use status::role;
 
-/// Watches on one node at most.
+/// Watches on one node at most. As many loss streams are allowed beside them.
 pub(crate) const WATCHES_MAX: usize = 10_000;
 /// Backups that one node sends at once, at most. Each holds a file and a thread.
 pub(crate) const BACKUPS_MAX: usize = 16;
@@ -92,6 +92,7 @@ pub(crate) struct Node {
     /// Notifies keepalive streams of lost grants.
     pub(crate) notices: Notices,
     pub(crate) watch_quota: Quota,
+    pub(crate) loss_stream_quota: Quota,
     pub(crate) backup_quota: Quota,
     /// Serializes reads of many rows, so that they cannot starve heartbeats.
     pub(crate) scans: Semaphore,
@@ -169,6 +170,7 @@ impl Node {
             watches,
             notices,
             watch_quota: Quota::new(WATCHES_MAX),
+            loss_stream_quota: Quota::new(WATCHES_MAX),
             backup_quota: Quota::new(BACKUPS_MAX),
             scans: Semaphore::new(1),
             leases: Mutex::default(),
