@@ -1,21 +1,24 @@
-//! `epochd dev`: three real nodes in one process, on loopback.
+//! `epochd dev`: real nodes in one process, on loopback.
 
-use std::net::TcpListener;
+mod folders;
+
+use std::future::pending;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
-use clap::Args;
+use anyhow::Context as _;
+use clap::{Args, ValueEnum};
+use epoch_core::RootKey;
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::connections::FileBudget;
-use crate::offline::init::{FirstPorts, InitOptions, on_one_host, write_seeds};
-use crate::seed::Seed;
-use crate::server::Server;
+use crate::offline::ROOT_KEY_FILE;
+use crate::offline::init::FirstPorts;
+use crate::server::{BoundSockets, Server};
 use crate::settings::{NodeArgs, TraceArgs, Tuning};
 
-const NODES: u16 = 3;
-const HOST: &str = "127.0.0.1";
 const READY_POLL: Duration = Duration::from_millis(50);
 
 /// The command line of `epochd dev`.
@@ -32,6 +35,15 @@ pub struct DevArgs {
     /// Keep the data in a temporary folder that is removed at the end.
     #[arg(long, conflicts_with = "data_dir")]
     ephemeral: bool,
+    /// How many nodes, chosen when the folders are made [default: 3].
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
+    nodes: Option<u16>,
+    /// When the cluster is ready, print its endpoints and pin as one line on standard output.
+    #[arg(long, short)]
+    output: Option<Output>,
+    /// Stop when standard input closes. With a pipe, the cluster cannot outlive its parent process.
+    #[arg(long)]
+    stop_with_stdin: bool,
     #[command(flatten)]
     ports: FirstPorts,
     #[command(flatten)]
@@ -40,12 +52,17 @@ pub struct DevArgs {
     traces: TraceArgs,
 }
 
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Output {
+    Json,
+}
+
 impl DevArgs {
     /// With `--ephemeral`, makes a temporary folder and points `data_dir` at it.
     ///
     /// # Errors
     /// The folder cannot be made.
-    pub fn use_temporary_folder(&mut self) -> std::io::Result<Option<TempDir>> {
+    pub fn use_temporary_folder(&mut self) -> io::Result<Option<TempDir>> {
         let temporary = self.ephemeral.then(tempfile::tempdir).transpose()?;
         if let Some(folder) = &temporary {
             self.data_dir = folder.path().to_owned();
@@ -63,6 +80,7 @@ pub async fn run(args: &DevArgs, stop: impl Future<Output = ()>) -> anyhow::Resu
     let result = tokio::select! {
         failed = serve(args, &mut servers) => failed,
         () = stop => Ok(()),
+        () = stdin_closed(), if args.stop_with_stdin => Ok(()),
     };
     // Also after a failed or interrupted start: a node that still runs at exit reports a failure.
     for server in servers {
@@ -71,58 +89,55 @@ pub async fn run(args: &DevArgs, stop: impl Future<Output = ()>) -> anyhow::Resu
     result
 }
 
+async fn stdin_closed() {
+    let (open, closed) = tokio::sync::oneshot::channel::<()>();
+    // Not a blocking task: the runtime would wait for that at the exit.
+    std::thread::spawn(move || {
+        drop(io::copy(&mut io::stdin(), &mut io::sink()));
+        drop(open);
+    });
+    closed.await.unwrap_or_default();
+    tracing::info!("stopping, because standard input has closed");
+}
+
 /// Returns only if a node does not start.
 async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> {
+    let mut bound = BoundSockets::new();
+    let folders = folders::open(&args.data_dir, args.nodes, args.ports, &mut bound).await?;
+    let files = FileBudget::of_process(folders.len());
     let mut endpoints = Vec::new();
-    let files = FileBudget::of_process(NODES.into());
-    for data_dir in node_folders(&args.data_dir, args.ports)? {
+    for data_dir in folders {
         let settings =
             NodeArgs::new(data_dir, args.tuning.clone(), args.traces.clone()).settings()?;
-        let server = Server::start_within(files, &settings, None).await?;
+        let server = Server::start_within(files, &mut bound, &settings, None).await?;
         endpoints.push(server.client_address().to_string());
         servers.push(server);
     }
     let endpoints = endpoints.join(",");
-    tracing::info!(endpoints, "three nodes are up");
+    tracing::info!(endpoints, "the nodes are up");
     while !servers.iter().all(Server::is_ready) {
         tokio::time::sleep(READY_POLL).await;
     }
     let page = servers.first().map(Server::page_url);
     tracing::info!(endpoints, page, "the cluster is ready");
-    std::future::pending().await
+    if let Some(Output::Json) = args.output {
+        print_json(&args.data_dir, servers).context("the endpoints cannot be printed")?;
+    }
+    pending().await
 }
 
-fn check_free(address: &str, flag: &str) -> anyhow::Result<()> {
-    TcpListener::bind(address).map(drop).with_context(|| {
-        format!("cannot listen on {address}: stop what uses it (another epochd dev?), or give another {flag}")
-    })
-}
-
-fn node_folders(folder: &Path, ports: FirstPorts) -> anyhow::Result<Vec<PathBuf>> {
-    let folders: Vec<_> = (1..=NODES)
-        .map(|id| folder.join(format!("node{id}")))
-        .collect();
-    if !folders.iter().all(|folder| Seed::exists(folder)) {
-        let nodes = on_one_host(HOST, NODES, ports)?;
-        // The seeds fix the ports for good, so a taken one must be found first.
-        for node in nodes.values() {
-            check_free(&node.client, "--client-port")?;
-            check_free(&node.peer, "--peer-port")?;
-            check_free(&node.admin, "--admin-port")?;
-        }
-        // If only some folders have a seed, this fails: new seeds would be of another cluster.
-        return write_seeds(folder, &nodes, &InitOptions::default());
-    }
-    if let Some(first) = folders.first() {
-        let made = Seed::read(first)?.addresses();
-        ensure!(
-            ports.match_node(&made),
-            "{} was made for {}, {} and {}: omit the port flags, or choose another --data-dir",
-            folder.display(),
-            made.client,
-            made.peer,
-            made.admin
-        );
-    }
-    Ok(folders)
+fn print_json(data_dir: &Path, servers: &[Server]) -> io::Result<()> {
+    let data_dir = std::path::absolute(data_dir)?;
+    let key_file = data_dir.join(ROOT_KEY_FILE);
+    // No node needs the root key, so its owner may have moved it.
+    let key = std::fs::read(&key_file).ok();
+    let key = key.and_then(|key| RootKey::from_json(&key).ok());
+    let line = json!({
+        "endpoints": servers.iter().map(Server::client_address).collect::<Vec<_>>(),
+        "admin_endpoints": servers.iter().map(Server::admin_address).collect::<Vec<_>>(),
+        "pin": key.as_ref().map(|key| key.pin().to_string()),
+        "root_key": key.map(|_| key_file.to_string_lossy()),
+        "data_dir": data_dir.to_string_lossy(),
+    });
+    writeln!(io::stdout(), "{line}")
 }

@@ -1,5 +1,6 @@
 //! A running node: its three listeners, and its shutdown.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,9 @@ const DRAIN_POLL: Duration = Duration::from_millis(5);
 /// How long a stop waits for connections to end by themselves.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
 
+/// Sockets that were bound before their node's start, by address.
+pub(crate) type BoundSockets = BTreeMap<String, TcpListener>;
+
 /// A node with its listeners open.
 #[derive(Debug)]
 pub struct Server {
@@ -41,6 +45,7 @@ pub struct Server {
     tasks: TaskTracker,
     stop: CancellationToken,
     client_address: SocketAddr,
+    admin_address: SocketAddr,
     page_url: String,
 }
 
@@ -52,12 +57,14 @@ impl Server {
     /// The folder has no seed, is in use, or does not open; an address cannot be listened on;
     /// certificates are missing or cannot be used.
     pub async fn start(settings: &Settings, hangup: Option<Signal>) -> anyhow::Result<Self> {
-        Self::start_within(FileBudget::of_process(1), settings, hangup).await
+        let files = FileBudget::of_process(1);
+        Self::start_within(files, &mut BoundSockets::new(), settings, hangup).await
     }
 
     /// As [`start`](Self::start), for a node that shares its process's open files.
     pub(crate) async fn start_within(
         files: FileBudget,
+        bound: &mut BoundSockets,
         settings: &Settings,
         hangup: Option<Signal>,
     ) -> anyhow::Result<Self> {
@@ -76,11 +83,14 @@ impl Server {
         let node = Node::start(foundation, settings, &tasks, &stop).await?;
         // If the caller gives up on the start, the node's tasks must not outlive it.
         let unless_started = stop.clone().drop_guard();
-        let listen = async |given: &Option<String>, own: &str| {
+        let mut listen = async |given: &Option<String>, own: &str| {
             let (address, source) = match given {
                 Some(address) => (address.as_str(), "its settings"),
                 None => (own, "its seed.json"),
             };
+            if let Some(socket) = bound.remove(address) {
+                return Ok(socket);
+            }
             let listening = TcpListener::bind(address).await;
             let id = node.id;
             listening
@@ -105,6 +115,7 @@ impl Server {
         let server = Self {
             page_url: format!("{scheme}://{}/ui", admin.local_addr()?),
             client_address: client.local_addr()?,
+            admin_address: admin.local_addr()?,
             node,
             tasks,
             stop: unless_started.disarm(),
@@ -112,7 +123,7 @@ impl Server {
         let mut reloadable = vec![peer_tls.reloadable()];
         reloadable.extend(tls.reloadable());
         let consensus = server.node.consensus.clone();
-        server.spawn(crate::vm_generation::run(consensus.clone()));
+        server.spawn(crate::platform::watch_vm_generation(consensus.clone()));
         let report = move |in_use| consensus.set_tls_certificates(in_use);
         server.spawn(tls::reload_on_change(reloadable, hangup, report));
         server.serve_peers(peer, peer_tls, files.peer);
@@ -148,10 +159,19 @@ impl Server {
         self.client_address
     }
 
+    /// Where metrics and the page are served.
+    pub(crate) fn admin_address(&self) -> SocketAddr {
+        self.admin_address
+    }
+
     /// The address of the node's page.
     #[must_use]
     pub fn page_url(&self) -> &str {
         &self.page_url
+    }
+
+    pub(crate) fn node(&self) -> &Node {
+        &self.node
     }
 
     /// Whether an acquire through this node would succeed now, as `/readyz` says.

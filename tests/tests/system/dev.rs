@@ -1,16 +1,18 @@
-//! `epochd dev`: three nodes in one process.
+//! `epochd dev`: a cluster in one process.
 
 use std::path::Path;
 use std::process::Stdio;
 
-use anyhow::{Result, ensure};
-use epoch_tests::cluster::array;
-use epoch_tests::command_line::epochd;
+use anyhow::{Context as _, Result, ensure};
+use epoch_tests::cluster::{array, text};
+use epoch_tests::command_line::{epochd, run, run_epochctl};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::json_client::JsonClient;
 use epoch_tests::ports::Ports;
 use epoch_tests::{agent, eventually, wait};
 use rustix::process::Signal;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Child;
 
@@ -72,4 +74,53 @@ async fn an_ephemeral_cluster_leaves_nothing_behind_even_if_stopped_while_starti
         assert_eq!(temporary.path().read_dir()?.count(), 0);
     }
     Ok(())
+}
+
+/// Starts `epochd dev` as a test suite does, and returns the line that it prints.
+async fn on_free_ports(arguments: &[&str], folder: &Path) -> Result<(Child, Value)> {
+    let mut dev = epochd(["dev", "--port=0", "--output=json", "--stop-with-stdin"])?;
+    dev.args(arguments)
+        .env("TMPDIR", folder)
+        .current_dir(folder);
+    dev.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut dev = dev.stderr(Stdio::null()).kill_on_drop(true).spawn()?;
+    let mut lines = BufReader::new(dev.stdout.take().context("no output")?).lines();
+    let line = wait::bounded("the cluster is ready", lines.next_line()).await??;
+    Ok((dev, serde_json::from_str(&line.context("no line")?)?))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clusters_on_free_ports_run_side_by_side_and_end_with_their_input() -> Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let (one, three) = tokio::try_join!(
+        on_free_ports(&["--ephemeral", "--nodes=1"], temporary.path()),
+        on_free_ports(&["--ephemeral"], temporary.path()),
+    )?;
+    for ((mut dev, printed), nodes) in [(one, 1), (three, 3)] {
+        assert_eq!(array(&printed, "endpoints")?.len(), nodes);
+        let last = |list: &str| printed[list][nodes - 1].as_str().context("no address");
+        let client = JsonClient::new(last("endpoints")?)?;
+        let session = client.open("a", "1m").await?;
+        let grant = client.acquire("s", &session, 1).await?.ok()?;
+        let (certificate, pin) = (text(&grant, "certificate")?, text(&printed, "pin")?);
+        let verify = ["verify", certificate, "--scope=s", "--pin", pin];
+        let verified = run_epochctl(last("endpoints")?, &verify).await?;
+        verified.exits(0, &[])?;
+        let admin = JsonClient::new(last("admin_endpoints")?)?;
+        admin.get("/metrics", &[]).await?.ok_text()?;
+        // `wait` closes the input.
+        let status = wait::bounded("epochd dev has exited", dev.wait()).await??;
+        ensure!(status.success(), "{status}");
+    }
+    assert_eq!(temporary.path().read_dir()?.count(), 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_folder_keeps_its_number_of_nodes() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (dev, _) = on_free_ports(&["--nodes=1"], folder.path()).await?;
+    stop(dev, Signal::TERM).await?;
+    let again = run(epochd(["dev", "--port=0", "--nodes=3"])?.current_dir(&folder)).await?;
+    again.exits(1, &["was made with --nodes 1"])
 }

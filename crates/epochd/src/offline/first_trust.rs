@@ -23,7 +23,7 @@ use crate::tls::write_private;
 use crate::token::hash_of_token;
 
 /// The root key's file, in the folder that holds the nodes' folders.
-pub(super) const ROOT_KEY_FILE: &str = "root-key.json";
+pub(crate) const ROOT_KEY_FILE: &str = "root-key.json";
 /// The first operator's token, beside it.
 pub(super) const OPERATOR_TOKEN_FILE: &str = "operator.token";
 

@@ -20,8 +20,14 @@ use crate::tls::PeerCa;
 /// The ports of node 1. Node n listens n - 1 ports higher. The seeds fix the ports.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct FirstPorts {
-    /// Node 1's port for clients, chosen when the folders are made [default: 7600].
-    #[arg(long, env = "EPOCHD_CLIENT_PORT", value_name = "PORT")]
+    /// Node 1's port for clients, chosen when the folders are made. With 0, `epochd dev` takes free
+    /// ports for all listeners [default: 7600].
+    #[arg(
+        long,
+        visible_alias = "port",
+        env = "EPOCHD_CLIENT_PORT",
+        value_name = "PORT"
+    )]
     client_port: Option<u16>,
     /// Node 1's port for the other nodes [default: 7610].
     #[arg(long, env = "EPOCHD_PEER_PORT", value_name = "PORT")]
@@ -32,10 +38,24 @@ pub struct FirstPorts {
 }
 
 impl FirstPorts {
+    /// The client, peer and admin ports of the node `n` after the first. 0 is any free port.
+    pub(crate) fn of_node(self, n: u16) -> anyhow::Result<[u16; 3]> {
+        let any = self.client_port.filter(|port| *port == 0);
+        let port = |given: Option<u16>, default| match given.or(any).unwrap_or(default) {
+            0 => Ok(0),
+            first => first.checked_add(n).context("the ports go beyond 65535"),
+        };
+        Ok([
+            port(self.client_port, 7600)?,
+            port(self.peer_port, 7610)?,
+            port(self.admin_port, 7620)?,
+        ])
+    }
+
     /// Whether node 1's `addresses` have those ports that are given.
     pub(crate) fn match_node(self, addresses: &Addresses) -> bool {
         let fits = |port: Option<u16>, address: &str| {
-            port.is_none_or(|port| address.ends_with(&format!(":{port}")))
+            port.is_none_or(|port| port == 0 || address.ends_with(&format!(":{port}")))
         };
         fits(self.client_port, &addresses.client)
             && fits(self.peer_port, &addresses.peer)
@@ -96,18 +116,11 @@ pub fn on_one_host(
         bare if bare.parse::<Ipv6Addr>().is_ok() => format!("[{bare}]"),
         host => host.to_owned(),
     };
-    let address = |first: u16, n: u16| {
-        let port = first.checked_add(n).context("the ports go beyond 65535")?;
-        anyhow::Ok(format!("{host}:{port}"))
-    };
     (0..count)
         .map(|n| {
-            let addresses = crate::addresses::parse(
-                &address(ports.client_port.unwrap_or(7600), n)?,
-                &address(ports.peer_port.unwrap_or(7610), n)?,
-                &address(ports.admin_port.unwrap_or(7620), n)?,
-            )
-            .map_err(anyhow::Error::msg)?;
+            let [client, peer, admin] = ports.of_node(n)?.map(|port| format!("{host}:{port}"));
+            let addresses =
+                crate::addresses::parse(&client, &peer, &admin).map_err(anyhow::Error::msg)?;
             Ok((NodeId::from(n) + 1, addresses))
         })
         .collect()

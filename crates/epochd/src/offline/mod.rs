@@ -11,6 +11,8 @@ mod rewrite;
 
 use std::path::PathBuf;
 
+pub(crate) use self::first_trust::ROOT_KEY_FILE;
+
 /// The result of a command that creates nodes' folders.
 #[derive(Debug)]
 pub struct CreatedFolders {

@@ -1,0 +1,65 @@
+//! The folders and ports of `epochd dev`'s nodes.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use tokio::net::TcpListener;
+
+use crate::offline::init::{FirstPorts, InitOptions, write_seeds};
+use crate::seed::Seed;
+use crate::server::BoundSockets;
+
+const NODES: u16 = 3;
+const HOST: &str = "127.0.0.1";
+
+/// Returns the nodes' folders, and creates them at the first start. New seeds fix their ports for
+/// good, so those are bound first, and stay in `bound`: no other process can take one meanwhile.
+pub(super) async fn open(
+    data_dir: &Path,
+    count: Option<u16>,
+    ports: FirstPorts,
+    bound: &mut BoundSockets,
+) -> anyhow::Result<Vec<PathBuf>> {
+    let folder = |id: usize| data_dir.join(format!("node{id}"));
+    if !Seed::exists(&folder(1)) {
+        let mut nodes = BTreeMap::new();
+        for n in 0..count.unwrap_or(NODES) {
+            let [client, peer, admin] = ports.of_node(n)?;
+            let addresses = crate::Addresses {
+                client: bind(client, "--client-port", bound).await?,
+                peer: bind(peer, "--peer-port", bound).await?,
+                admin: bind(admin, "--admin-port", bound).await?,
+            };
+            nodes.insert(u64::from(n) + 1, addresses);
+        }
+        // If another folder has a seed, this fails: new seeds would be of another cluster.
+        return write_seeds(data_dir, &nodes, &InitOptions::default());
+    }
+    let seed = Seed::read(&folder(1))?;
+    let (made, nodes, data_dir) = (seed.addresses(), seed.nodes.len(), data_dir.display());
+    ensure!(
+        ports.match_node(&made),
+        "{data_dir} was made for {}, {} and {}: omit the port flags, or choose another --data-dir",
+        made.client,
+        made.peer,
+        made.admin
+    );
+    ensure!(
+        count.is_none_or(|count| usize::from(count) == nodes),
+        "{data_dir} was made with --nodes {nodes}: omit the flag, or choose another --data-dir"
+    );
+    Ok((1..=nodes).map(folder).collect())
+}
+
+async fn bind(port: u16, flag: &str, bound: &mut BoundSockets) -> anyhow::Result<String> {
+    let socket = TcpListener::bind((HOST, port)).await.with_context(|| {
+        format!(
+            "cannot listen on {HOST}:{port}: stop what uses it (another epochd dev?), give another \
+             {flag}, or take free ports with --port 0"
+        )
+    })?;
+    let address = socket.local_addr()?.to_string();
+    bound.insert(address.clone(), socket);
+    Ok(address)
+}

@@ -1,0 +1,138 @@
+//! What test fixtures need of a temporary cluster, and no API offers.
+//!
+//! `epochd dev` reads these requests from its standard input, so only its parent can make them.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, bail};
+use epoch_core::{Epoch, Holder, OpenId, RequestId, Scope};
+use epoch_machine::commands::{Acquire, Close, EndDelay, Expire, Open, WriteRecord};
+use epoch_machine::{
+    Command, GrantTerms, INTENTS_KEPT, IntentDigest, Outcome, TTL_MS_MAX, Ttl, Wait,
+};
+use futures::future::try_join_all;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::node::{Node, Urgency};
+use crate::server::Server;
+
+/// One line of JSON.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+enum Request {
+    /// Ends the session of this grant, as if its TTL had run out.
+    Expire { scope: Scope, epoch: u64 },
+    /// Ends all sessions and lock delays, and erases all records.
+    Reset {},
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct TestControl {
+    /// The epoch under which each record was last erased. A removed record keeps its row.
+    erased: BTreeMap<Scope, Epoch>,
+    /// The log index after the last reset.
+    reset_at: u64,
+}
+
+impl TestControl {
+    /// Carries a request out. A failure is answered with `error`.
+    pub(crate) async fn answer(&mut self, servers: &[Server], line: &str) -> Value {
+        let answer = self.carry_out(servers, line).await;
+        answer.unwrap_or_else(|error| json!({"error": format!("{error:#}")}))
+    }
+
+    async fn carry_out(&mut self, servers: &[Server], line: &str) -> Result<Value> {
+        let request = serde_json::from_str(line)
+            .context("the request is unknown; use a client and programs of the same version")?;
+        let mut nodes = servers.iter().map(Server::node);
+        let leader = nodes.find(|node| node.serving().is_some());
+        let leader = leader.context("the cluster has no leader; try again")?;
+        match request {
+            Request::Expire { scope, epoch } => {
+                let grant = leader.state.read().held(&scope);
+                let grant = grant.filter(|grant| grant.epoch.get() == epoch);
+                let session = (&grant.context("the grant has ended already")?.session).into();
+                apply(leader, Command::Expire(Expire { session })).await?;
+                Ok(json!({}))
+            }
+            Request::Reset {} => Ok(json!({"was_used": self.reset(leader).await?})),
+        }
+    }
+
+    /// Returns whether the log has grown since the last reset.
+    async fn reset(&mut self, leader: &Node) -> Result<bool> {
+        let sessions = Vec::from_iter(leader.state.read().sessions().map(|(key, _)| key));
+        // The newest first, so that a waiter is rarely granted what its holder loses here.
+        for session in sessions.into_iter().rev() {
+            apply(leader, Command::Expire(Expire { session })).await?;
+        }
+        let delays = Vec::from_iter(leader.state.read().delays());
+        for (scope, epoch, _) in delays {
+            apply(leader, Command::EndDelay(EndDelay { scope, epoch })).await?;
+        }
+        for scope in self.written_records(leader) {
+            let epoch = erase_record(leader, &scope).await?;
+            self.erased.insert(scope, epoch);
+        }
+        let index = leader.state.read().index();
+        Ok(std::mem::replace(&mut self.reset_at, index) != index)
+    }
+
+    fn written_records(&self, leader: &Node) -> Vec<Scope> {
+        let state = leader.state.read();
+        state
+            .records()
+            .filter(|(scope, record)| self.erased.get(*scope) != Some(&record.epoch))
+            .map(|(scope, _)| scope.clone())
+            .collect()
+    }
+}
+
+/// Deletes a record under so many new intent ids that it forgets the test's own.
+async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
+    let open = Command::Open(Open {
+        open_id: OpenId(Uuid::new_v4()),
+        holder: Holder::parse("reset")?,
+        ttl: Ttl::from_ms(TTL_MS_MAX)?,
+        stall_limit: None,
+        principal: None,
+        holder_key: None,
+    });
+    let Outcome::Opened { session, .. } = apply(leader, open).await? else {
+        bail!("no session was opened");
+    };
+    let acquire = Command::Acquire(Acquire {
+        scope: scope.clone(),
+        session,
+        request_id: RequestId::new(1)?,
+        terms: GrantTerms::default(),
+        wait: Wait::default(),
+        reissue: false,
+    });
+    let Outcome::Granted { grant, .. } = apply(leader, acquire).await? else {
+        bail!("{scope} was not granted");
+    };
+    let delete = || {
+        let id = Uuid::new_v4().into_bytes();
+        Command::WriteRecord(WriteRecord {
+            scope: scope.clone(),
+            session,
+            epoch: grant.epoch,
+            value: None,
+            expected_revision: None,
+            intent: Some(IntentDigest { id, payload: id }),
+        })
+    };
+    try_join_all((0..INTENTS_KEPT).map(|_| apply(leader, delete()))).await?;
+    apply(leader, Command::Close(Close { session })).await?;
+    Ok(grant.epoch)
+}
+
+async fn apply(leader: &Node, command: Command) -> Result<Outcome> {
+    match leader.proposer.propose(command, Urgency::Now).await? {
+        Outcome::Refused(error) => bail!("the cluster refused: {error}"),
+        outcome => Ok(outcome),
+    }
+}
