@@ -60,10 +60,21 @@ const OPTIONALS: &[&str] = &[
     "StatusResponse.bundle",
     "StatusResponse.health",
     "PromoteMemberRequest.replaces",
+    "PutIdentityRuleRequest.keys",
+    "PutIdentityRuleRequest.ca",
+    "IssuerState.fetched_ms",
+    "IssuerState.error",
+    "WhoAmIResponse.principal",
+    "WhoAmIResponse.rule",
+    "WhoAmIResponse.issuer",
+    "WhoAmIResponse.subject",
+    "WhoAmIResponse.label",
+    "WhoAmIResponse.expires_ms",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
+    // A link to the top of the checkout. `cargo package` copies the files behind it.
+    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
     let public = "epochd/v1/epochd.proto";
     let internal = "epochd/raft/v1/raft.proto";
     for file in [public, internal] {

@@ -8,6 +8,7 @@ mod figure;
 mod fill;
 mod load;
 mod machine;
+mod platform;
 mod probe;
 mod report;
 mod runner;

@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
 use crate::figure::Figure;
-use crate::machine::{self, Device};
+use crate::machine::Device;
 
 /// Longer latencies count as this long.
 const LATENCY_MAX_US: u64 = 3_600_000_000;
@@ -49,7 +49,7 @@ pub(crate) struct Gauges {
 impl Gauges {
     /// Running totals.
     fn read(&self) -> Result<Vec<(Figure, f64)>> {
-        let cpu_us = |pid: &u32| anyhow::Ok(machine::cpu_time(*pid)?.as_secs_f64() * 1e6);
+        let cpu_us = |pid: &u32| anyhow::Ok(crate::platform::cpu_time(*pid)?.as_secs_f64() * 1e6);
         let servers: Vec<_> = self.servers.iter().map(cpu_us).collect::<Result<_>>()?;
         let mut totals = vec![(Figure::SERVERS_CPU, servers.iter().sum())];
         totals.extend(servers.first().map(|cpu| (Figure::LEADER_CPU, *cpu)));

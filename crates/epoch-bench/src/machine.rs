@@ -1,16 +1,14 @@
-//! What the kernel reports about processes, memory and the disk.
+//! What the kernel reports about processors, memory and the disk.
 
 use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use epoch_drill::clock;
-use nix::time::clock_getcpuclockid;
-use nix::unistd::Pid;
-use rustix::fs::{major, minor, statfs};
+use rustix::fs::{major, minor, stat, statfs};
 
 /// The block layer counts in these, whatever the device's own sectors are.
 const SECTOR_BYTES: u64 = 512;
@@ -18,13 +16,6 @@ const SECTOR_BYTES: u64 = 512;
 const TMPFS: i128 = 0x0102_1994;
 /// Flushes of which the median is taken.
 const FLUSHES: usize = 51;
-
-/// User and system time of all threads that a process has had. `/proc` has it only to 10 ms.
-pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
-    let clock = clock_getcpuclockid(Pid::from_raw(pid.try_into()?));
-    let time = clock.and_then(|clock| clock.now());
-    Ok(time.with_context(|| format!("no process {pid}"))?.into())
-}
 
 pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
@@ -79,7 +70,7 @@ pub(crate) struct Device(PathBuf);
 impl Device {
     /// `None` if the folder's file system names no block device, as tmpfs and overlays do not.
     pub(crate) fn of(folder: &Path) -> Option<Self> {
-        let number = fs::metadata(folder).ok()?.dev();
+        let number = stat(folder).ok()?.st_dev;
         let path = format!("/sys/dev/block/{}:{}/stat", major(number), minor(number));
         Some(Self(path.into())).filter(|device| device.written_bytes().is_some())
     }
@@ -112,14 +103,5 @@ mod tests {
         assert_eq!(bytes_in(table, "Active"), Some(2_048));
         assert_eq!(bytes_in(table, "HugePages_Total"), None);
         assert_eq!(bytes_in(table, "MemTotal"), None);
-    }
-
-    #[test]
-    fn cpu_time_includes_threads_that_have_ended() {
-        let own = || cpu_time(std::process::id()).unwrap();
-        let enough = own() + Duration::from_millis(5);
-        let work = std::thread::spawn(move || while own() < enough {});
-        work.join().unwrap();
-        assert!(own() >= enough);
     }
 }

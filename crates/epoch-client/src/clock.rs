@@ -4,13 +4,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
+
+use crate::platform::BOOT_CLOCK;
 
 /// The longest a timer sleeps before the lease clock is read again. Timers stop in suspend and the
 /// lease does not: after a resume, a lapsed lease is noticed within this time.
 const TICK: Duration = Duration::from_millis(250);
 
-/// The monotonic milliseconds that leases are measured in: `CLOCK_BOOTTIME`, except in tests.
+/// The monotonic milliseconds that leases are measured in: the time since boot, except in tests.
 #[derive(Clone, Default)]
 pub struct Clock(Option<Arc<dyn Fn() -> u64 + Send + Sync>>);
 
@@ -41,14 +43,14 @@ impl Clock {
 impl fmt::Debug for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
-            None => "CLOCK_BOOTTIME",
+            None => "the boot clock",
             Some(_) => "a test's clock",
         })
     }
 }
 
 fn boottime_ms() -> u64 {
-    let time = clock_gettime(ClockId::Boottime);
+    let time = clock_gettime(BOOT_CLOCK);
     // The clock starts at 0 and its nanoseconds stay below a second: neither conversion fails.
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);

@@ -337,6 +337,7 @@ mod error;
 mod event;
 mod gateway;
 mod loss;
+mod platform;
 mod session;
 mod sync;
 #[cfg(test)]

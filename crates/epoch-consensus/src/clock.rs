@@ -5,6 +5,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Interval, MissedTickBehavior};
 
+use crate::platform::BOOT_CLOCK;
 use crate::{drills, os};
 
 /// Both clocks, read together.
@@ -26,7 +27,7 @@ pub(crate) fn read_both() -> Reading {
 /// Time since boot, including suspend. Leases use it: `Instant` stops during suspend, so a lease
 /// measured by it would last longer than its holder believes.
 pub fn boot() -> Duration {
-    os::simulated().map_or_else(|| read(ClockId::Boottime), |machine| machine.boot)
+    os::simulated().map_or_else(|| read(BOOT_CLOCK), |machine| machine.boot)
 }
 
 /// Time since 1970; zero for a clock set before it.

@@ -25,6 +25,7 @@ mod openraft_09;
 mod os;
 mod peers;
 mod planted;
+mod platform;
 mod protocol;
 mod shared_protocol;
 mod start;

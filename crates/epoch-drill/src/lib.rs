@@ -12,6 +12,7 @@ pub mod local;
 mod lock;
 mod log_watch;
 mod own;
+mod platform;
 mod recorder;
 pub mod report;
 mod resource;

@@ -71,7 +71,7 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
     };
     // For drills and tests, which may be killed.
     if std::env::var("EPOCHD_DIE_WITH_PARENT").is_ok_and(|it| it == "true") {
-        rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+        crate::platform::die_with_parent()?;
     }
     let settings = flags.load().context(WrongSettings)?;
     let _flushes = start_log(settings.log.as_deref().unwrap_or("info")).context(WrongSettings)?;

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
+
+use crate::platform::BOOT_CLOCK;
 
 /// Milliseconds since 1970.
 pub(crate) fn wall_ms() -> u64 {
@@ -12,5 +14,5 @@ pub(crate) fn wall_ms() -> u64 {
 
 /// A monotonic time that keeps running while the machine is suspended.
 pub(crate) fn uptime() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
+    Duration::try_from(clock_gettime(BOOT_CLOCK)).unwrap_or_default()
 }

@@ -16,6 +16,7 @@ mod meaning;
 mod operate;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod platform;
 mod refusal;
 mod rule;
 mod settings;

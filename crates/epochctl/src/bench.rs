@@ -131,6 +131,7 @@ impl BenchArgs {
     }
 
     pub(crate) async fn run(mut self, cli: &Globals) -> CliResult {
+        crate::platform::require_linux("bench")?;
         let out = self.out.take();
         let bench = Bench::prepare(self.settings()?).map_err(|error| {
             CliError::usage(format!("{error:#}"), "see `epochctl bench --help`")

@@ -17,12 +17,14 @@ mod files;
 mod grant;
 mod guard;
 mod held;
+mod identity;
 mod key;
 mod local_run;
 mod member;
 mod output;
 mod paging;
 mod permission;
+mod platform;
 mod proof;
 mod record;
 mod run;
@@ -36,6 +38,7 @@ mod testing;
 mod times;
 mod verify;
 mod watch;
+mod whoami;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -93,6 +96,8 @@ async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
         CtlCommand::Watch(args) => args.run(cli).await?,
         CtlCommand::Record(command) => command.run(cli).await?,
         CtlCommand::Permission(command) => command.run(cli).await?,
+        CtlCommand::Identity(command) => command.run(cli).await?,
+        CtlCommand::Whoami => whoami::run(cli).await?,
         CtlCommand::Audit(args) => args.run(cli).await?,
         CtlCommand::Status => cluster::status(cli).await?,
         CtlCommand::Member(command) => command.run(cli).await?,

@@ -4,6 +4,7 @@ mod descendants;
 mod folder;
 mod grace;
 mod lease_deadline;
+mod lineage;
 mod session;
 mod supervise;
 mod tree;

@@ -1,6 +1,5 @@
 //! Catching signals.
 
-use std::ops::RangeInclusive;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -10,26 +9,21 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
 
 use crate::exit::{CliError, CliResult};
+use crate::platform::{OWN_FATAL_SIGNALS, REAL_TIME_SIGNALS, ignored_signals};
 
 /// The signals that ask a process to exit.
 const EXIT_REQUESTS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 
 /// The other signals that end a process by default, apart from USR1 and USR2, and from those that
 /// report a fault in the program, such as SEGV. Rust ignores PIPE.
-const OTHER_FATAL: [Signal; 9] = [
+const OTHER_FATAL: [Signal; 6] = [
     Signal::ABORT,
     Signal::ALARM,
-    Signal::STKFLT,
     Signal::XCPU,
     Signal::XFSZ,
     Signal::VTALARM,
     Signal::PROF,
-    Signal::IO,
-    Signal::POWER,
 ];
-
-/// The real-time signals, which are fatal too. The C library reserves the first two or three.
-const REAL_TIME: RangeInclusive<i32> = 32..=64;
 
 /// Unblocks all signals. The mask is inherited from the parent, and with SIGCHLD blocked `run` would
 /// wait for its command forever. Call this before starting any thread: threads inherit the mask too.
@@ -48,7 +42,8 @@ impl CaughtSignals {
     /// clean up first.
     pub(crate) fn terminating() -> CliResult<Self> {
         let named = EXIT_REQUESTS.into_iter().chain(OTHER_FATAL);
-        Self::catch_numbers(named.map(Signal::as_raw).chain(REAL_TIME))
+        let named = named.chain(OWN_FATAL_SIGNALS.iter().copied());
+        Self::catch_numbers(named.map(Signal::as_raw).chain(REAL_TIME_SIGNALS))
     }
 
     /// USR1 and USR2, which `run` forwards.
@@ -66,14 +61,13 @@ impl CaughtSignals {
     }
 
     fn catch_numbers(numbers: impl Iterator<Item = i32>) -> CliResult<Self> {
-        // Without /proc, assume that no signal is ignored.
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let ignored = ignored(&status);
+        let numbers: Vec<_> = numbers.collect();
+        let ignored = ignored_signals(&numbers);
         let mut caught = Vec::new();
-        for number in numbers.filter(|number| ignored & bit(*number) == 0) {
+        for number in numbers.into_iter().filter(|it| !ignored.contains(it)) {
             match unix::signal(SignalKind::from_raw(number)) {
                 Ok(stream) => caught.push((number, stream)),
-                Err(_reserved) if REAL_TIME.contains(&number) => {}
+                Err(_reserved) if REAL_TIME_SIGNALS.contains(&number) => {}
                 Err(error) => {
                     let message = format!("cannot catch signals: {error}");
                     return Err(CliError::local(message, "try again"));
@@ -86,7 +80,7 @@ impl CaughtSignals {
     /// The next signal. One that is merely fatal counts as TERM: it was not meant for a command.
     pub(crate) async fn next(&mut self) -> Signal {
         let named = Signal::from_named_raw(self.next_number().await);
-        let meant = named.filter(|signal| !OTHER_FATAL.contains(signal));
+        let meant = named.filter(|it| !OTHER_FATAL.contains(it) && !OWN_FATAL_SIGNALS.contains(it));
         meant.unwrap_or(Signal::TERM)
     }
 
@@ -126,17 +120,6 @@ pub(crate) fn stop_this_process() {
     let _never_fails = raise(nix::sys::signal::Signal::SIGTTOU);
 }
 
-/// The bit mask of ignored signals in `/proc/…/status`.
-fn ignored(status: &str) -> u64 {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .unwrap_or(0)
-}
-
-fn bit(number: i32) -> u64 {
-    1 << (number - 1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -159,14 +142,5 @@ mod tests {
         rustix::process::kill_process(rustix::process::getpid(), Signal::USR1).unwrap();
         let never = std::future::pending::<()>();
         assert_eq!(signals.clean_up(Duration::MAX, never).await, None);
-    }
-
-    #[test]
-    fn ignored_signals_are_read_from_the_status() {
-        let mask = ignored("SigBlk:\t0000000000004000\nSigIgn:\t0000000000000003\nSigCgt:\t0\n");
-        let is_ignored = |signal: Signal| mask & bit(signal.as_raw()) != 0;
-        assert!(is_ignored(Signal::HUP) && is_ignored(Signal::INT));
-        assert!(!is_ignored(Signal::QUIT) && !is_ignored(Signal::TERM));
-        assert_eq!(ignored(""), 0);
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use epoch_consensus::drills::{CLOCK_OFFSET_MS, FLUSH_DELAY_MS};
 use epoch_machine::Format;
-use rustix::process::{Signal, set_parent_process_death_signal};
 
 /// How often the files of `--bend-clock` and `--slow-disk` are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -54,7 +53,7 @@ impl DrillArgs {
         #[cfg(feature = "planted-bugs")]
         planted::announce();
         if self.die_with_parent {
-            set_parent_process_death_signal(Some(Signal::KILL))?;
+            crate::platform::die_with_parent()?;
         }
         if self.next_format {
             epoch_store::read_drill_format();

@@ -3,6 +3,7 @@
 //! - [`server`]: the listeners. [`tls`] and [`connections`] guard them.
 //! - [`api`]: the RPCs, over gRPC and JSON, and the page for operators.
 //! - [`node`]: what a node does besides [consensus](epoch_consensus): batching, leases, timers, signing keys.
+//! - [`identity`]: login by the JWTs of outside issuers.
 //! - [`watch`] and [`notices`]: events for watches and for keepalive streams.
 //! - [`metrics`](mod@metrics) and [`traces`]: what monitoring systems get.
 //! - [`offline`]: `init`, `join`, `restore`, `backup` and `inspect`.
@@ -22,12 +23,14 @@ mod connections;
 pub mod dev;
 pub mod drills;
 pub mod fatal;
+mod identity;
 pub mod listen_addresses;
 pub mod log;
 mod metrics;
 mod node;
 mod notices;
 pub mod offline;
+pub mod platform;
 mod quotas;
 mod seed;
 pub mod server;
@@ -37,10 +40,12 @@ mod simulation;
 mod tls;
 mod token;
 mod traces;
-mod vm_generation;
 mod watch;
 
 pub use epoch_consensus::Addresses;
 use epoch_consensus::clock;
+pub use identity::IssuerCredentials;
+#[doc(hidden)]
+pub use identity::fuzz_identity;
 pub use tls::TlsFiles;
 pub use traces::Collector;

@@ -15,7 +15,7 @@ use epochd::offline::{CreatedFolders, backup, init, inspect, join, restore};
 use epochd::server::Server;
 use epochd::settings::{NodeArgs, SettingsError};
 use mimalloc::MiMalloc;
-use rustix::process::{Resource, Signal, getrlimit, setrlimit};
+use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// glibc's allocator has an arena for each thread, and free memory stays scattered over them: under
@@ -163,9 +163,7 @@ fn prepare_to_serve() {
         drop(signal(kind));
     }
     // Running out of file descriptors would fail the log and snapshots, not only connections.
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+    if let Err(error) = epochd::platform::raise_open_files_limit() {
         tracing::warn!(%error, "the limit on open files cannot be raised");
     }
 }

@@ -143,6 +143,7 @@ impl Server {
             Http2Limits::CLIENT,
             move |client, request| operators.clone().respond_to(client, request),
         );
+        server.spawn(crate::identity::refresh::run(Arc::clone(&server.node)));
         if let Some(backups) = settings.backups.clone() {
             server.spawn(crate::backup_schedule::run(
                 Arc::clone(&server.node),

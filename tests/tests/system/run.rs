@@ -3,6 +3,7 @@
 mod descendants;
 mod job;
 mod loss;
+mod macos;
 mod signals;
 mod watchdog;
 

@@ -117,7 +117,7 @@ impl Tls {
 fn config(texts: &PemSet<Vec<u8>>) -> Result<ClientConfig, Error> {
     let roots = match &texts.ca {
         Some(pem) => roots(certificates(pem, "the CA")?)?,
-        None => system_roots(),
+        None => crate::platform::system_roots(),
     };
     let provider = Arc::new(aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
@@ -163,17 +163,6 @@ fn roots(certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, Er
             .map_err(|error| Error::usage(format!("the CA cannot be used: {error}")))?;
     }
     Ok(roots)
-}
-
-/// If the system has no CAs, every handshake fails, and that error explains it.
-fn system_roots() -> RootCertStore {
-    let found = rustls_native_certs::load_native_certs();
-    for error in &found.errors {
-        tracing::debug!(%error, "a CA of the system cannot be read");
-    }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    roots
 }
 
 type Cause = dyn std::error::Error + 'static;

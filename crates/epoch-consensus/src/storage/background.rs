@@ -15,6 +15,7 @@ use crate::Host;
 use crate::clock;
 use crate::os::Worker;
 use crate::peers::reports::Reports;
+use crate::platform::lower_priority;
 use crate::state::shared::{FrozenState, SharedState};
 use crate::storage::snapshots::{SnapshotStore, meta_of};
 use crate::timing::REST_MAX;
@@ -22,9 +23,6 @@ use crate::timing::REST_MAX;
 /// The thread rests this many times as long as it works. With two cores and a log that is flushed
 /// constantly, more background work raises every caller's latency.
 const REST_RATIO: u32 = 3;
-/// Lets the scheduler prefer every other thread. Unlike resting, it costs nothing on an idle
-/// machine.
-const NICENESS: i32 = 10;
 
 /// A handle to the thread, which owns the checkpoint.
 #[derive(Debug, Clone)]
@@ -122,12 +120,5 @@ impl BackgroundWriter {
     fn stop(&self, error: &anyhow::Error) -> ! {
         self.host
             .stop(&format!("the checkpoint cannot be saved: {error:#}"))
-    }
-}
-
-fn lower_priority() {
-    // On Linux this affects only the calling thread.
-    if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-        tracing::debug!(%error, "the background thread keeps its priority");
     }
 }

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ExitStatus, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::LocalCluster;
 use crate::wait;
@@ -51,17 +51,8 @@ impl LocalCluster {
     /// Makes the kernel refuse a running node's writes, until its next start. A file system of its
     /// own would need root, so this limits the size of its files. Its log messages still fit.
     pub fn fill_disk(&self, id: u64) -> Result<()> {
-        let bytes = Some(fs::metadata(self.log_path(id))?.len() + (16 << 10));
-        let limit = Rlimit {
-            current: bytes,
-            maximum: bytes,
-        };
-        prlimit(
-            Some(Pid::from_child(self.process(id)?)),
-            Resource::Fsize,
-            limit,
-        )?;
-        Ok(())
+        let bytes = fs::metadata(self.log_path(id))?.len() + (16 << 10);
+        crate::platform::limit_file_size(Pid::from_child(self.process(id)?), bytes)
     }
 
     /// Starts a node, without waiting for it.

@@ -12,7 +12,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Semaphore;
@@ -178,9 +178,7 @@ impl Server {
 
 /// Raises the limit of open files, and leaves enough of them for the upstream and the ledger.
 fn connections_max() -> usize {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+    if let Err(error) = crate::platform::raise_open_files_limit() {
         tracing::debug!(%error, "the limit of open files stays");
     }
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);

@@ -17,7 +17,8 @@ use crate::ledger::CallRecord;
 
 /// The version of the ledger's tables.
 const VERSION: i64 = 1;
-const PRAGMAS: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+/// Without `fullfsync`, macOS leaves a commit in the drive's cache. Other systems ignore it.
+const PRAGMAS: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
     PRAGMA temp_store = MEMORY; PRAGMA cache_size = -8192; PRAGMA wal_autocheckpoint = 4096";
 
 /// One connection to a ledger. Any number of processes can share the file.

@@ -191,6 +191,7 @@ fn error_of(drill: &Drill, why: NotRun) -> CliError {
 
 impl DrillRunArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
+        crate::platform::require_linux("drill run")?;
         let drills = chosen(&self.names, self.running.cluster)?;
         let target = match self.running.cluster {
             true => self.running.target(cli)?,

@@ -1,20 +1,21 @@
 //! Finds and signals the descendants of a process, whatever their process group or session.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::path::Path;
+use std::ffi::OsStr;
 
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, getpgid, getpid, kill_process, kill_process_group, test_kill_process_group,
+    Pid, Signal, getpgid, kill_process, kill_process_group, test_kill_process_group,
 };
+
+use super::lineage::Lineage;
+use crate::platform::{self, is_stopped, lists_processes};
 
 /// A walk misses a process whose parent exits meanwhile, so it is repeated until it finds nothing
 /// new. Processes that keep forking would make that endless.
 const WALKS_MAX: usize = 8;
 
-/// The command and all that it has started. The root must be a subreaper, so that no orphan leaves
-/// its tree.
+/// The command and all that it has started.
 #[derive(Debug)]
 pub(super) struct Descendants {
     root: Pid,
@@ -24,22 +25,47 @@ pub(super) struct Descendants {
     strangers: Vec<Pid>,
     /// The latest request to end, and the process groups that have got it.
     asked: Option<(Signal, Vec<Pid>)>,
+    /// Only if the root is no subreaper.
+    lineage: Option<Lineage>,
 }
 
 impl Descendants {
+    /// Under a root that is a subreaper, so that no orphan leaves its tree.
     pub(super) fn new(root: Pid, group: Pid, strangers: Vec<Pid>) -> Self {
         Self {
             root,
             group,
             strangers,
             asked: None,
+            lineage: None,
         }
+    }
+
+    /// Under a watchdog that is no subreaper.
+    pub(super) fn tracked(watchdog: Pid, group: Pid, lease_file: &OsStr) -> Self {
+        Self {
+            lineage: Some(Lineage::new(watchdog, group, lease_file)),
+            ..Self::new(watchdog, group, Vec::new())
+        }
+    }
+
+    /// Whether descendants may be left when the root has no child.
+    pub(super) fn are_tracked(&self) -> bool {
+        self.lineage.is_some()
     }
 
     /// Sends KILL, STOP or CONT to each descendant. Failures are ignored: the process has ended, or
     /// belongs to another user.
-    pub(super) fn signal(&self, signal: Signal) {
+    pub(super) fn signal(&mut self, signal: Signal) {
         if signal != Signal::CONT {
+            // A scan takes time, and the lease may just have ended.
+            if self
+                .lineage
+                .as_ref()
+                .is_some_and(|it| it.has_group(self.group))
+            {
+                _ = kill_process_group(self.group, signal);
+            }
             // After KILL or STOP, a process forks no more, so the list of its children is complete.
             let found = self.walk(|process| _ = kill_process(process, signal));
             return self.signal_group_of(&found, signal);
@@ -56,7 +82,7 @@ impl Descendants {
         self.signal_group_of(&found, signal);
     }
 
-    /// Asks the command's process group to end, and [the orphans](Self::ask_orphans).
+    /// Asks the command's process group to end, and [the orphans](Self::poll).
     ///
     /// Other groups are left to their parents. An init process or another `run` passes the signal on,
     /// and a second one would abort its child's cleanup.
@@ -68,17 +94,21 @@ impl Descendants {
             .walk(|_process| {})
             .into_iter()
             .filter(|it| is_stopped(*it));
-        self.ask_groups_of(stopped.chain(children(self.root)).collect());
+        self.ask_groups_of(stopped.chain(self.children(self.root)).collect());
     }
 
     pub(super) fn asked_with(&self) -> Option<Signal> {
         self.asked.as_ref().map(|(signal, _)| *signal)
     }
 
-    /// Passes the request to end on to each group in which a process has lost its parent since.
-    pub(super) fn ask_orphans(&mut self) {
+    /// Looks for new descendants, and passes the request to end on to each group in which a process
+    /// has lost its parent since. Call this regularly.
+    pub(super) fn poll(&mut self) {
         if self.asked.is_some() {
-            self.ask_groups_of(children(self.root));
+            self.scan();
+            self.ask_groups_of(self.children(self.root));
+        } else if let Some(lineage) = &mut self.lineage {
+            lineage.scan_if_due();
         }
     }
 
@@ -103,13 +133,14 @@ impl Descendants {
     }
 
     /// Sends a signal to the command's process group only.
-    pub(super) fn signal_group(&self, signal: Signal) {
-        self.signal_group_of(&self.walk(|_process| {}), signal);
+    pub(super) fn signal_group(&mut self, signal: Signal) {
+        let found = self.walk(|_process| {});
+        self.signal_group_of(&found, signal);
     }
 
     /// Once the group is empty, its id may be another group's.
     fn signal_group_of(&self, found: &[Pid], signal: Signal) {
-        if !has_proc() || found.iter().any(|process| self.is_in_group(*process)) {
+        if !lists_processes() || found.iter().any(|process| self.is_in_group(*process)) {
             _ = kill_process_group(self.group, signal);
         }
     }
@@ -119,86 +150,47 @@ impl Descendants {
     }
 
     /// Whether all have exited, and are reaped. Only the root, which reaps, gets a reliable answer.
-    pub(super) fn are_gone(&self) -> bool {
-        match has_proc() {
+    pub(super) fn are_gone(&mut self) -> bool {
+        match lists_processes() {
             true => self.walk(|_process| {}).is_empty(),
             false => test_kill_process_group(self.group) == Err(Errno::SRCH),
         }
     }
 
     /// Lists the descendants, parents first. Visits each before it looks for its children.
-    fn walk(&self, mut visit: impl FnMut(Pid)) -> Vec<Pid> {
+    fn walk(&mut self, mut visit: impl FnMut(Pid)) -> Vec<Pid> {
         let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
-        for _walk in 0..WALKS_MAX {
-            let (count, mut next) = (found.len(), children(self.root));
+        for walk in 0..WALKS_MAX {
+            self.scan();
+            let (count, mut next) = (found.len(), self.children(self.root));
             next.retain(|child| !self.strangers.contains(child));
             while let Some(process) = next.pop() {
                 if seen.insert(process.as_raw_pid()) {
                     visit(process);
                     found.push(process);
                 }
-                next.extend(children(process));
+                next.extend(self.children(process));
             }
-            if found.len() == count {
+            // One scan misses a process whose parent forks it and exits meanwhile.
+            if found.len() == count && (walk > 0 || !self.are_tracked()) {
                 break;
             }
         }
         found
     }
-}
 
-/// Whether `/proc` is mounted, and for this PID namespace: another one's ids mean other processes.
-fn has_proc() -> bool {
-    fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&getpid().to_string()))
-}
-
-/// The children of a process, zombies included.
-pub(super) fn children(parent: Pid) -> Vec<Pid> {
-    if !has_proc() {
-        Vec::new()
-    } else if Path::new("/proc/thread-self/children").exists() {
-        listed_children(parent)
-    } else {
-        scanned_children(parent)
+    fn scan(&mut self) {
+        if let Some(lineage) = &mut self.lineage {
+            lineage.scan();
+        }
     }
-}
 
-/// Fast enough to catch a process that keeps forking and exiting. Needs `CONFIG_PROC_CHILDREN`.
-fn listed_children(parent: Pid) -> Vec<Pid> {
-    let mut children = Vec::new();
-    for thread in ids_in(&format!("/proc/{parent}/task")) {
-        let list = fs::read_to_string(format!("/proc/{parent}/task/{thread}/children"));
-        children.extend(list.unwrap_or_default().split(' ').filter_map(parse_id));
+    fn children(&self, parent: Pid) -> Vec<Pid> {
+        match &self.lineage {
+            Some(lineage) => lineage.children(parent),
+            None => platform::children(parent),
+        }
     }
-    children
-}
-
-fn scanned_children(parent: Pid) -> Vec<Pid> {
-    let is_child = |process: &Pid| stat(*process).is_some_and(|(_, of)| of == parent);
-    ids_in("/proc").filter(is_child).collect()
-}
-
-fn ids_in(folder: &str) -> impl Iterator<Item = Pid> + use<> {
-    let entries = fs::read_dir(folder).into_iter().flatten();
-    entries.filter_map(|entry| parse_id(entry.ok()?.file_name().to_str()?))
-}
-
-fn parse_id(text: &str) -> Option<Pid> {
-    Pid::from_raw(text.parse().ok()?)
-}
-
-/// Whether a signal has stopped a process. A tracer's stops do not count.
-pub(super) fn is_stopped(process: Pid) -> bool {
-    has_proc() && stat(process).is_some_and(|(state, _)| state == 'T')
-}
-
-/// A process's state letter and its parent.
-fn stat(process: Pid) -> Option<(char, Pid)> {
-    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
-    // The name before them may have any bytes, also spaces and parentheses.
-    let stat = String::from_utf8_lossy(&stat);
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    Some((fields.next()?.parse().ok()?, parse_id(fields.next()?)?))
 }
 
 #[cfg(test)]
@@ -209,27 +201,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn children_are_found_with_and_without_the_kernels_list_and_strangers_are_left_out() {
-        // Each child lives until its input is closed. The first has a name that is hard to parse.
-        let script = r#"exec 3<&0
-            sh -c 'printf "a) T 1 \377" > /proc/self/comm; echo $$; read line' <&3 &
-            setsid sh -c 'echo $$; read line' <&3 &
-            wait"#;
+    fn strangers_are_left_out() {
+        // Each child lives until its input is closed.
+        let script = "exec 3<&0; cat <&3 & echo $!; cat <&3 & echo $!; wait";
         let mut shell = Command::new("sh");
         shell.args(["-c", script]);
         let shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut shell = shell.spawn().unwrap();
-        let lines = BufReader::new(shell.stdout.take().unwrap()).lines();
-        let started = lines.take(2).map(|line| parse_id(&line.unwrap()).unwrap());
-        let started: Vec<_> = started.collect();
-        let set = |ids: &[Pid]| BTreeSet::from_iter(ids.iter().map(|id| id.as_raw_pid()));
+        let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines();
+        let mut started = || Pid::from_raw(lines.next()?.ok()?.parse().ok()?);
 
         let root = Pid::from_child(&shell);
-        assert_eq!(set(&children(root)), set(&started));
-        assert_eq!(set(&scanned_children(root)), set(&started));
-        assert!(!started.iter().any(|child| is_stopped(*child)));
-        let descendants = Descendants::new(root, root, vec![started[0]]);
-        assert_eq!(descendants.walk(|_process| {}), [started[1]]);
+        let (stranger, own) = (started().unwrap(), started().unwrap());
+        let mut descendants = Descendants::new(root, root, vec![stranger]);
+        assert_eq!(descendants.walk(|_process| {}), [own]);
         shell.wait().unwrap();
         assert!(descendants.are_gone());
     }

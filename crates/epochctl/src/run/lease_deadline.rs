@@ -6,16 +6,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use epoch_client::Grant;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
 
 use crate::files;
+use crate::platform::BOOT_CLOCK;
 
 /// The first word of the file.
 const FORMAT: &str = "epoch-lease-1";
 /// More than the file ever takes.
 const BYTES_MAX: usize = 64;
 
-/// Until when a scope is held if nobody renews its lease: a time of `CLOCK_BOOTTIME` in
+/// Until when a scope is held if nobody renews its lease: a time of [`BOOT_CLOCK`] in
 /// milliseconds, 0 once it is lost.
 ///
 /// A reader needs only its own clock. So it gets the right answer even if `run` was stopped or the
@@ -76,7 +77,7 @@ impl LeaseDeadline {
 }
 
 fn now_ms() -> u64 {
-    let now = clock_gettime(ClockId::Boottime);
+    let now = clock_gettime(BOOT_CLOCK);
     // The clock starts at 0.
     ms(Duration::try_from(now).unwrap_or_default())
 }

@@ -7,18 +7,21 @@ use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use epoch_client::Grant;
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
+use rustix::net::{Shutdown, shutdown};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::sleep;
 
-use super::descendants::{Descendants, children};
+use super::descendants::Descendants;
 use super::folder::RunFiles;
+use super::lineage::LEASE_VARIABLE;
 use super::watchdog::link::{self, Assignment, Report};
 use super::watchdog::{self, KILL_INTERVAL, POLL_INTERVAL};
 use super::{LeaseDeadline, run_failed};
 use crate::exit::{CliError, CliResult, RUN_CANNOT_EXECUTE, RUN_NOT_FOUND};
+use crate::platform;
 
 /// The command and all its descendants.
 ///
@@ -28,7 +31,7 @@ use crate::exit::{CliError, CliResult, RUN_CANNOT_EXECUTE, RUN_NOT_FOUND};
 pub(crate) struct ProcessTree<'a> {
     grant: &'a Grant,
     descendants: Descendants,
-    /// The same, once the watchdog has died.
+    /// The same, once the watchdog has died. `None` without subreapers.
     orphans: Option<Descendants>,
     /// `None` once it is reaped.
     watchdog: Option<Pid>,
@@ -37,6 +40,8 @@ pub(crate) struct ProcessTree<'a> {
     child_signals: unix::Signal,
     /// The command's exit code, once all have exited.
     code: Option<u8>,
+    /// The same, while tracked descendants outlive the command.
+    early_code: Option<u8>,
     is_paused: bool,
     is_killed: bool,
 }
@@ -81,8 +86,9 @@ impl<'a> ProcessTree<'a> {
             let message = format!("cannot supervise a command: {error}");
             run_failed(CliError::local(message, "try again"))
         };
+        let is_subreaper = platform::adopt_orphans().map_err(cannot_supervise)?;
         // A shell that ends with `exec epochctl run` leaves its children to this process.
-        let strangers = children(getpid());
+        let strangers = is_subreaper.then(|| platform::children(getpid()));
         let mut child_signals = unix::signal(SignalKind::child()).map_err(cannot_supervise)?;
         let started = start_watchdog(&assignment, grant, files).await;
         let (watchdog, mut link) = started.map_err(cannot_supervise)?;
@@ -115,12 +121,16 @@ impl<'a> ProcessTree<'a> {
         let group = group.unwrap_or(watchdog);
         Ok(Self {
             grant,
-            descendants: Descendants::new(watchdog, group, Vec::new()),
-            orphans: Some(Descendants::new(getpid(), group, strangers)),
+            descendants: match is_subreaper {
+                true => Descendants::new(watchdog, group, Vec::new()),
+                false => Descendants::tracked(watchdog, group, files.lease.as_os_str()),
+            },
+            orphans: strangers.map(|strangers| Descendants::new(getpid(), group, strangers)),
             watchdog: Some(watchdog),
             link: Some(link),
             child_signals,
             code: None,
+            early_code: None,
             is_paused: false,
             is_killed: false,
         })
@@ -130,18 +140,20 @@ impl<'a> ProcessTree<'a> {
     pub(crate) async fn next_event(&mut self) -> TreeEvent {
         loop {
             self.reap();
+            self.finish_if_gone();
             if self.watchdog.is_none() && self.link.is_none() {
                 if self.code.is_some() {
                     return TreeEvent::AllExited(self.code);
                 }
                 if let Some(orphans) = self.orphans.take() {
-                    (self.descendants, self.is_killed) = (orphans, true);
+                    self.descendants = orphans;
                 }
+                self.is_killed = true;
                 if self.descendants.are_gone() {
                     return TreeEvent::AllExited(None);
                 }
             }
-            self.descendants.ask_orphans();
+            self.descendants.poll();
             let mut interval = POLL_INTERVAL;
             if self.is_killed && self.code.is_none() {
                 self.descendants.signal(Signal::KILL);
@@ -162,6 +174,15 @@ impl<'a> ProcessTree<'a> {
             };
             match report {
                 None => self.link = None,
+                // The watchdog reports the end of its own grace as an expiry.
+                Some(_) if self.code.is_some() => {}
+                Some(Report::AllExited(code)) if self.descendants.are_tracked() => {
+                    self.early_code = Some(code);
+                    self.finish_if_gone();
+                    if self.code.is_none() && !self.is_killed {
+                        return TreeEvent::CommandExited;
+                    }
+                }
                 Some(Report::AllExited(code)) => self.code = Some(code),
                 Some(Report::Expired) => {
                     self.is_killed = true;
@@ -172,6 +193,17 @@ impl<'a> ProcessTree<'a> {
                 Some(Report::StoppedByTerminal) => return TreeEvent::StoppedByTerminal,
                 Some(Report::Paused) => return TreeEvent::Paused,
                 Some(Report::Started(_) | Report::NotStarted { .. }) => {}
+            }
+        }
+    }
+
+    /// Once the command and all tracked descendants have exited, lets the watchdog end those that only
+    /// it knows.
+    fn finish_if_gone(&mut self) {
+        if self.early_code.is_some() && self.descendants.are_gone() {
+            self.code = self.early_code.take();
+            if let Some(link) = &mut self.link {
+                _ = shutdown(link.get_ref().get_ref(), Shutdown::Write);
             }
         }
     }
@@ -188,7 +220,7 @@ impl<'a> ProcessTree<'a> {
     }
 
     /// Sends a signal to the command's process group only.
-    pub(crate) fn signal_group(&self, signal: Signal) {
+    pub(crate) fn signal_group(&mut self, signal: Signal) {
         self.descendants.signal_group(signal);
     }
 
@@ -244,7 +276,6 @@ async fn start_watchdog(
     grant: &Grant,
     files: &RunFiles,
 ) -> io::Result<(Pid, Link)> {
-    set_child_subreaper(Some(getpid()))?;
     let (socket, watchdogs_socket) = std::os::unix::net::UnixStream::pair()?;
     match io::stdin().is_terminal() {
         // A background group that reads from a terminal is stopped, and would hold the scope
@@ -256,7 +287,7 @@ async fn start_watchdog(
         .env("EPOCH", grant.epoch().to_string())
         .env("EPOCH_SCOPE", grant.scope().as_str())
         .env("EPOCH_CERT_FILE", &files.certificate)
-        .env("EPOCH_LEASE_FILE", &files.lease)
+        .env(LEASE_VARIABLE, &files.lease)
         .env("EPOCH_PROGRESS_FILE", &files.progress)
         .env("EPOCH_SESSION", grant.session().hash().to_string())
         // Both are secrets: another session's id, and the id that can take over this session.

@@ -1,8 +1,12 @@
 //! The process between `run` and its command. It acts when `run` cannot: it ends the command if
 //! `run` dies or the lease ends, and stops it while `run` is stopped.
 //!
-//! It is the subreaper of the command's orphans. So all descendants stay in its tree, and the kernel
-//! tells it when the last one is gone. It never writes to standard error, which may block.
+//! On Linux it is the subreaper of the command's orphans. So all descendants stay in its tree, and the
+//! kernel tells it when the last one is gone. On macOS, it and `run` each [track](super::lineage) them,
+//! and each may know some that the other has missed. So `run` first waits for its own, and then closes
+//! the link, and the watchdog ends the rest.
+//!
+//! It never writes to standard error, which may block.
 
 pub(super) mod link;
 
@@ -13,17 +17,17 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, thread};
 
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, kill_process, set_child_subreaper, wait,
-};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, kill_process, wait};
 
 use self::link::{Assignment, Report};
 use super::LeaseDeadline;
-use super::descendants::{Descendants, is_stopped};
+use super::descendants::Descendants;
+use super::lineage::LEASE_VARIABLE;
 use crate::exit::{CliResult, RUN_FAILED};
+use crate::platform::{self, is_stopped};
 use crate::signals::CaughtSignals;
 
 /// The watchdog's `argv[0]` and process name. It lacks "epochctl", so that a kill by that name
@@ -39,12 +43,8 @@ pub(super) const KILL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The command line that starts a watchdog. `socket` is its end of the [`link`].
 pub(super) fn command(socket: UnixStream) -> Command {
-    // This works even after an upgrade has replaced the file.
-    let own = "/proc/self/exe";
-    let program = match fs::exists(own) {
-        Ok(true) => own.into(),
-        Ok(false) | Err(_) => env::args_os().next().unwrap_or_default(),
-    };
+    let by_name = || env::args_os().next().unwrap_or_default().into();
+    let program = platform::own_program().unwrap_or_else(by_name);
     let mut command = Command::new(program);
     // In a group of its own, it survives a KILL to the group of `run`.
     command.arg0(NAME).process_group(0);
@@ -68,7 +68,7 @@ enum Event {
 }
 
 fn watch() -> io::Result<()> {
-    drop(fs::write("/proc/self/comm", NAME));
+    platform::set_process_name(NAME);
     let run = getppid();
     forward_signals(run)?;
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
@@ -82,7 +82,7 @@ fn watch() -> io::Result<()> {
         return Ok(());
     }
 
-    set_child_subreaper(Some(getpid()))?;
+    let is_subreaper = platform::adopt_orphans()?;
     let started = Command::new(assignment.program)
         .args(assignment.arguments)
         .stdin(input)
@@ -98,12 +98,17 @@ fn watch() -> io::Result<()> {
     };
     link::send(&socket, &Report::Started(command.as_raw_pid()));
 
-    let (reaped, events) = mpsc::channel();
-    let received = reaped.clone();
+    // One sender stays here: without any, waiting for an event would not wait.
+    let (sender, events) = mpsc::channel();
+    let (reaped, received) = (sender.clone(), sender.clone());
     thread::Builder::new().spawn(move || reap(command, &reaped))?;
     thread::Builder::new().spawn(move || receive_deadlines(lines, &received))?;
+    let lease_file = env::var_os(LEASE_VARIABLE).unwrap_or_default();
     let watchdog = Watchdog {
-        descendants: Descendants::new(getpid(), command, Vec::new()),
+        descendants: match is_subreaper {
+            true => Descendants::new(getpid(), command, Vec::new()),
+            false => Descendants::tracked(getpid(), command, &lease_file),
+        },
         socket,
         run,
         deadline,
@@ -116,7 +121,7 @@ fn watch() -> io::Result<()> {
 struct Watchdog {
     descendants: Descendants,
     socket: UnixStream,
-    /// `None` if it has died.
+    /// `None` if it has died, or has closed the link.
     run: Option<Pid>,
     /// When all descendants are killed.
     deadline: LeaseDeadline,
@@ -124,8 +129,13 @@ struct Watchdog {
 }
 
 impl Watchdog {
+    /// Whether it may exit, now that it has no child.
+    fn is_done(&mut self) -> bool {
+        !self.descendants.are_tracked() || self.run.is_none() && self.descendants.are_gone()
+    }
+
     fn until_all_exited(mut self, events: &Receiver<Event>) {
-        let (mut has_paused, mut has_expired) = (false, false);
+        let (mut has_paused, mut has_expired, mut has_children) = (false, false, true);
         loop {
             let timeout = match has_expired {
                 true => KILL_INTERVAL,
@@ -147,13 +157,18 @@ impl Watchdog {
                     }
                     Event::Report(report) => {
                         link::send(&self.socket, &report);
-                        if matches!(report, Report::AllExited(_)) {
-                            return;
-                        }
+                        has_children &= !matches!(report, Report::AllExited(_));
                     }
                 }
             }
-            self.descendants.ask_orphans();
+            if !has_children && self.is_done() {
+                if self.descendants.are_tracked() {
+                    // For a member of the group that forks and exits faster than a scan.
+                    self.descendants.signal(Signal::KILL);
+                }
+                return;
+            }
+            self.descendants.poll();
             if !has_expired && self.deadline.left().is_zero() {
                 has_expired = true;
                 link::send(&self.socket, &Report::Expired);

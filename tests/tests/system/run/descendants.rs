@@ -13,7 +13,7 @@ use super::job::{RunJob, UNTIL_GO};
 use super::loss::LOST;
 
 /// Every process of this script inherits a lock on the file `alive`. The two that keep forking stop
-/// by themselves once the test's folder is gone.
+/// by themselves once the test's folder is gone. Only a subreaper catches `hop` outside its group.
 const RUNAWAYS: &str = r#"
     exec 9> alive 2> /dev/null; flock 9
     timeout 1h sh -c 'trap "echo > terminated; exit" TERM; echo > group; sleep 600 & wait' &
@@ -21,7 +21,8 @@ const RUNAWAYS: &str = r#"
     setsid sh -c 'trap "echo > woken; exit" TERM; echo $$ > stopped; kill -STOP $$' &
     setsid sh -c 'trap "" TERM; echo > forks
         while test -e alive; do setsid sleep 60 & sleep 0.01; done' &
-    echo 'trap "" TERM; test -e alive && setsid sh hop &' > hop; sh hop
+    test -n "$EPOCHD_IMITATE_MACOS" || export escape=setsid
+    echo 'trap "" TERM; test -e alive && $escape sh hop &' > hop; sh hop
     until test -s group -a -s daemon -a -s forks && grep -qs ') T ' /proc/$(cat stopped)/stat
     do sleep 0.02; done"#;
 

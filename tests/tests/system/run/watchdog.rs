@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use super::job::RunJob;
 use super::loss::{FAMILY, family_has_ended};
 
-fn pid(id: impl ToString) -> Result<Pid> {
+pub(super) fn pid(id: impl ToString) -> Result<Pid> {
     Pid::from_raw(id.to_string().parse()?).context("process id 0")
 }
 

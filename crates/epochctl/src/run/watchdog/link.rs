@@ -10,6 +10,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
+use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
@@ -42,7 +43,7 @@ pub(in crate::run) enum Report {
     Expired,
     /// The command has exited, and has left descendants behind.
     CommandExited,
-    /// No descendant is left. Holds the command's exit code, or 128 plus its fatal signal.
+    /// The watchdog has no child left. Holds the command's exit code, or 128 plus its fatal signal.
     AllExited(u8),
 }
 
@@ -54,6 +55,9 @@ pub(in crate::run) fn line(message: &impl Serialize) -> Vec<u8> {
 }
 
 /// Sends a short message whole, or not at all. It never blocks: the other end may be stopped.
+///
+/// macOS ignores the flag. But the socket of `run` is non-blocking, and the watchdog's few reports
+/// fit into the buffer.
 pub(in crate::run) fn send(socket: impl AsFd, message: &impl Serialize) {
     _ = rustix::net::send(socket, &line(message), SendFlags::DONTWAIT);
 }
@@ -74,10 +78,13 @@ pub(super) fn receive_file(socket: impl AsFd) -> io::Result<OwnedFd> {
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut byte = [0];
     let mut data = [IoSliceMut::new(&mut byte)];
-    recvmsg(socket, &mut data, &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    recvmsg(socket, &mut data, &mut control, RecvFlags::empty())?;
     let file = control.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut files) => files.next(),
         _ => None,
     });
-    file.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    let file = file.ok_or(io::ErrorKind::UnexpectedEof)?;
+    // macOS cannot set this while receiving. No other thread starts a process meanwhile.
+    fcntl_setfd(&file, FdFlags::CLOEXEC)?;
+    Ok(file)
 }

@@ -1,0 +1,21 @@
+//! What differs between Linux and macOS.
+
+use rustix::time::ClockId;
+
+/// The monotonic clock that keeps running while the machine sleeps.
+#[cfg(target_os = "linux")]
+pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
+#[cfg(target_os = "macos")]
+pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
+
+/// Lets the scheduler prefer every other thread to the calling one. Unlike resting, that costs
+/// nothing on an idle machine.
+pub(crate) fn lower_priority() {
+    const NICENESS: i32 = 10;
+    // On macOS, this call would lower the priority of the whole process.
+    if cfg!(target_os = "linux")
+        && let Err(error) = rustix::process::setpriority_process(None, NICENESS)
+    {
+        tracing::debug!(%error, "the background thread keeps its priority");
+    }
+}

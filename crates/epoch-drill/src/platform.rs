@@ -1,0 +1,28 @@
+//! What differs between Linux and macOS, where histories can be checked but no drill runs.
+
+use anyhow::Result;
+use rustix::process::Pid;
+use rustix::time::ClockId;
+
+/// The monotonic clock that keeps running while the machine sleeps.
+#[cfg(target_os = "linux")]
+pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
+#[cfg(target_os = "macos")]
+pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
+
+/// Limits the size of the files that another process writes.
+#[cfg(target_os = "linux")]
+pub(crate) fn limit_file_size(process: Pid, bytes: u64) -> Result<()> {
+    use rustix::process::{Resource, Rlimit, prlimit};
+    let limit = Rlimit {
+        current: Some(bytes),
+        maximum: Some(bytes),
+    };
+    prlimit(Some(process), Resource::Fsize, limit)?;
+    Ok(())
+}
+
+#[cfg(target_os = "macos")]
+pub(crate) fn limit_file_size(_process: Pid, _bytes: u64) -> Result<()> {
+    anyhow::bail!("filling a node's disk works only on Linux")
+}

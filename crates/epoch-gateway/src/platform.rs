@@ -1,0 +1,38 @@
+//! What differs between Linux and macOS.
+
+use std::io;
+
+use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::time::ClockId;
+
+/// The monotonic clock that keeps running while the machine sleeps.
+#[cfg(target_os = "linux")]
+pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
+#[cfg(target_os = "macos")]
+pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
+
+/// Raises the limit on open files as far as the system allows.
+pub(crate) fn raise_open_files_limit() -> io::Result<()> {
+    /// macOS reports no hard limit, but has one. Its setrlimit(2) says to ask for this.
+    const OPEN_MAX: u64 = 10_240;
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = match cfg!(target_os = "macos") {
+        true => Some(limit.maximum.unwrap_or(OPEN_MAX).min(OPEN_MAX)),
+        false => limit.maximum,
+    };
+    Ok(setrlimit(Resource::Nofile, limit)?)
+}
+
+/// Has the kernel kill this process when the thread that started it ends.
+#[cfg(target_os = "linux")]
+pub(crate) fn die_with_parent() -> io::Result<()> {
+    use rustix::process::{Signal, set_parent_process_death_signal};
+    Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+}
+
+#[cfg(target_os = "macos")]
+pub(crate) fn die_with_parent() -> io::Result<()> {
+    Err(io::Error::other(
+        "EPOCHD_DIE_WITH_PARENT works only on Linux: unset it",
+    ))
+}

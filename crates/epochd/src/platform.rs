@@ -1,0 +1,46 @@
+//! What differs between Linux and macOS.
+
+#[cfg(target_os = "linux")]
+mod vm_generation;
+
+use std::io;
+
+use rustix::process::{Resource, getrlimit, setrlimit};
+
+#[cfg(target_os = "linux")]
+pub(crate) use self::vm_generation::run as watch_vm_generation;
+
+/// macOS reports no rollback of a virtual machine. Never returns.
+#[cfg(target_os = "macos")]
+pub(crate) async fn watch_vm_generation(_consensus: epoch_consensus::Consensus) {
+    std::future::pending().await
+}
+
+/// Raises the limit on open files as far as the system allows.
+///
+/// # Errors
+/// The system refuses.
+pub fn raise_open_files_limit() -> io::Result<()> {
+    /// macOS reports no hard limit, but has one. Its setrlimit(2) says to ask for this.
+    const OPEN_MAX: u64 = 10_240;
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = match cfg!(target_os = "macos") {
+        true => Some(limit.maximum.unwrap_or(OPEN_MAX).min(OPEN_MAX)),
+        false => limit.maximum,
+    };
+    Ok(setrlimit(Resource::Nofile, limit)?)
+}
+
+/// Has the kernel kill this process when the thread that started it ends.
+#[cfg(target_os = "linux")]
+pub(crate) fn die_with_parent() -> io::Result<()> {
+    use rustix::process::{Signal, set_parent_process_death_signal};
+    Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
+}
+
+#[cfg(target_os = "macos")]
+pub(crate) fn die_with_parent() -> io::Result<()> {
+    Err(io::Error::other(
+        "EPOCHD_DIE_WITH_PARENT works only on Linux: unset it",
+    ))
+}
