@@ -7,7 +7,7 @@ mod rust;
 mod terminal;
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -118,14 +118,19 @@ fn only_builds_and_measurements_are_left_out() -> Result<()> {
 #[test]
 fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
     let mut sources = String::new();
-    for folder in [
-        EXAMPLES,
-        &format!("{EXAMPLES}/typescript"),
-        &format!("{ROOT}/tests/interop"),
-        &format!("{ROOT}/tests/src"),
-    ] {
-        for file in fs::read_dir(folder)? {
-            sources += &fs::read_to_string(file?.path()).unwrap_or_default();
+    let mut paths: Vec<PathBuf> = vec![
+        EXAMPLES.into(),
+        format!("{}/test", crate::typescript::PACKAGE).into(),
+        format!("{ROOT}/tests/interop").into(),
+        format!("{ROOT}/tests/src").into(),
+    ];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            for entry in fs::read_dir(path)? {
+                paths.push(entry?.path());
+            }
+        } else {
+            sources += &fs::read_to_string(path).unwrap_or_default();
         }
     }
     let squeezed = |code: &str| code.split_whitespace().collect::<String>();

@@ -1,0 +1,46 @@
+// Runs the tests whose paths begin with an argument, or all. Options go to `node --test`:
+//   node scripts/test.js test/core/grants --test-name-pattern=revoke
+// Each run compiles into a temporary folder, so several can run at once. It needs
+// scripts/prerequisites, and the programs of `cargo build` or of EPOCHD_BIN and so on.
+
+import { spawnSync } from 'node:child_process';
+import { cpSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
+import { createRequire } from 'node:module';
+import { tmpdir } from 'node:os';
+import { join, resolve } from 'node:path';
+import process from 'node:process';
+import { compileFolder, compileSources, PACKAGE } from './compile.js';
+
+const target = resolve(PACKAGE, '../..', process.env.CARGO_TARGET_DIR ?? 'target');
+const modules = process.env.EPOCHD_TEST_NODE_MODULES ?? join(target, 'interop/node/node_modules');
+const options = process.argv.slice(2).filter((argument) => argument.startsWith('-'));
+const prefixes = process.argv.slice(2).filter((argument) => !argument.startsWith('-'));
+const files = readdirSync(join(PACKAGE, 'test'), { recursive: true })
+  .map((file) => join('test', file))
+  .filter((file) => file.endsWith('.test.ts'))
+  .filter((file) => prefixes.length === 0 || prefixes.some((prefix) => file.startsWith(prefix)))
+  .map((file) => file.replace(/ts$/, 'js'));
+if (files.length === 0) throw new Error(`no test's path begins with ${prefixes.join(' or ')}`);
+
+const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith('EPOCHCTL_'));
+const env = { ...Object.fromEntries(inherited), EPOCHD_TEST_PACKAGE: PACKAGE };
+for (const program of ['epochd', 'epochctl', 'epoch-gateway']) {
+  const name = `${program.toUpperCase().replace('-', '_')}_BIN`;
+  env[name] = resolve(process.env[name] ?? join(target, 'debug', program));
+}
+
+const cwd = mkdtempSync(join(tmpdir(), 'epochd-typescript-'));
+try {
+  for (const name of ['package.json', 'test']) {
+    cpSync(join(PACKAGE, name), join(cwd, name), { recursive: true });
+  }
+  symlinkSync(modules, join(cwd, 'node_modules'));
+  symlinkSync('dist', join(cwd, 'src'));
+  const esbuild = createRequire(join(cwd, 'package.json'))('esbuild');
+  compileSources(esbuild, join(cwd, 'dist'), 'inline');
+  compileFolder(esbuild, 'test', join(cwd, 'test'), 'inline');
+  const args = ['--enable-source-maps', '--test', '--test-reporter=spec', ...options, ...files];
+  process.exitCode = spawnSync(process.execPath, args, { cwd, env, stdio: 'inherit' }).status ?? 1;
+} finally {
+  rmSync(cwd, { recursive: true, force: true });
+}

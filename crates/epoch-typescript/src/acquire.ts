@@ -1,0 +1,73 @@
+// From the call of `grant()` until the grant is handed out.
+
+import { pause } from './clock.js';
+import { findGrant } from './current.js';
+import { EpochError, GrantLost, ScopeHeld, Unavailable, UsageError } from './errors.js';
+import type { Hold } from './hold.js';
+import { holdsOf } from './holds.js';
+import { type BarrierTarget, RAISE_BARRIER } from './lease.js';
+import type { GrantOptions } from './options.js';
+import { advance, type Database } from './postgres/index.js';
+
+/** How long a call waits for a release that it only follows, or that follows its failure. */
+const RELEASE_MS = 3000;
+/** The end of a transaction may be reported a moment after its commit has returned. */
+const COMMIT_NOTICE_MS = 100;
+
+/** If it fails, it leaves neither a wait nor a grant. */
+export async function acquire(hold: Hold, { signal, barriers = [] }: GrantOptions): Promise<void> {
+  let cancel = (): void => undefined;
+  const cancelled = new Promise<void>((resolve) => (cancel = resolve));
+  signal?.addEventListener('abort', cancel);
+  try {
+    await Promise.race([take(hold, barriers), cancelled]);
+    signal?.throwIfAborted();
+  } catch (error) {
+    await pause(hold.session.isOpen ? RELEASE_MS : 0, { event: hold.end('before it was handed out') });
+    throw error;
+  } finally {
+    signal?.removeEventListener('abort', cancel);
+  }
+}
+
+async function take(hold: Hold, barriers: readonly object[]): Promise<void> {
+  for (const earlier of holdsOf(hold.scope).filter(({ epoch }) => epoch > 0)) {
+    if (earlier.state === 'kept') await pause(COMMIT_NOTICE_MS, { event: earlier.closed });
+    if (earlier.state === 'closing') await pause(RELEASE_MS, { event: earlier.closed });
+  }
+  try {
+    await hold.session.acquire();
+  } catch (error) {
+    throw explained(hold, error);
+  }
+  for (const target of barriers) {
+    const isDatabase = !(RAISE_BARRIER in Object(target));
+    await (isDatabase ? advance(hold, target as Database) : (target as BarrierTarget)[RAISE_BARRIER](hold));
+    hold.progress();
+    hold.signal.throwIfAborted();
+  }
+}
+
+/** The cluster's messages are about sessions and request ids, which callers never see. */
+function explained(hold: Hold, error: unknown): unknown {
+  if (hold.state !== 'open') return new UsageError('the client was closed during the wait');
+  if (!(error instanceof EpochError)) return error;
+  const scope = JSON.stringify(hold.scope);
+  const detail = { reason: error.reason, scope: hold.scope };
+  if (error instanceof GrantLost || error.reason === 'SESSION_EXPIRED') {
+    // No work has begun, so nothing is lost.
+    const cause = typeof error.detail.cause === 'string' ? error.detail.cause : 'its session or its epoch has ended';
+    return new Unavailable(`the grant of ${scope} ended before it was handed out: ${cause}; try again`, detail);
+  }
+  if (!(error instanceof ScopeHeld)) return error;
+  let state = error.reason === 'LOCK_DELAYED' ? "is in its last holder's lock delay" : 'has another holder';
+  let step = 'try again later, or give more time, as in wait: "30s"';
+  if (holdsOf(hold.scope).some((other) => other.state === 'kept')) {
+    state = 'is kept for an open transaction that an earlier block of this process admitted';
+    step = 'commit that first, or hold one grant around the whole transaction';
+  } else if (findGrant(hold.scope)?.lost === false) {
+    state = 'is held by the block that this call is in';
+    step = 'use currentGrant() there';
+  }
+  return new ScopeHeld(`${scope} ${state}, after a wait of ${hold.session.request.waitMs} ms; ${step}`, detail);
+}

@@ -1,0 +1,100 @@
+// Connecting to a cluster, and asking it for scopes.
+
+import { acquire } from './acquire.js';
+import { Cluster } from './cluster.js';
+import { UsageError } from './errors.js';
+import { Grant } from './grant.js';
+import { Hold } from './hold.js';
+import { allHolds } from './holds.js';
+import type { ConnectOptions, GrantOptions } from './options.js';
+import { readRecord, type ScopeRecord } from './records.js';
+import { requestOf, routeOf, type Settings, settingsOf } from './settings.js';
+import { testHooks } from './test-hooks.js';
+import { checkScope } from './values.js';
+
+type Work<T> = (grant: Grant) => T | PromiseLike<T>;
+
+/** Makes a client. It opens connections when it first needs them, and never keeps the process running. */
+export function connect(options: ConnectOptions = {}): Client {
+  return new Client(options);
+}
+
+/** A client of one cluster. See `connect`. */
+export class Client {
+  readonly #options: ConnectOptions;
+  readonly #settings: Settings;
+  /** Its own, under `undefined`, and those to which tests have redirected it. */
+  readonly #clusters = new Map<readonly string[] | undefined, Cluster>();
+  #redirect: readonly string[] | undefined;
+  #isClosed = false;
+
+  constructor(options: ConnectOptions = {}) {
+    this.#settings = settingsOf(options);
+    this.#options = { ...options };
+  }
+
+  /**
+   * Takes `scope`, for `await using` or until `release()`. If another block holds it, in any process,
+   * this one queues for at most `wait`, and then throws `ScopeHeld`.
+   */
+  async grant(scope: string, options: GrantOptions = {}): Promise<Grant> {
+    return new Grant(await this.#take(scope, options));
+  }
+
+  /** Holds `scope` while `work` runs, as its `currentGrant()`. Throws `GrantLost` if it was lost meanwhile. */
+  withGrant<T>(scope: string, work: Work<T>): Promise<T>;
+  withGrant<T>(scope: string, options: GrantOptions | undefined, work: Work<T>): Promise<T>;
+  async withGrant<T>(scope: string, ...rest: [Work<T>] | [GrantOptions | undefined, Work<T>]): Promise<T> {
+    const [options = {}, work] = rest.length === 1 ? [{}, rest[0]] : rest;
+    if (typeof work !== 'function') throw new UsageError('the last argument of withGrant() must be a function');
+    if (Object.prototype.toString.call(work).includes('Generator')) {
+      throw new UsageError("a generator's body would run after the grant has ended; call client.grant() in it");
+    }
+    const hold = await this.#take(scope, options);
+    const grant = new Grant(hold);
+    hold.keepProcessRunning();
+    try {
+      return await grant.run(work);
+    } finally {
+      await grant.release();
+    }
+  }
+
+  /** Reads a scope's record. This needs no grant. */
+  async getRecord(scope: string): Promise<ScopeRecord> {
+    return readRecord(this.#open(), checkScope(scope));
+  }
+
+  /** Ends this client's waits, and releases its scopes. Blocks that still run lose their grant. */
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    const clusters = [...this.#clusters.values()];
+    const holds = allHolds().filter(({ session }) => clusters.includes(session.cluster));
+    await Promise.all(holds.map((hold) => hold.end('when its client was closed')));
+    for (const cluster of clusters) cluster.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  async #take(scope: string, options: GrantOptions): Promise<Hold> {
+    const request = requestOf(scope, options, this.#settings);
+    options.signal?.throwIfAborted();
+    const hold = new Hold(this.#open(), request);
+    await acquire(hold, options);
+    return hold;
+  }
+
+  #open(): Cluster {
+    if (this.#isClosed) throw new UsageError('the client is closed; call connect() again');
+    // It sticks, so that a job that outlives its test never reaches the real cluster.
+    const redirect = (this.#redirect = testHooks.redirect ?? this.#redirect);
+    let cluster = this.#clusters.get(redirect);
+    cluster ??= redirect
+      ? new Cluster({ ...this.#settings, fetch: undefined }, { origins: redirect.map((each) => `http://${each}`) })
+      : new Cluster(this.#settings, routeOf(this.#options));
+    this.#clusters.set(redirect, cluster);
+    return cluster;
+  }
+}

@@ -1,0 +1,65 @@
+// What a client and its grants share.
+
+import { randomUUID } from 'node:crypto';
+import { CertificateWatch, jwtPart } from './certificates.js';
+import { nowMs } from './clock.js';
+import type { Settings } from './settings.js';
+import type { Answer } from './transport/attempt.js';
+import { call, type Limits } from './transport/call.js';
+import { Gate } from './transport/gate.js';
+import { type Call, Pool } from './transport/pool.js';
+import type { Route } from './transport/route.js';
+
+const CALLS_IN_FLIGHT_MAX = 128;
+/** Even a call whose time is up gets one attempt of this length. */
+const LAST_CHANCE_MS = 100;
+/** A page has 32 bundles. */
+const CHAIN_PAGES_MAX = 1024;
+
+export class Cluster {
+  readonly id: string = randomUUID();
+  readonly pool: Pool;
+  readonly certificates: CertificateWatch;
+  readonly #gate = new Gate(CALLS_IN_FLIGHT_MAX);
+  #servedMs = 0;
+
+  constructor(
+    readonly settings: Settings,
+    route: Route,
+  ) {
+    this.pool = new Pool(route, settings.fetch);
+    this.certificates = new CertificateWatch(new Pool(route, settings.fetch, true));
+  }
+
+  call<T>(request: Call, limits: Partial<Limits> = {}): Promise<Answer<T>> {
+    const startMs = nowMs();
+    const limitMs = Math.min(limits.deadlineMs ?? Infinity, this.settings.deadlineMs);
+    const send = async () => {
+      // Time in the queue counts only while the cluster serves nothing.
+      const deadlineMs = Math.max(Math.max(startMs, this.#servedMs) + limitMs - nowMs(), LAST_CHANCE_MS);
+      const answer = await call<T>(this.pool, request, { ...limits, deadlineMs });
+      this.#servedMs = nowMs();
+      return answer;
+    };
+    // Waits must not hold up the release that they wait for.
+    return limits.waitMs ? send() : this.#gate.pass(send);
+  }
+
+  async fetchChain(): Promise<string> {
+    const chain = { bundles: [] as string[], statements: [] as string[] };
+    for (let page = 0, last = 0; page < CHAIN_PAGES_MAX; page++) {
+      const request = { method: 'GET', path: `/v1/bundle?after=${last}` } as const;
+      const { body } = await this.call<typeof chain & { sequence: number }>(request);
+      chain.bundles.push(...body.bundles);
+      chain.statements = [...new Set([...chain.statements, ...body.statements])];
+      last = Number(jwtPart(body.bundles.at(-1) ?? '', 1).sequence ?? Infinity);
+      if (last >= body.sequence) break;
+    }
+    return JSON.stringify(chain);
+  }
+
+  close(): void {
+    this.pool.close();
+    this.certificates.pool.close();
+  }
+}

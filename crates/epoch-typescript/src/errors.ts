@@ -1,0 +1,209 @@
+// The package's errors, and the one mapping from reasons to them.
+//
+// The `_Name` members exist only as types. Without them the classes would have one shape, and
+// TypeScript would narrow an error to `never` after the first `instanceof` that fails.
+
+/** What the cluster or a guard said, under its own names, such as `scope` and `fence_epoch`. */
+export type Detail = Readonly<Record<string, unknown>>;
+
+const KINDS = Symbol.for('epochd.error.kinds');
+
+/** Anything that epochd reports. Its message says what happened and what to do next. */
+export class EpochError extends Error {
+  /** The class's name, which a minifier would change, then those of the classes that it counts as. */
+  protected static readonly kinds: string[] = ['EpochError'];
+  /** Whether the same call can succeed later. */
+  readonly retryable: boolean = false;
+  /** The stable name of the cause, such as `EPOCH_SUPERSEDED`, if there is one. */
+  readonly reason: string | undefined;
+  readonly detail: Detail;
+
+  constructor(message: string, detail: Detail = {}, options?: { cause?: unknown }) {
+    super(message, options);
+    const { kinds } = this.constructor as typeof EpochError;
+    Object.defineProperty(this, KINDS, { value: kinds });
+    Object.defineProperty(this, 'name', { value: kinds[0], writable: true, configurable: true });
+    this.reason = typeof detail.reason === 'string' ? detail.reason : undefined;
+    this.detail = detail;
+  }
+
+  /** By name, since `Superseded` has two parents, and a process may have two copies of the package. */
+  static override [Symbol.hasInstance](value: unknown): boolean {
+    if (!Object.hasOwn(this, 'kinds')) return Function.prototype[Symbol.hasInstance].call(this, value);
+    return kindsOf(value).includes(this.kinds[0]);
+  }
+}
+
+/**
+ * If a loss makes an `await using` block throw, and the block's end throws the loss, the runtime wraps
+ * both in a `SuppressedError`. A handler for `GrantLost` must still run, and find the loss's fields.
+ */
+function kindsOf(value: unknown): unknown[] {
+  const found = Object(value) as { [KINDS]?: unknown[]; name?: unknown; error?: Error };
+  if (found.name !== 'SuppressedError') return found[KINDS] ?? [];
+  const kinds = kindsOf(found.error);
+  if (kinds.length > 0) Object.assign(found, found.error, { message: found.error?.message });
+  return kinds;
+}
+
+/** An argument, or the state of a connection, does not fit the call. */
+export class UsageError extends EpochError {
+  protected static override readonly kinds = ['UsageError', ...EpochError.kinds];
+  declare readonly _UsageError: never;
+}
+
+/** The cluster did not answer within the deadline, or is at one of its limits. */
+export class Unavailable extends EpochError {
+  protected static override readonly kinds = ['Unavailable', ...EpochError.kinds];
+  declare readonly _Unavailable: never;
+  override readonly retryable = true;
+}
+
+/** Another holder had the scope for the whole wait. */
+export class ScopeHeld extends EpochError {
+  protected static override readonly kinds = ['ScopeHeld', ...EpochError.kinds];
+  declare readonly _ScopeHeld: never;
+  override readonly retryable = true;
+}
+
+/** The cluster does not know this client, or does not allow it the scope. */
+export class Denied extends EpochError {
+  protected static override readonly kinds = ['Denied', ...EpochError.kinds];
+  declare readonly _Denied: never;
+}
+
+/** The database's guard is not installed, not pinned, too old, or closed to this role. */
+export class NotReady extends EpochError {
+  protected static override readonly kinds = ['NotReady', ...EpochError.kinds];
+  declare readonly _NotReady: never;
+}
+
+/** Another worker may hold the scope now. Stop, and write nothing more under this grant. */
+export class GrantLost extends EpochError {
+  protected static override readonly kinds = ['GrantLost', ...EpochError.kinds];
+  declare readonly _GrantLost: never;
+}
+
+/** The guard refused. Nothing of the transaction is stored. */
+export class Refused extends EpochError {
+  protected static override readonly kinds = ['Refused', ...EpochError.kinds];
+  declare readonly _Refused: never;
+  /** Whether the refusal is in the guard's table of refusals. */
+  recorded = false;
+  /** The intent id and the payload of the refused write. */
+  intent: string | undefined;
+  payload: string | Uint8Array | undefined;
+}
+
+/** Also a `GrantLost`: a guard has seen a later holder. Save unwritten work elsewhere. */
+export class Superseded extends Refused {
+  protected static override readonly kinds = ['Superseded', 'GrantLost', ...Refused.kinds];
+  declare readonly _Superseded: never;
+  declare readonly _GrantLost: never;
+  /** Whether this very write took effect earlier, so that it needs no saving. */
+  readonly intentRecorded: boolean = Boolean(this.detail.intent_recorded);
+}
+
+/** Also a `GrantLost`: the cluster was restored from a backup after it issued this grant. */
+export class IncarnationVoid extends Refused {
+  protected static override readonly kinds = ['IncarnationVoid', 'GrantLost', ...Refused.kinds];
+  declare readonly _IncarnationVoid: never;
+  declare readonly _GrantLost: never;
+}
+
+/** Also a `GrantLost`: two grants carry one epoch, as disks were rolled back. Call an operator. */
+export class EpochForked extends Refused {
+  protected static override readonly kinds = ['EpochForked', 'GrantLost', ...Refused.kinds];
+  declare readonly _EpochForked: never;
+  declare readonly _GrantLost: never;
+}
+
+/** The certificate does not verify, or is for another scope. */
+export class CertificateInvalid extends Refused {
+  protected static override readonly kinds = ['CertificateInvalid', ...Refused.kinds];
+  declare readonly _CertificateInvalid: never;
+}
+
+/** The intent id was used before with another payload. */
+export class IntentReused extends Refused {
+  protected static override readonly kinds = ['IntentReused', ...Refused.kinds];
+  declare readonly _IntentReused: never;
+}
+
+/** The scope is not at the expected revision. Read again and redo the change. */
+export class RevisionMismatch extends Refused {
+  protected static override readonly kinds = ['RevisionMismatch', ...Refused.kinds];
+  declare readonly _RevisionMismatch: never;
+}
+
+/** The gateway waits for a call with the same intent, or for one of an earlier holder. */
+export class CallInFlight extends Refused {
+  protected static override readonly kinds = ['CallInFlight', ...Refused.kinds];
+  declare readonly _CallInFlight: never;
+  override readonly retryable = true;
+}
+
+/** This call, or one that blocks it, may have taken effect. Do not repeat it another way. */
+export class CallInDoubt extends EpochError {
+  protected static override readonly kinds = ['CallInDoubt', ...EpochError.kinds];
+  declare readonly _CallInDoubt: never;
+  /** The id for `epoch-gateway resolve`. */
+  readonly call = this.detail.call as string | undefined;
+}
+
+/** The gateway cannot serve now, and has sent nothing to its upstream. */
+export class NotForwarded extends Unavailable {
+  protected static override readonly kinds = ['NotForwarded', ...Unavailable.kinds];
+  declare readonly _NotForwarded: never;
+}
+
+const BY_REASON = new Map<unknown, typeof EpochError>([
+  ['CALL_IN_DOUBT', CallInDoubt],
+  ['CALL_IN_FLIGHT', CallInFlight],
+  ['CERTIFICATE_INVALID', CertificateInvalid],
+  ['CLOCK_UNTRUSTED', Unavailable],
+  ['EPOCH_FORKED', EpochForked],
+  ['EPOCH_SUPERSEDED', Superseded],
+  ['GRANT_LIMIT', Unavailable],
+  ['INCARNATION_VOID', IncarnationVoid],
+  ['INTENT_REUSED', IntentReused],
+  ['INVALID_ARGUMENT', UsageError],
+  ['LOCK_DELAYED', ScopeHeld],
+  ['NOT_FORWARDED', NotForwarded],
+  ['NOT_READY', NotReady],
+  ['OVERLOADED', Unavailable],
+  ['PERMISSION_DENIED', Denied],
+  ['QUEUE_FULL', Unavailable],
+  ['RATE_LIMITED', Unavailable],
+  ['RECORD_LIMIT', Unavailable],
+  ['REVISION_MISMATCH', RevisionMismatch],
+  ['SCOPE_HELD', ScopeHeld],
+  ['SESSION_LIMIT', Unavailable],
+  ['TOO_LARGE', UsageError],
+  ['UNAUTHENTICATED', Denied],
+  ['WAIT_EXPIRED', ScopeHeld],
+  ['WAIT_LIMIT', Unavailable],
+  ['WRONG_CLUSTER', Unavailable],
+]);
+
+/** The error for a refusal with `reason`, `message` and `next_step`, as the PostgreSQL guard gives. */
+export function fromDetail(detail: Detail): EpochError {
+  const Kind = BY_REASON.get(detail.reason) ?? EpochError;
+  let message = String(detail.message);
+  if (typeof detail.next_step === 'string' && !message.includes(detail.next_step)) {
+    message += `; ${detail.next_step}`;
+  }
+  if (Kind === Superseded) {
+    message += detail.intent_recorded
+      ? '; this write is already stored: save only what came after it'
+      : '; nothing of this transaction is stored: save its content outside the scope';
+  }
+  const isRefusal = Object.getPrototypeOf(Kind) === Refused;
+  return new Kind(isRefusal ? `${String(detail.reason)}: ${message}` : message, detail);
+}
+
+/** The error for a gateway's refusal. Only these have `gateway` in their detail. */
+export function fromGateway(gateway: string, reason: string, message: string, detail: Detail = {}): EpochError {
+  const Kind = BY_REASON.get(reason) ?? EpochError;
+  return new Kind(`${reason}: ${message}`, { ...detail, reason, gateway });
+}

@@ -1,0 +1,35 @@
+// The holds of this process that are not closed yet. Its end gives them back.
+
+import process from 'node:process';
+import type { Hold } from './hold.js';
+import { closeAtExit } from './keepalive/index.js';
+import { testHooks } from './test-hooks.js';
+
+const byScope = new Map<string, Set<Hold>>();
+
+export const holdsOf = (scope: string): Hold[] => [...(byScope.get(scope) ?? [])];
+export const allHolds = (): Hold[] => [...byScope.keys()].flatMap(holdsOf);
+
+export function addHold(hold: Hold): void {
+  if (byScope.size === 0) process.on('beforeExit', releaseForgotten).on('exit', releaseAtExit);
+  testHooks.leases.add(hold);
+  byScope.set(hold.scope, (byScope.get(hold.scope) ?? new Set<Hold>()).add(hold));
+}
+
+export function removeHold(hold: Hold): void {
+  testHooks.leases.delete(hold);
+  const holds = byScope.get(hold.scope);
+  if (holds?.delete(hold) && holds.size === 0) byScope.delete(hold.scope);
+  if (byScope.size === 0) process.off('beforeExit', releaseForgotten).off('exit', releaseAtExit);
+}
+
+function releaseForgotten(): void {
+  for (const hold of allHolds()) void hold.end('because the process had nothing left to do');
+}
+
+function releaseAtExit(): void {
+  const holds = allHolds().filter((hold) => !hold.needsExpiry);
+  closeAtExit(holds.map((hold) => hold.session.path));
+  // A later exit handler must not take its grant for held.
+  for (const hold of holds) hold.session.cell.lose('expired');
+}

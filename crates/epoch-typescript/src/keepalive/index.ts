@@ -1,0 +1,115 @@
+// Hands sessions to the one keepalive thread, or to timers where there is none.
+
+import process from 'node:process';
+import threads from 'node:worker_threads';
+import { after, nowMs, pause } from '../clock.js';
+import type { Fetch } from '../options.js';
+import { warn } from '../warn.js';
+import { EXIT_MS, Keeper, type Order } from './keeper.js';
+import { THREAD_SOURCE } from './thread-source.js';
+
+/** A thread that is later than this still gets its orders. */
+const START_MS = 10_000;
+/** A thread without sessions ends, to free its memory. */
+const IDLE_MS = 60_000;
+
+const tracked = new Map<string, Keepalives>();
+const announce = (path: string) => tracked.get(path)?.onLoss();
+const timers = new Keeper(announce);
+let thread: { worker: threads.Worker; ready: Promise<void> } | undefined;
+let hasFailed = false;
+let cancelIdleEnd: (() => void) | undefined;
+
+/** Await it before a session is opened: a thread may need the event loop to start. */
+export async function startThread(): Promise<void> {
+  if (hasFailed) return;
+  try {
+    thread ??= spawn();
+    endWhenIdle();
+    await thread.ready;
+  } catch (error) {
+    fallBack(error);
+  }
+}
+
+function spawn() {
+  if (typeof SharedArrayBuffer !== 'function') throw new Error('there is no SharedArrayBuffer');
+  // The application's loaders and preloaded modules must not run a second time.
+  const options = { eval: true, execArgv: [], env: { ...process.env, NODE_OPTIONS: '' }, name: 'epochd' };
+  // Bundlers take the argument of `new Worker` for a file's name.
+  const worker = Reflect.construct(threads.Worker, [THREAD_SOURCE, options]) as threads.Worker;
+  const event = new Promise<void>((settle) => {
+    const ended = (cause: unknown) => {
+      if (thread?.worker === worker) fallBack(cause);
+      settle();
+    };
+    worker.on('message', (path: string) => (path ? announce(path) : settle()));
+    worker.on('error', ended).on('exit', () => ended('it was stopped'));
+  });
+  return { worker, ready: pause(START_MS, { event }).then(() => worker.unref()) };
+}
+
+function endWhenIdle(): void {
+  const end = () => {
+    if (tracked.size > 0) return;
+    void thread?.worker.terminate();
+    thread = undefined;
+  };
+  cancelIdleEnd?.();
+  cancelIdleEnd = after(IDLE_MS, end, true);
+}
+
+function fallBack(cause: unknown): void {
+  hasFailed = true;
+  thread = undefined;
+  warn(
+    `the keepalive thread does not run (${String(cause)}), so code that blocks the event loop can lose ` +
+      "its grants; allow worker threads, or connect with keepalive: 'timers'",
+  );
+  for (const keepalives of tracked.values()) keepalives.moveToTimers();
+}
+
+/** For the process's `exit` event, after which only another thread can make calls. */
+export function closeAtExit(all: string[]): void {
+  const paths = all.filter((path) => tracked.get(path)?.isInThread);
+  if (!thread || paths.length === 0) return;
+  const done = new Int32Array(new SharedArrayBuffer(4));
+  thread.worker.postMessage([{ kind: 'exit', paths, done } satisfies Order, nowMs()]);
+  Atomics.wait(done, 0, 0, EXIT_MS);
+}
+
+/** The keepalives of one session, as its holder sees them. */
+export class Keepalives {
+  isInThread: boolean;
+  readonly #orders: Order[] = [];
+
+  constructor(
+    private readonly path: string,
+    wantsThread: boolean,
+    private readonly fetch: Fetch | undefined,
+    readonly onLoss: () => void,
+  ) {
+    // The thread may have ended while the session was being opened.
+    if (wantsThread && !thread) void startThread();
+    this.isInThread = wantsThread && thread !== undefined;
+    tracked.set(path, this);
+  }
+
+  order(order: Order): void {
+    this.#orders.push(order);
+    if (this.isInThread) thread?.worker.postMessage([order, nowMs()]);
+    else timers.obey(order, nowMs(), this.fetch);
+  }
+
+  moveToTimers(): void {
+    if (!this.isInThread) return;
+    this.isInThread = false;
+    for (const order of this.#orders.splice(0)) this.order(order);
+  }
+
+  stop(): void {
+    if (!tracked.delete(this.path)) return;
+    this.order({ kind: 'forget', path: this.path });
+    if (thread && tracked.size === 0) endWhenIdle();
+  }
+}

@@ -1,0 +1,188 @@
+// One grant in a session of its own, from the open to the close.
+//
+// With a session each, two blocks of one process queue for a scope as two processes do. Closing the
+// session undoes a wait and a grant alike, wherever the caller was interrupted.
+
+import { randomUUID } from 'node:crypto';
+import { setMaxListeners } from 'node:events';
+import type { Certified } from './certificates.js';
+import { nowMs } from './clock.js';
+import type { Cluster } from './cluster.js';
+import { EpochError, GrantLost, Unavailable } from './errors.js';
+import { HolderKey } from './holder-key.js';
+import { LeaseCell, type Loss } from './keepalive/cell.js';
+import { Keepalives, startThread } from './keepalive/index.js';
+import type { GrantRequest } from './settings.js';
+import type { Call } from './transport/pool.js';
+import { warn } from './warn.js';
+
+const CAUSES: Record<Loss, string> = {
+  expired: 'the cluster no longer has its session',
+  lapsed: 'no keepalive was acknowledged within its TTL',
+  stalled: 'progress() was not called within its stall limit',
+  denied: 'its keepalives were denied for its TTL: the token has expired, was removed, or has no permission',
+  superseded: 'it was revoked, or followed by a higher epoch',
+};
+/** An open whose answer is read late is repeated, which renews the session. */
+const OPENS_MAX = 3;
+
+export class Session implements Certified {
+  epoch = 0;
+  incarnation = '';
+  certificate = '';
+  certifiedMs = 0;
+  readonly key: HolderKey | undefined;
+  readonly cell = new LeaseCell();
+  /** Ends the session's calls when it is lost or closed. */
+  readonly #over = new AbortController();
+  #id = '';
+  #opening: Promise<void> | undefined;
+  #keepalives: Keepalives | undefined;
+  #loss: GrantLost | undefined;
+
+  constructor(
+    readonly cluster: Cluster,
+    readonly request: GrantRequest,
+    private readonly onLoss: () => void,
+  ) {
+    this.key = request.proof ? new HolderKey() : undefined;
+    setMaxListeners(0, this.#over.signal);
+  }
+
+  get isOpen(): boolean {
+    return this.#id !== '';
+  }
+
+  get path(): string {
+    return `/v1/sessions/${this.#id}`;
+  }
+
+  async acquire(): Promise<void> {
+    const { scope, waitMs, lockDelayMs, metadata, audience, signatures } = this.request;
+    const { signal } = this.#over;
+    if (this.cluster.settings.wantsThread) await startThread();
+    signal.throwIfAborted();
+    await (this.#opening = this.#open());
+    signal.throwIfAborted();
+    this.#keepAlive();
+    const terms = { lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
+    const body = { scope, session_id: this.#id, request_id: 1, ...terms };
+    type Granted = Pick<Session, 'epoch' | 'incarnation' | 'certificate'>;
+    const answer = await this.cluster.call<Granted>({ method: 'POST', path: '/v1/acquire', body }, { waitMs, signal });
+    signal.throwIfAborted();
+    ({ epoch: this.epoch, incarnation: this.incarnation, certificate: this.certificate } = answer.body);
+    this.certifiedMs = answer.sentMs;
+    // The stall limit counts from the grant.
+    this.cell.advance();
+    this.#keepalives?.order({ kind: 'hold', path: this.path, held: { scope, epoch: this.epoch } });
+    this.cluster.certificates.add(this);
+    const loss = this.loss();
+    if (loss) throw loss;
+  }
+
+  /** Why the grant was lost before its close. It reads the clock, so it is right at once after a SIGSTOP. */
+  loss(): GrantLost | undefined {
+    const cause = this.#keepalives && this.cell.loss(nowMs());
+    if (cause) this.#lose(cause);
+    return this.#loss;
+  }
+
+  /** A call that the cluster serves only while the grant is current. */
+  async callAsHolder<T>({ method, path, body }: Call): Promise<T> {
+    const request = { method, path, body: { ...body, epoch: this.epoch, session_id: this.#id } };
+    try {
+      return (await this.cluster.call<T>(request, { signal: this.#over.signal })).body;
+    } catch (error) {
+      const reason = error instanceof EpochError ? error.reason : undefined;
+      if (reason === 'EPOCH_SUPERSEDED') this.#lose('superseded');
+      if (reason === 'SESSION_EXPIRED') this.#lose('expired');
+      throw this.loss() ?? error;
+    }
+  }
+
+  async certify(): Promise<string> {
+    const requestedMs = nowMs();
+    this.certificate = await this.certifyFor([]);
+    this.certifiedMs = requestedMs;
+    return this.certificate;
+  }
+
+  async certifyFor(moreAudience: string[]): Promise<string> {
+    const { scope, audience, signatures } = this.request;
+    const body = { scope, audience: [...audience, ...moreAudience], signatures };
+    return (await this.callAsHolder<Certified>({ method: 'POST', path: '/v1/certify', body })).certificate;
+  }
+
+  /** Calls under way fail with `cause`. It tries no longer than the session would last anyway. */
+  async close(cause: GrantLost): Promise<void> {
+    const wasHeld = !this.loss() && this.epoch > 0;
+    this.#stop(cause);
+    try {
+      // Only the answer to the open has the session's id.
+      await this.#opening;
+      const deadlineMs = this.cell.endMs - nowMs();
+      if (this.#id) await this.cluster.call({ method: 'DELETE', path: this.path }, { deadlineMs });
+    } catch (error) {
+      const scope = JSON.stringify(this.request.scope);
+      if (wasHeld) warn(`${scope} was not released, and is freed when its TTL ends: ${String(error)}`);
+    }
+  }
+
+  async #open(): Promise<void> {
+    const { ttlMs, stallLimitMs } = this.request;
+    const body = {
+      holder: this.cluster.settings.holder,
+      ttl: `${ttlMs}ms`,
+      open_id: randomUUID(),
+      stall_limit: stallLimitMs && `${stallLimitMs}ms`,
+      holder_key: this.key?.thumbprint,
+    };
+    for (let count = 0; count < OPENS_MAX && this.cell.endMs - nowMs() < ttlMs / 2; count++) {
+      const answer = await this.cluster.call<{ session_id?: unknown }>({ method: 'POST', path: '/v1/sessions', body });
+      if (typeof answer.body.session_id !== 'string') {
+        throw new Unavailable("the answer is not an epochd node's; check that the endpoints are client addresses");
+      }
+      this.#id = answer.body.session_id;
+      this.cell.renew(answer.sentMs, ttlMs);
+    }
+  }
+
+  #keepAlive(): void {
+    const { id: client, pool, settings } = this.cluster;
+    const { path, request } = this;
+    const terms = { path, ttlMs: request.ttlMs, cell: this.cell.buffer };
+    const waitEndMs = nowMs() + request.waitMs + settings.deadlineMs;
+    this.#keepalives = new Keepalives(path, settings.wantsThread, settings.fetch, () => this.loss());
+    this.#keepalives.order({
+      kind: 'track',
+      client,
+      route: pool.route,
+      preferred: pool.preferred,
+      waitEndMs,
+      ...terms,
+    });
+  }
+
+  #lose(loss: Loss): void {
+    if (!this.#keepalives) return;
+    const { scope } = this.request;
+    let cause = CAUSES[loss];
+    if (loss === 'lapsed' && !this.#keepalives.isInThread) {
+      cause += " (without keepalive: 'thread', a blocked event loop sends none)";
+    }
+    this.#loss = new GrantLost(
+      `the grant of ${JSON.stringify(scope)} at epoch ${this.epoch} is lost: ${cause}; ` +
+        'stop, and save unwritten work outside the scope',
+      { reason: loss === 'superseded' ? 'EPOCH_SUPERSEDED' : 'SESSION_EXPIRED', scope, epoch: this.epoch, cause },
+    );
+    this.#stop(this.#loss);
+    this.onLoss();
+  }
+
+  #stop(cause: GrantLost): void {
+    this.#keepalives?.stop();
+    this.#keepalives = undefined;
+    this.cluster.certificates.delete(this);
+    this.#over.abort(cause);
+  }
+}

@@ -1,0 +1,131 @@
+// Options and environment variables, checked.
+
+import { homedir, hostname } from 'node:os';
+import { resolve } from 'node:path';
+import process from 'node:process';
+import { createSecureContext } from 'node:tls';
+import { UsageError } from './errors.js';
+import type { ConnectOptions, GrantOptions } from './options.js';
+import { type Credential, isPem, isToken, readCredential } from './transport/files.js';
+import { mayCarryToken, parseOrigin, type Route } from './transport/route.js';
+import { checkHolder, checkOptions, checkScope, durationMs, text, texts, whole } from './values.js';
+
+const ENDPOINTS_DEFAULT = '127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602';
+const CONNECT_OPTIONS = 'endpoints holder ttl deadline token tokenFile ca cert key guardSchema fetch keepalive';
+const GRANT_OPTIONS = 'wait signal ttl stallLimit lockDelay metadata audience signatures proof barriers';
+const FILE_VARIABLES = { tokenFile: 'TOKEN_FILE', ca: 'CA', cert: 'CERT', key: 'KEY' };
+/** A cluster has no more voters than this. */
+const SIGNATURES_MAX = 9;
+/** A shorter deadline or lock delay is of no use: its number was meant as seconds. */
+const DEADLINE_MS_MIN = 100;
+const LOCK_DELAY_MS_MIN = 100;
+
+export type Settings = ReturnType<typeof settingsOf>;
+export type GrantRequest = ReturnType<typeof requestOf>;
+
+export function settingsOf(options: ConnectOptions) {
+  checkOptions('connect()', options, CONNECT_OPTIONS.split(' '));
+  const { fetch, keepalive = fetch ? 'timers' : 'thread' } = options;
+  if (!['thread', 'timers'].includes(keepalive)) throw new UsageError("keepalive must be 'thread' or 'timers'");
+  if (fetch !== undefined && typeof fetch !== 'function') throw new UsageError('fetch must be a function');
+  if (fetch && keepalive === 'timers' && (options.ca ?? options.cert ?? options.key)) {
+    throw new UsageError('ca, cert and key do not reach your fetch; set TLS up there and give https:// endpoints');
+  }
+  if (options.token !== undefined && options.tokenFile !== undefined) {
+    throw new UsageError('give token or tokenFile, not both');
+  }
+  const guardSchema = text('guardSchema', options.guardSchema ?? 'epoch_guard')
+    .trim()
+    .toLowerCase();
+  if (!/^(?!pg_)[a-z_]\w{0,62}$/.test(guardSchema)) {
+    throw new UsageError(`guardSchema ${JSON.stringify(guardSchema)} is no schema's name; use letters, digits and _`);
+  }
+  return {
+    holder: checkHolder(options.holder ?? `${hostname()}:${process.pid}`),
+    ttlMs: durationMs('ttl', options.ttl ?? '10s', 1000),
+    deadlineMs: durationMs('deadline', options.deadline ?? '10s', DEADLINE_MS_MIN),
+    wantsThread: keepalive === 'thread',
+    guardSchema,
+    fetch,
+  };
+}
+
+export function requestOf(scope: string, options: GrantOptions, settings: Settings) {
+  checkOptions('grant()', options, GRANT_OPTIONS.split(' '));
+  const { stallLimit, lockDelay = 0, barriers = [], signal } = options;
+  if (!Array.isArray(barriers)) throw new UsageError('barriers must be an array, as in barriers: [pool]');
+  if (signal && typeof signal.throwIfAborted !== 'function') {
+    throw new UsageError("signal must be an AbortSignal, such as a controller's `signal`");
+  }
+  return {
+    scope: checkScope(scope),
+    waitMs: durationMs('wait', options.wait ?? 0),
+    ttlMs: durationMs('ttl', options.ttl ?? settings.ttlMs, 1000),
+    stallLimitMs: stallLimit === undefined ? undefined : durationMs('stallLimit', stallLimit, 1000),
+    lockDelayMs: durationMs('lockDelay', lockDelay) && durationMs('lockDelay', lockDelay, LOCK_DELAY_MS_MIN),
+    metadata: text('metadata', options.metadata ?? ''),
+    audience: texts('audience', options.audience ?? []),
+    signatures: whole('signatures', options.signatures ?? 1, 1, SIGNATURES_MAX),
+    proof: Boolean(options.proof),
+  };
+}
+
+export function routeOf(options: ConnectOptions): Route {
+  const [ca, cert, key] = [file('ca', options), file('cert', options), file('key', options)];
+  checkIdentity(cert, key);
+  const token =
+    options.token === undefined ? file('tokenFile', options) : { text: text('token', options.token).trim() };
+  if (token && !isToken(token.text)) {
+    throw new UsageError(`${token.path ?? 'token'} holds no token; give printable ASCII characters without spaces`);
+  }
+  const given = texts('endpoints', options.endpoints ?? variable('ENDPOINTS') ?? ENDPOINTS_DEFAULT);
+  const origins = (given.join().match(/[^\s,]+/g) ?? ['']).map((endpoint) => {
+    const origin = parseOrigin(endpoint, Boolean(ca ?? cert));
+    if (!origin) {
+      const shown = JSON.stringify(endpoint.replace(/[^/]*@/, '…@'));
+      throw new UsageError(`${shown} is not an endpoint; write host:port, as in 127.0.0.1:7600`);
+    }
+    if (token && !mayCarryToken(origin)) {
+      throw new UsageError(`the token would travel to ${origin} in plaintext; give ca, or an https:// endpoint`);
+    }
+    return origin;
+  });
+  return { origins: [...new Set(origins)], token, ca, cert, key };
+}
+
+function checkIdentity(cert?: Credential, key?: Credential): void {
+  if (!cert && !key) return;
+  if (!cert || !key) {
+    throw new UsageError('a certificate is used with its key; give both cert and key (EPOCHCTL_CERT and EPOCHCTL_KEY)');
+  }
+  try {
+    createSecureContext({ cert: cert.text, key: key.text });
+  } catch (error) {
+    throw new UsageError(`cert and key are unusable (${String(error)}); give a certificate and its unencrypted key`);
+  }
+}
+
+function file(name: keyof typeof FILE_VARIABLES, options: ConnectOptions): Credential | undefined {
+  const given = options[name] ?? variable(FILE_VARIABLES[name]);
+  if (given === undefined) return undefined;
+  // Absolute, since the file is read again, also after a chdir.
+  const path = resolve(text(`the path ${name}`, given).replace(/^~(?=\/)/, () => homedir()));
+  let cause = 'it is not PEM';
+  try {
+    const credential = readCredential(path);
+    if (name === 'tokenFile' || isPem(credential.text)) return credential;
+  } catch (error) {
+    cause = (error as { code?: string }).code ?? 'it is unreadable';
+  }
+  // The value may be a secret that was given in place of its file's name.
+  const shown = /-----BEGIN|^[^/\\]{32,}$/.test(given) ? 'that text' : JSON.stringify(path);
+  throw new UsageError(
+    `cannot read ${shown}: ${cause}; give a file's path as ${name} or in EPOCHCTL_${FILE_VARIABLES[name]}`,
+  );
+}
+
+/** An empty variable counts as unset, as it does for epochctl. */
+function variable(name: string): string | undefined {
+  const value = process.env[`EPOCHCTL_${name}`]?.trim();
+  return value === '' ? undefined : value;
+}

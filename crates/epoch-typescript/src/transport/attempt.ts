@@ -1,0 +1,75 @@
+// One attempt at a call, and what its failure means.
+
+import { nowMs } from '../clock.js';
+import { EpochError, fromDetail, Unavailable } from '../errors.js';
+import { readJson } from './http.js';
+import type { Call, Pool } from './pool.js';
+
+/** Beside these, a refusal with the status 503 is transient, unless it is `CLOCK_POISONED`. */
+const TRANSIENT = ['OVERLOADED', 'RATE_LIMITED', 'WRONG_CLUSTER'];
+
+export interface Answer<T> {
+  body: T;
+  /** No later than when the answered attempt was sent. */
+  sentMs: number;
+}
+
+/** A failure after which the call is sent again. */
+export interface Failure {
+  cause: string;
+  reason?: string;
+}
+
+export type Outcome<T> = Answer<T> | { refusal: EpochError } | Failure;
+
+export async function attempt<T>(pool: Pool, origin: string, call: Call, signal: AbortSignal): Promise<Outcome<T>> {
+  const sentMs = nowMs();
+  try {
+    const response = await pool.send(origin, call, signal);
+    const { status } = response;
+    const body = await readJson(response);
+    if (status === 200 && body) return { body: body as T, sentMs };
+    if (typeof body?.reason !== 'string') return withoutReason(origin, status);
+    const { reason, detail, field, scope, epoch } = body;
+    const message = pool.withoutSecrets(String(detail));
+    if (TRANSIENT.includes(reason) || (status === 503 && reason !== 'CLOCK_POISONED')) {
+      // The node's advice is to retry.
+      return { cause: message.replace(/; [^;]*$/, ''), reason };
+    }
+    const given = Object.entries({ reason, message, field, scope, epoch }).filter(([, value]) => value !== undefined);
+    return { refusal: fromDetail(Object.fromEntries(given)) };
+  } catch (error) {
+    const reason = error instanceof EpochError ? error.reason : undefined;
+    return { cause: pool.withoutSecrets(rootCause(error)), reason };
+  }
+}
+
+function withoutReason(origin: string, status: number): Outcome<never> {
+  const cause = `a proxy or web server answered ${status}`;
+  if (status !== 401 && status !== 403) return { cause };
+  const reason = status === 401 ? 'UNAUTHENTICATED' : 'PERMISSION_DENIED';
+  return { refusal: fromDetail({ reason, message: `${origin}: ${cause}; check the credentials that it needs` }) };
+}
+
+/** `fetch` only says "fetch failed", and a name with two addresses fails without a message. */
+function rootCause(error: unknown): string {
+  const { cause = error } = Object(error) as { cause?: unknown };
+  const { message, code } = Object(cause) as { message?: string; code?: string };
+  return (message === '' ? code : message?.trim()) ?? String(cause);
+}
+
+/** The error of a call that no node has served. A node's own refusal explains the most. */
+export function unavailable(failures: Map<string, Failure>): Unavailable {
+  const reasons = [...failures.values()].flatMap(({ reason }) => reason ?? []);
+  const reason = reasons.find((each) => each !== 'WRONG_CLUSTER') ?? reasons[0];
+  const causes = [...failures].map(([origin, { cause }]) => `${origin} (${cause})`).join(', ');
+  let step = 'check the endpoints and that a majority of the nodes runs, then try again';
+  if (reason === 'WRONG_CLUSTER') {
+    step = 'check the endpoints; if you have replaced the cluster on purpose, restart this program';
+  } else if (reason === 'RATE_LIMITED' || reason === 'OVERLOADED') {
+    step = 'try again later';
+  } else if (!reason && /certificate|SSL|TLS|Parse Error/.test(causes)) {
+    step = 'check whether the nodes serve TLS, and the options ca, cert and key';
+  }
+  return new Unavailable(`no epochd node served the call: ${causes}; ${step}`, reason ? { reason } : {});
+}

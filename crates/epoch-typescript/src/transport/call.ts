@@ -1,0 +1,130 @@
+// One call: attempts on one node after another, with the same ids, within one deadline.
+//
+// An attempt that has timed out stays open, and its answer still counts. So a cluster that is slower
+// than the attempt's time-out still serves the call.
+
+import { nowMs, pause } from '../clock.js';
+import { type Answer, attempt, type Failure, type Outcome, unavailable } from './attempt.js';
+import type { Call, Pool } from './pool.js';
+
+export const ATTEMPT_MS = 2000;
+/**
+ * A wait is sent again this often. So no proxy or `fetch` gives up on it, and if its node freezes, it
+ * reaches another within the 10 s for which the cluster keeps its place.
+ */
+const WAIT_REPEAT_MS = 4000;
+const OPEN_ATTEMPTS_MAX = 4;
+const OPEN_WAITS_MAX = 2;
+/** Pauses grow slowly, because an election takes under a second. Jitter at most doubles them. */
+const PAUSE_MS_MIN = 20;
+const PAUSE_MS_MAX = 100;
+/** Each other call adds a millisecond, up to this, which spares a cluster without a leader. */
+const CROWD_MS_MAX = 250;
+/** A timer that is this late was held up by the event loop, which is no fault of the cluster. */
+const BLOCKED_MS = 250;
+
+export interface Limits {
+  deadlineMs: number;
+  /** How long a node may hold the call. The deadline counts on top of it. */
+  waitMs?: number;
+  /** How long a node may take before the next is asked too: the first node, and each later one. */
+  attemptMs?: number;
+  retryMs?: number;
+  signal?: AbortSignal;
+}
+
+export async function call<T>(pool: Pool, request: Call, limits: Limits): Promise<Answer<T>> {
+  const running = new RunningCall<T>(pool, request, limits);
+  pool.calls++;
+  try {
+    return await running.run();
+  } finally {
+    pool.calls--;
+    running.stop();
+  }
+}
+
+class RunningCall<T> {
+  readonly #failures = new Map<string, Failure>();
+  readonly #open = new Set<AbortController>();
+  readonly #waitEndMs: number;
+  #endMs: number;
+  #final: Exclude<Outcome<T>, Failure> | undefined;
+  #wake: (() => void) | undefined;
+
+  constructor(
+    private readonly pool: Pool,
+    private readonly request: Call,
+    private readonly limits: Limits,
+  ) {
+    this.#waitEndMs = nowMs() + (limits.waitMs ?? 0);
+    this.#endMs = this.#waitEndMs + limits.deadlineMs;
+  }
+
+  async run(): Promise<Answer<T>> {
+    const { pool, limits } = this;
+    let origin = pool.preferred;
+    for (let count = 0; ; count++) {
+      limits.signal?.throwIfAborted();
+      const leftMs = Math.max(0, Math.ceil(this.#waitEndMs - nowMs()));
+      const attemptMs = (count === 0 ? limits.attemptMs : limits.retryMs) ?? ATTEMPT_MS;
+      const latest = this.#start(origin, leftMs);
+      // After an earlier attempt's refusal this one may still succeed, so its answer goes first.
+      const isOver = () => !this.#open.has(latest) || (this.#final !== undefined && 'body' in this.#final);
+      await this.#until(isOver, Math.min(leftMs + attemptMs, WAIT_REPEAT_MS));
+      if (!isOver() && nowMs() > this.#waitEndMs) {
+        if (!this.#failures.has(origin)) this.#failures.set(origin, { cause: 'no answer in time' });
+        pool.failed(origin);
+      }
+      const pauseMs = Math.min(PAUSE_MS_MIN * 1.05 ** count, PAUSE_MS_MAX) * (1 + Math.random());
+      await this.#until(() => this.#final !== undefined, pauseMs + Math.min(pool.calls, CROWD_MS_MAX));
+      if (this.#final && 'body' in this.#final) return this.#final;
+      if (this.#final) throw this.#final.refusal;
+      const isAstray = pool.route.origins.every((each) => this.#failures.get(each)?.reason === 'WRONG_CLUSTER');
+      if (isAstray || nowMs() >= this.#endMs) throw unavailable(this.#failures);
+      origin = pool.preferred === origin || leftMs > 0 ? pool.next(origin) : pool.preferred;
+    }
+  }
+
+  stop(): void {
+    for (const open of this.#open) open.abort();
+  }
+
+  #start(origin: string, waitMs: number): AbortController {
+    const { pool, request } = this;
+    const [oldest] = this.#open;
+    if (this.#open.size >= (waitMs > 0 ? OPEN_WAITS_MAX : OPEN_ATTEMPTS_MAX)) oldest?.abort();
+    const open = new AbortController();
+    this.#open.add(open);
+    const body = waitMs > 0 ? { ...request.body, wait: `${waitMs}ms` } : request.body;
+    void attempt<T>(pool, origin, { ...request, body }, open.signal).then((outcome) => {
+      const isLatest = [...this.#open].pop() === open;
+      this.#open.delete(open);
+      if (open.signal.aborted) return;
+      if ('body' in outcome) this.#final = outcome;
+      else if ('refusal' in outcome) this.#final ??= outcome;
+      else {
+        open.abort();
+        this.#failures.set(origin, outcome);
+        if (isLatest) pool.failed(origin);
+      }
+      this.#wake?.();
+    });
+    return open;
+  }
+
+  /** Waits until `isDone`, at most for `ms`, and not beyond the deadline. */
+  async #until(isDone: () => boolean, ms: number): Promise<void> {
+    const { signal } = this.limits;
+    const dueMs = Math.min(nowMs() + ms, this.#endMs);
+    while (!isDone() && nowMs() < dueMs) {
+      const event = new Promise<void>((wake) => (this.#wake = wake));
+      // While the deadline runs, short sleeps show how long the loop was blocked.
+      const wakeMs = Math.min(dueMs, Math.max(nowMs(), this.#waitEndMs) + BLOCKED_MS);
+      await pause(wakeMs - nowMs(), { event, signal, isBackground: this.pool.isBackground });
+      signal?.throwIfAborted();
+      const lateMs = nowMs() - Math.max(wakeMs, this.#waitEndMs);
+      if (lateMs > BLOCKED_MS) this.#endMs += lateMs;
+    }
+  }
+}

@@ -1,0 +1,93 @@
+// Checks of arguments. JavaScript callers have no compiler, so each takes anything.
+
+import { Buffer } from 'node:buffer';
+import { UsageError } from './errors.js';
+
+/** Text with units, such as `"30s"` or `"1m 30s"`, or a number of milliseconds. */
+export type Duration = string | number;
+
+/** The cluster's bound for TTLs, waits, stall limits and lock delays. */
+const DURATION_MS_MAX = 86_400_000;
+const UNITS: [RegExp, number][] = [
+  [/^(ms|msecs?|millis|milliseconds?)$/, 1],
+  [/^(s|secs?|seconds?)$/, 1000],
+  [/^(m|mins?|minutes?)$/, 60_000],
+  [/^(h|hrs?|hours?)$/, 3_600_000],
+  [/^(d|days?)$/, 86_400_000],
+];
+
+export function durationMs(name: string, value: unknown, leastMs = 0): number {
+  const ms = typeof value === 'string' ? parseDuration(value.trim()) : value;
+  const shown = typeof value === 'string' ? JSON.stringify(value) : String(value);
+  if (typeof ms !== 'number' || Number.isNaN(ms)) {
+    throw new UsageError(`${name}: ${shown} is not a duration; give text such as "30s", or a number of milliseconds`);
+  }
+  if (ms < leastMs || ms > DURATION_MS_MAX) {
+    const unit = typeof value === 'number' ? ' ms' : '';
+    throw new UsageError(`${name}: ${shown}${unit} is out of range; give from ${leastMs} ms to 24 h, such as "30s"`);
+  }
+  return Math.ceil(ms);
+}
+
+/** Text without a unit is refused: epochctl and Python would read it as seconds. */
+function parseDuration(value: string): number {
+  if (value === '0') return 0;
+  let ms = 0;
+  const rest = value.replace(/(\d+(?:\.\d+)?)\s*([a-z]+)\s*/gy, (_, count: string, unit: string) => {
+    ms += Number(count) * (UNITS.find(([names]) => names.test(unit))?.[1] ?? NaN);
+    return '';
+  });
+  return value && !rest ? Number(ms.toFixed(6)) : NaN;
+}
+
+export function text(name: string, value: unknown): string {
+  if (typeof value !== 'string') throw new UsageError(`${name} must be a string, not ${kindOf(value)}`);
+  if (/\p{Surrogate}/u.test(value)) throw new UsageError(`${name} is not valid Unicode; remove its lone surrogate`);
+  return value;
+}
+
+/** One text or several, as a list. */
+export function texts(name: string, value: unknown): string[] {
+  return (Array.isArray(value) ? value : [value]).map((item) => text(name, item));
+}
+
+export function whole(name: string, value: unknown, least = 0, most = Number.MAX_SAFE_INTEGER): number {
+  if (typeof value === 'number' && Number.isInteger(value) && least <= value && value <= most) return value;
+  const shown = typeof value === 'number' ? value : kindOf(value);
+  throw new UsageError(`${name} must be a whole number from ${least} to ${most}, not ${shown}`);
+}
+
+/** Bytes as they are, and text as UTF-8. */
+export function bytes(name: string, value: unknown): Uint8Array {
+  if (typeof value === 'string') return Buffer.from(text(name, value));
+  if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
+  throw new UsageError(`${name} must be a string or a Uint8Array, not ${kindOf(value)}; serialise it first`);
+}
+
+export const checkScope = (value: unknown): string => checkName('scope', value, 512);
+export const checkIntent = (value: unknown): string => checkName('intent', value, 256);
+export const checkHolder = (value: unknown): string => checkName('holder', value, 256);
+
+function checkName(name: string, value: unknown, bytesMax: number): string {
+  const checked = text(name, value);
+  const length = Buffer.byteLength(checked);
+  if (length === 0 || length > bytesMax) throw new UsageError(`${name} has ${length} bytes; give it 1 to ${bytesMax}`);
+  const at = checked.search(/\p{Cc}/u);
+  if (at >= 0) throw new UsageError(`${name} ${JSON.stringify(checked)} has a control character at ${at}; remove it`);
+  return checked;
+}
+
+/** A misspelt option would silently switch a protection off. */
+export function checkOptions(call: string, options: unknown, known: readonly string[]): void {
+  if (typeof options !== 'object' || options === null) {
+    throw new UsageError(`the options of ${call} must be an object, not ${kindOf(options)}`);
+  }
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown !== undefined) {
+    throw new UsageError(`${call} has no option ${JSON.stringify(unknown)}; it takes ${known.join(', ')}`);
+  }
+}
+
+export function kindOf(value: unknown): string {
+  return value === null ? 'null' : typeof value;
+}

@@ -1,0 +1,119 @@
+import assert from 'node:assert/strict';
+import { describe, test, type TestContext } from 'node:test';
+import { connect, type ConnectOptions, type Fetch } from 'epochd';
+import { IS_LONG, Nodes, until } from '../support/cluster.js';
+import { Proxy } from '../support/proxy.js';
+import { client, endpoints, lossOf, nodes, queued, sessionsOf, stateOf } from './stage.js';
+
+async function proxied(t: TestContext, options: ConnectOptions = {}) {
+  const proxy = await Proxy.start(t, endpoints[0]);
+  return { proxy, behind: connect({ endpoints: proxy.endpoint, ttl: '10m', ...options }) };
+}
+
+describe('a client', { concurrency: true }, () => {
+  test('repeats a call whose answer is lost, with one effect', async (t) => {
+    const { proxy, behind } = await proxied(t, { holder: 'repeats' });
+    proxy.rule = (path) => (['lose answer', 502] as const)[proxy.count(path) - 1] ?? 'pass';
+    await behind.withGrant('repeated', async (g) => {
+      assert.equal((await sessionsOf('repeats')).length, 1);
+      assert.equal((await stateOf('repeated')).epoch, g.epoch);
+      assert.equal((await g.putRecord('a', { expectedRevision: 0 })).replayed, true);
+    });
+    assert.deepEqual(await sessionsOf('repeats'), []);
+  });
+
+  test('keeps its place in the queue when its wait is cut or repeated', async (t) => {
+    const { proxy, behind } = await proxied(t);
+    const held = await client.grant('queue');
+    const first = behind.withGrant('queue', { wait: '1h' }, ({ epoch }) => epoch);
+    await queued('queue', 1);
+    const second = client.withGrant('queue', { wait: '1h' }, ({ epoch }) => epoch);
+    await queued('queue', 2);
+    proxy.cut();
+    await until(() => proxy.count('/acquire') >= (IS_LONG ? 8 : 3));
+    await held.release();
+    assert.ok((await first) < (await second));
+  });
+
+  test('passes a frozen node and a web server, and names each when nothing else is left', async (t) => {
+    const [frozen, web] = await Promise.all([Proxy.start(t), Proxy.start(t)]);
+    frozen.rule = () => 'hang';
+    web.rule = () => 200;
+    const broken = [web.endpoint, frozen.endpoint];
+    const failure = { name: 'Unavailable', retryable: true, message: /web server answered 200.*no answer in time/ };
+    await Promise.all([
+      connect({ endpoints: [...broken, ...endpoints] }).withGrant('passed', () => undefined),
+      assert.rejects(connect({ endpoints: broken, deadline: '3s' }).grant('a'), failure),
+    ]);
+  });
+
+  test('takes an answer that comes after the time-out of its attempt', async (t) => {
+    const { proxy, behind } = await proxied(t);
+    await behind.getRecord('slow');
+    proxy.delayMs = 2500;
+    assert.equal((await behind.getRecord('slow')).revision, 0);
+  });
+
+  test('that is cut off knows of its loss before a successor has the scope', async (t) => {
+    const { proxy, behind } = await proxied(t, { ttl: '3s' });
+    const g = await behind.grant('cut off');
+    const waiting = assert.rejects(behind.grant('cut off', { wait: '1h' }), { name: 'Unavailable' });
+    await queued('cut off', 1);
+    proxy.rule = () => 'hang';
+    proxy.cut();
+    await client.grant('cut off', { wait: '1m' });
+    assert.throws(() => g.check(), { name: 'GrantLost', reason: 'SESSION_EXPIRED', message: /no keepalive/ });
+    await waiting;
+  });
+
+  test('learns of a revoke between two streams', async (t) => {
+    const { proxy, behind } = await proxied(t);
+    const g = await behind.grant('between');
+    await until(() => proxy.count('/keepalive'));
+    proxy.rule = () => 503;
+    proxy.cut();
+    await nodes.epochctl('revoke', 'between');
+    proxy.rule = () => 'pass';
+    assert.equal((await lossOf(g)).reason, 'EPOCH_SUPERSEDED');
+    await g.release();
+  });
+
+  test('learns of a revoke from a node without the stream', async (t) => {
+    const { proxy, behind } = await proxied(t, { ttl: '4s' });
+    proxy.rule = (path) => (path.endsWith('/losses') ? 404 : 'pass');
+    const g = await behind.grant('older');
+    await nodes.epochctl('revoke', 'older');
+    assert.equal((await lossOf(g)).reason, 'EPOCH_SUPERSEDED');
+    await g.release();
+  });
+
+  test("follows the leader's address, but never to another cluster", async (t) => {
+    const other = await Nodes.start();
+    t.after(() => other.stop());
+    const [stranger, leader] = await Promise.all([Proxy.start(t, other.endpoints[0]), Proxy.start(t, endpoints[0])]);
+    const { proxy, behind } = await proxied(t);
+    proxy.leader = stranger.endpoint;
+    for (let count = 0; count < 20; count++) await behind.getRecord('a');
+    assert.deepEqual(new Set(stranger.requests.map(({ url }) => url)), new Set(['/livez']));
+    proxy.leader = leader.endpoint;
+    await until(() => behind.getRecord('a').then(() => leader.count('scope=a')));
+    proxy.target = leader.target = stranger.target;
+    await assert.rejects(behind.grant('a'), { name: 'Unavailable', reason: 'WRONG_CLUSTER' });
+    assert.deepEqual((await other.get('/v1/sessions')).sessions, []);
+  });
+
+  for (const keepalive of [undefined, 'thread'] as const) {
+    test(`with its own fetch ${keepalive ? 'can ask for the thread' : 'sends nothing around it'}`, async (t) => {
+      const marking: Fetch = (url, init) => fetch(url, { ...init, headers: { ...init.headers, mark: '1' } });
+      const { proxy, behind } = await proxied(t, { fetch: marking, keepalive });
+      proxy.leader = keepalive ? '' : proxy.target;
+      const g = await behind.grant(t.name);
+      await until(() => proxy.count('/keepalive'));
+      await nodes.epochctl('revoke', t.name);
+      await lossOf(g);
+      await g.release();
+      const unmarked = proxy.requests.filter(({ headers }) => !headers.mark);
+      assert.equal(unmarked.length > 0, keepalive === 'thread');
+    });
+  }
+});

@@ -1,0 +1,28 @@
+// Takes a scope, and ends in the way that the scope names.
+
+import { once } from 'node:events';
+import { setTimeout as sleep } from 'node:timers/promises';
+import threads from 'node:worker_threads';
+import { connect } from 'epochd';
+
+const [way = ''] = process.argv.slice(2);
+const client = connect({ ttl: '10m', keepalive: way.includes('timers') ? 'timers' : 'thread' });
+if (way === 'has no threads') Object.assign(threads, { Worker: undefined });
+if (way === 'loses its thread')
+  process.on('worker', (worker) => process.once('SIGUSR2', () => void worker.terminate()));
+
+if (/awaits|thread/.test(way)) {
+  try {
+    await using g = await client.grant(way);
+    console.log('holds');
+    await once(g.signal, 'abort');
+  } catch (error) {
+    console.log((error as Error).name);
+  }
+} else {
+  await client.grant(way, { lockDelay: way.includes('lock delay') ? '1m' : 0 });
+  // The stream of losses opens meanwhile.
+  await sleep(300);
+  if (way.startsWith('exits')) process.exit(3);
+  if (way === 'throws') throw new Error('a bug');
+}

@@ -1,0 +1,95 @@
+// Real nodes on free loopback ports, each a process that a test can stop or kill.
+
+import { type ChildProcess, execFile, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { type AddressInfo, createServer } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+
+export const run = promisify(execFile);
+export const IS_LONG = process.env.EPOCHD_LONG === '1';
+
+export function setting(name: string): string {
+  const value = process.env[name];
+  if (!value) throw new Error(`${name} is not set: run the tests with \`npm test\``);
+  return value;
+}
+
+/** Polls until `probe` gives something truthy without throwing. A minute means a hang. */
+export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable<T>> {
+  let cause: unknown;
+  for (const end = performance.now() + 60_000; performance.now() < end; await sleep(20)) {
+    try {
+      const result = await probe();
+      if (result) return result;
+    } catch (error) {
+      cause = error;
+    }
+  }
+  throw new Error(`never true: ${probe.toString()}`, { cause });
+}
+
+export async function freeAddresses(count: number): Promise<string[]> {
+  const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'));
+  await Promise.all(servers.map((server) => once(server, 'listening')));
+  const ports = servers.map((server) => (server.address() as AddressInfo).port);
+  await Promise.all(servers.map((server) => once(server.close(), 'close')));
+  return ports.map((port) => `127.0.0.1:${port}`);
+}
+
+export class Nodes {
+  readonly folder = mkdtempSync(join(tmpdir(), 'epochd-nodes-'));
+  readonly endpoints: string[] = [];
+  /** The variables with which a client or `epochctl` finds the cluster. */
+  readonly env: Record<string, string> = {};
+  readonly #processes = new Map<number, ChildProcess>();
+
+  /** `init` has further arguments for `epochd init`. */
+  static async start(count = 1, init: string[] = []): Promise<Nodes> {
+    const nodes = new Nodes();
+    process.once('exit', () => nodes.stop());
+    const free = await freeAddresses(3 * count);
+    nodes.endpoints.push(...free.splice(0, count));
+    const members = nodes.endpoints.map((client, at) => `--node=${at + 1}=${client},${free.splice(0, 2).join()}`);
+    await run(setting('EPOCHD_BIN'), ['init', `--out=${nodes.folder}`, ...members, ...init]);
+    nodes.env.EPOCHCTL_ENDPOINTS = nodes.endpoints.join();
+    if (init.includes('--dev-certs')) nodes.env.EPOCHCTL_CA = join(nodes.folder, 'client-ca.pem');
+    for (let node = 1; node <= count; node++) nodes.serve(node);
+    await until(() => nodes.epochctl('revoke', '--free', 'ready'));
+    return nodes;
+  }
+
+  serve(node: number): void {
+    const args = ['serve', `--data-dir=${this.folder}/node${node}`];
+    this.#processes.set(node, spawn(setting('EPOCHD_BIN'), args, { stdio: 'ignore' }));
+  }
+
+  signal(node: number, signal: NodeJS.Signals): void {
+    this.#processes.get(node)?.kill(signal);
+  }
+
+  async kill(node: number): Promise<void> {
+    const child = this.#processes.get(node);
+    if (child?.kill('SIGKILL')) await once(child, 'exit');
+  }
+
+  /** Returns the standard output. */
+  async epochctl(...args: string[]): Promise<string> {
+    return (await run(setting('EPOCHCTL_BIN'), args, { env: this.env })).stdout;
+  }
+
+  /** The answer to a GET in plaintext. */
+  async get(path: string, node = 1): Promise<Record<string, unknown>> {
+    const response = await fetch(`http://${this.endpoints[node - 1] ?? ''}${path}`);
+    if (!response.ok) throw new Error(await response.text());
+    return (await response.json()) as Record<string, unknown>;
+  }
+
+  stop(): void {
+    for (const child of this.#processes.values()) child.kill('SIGKILL');
+    rmSync(this.folder, { recursive: true, force: true, maxRetries: 5 });
+  }
+}

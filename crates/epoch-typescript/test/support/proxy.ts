@@ -1,0 +1,52 @@
+// An HTTP proxy before one node, which records requests and loses or answers them on demand.
+
+import { once } from 'node:events';
+import { createServer, type IncomingMessage, request, type ServerResponse } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import type { TestContext } from 'node:test';
+
+/** A number is a status to answer with. */
+type Action = 'pass' | 'hang' | 'lose answer' | number;
+
+export class Proxy {
+  endpoint = '';
+  rule: (path: string) => Action = () => 'pass';
+  /** Replaces the leader's address, so that clients do not go around the proxy. */
+  leader = '';
+  delayMs = 0;
+  readonly requests: IncomingMessage[] = [];
+  readonly #server = createServer((incoming, outgoing) => this.#serve(incoming, outgoing));
+
+  private constructor(public target: string) {}
+
+  static async start(t: TestContext, target = ''): Promise<Proxy> {
+    const proxy = new Proxy(target);
+    await once(proxy.#server.listen(0, '127.0.0.1'), 'listening');
+    proxy.endpoint = `127.0.0.1:${(proxy.#server.address() as AddressInfo).port}`;
+    t.after(() => proxy.#server.close().closeAllConnections());
+    return proxy;
+  }
+
+  count(pathEnd: string): number {
+    return this.requests.filter(({ url }) => url?.endsWith(pathEnd)).length;
+  }
+
+  cut(): void {
+    this.#server.closeAllConnections();
+  }
+
+  #serve(incoming: IncomingMessage, outgoing: ServerResponse): void {
+    const { url = '', method, headers } = incoming;
+    this.requests.push(incoming);
+    const action = this.rule(url);
+    if (typeof action === 'number') outgoing.writeHead(action).end('<html>');
+    if (typeof action === 'number' || action === 'hang') return;
+    const onward = request(`http://${this.target}${url}`, { method, headers, agent: false }, (answer) => {
+      outgoing.writeHead(answer.statusCode ?? 0, { ...answer.headers, 'epochd-leader': this.leader });
+      if (action === 'pass') setTimeout(() => answer.pipe(outgoing), this.delayMs);
+      else outgoing.destroy();
+    });
+    incoming.pipe(onward).on('error', () => outgoing.destroy());
+    outgoing.on('close', () => onward.destroy());
+  }
+}
