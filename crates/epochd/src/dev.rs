@@ -1,6 +1,7 @@
 //! `epochd dev`: real nodes in one process, on loopback.
 
 mod folders;
+mod test_control;
 
 use std::future::pending;
 use std::io::{self, Write as _};
@@ -44,6 +45,14 @@ pub struct DevArgs {
     /// Stop when standard input closes. With a pipe, the cluster cannot outlive its parent process.
     #[arg(long)]
     stop_with_stdin: bool,
+    /// For the packages' test fixtures: answer requests on standard input, and stop when it closes.
+    #[arg(
+        long,
+        hide = true,
+        requires = "ephemeral",
+        conflicts_with = "stop_with_stdin"
+    )]
+    test_control: bool,
     #[command(flatten)]
     ports: FirstPorts,
     #[command(flatten)]
@@ -100,7 +109,7 @@ async fn stdin_closed() {
     tracing::info!("stopping, because standard input has closed");
 }
 
-/// Returns only if a node does not start.
+/// Returns only if a node does not start, or a test fixture has left.
 async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> {
     let mut bound = BoundSockets::new();
     let folders = folders::open(&args.data_dir, args.nodes, args.ports, &mut bound).await?;
@@ -122,6 +131,9 @@ async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> 
     tracing::info!(endpoints, page, "the cluster is ready");
     if let Some(Output::Json) = args.output {
         print_json(&args.data_dir, servers).context("the endpoints cannot be printed")?;
+    }
+    if args.test_control {
+        return test_control::serve(servers).await;
     }
     pending().await
 }

@@ -26,6 +26,7 @@ use tokio::process::Command;
 const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epoch-python");
 const UNATTENDED: &str = "tests/test_unattended.py";
 const GATEWAY: &str = "tests/gateway";
+const FIXTURE: &str = "tests/fixture";
 
 /// An interpreter that can import `epochd`, and that finds a cluster as `epochctl` does.
 struct Python {
@@ -36,11 +37,20 @@ struct Python {
 
 impl Python {
     fn of(cluster: &Cluster) -> Result<Self> {
+        let mut python = Self::without_cluster()?;
+        let endpoints = cluster.endpoints();
+        python.command.env("EPOCHCTL_ENDPOINTS", endpoints);
+        Ok(python)
+    }
+
+    fn without_cluster() -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let mut command = match env::var_os("EPOCHD_PYTHON") {
             Some(python) => Command::new(python),
             None => {
                 lay_out(&folder.path().join("epochd"))?;
+                let plugin = format!("{PACKAGE}/python/pytest_epochd");
+                symlink(plugin, folder.path().join("pytest_epochd"))?;
                 Command::new(installed("venv/bin/python")?)
             }
         };
@@ -51,7 +61,8 @@ impl Python {
             .env("PYTHONPATH", folder.path())
             .env("EPOCHCTL_BIN", binary("epochctl")?)
             .env("EPOCHD_TEST_POSTGRES_BIN", program(""))
-            .env("EPOCHCTL_ENDPOINTS", cluster.endpoints())
+            // The environment's other plugins are slow to load.
+            .env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
             .stdin(Stdio::null())
             .kill_on_drop(true);
         Ok(Self {
@@ -103,6 +114,7 @@ async fn the_package_passes_its_suite() -> Result<()> {
         .env("DATABASE_URL", postgres.url("app", "python"));
     let suite = [
         "-m", "pytest", "-q", "-m", "not tls", "--ignore", UNATTENDED, "--ignore", GATEWAY,
+        "--ignore", FIXTURE,
     ];
     python.run(&suite).await?;
     cluster.unharmed()
@@ -132,6 +144,15 @@ async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
         .env("EPOCHD_TEST_NODE_MODULES", installed("node/node_modules")?);
     python.run(&["-m", "pytest", "-q", GATEWAY]).await?;
     cluster.unharmed()
+}
+
+/// In a process of its own: the fixture points every client at its own cluster.
+#[tokio::test]
+async fn the_fixture_gives_users_tests_a_private_cluster() -> Result<()> {
+    let mut python = Python::without_cluster()?;
+    python.command.env("EPOCHD_BIN", binary("epochd")?);
+    let suite = ["-m", "pytest", "-q", "-p", "pytest_epochd", FIXTURE];
+    python.run(&suite).await
 }
 
 /// With them, a child that closes its descriptors after a fork has tokio read its own sockets.

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::grant::{GrantHandle, SharedGrant};
 use super::holdings::Holding;
 use crate::event::EventKind;
-use crate::loss::GrantLoss;
+use crate::loss::{GrantLoss, Loss};
 
 /// A loss notice rarely overtakes the answer to its acquire, so few are remembered.
 const LOST_EARLY_MAX: usize = 64;
@@ -167,9 +167,10 @@ impl GrantRegistry {
         };
         let key = (scope, epoch);
         if self.is_live(&key) || self.detached.contains_key(&key) {
-            let loss = match lost.kind == EventKind::Transferred.as_str() {
-                true => GrantLoss::Transferred,
-                false => GrantLoss::Superseded,
+            let loss = match lost.kind.as_str() {
+                kind if kind == EventKind::Transferred.as_str() => GrantLoss::Transferred,
+                kind if kind == EventKind::Expired.as_str() => GrantLoss::Session(Loss::Expired),
+                _ => GrantLoss::Superseded,
             };
             return self.end(&key, loss);
         }

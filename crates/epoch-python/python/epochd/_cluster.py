@@ -12,6 +12,9 @@ from ._calls import Calls, calls
 from ._errors import translated
 from ._settings import Settings
 
+#: The endpoints of the running clusters of `epochd.testing`. Every client uses the last.
+redirects: list[list[str]] = []
+
 
 class Cluster:
     """What a client and its grants share."""
@@ -20,7 +23,12 @@ class Cluster:
         self._settings = settings
         #: The schema of the PostgreSQL guard, quoted for SQL.
         self.schema = schema
+        self._follow_redirect()
         self._made = self._make()
+
+    @property
+    def endpoints(self) -> list[str]:
+        return self._settings.endpoints
 
     @property
     def holder(self) -> str:
@@ -29,7 +37,8 @@ class Cluster:
     @property
     def native(self) -> _native.Client:
         """After a fork, the child gets connections of its own."""
-        if self._made[0] is not calls():
+        self._follow_redirect()
+        if self._made[0] is not calls() or self._made[2] is not self.endpoints:
             self._made = self._make()
         return self._made[1]
 
@@ -47,7 +56,20 @@ class Cluster:
         with translated():
             return self.native.verify(certificate, now_ms)
 
-    def _make(self) -> tuple[Calls, _native.Client]:
+    def _follow_redirect(self) -> None:
+        """It is never undone: a thread that outlives the tests must not reach a real cluster."""
+        if redirects and self.endpoints is not redirects[-1]:
+            self._settings = dataclasses.replace(
+                self._settings,
+                endpoints=redirects[-1],
+                token=None,
+                token_file=None,
+                ca=None,
+                identity=None,
+                pin=None,
+            )
+
+    def _make(self) -> tuple[Calls, _native.Client, list[str]]:
         settings = dataclasses.replace(self._settings, holder=self.holder)
         with translated():
-            return calls(), _native.Client(calls().runtime, settings)
+            return calls(), _native.Client(calls().runtime, settings), settings.endpoints

@@ -53,13 +53,18 @@ class Session:
         self.cause: GrantLost | None = None
         self.kept_since: float | None = None
         self.is_ended = False
+        #: Set by `epochd.testing`: the block learns nothing from the cluster's notice or the clock.
+        self.is_unaware = False
         self._loss_at_end: GrantLost | None = None
         self.native = _native.Lease(os.urandom(32) if arguments.proof else None)
         granted, self.granted = calls().expect()
-        lost, self.lost = calls().expect()
+        lost, notice = calls().expect()
+        self.lost = Reply()
+        notice.then(self._pass_notice_on)
         closed, self.closed = calls().expect()
         with translated():
             cluster.native.hold(self.native, arguments, (granted, lost, closed))
+        self.endpoints = cluster.endpoints
         _open.setdefault(arguments.scope, set()).add(self)
         self.closed.then(self._forget)
 
@@ -69,11 +74,17 @@ class Session:
             with translated():
                 self.native.check()
         except GrantLost as lost:
-            if not self.is_ended:
+            if not self.is_ended and not self.is_unaware:
                 return self.cause or lost
         return self.cause or self._loss_at_end
 
+    def make_aware(self) -> None:
+        if self.is_unaware:
+            self.is_unaware = False
+            self.lost.settle()
+
     def certify(self) -> Reply:
+        self.make_aware()
         ticket, certificate = calls().expect()
         with translated():
             self.cluster.native.certify(self.native, ticket)
@@ -121,6 +132,10 @@ class Session:
         self.transactions, self.barriers = Transactions(), []
         self.native.end()
 
+    def _pass_notice_on(self) -> None:
+        if not self.is_unaware:
+            self.lost.settle()
+
     def _poll_later(self, pause_ms: int, has_warned: bool) -> None:
         since = self.kept_since
 
@@ -153,6 +168,10 @@ def sessions_of(scope: str) -> list[Session]:
     return list(_open.get(scope, ()))
 
 
+def all_sessions() -> list[Session]:
+    return [session for scope in list(_open) for session in sessions_of(scope)]
+
+
 def when_closed(sessions: list[Session], step: Callable[[], None]) -> None:
     """Runs `step` once all of the sessions are closed."""
     remaining = set(sessions)
@@ -181,7 +200,7 @@ def _release_committed() -> None:
     released = Reply()
 
     def review_all() -> None:
-        sessions = [session for same_scope in _open.values() for session in same_scope]
+        sessions = all_sessions()
         for session in sessions:
             session.review()
         when_closed([session for session in sessions if session.is_ended], released.settle)
@@ -195,7 +214,7 @@ def _release_all() -> None:
     released = Reply()
 
     def end_all() -> None:
-        sessions = [session for same_scope in _open.values() for session in same_scope]
+        sessions = all_sessions()
         for session in sessions:
             if session.kept_since is not None:
                 # A later exit handler might still commit.

@@ -3,6 +3,7 @@
 //! `epochd dev` reads these requests from its standard input, so only its parent can make them.
 
 use std::collections::BTreeMap;
+use std::io::{self, Write as _};
 
 use anyhow::{Context as _, Result, bail};
 use epoch_core::{Epoch, Holder, OpenId, RequestId, Scope};
@@ -28,8 +29,25 @@ enum Request {
     Reset {},
 }
 
+/// Answers each line of standard input with one line, until it closes. A failure has `error`.
+pub(super) async fn serve(servers: &[Server]) -> Result<()> {
+    let (sender, mut lines) = tokio::sync::mpsc::channel(1);
+    // Not a blocking task: the runtime would wait for that at the exit.
+    std::thread::spawn(move || {
+        let mut input = io::stdin().lines().map_while(Result::ok);
+        input.try_for_each(|line| sender.blocking_send(line))
+    });
+    let mut control = TestControl::default();
+    while let Some(line) = lines.recv().await {
+        let answer = control.carry_out(servers, &line).await;
+        let answer = answer.unwrap_or_else(|error| json!({"error": format!("{error:#}")}));
+        writeln!(io::stdout(), "{answer}")?;
+    }
+    Ok(())
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct TestControl {
+struct TestControl {
     /// The epoch under which each record was last erased. A removed record keeps its row.
     erased: BTreeMap<Scope, Epoch>,
     /// The log index after the last reset.
@@ -37,12 +55,6 @@ pub(crate) struct TestControl {
 }
 
 impl TestControl {
-    /// Carries a request out. A failure is answered with `error`.
-    pub(crate) async fn answer(&mut self, servers: &[Server], line: &str) -> Value {
-        let answer = self.carry_out(servers, line).await;
-        answer.unwrap_or_else(|error| json!({"error": format!("{error:#}")}))
-    }
-
     async fn carry_out(&mut self, servers: &[Server], line: &str) -> Result<Value> {
         let request = serde_json::from_str(line)
             .context("the request is unknown; use a client and programs of the same version")?;

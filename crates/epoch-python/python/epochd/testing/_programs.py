@@ -1,0 +1,130 @@
+"""Finding and running `epochd` and `epochctl`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import selectors
+import shutil
+import subprocess
+import sysconfig
+import tempfile
+import threading
+from collections.abc import Mapping, Sequence
+from typing import IO, Any, cast
+
+from .._errors import Error, Unavailable, UsageError
+
+#: Far more than any step takes on a loaded machine: what has not happened by then has hung.
+PATIENCE_SECONDS = 60
+_LOG_BYTES_SHOWN = 4000
+_DEV = ["dev", "--ephemeral", "--port=0", "--output=json", "--test-control"]
+
+
+def find(name: str) -> str:
+    variable = f"{name.upper()}_BIN"
+    given = os.environ.get(variable, "").strip()
+    # The environment may not be activated.
+    path = os.pathsep.join([sysconfig.get_path("scripts"), *os.get_exec_path()])
+    if found := shutil.which(os.path.expanduser(given) or name, path=path):
+        return os.path.abspath(found)
+    if given:
+        raise UsageError(f"{variable}={given!r} is not a program; correct it, or unset it")
+    raise UsageError(
+        f"the program {name} is not installed; install the wheel epochd-programs, put {name} on "
+        f"PATH, or set {variable}"
+    )
+
+
+def _environment() -> dict[str, str]:
+    """Without the settings of the developer's own cluster, or of a collector of traces."""
+    return {k: v for k, v in os.environ.items() if not k.startswith(("EPOCH", "OTEL_"))}
+
+
+def run_json(program: str, arguments: Sequence[str], variables: Mapping[str, str]) -> Any:
+    ran = subprocess.run(
+        [program, "--output=json", *arguments],
+        env={**_environment(), **variables},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        encoding="utf-8",
+        timeout=PATIENCE_SECONDS,
+        check=False,
+    )
+    if ran.returncode != 0:
+        raise Error(f"epochctl failed: {(ran.stderr or ran.stdout).strip()}")
+    try:
+        return json.loads(ran.stdout)
+    except ValueError:
+        return ran.stdout
+
+
+class DevProcess:
+    """`epochd dev`. It removes its folder and ends when this process does, however that ends."""
+
+    def __init__(self, nodes: int) -> None:
+        command = [find("epochd"), *_DEV, f"--nodes={nodes}"]
+        self._lock = threading.Lock()
+        self._unanswered = 0
+        with contextlib.ExitStack() as stack:
+            self._log = stack.enter_context(tempfile.TemporaryFile("a+b"))
+            # In a session of its own, it survives Ctrl-C, so that fixtures can still release.
+            self._process = subprocess.Popen(
+                command,
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=self._log,
+                env=_environment(),
+                start_new_session=True,
+            )
+            stack.enter_context(self._process)
+            stack.callback(self._terminate)
+            self.ready = self._read()
+            # It is still there if the process was killed.
+            self._cleanup = contextlib.ExitStack()
+            self._cleanup.callback(shutil.rmtree, self.ready["data_dir"], ignore_errors=True)
+            self._cleanup.enter_context(stack.pop_all())
+        self.pid = self._process.pid
+
+    def ask(self, request: object) -> Any:
+        """See `epochd/src/dev/test_control.rs`."""
+        with self._lock:
+            with contextlib.suppress(BrokenPipeError):
+                cast(IO[bytes], self._process.stdin).write(f"{json.dumps(request)}\n".encode())
+            self._unanswered += 1
+            # A test's time-out may have interrupted an earlier request.
+            while self._unanswered:
+                answer = self._read()
+                self._unanswered -= 1
+        if "error" in answer:
+            raise Error(answer["error"])
+        return answer
+
+    def stop(self) -> None:
+        self._cleanup.close()
+
+    def _terminate(self) -> None:
+        # Closing its input is not enough while a forked child has a copy of the pipe.
+        self._process.terminate()
+        cast(IO[bytes], self._process.stdin).close()
+        try:
+            self._process.wait(PATIENCE_SECONDS)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+
+    def _read(self) -> Any:
+        output = cast(IO[bytes], self._process.stdout)
+        with selectors.DefaultSelector() as selector:
+            selector.register(output, selectors.EVENT_READ)
+            line = output.readline() if selector.select(PATIENCE_SECONDS) else None
+        if line:
+            return json.loads(line)
+        self._log.seek(0)
+        log = self._log.read()[-_LOG_BYTES_SHOWN:].decode(errors="replace")
+        state = "does not answer" if line is None else "has ended"
+        raise Unavailable(
+            f"the test cluster {state}; check that epochd is of this package's version, and read "
+            f"the end of its log:\n{log}"
+        )

@@ -1,0 +1,45 @@
+"""Pointing this process, and those that it starts, at a test cluster."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+
+from .._cluster import redirects
+
+#: The variables that name a cluster, its credentials, a grant, a guard's database or a ledger.
+_OF_A_CLUSTER = re.compile(
+    r"EPOCHCTL_(?!BIN$).*|EPOCHD_PIN"
+    r"|EPOCH(_(PIN|LEDGER|SCOPE|SESSION|CERT_FILE|LEASE_FILE|PROGRESS_FILE))?"
+)
+
+#: The developer's own variables, then those of each cluster that redirects. The last are in force.
+_layers: list[Mapping[str, str]] = []
+
+
+@contextmanager
+def redirected(endpoints: list[str], variables: Mapping[str, str]) -> Iterator[None]:
+    """Clusters may stop in any order."""
+    if not redirects:
+        _layers[:] = [_current()]
+    redirects.append(endpoints)
+    _layers.append(variables)
+    apply_variables()
+    try:
+        yield
+    finally:
+        redirects.remove(endpoints)
+        _layers.remove(variables)
+        apply_variables()
+
+
+def apply_variables() -> None:
+    for name in _current().keys() - _layers[-1].keys():
+        del os.environ[name]
+    os.environ.update(_layers[-1])
+
+
+def _current() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if _OF_A_CLUSTER.fullmatch(name)}

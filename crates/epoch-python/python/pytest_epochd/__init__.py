@@ -1,0 +1,42 @@
+"""The pytest fixture `epochd_cluster`.
+
+pytest loads this module in every suite of the environment. So it is outside the package `epochd`,
+and neither imports that nor hooks into tests until one asks for the fixture.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from epochd.testing import Cluster
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addini("epochd_nodes", "how many nodes the fixture epochd_cluster starts", default="1")
+
+
+class _ResetBeforeEachTest:
+    """Not a finalizer: the last test's other fixtures must have ended their transactions."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self) -> None:
+        self._cluster.reset()
+
+
+@pytest.fixture(scope="session")
+def epochd_cluster(pytestconfig: pytest.Config) -> Cluster:
+    """A private epochd cluster, which all clients use. It is reset before each test."""
+    from epochd.testing import Cluster
+
+    nodes = pytestconfig.getini("epochd_nodes")
+    cluster = Cluster(nodes=int(nodes) if str(nodes).strip().isdecimal() else nodes)
+    # After all other fixtures, whose teardown must not see the developer's variables again.
+    pytestconfig.add_cleanup(cluster.stop)
+    pytestconfig.pluginmanager.register(_ResetBeforeEachTest(cluster))
+    return cluster

@@ -1,0 +1,201 @@
+// A test's own cluster, and the faults that a test can cause in it.
+
+import { rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { EpochError, Unavailable, UsageError } from '../errors.js';
+import type { Hold } from '../hold.js';
+import { testHooks } from '../test-hooks.js';
+import { checkOptions, checkScope, type Duration, durationMs, texts, whole } from '../values.js';
+import { GuardedDatabase } from './database.js';
+import { DevProcess, find, runJson } from './programs.js';
+import { addRedirect, applyRedirect, removeRedirect } from './redirect.js';
+import { until } from './waiting.js';
+
+export interface ClusterOptions {
+  /** Default: 1. */
+  nodes?: number;
+  /**
+   * Whether every client of this process uses the cluster, whatever endpoints and credentials it was
+   * given, and child processes inherit `env` in place of the developer's variables. Default: true.
+   */
+  redirect?: boolean;
+}
+
+export interface FaultOptions {
+  /** The holder goes on as if it still held the scope, until a guard or a gateway refuses it. */
+  unaware?: boolean;
+}
+
+export interface GuardOptions {
+  /** The roles that may admit writes, besides the URL's. */
+  writers?: string | string[];
+  /** Default: `epoch_guard`. */
+  schema?: string;
+  /** A pin that may be replaced, although it is not a test cluster's. */
+  replacePin?: string;
+}
+
+/** Starts a cluster on free ports, in a temporary folder. Use `await using`, or call `stop`. */
+export async function startCluster(options: ClusterOptions = {}): Promise<TestCluster> {
+  checkOptions('startCluster()', options, ['nodes', 'redirect']);
+  const epochctl = find('epochctl');
+  const dev = new DevProcess(whole('nodes', options.nodes ?? 1, 1, 9));
+  try {
+    return new TestCluster(dev, await dev.read(), epochctl, options.redirect ?? true);
+  } catch (error) {
+    await dev.stop();
+    throw error;
+  }
+}
+
+export class TestCluster {
+  /** The nodes' client addresses, each as `host:port`. */
+  readonly endpoints: string[];
+  /** What a guard or a gateway needs to trust this cluster. */
+  readonly pin: string;
+  /** The variables that point a client, `epochctl` or `epoch-gateway` at this cluster. */
+  readonly env: Record<string, string>;
+  readonly #dev: DevProcess;
+  readonly #epochctl: string;
+  readonly #folder: string;
+  readonly #redirects: boolean;
+  readonly #databases = new Map<string, GuardedDatabase>();
+  #resets = 0;
+  #stopped: Promise<void> | undefined;
+
+  constructor(dev: DevProcess, ready: Record<string, unknown>, epochctl: string, redirects: boolean) {
+    this.#dev = dev;
+    this.#epochctl = epochctl;
+    this.#folder = String(ready.data_dir);
+    this.#redirects = redirects;
+    this.endpoints = texts('endpoints', ready.endpoints);
+    this.pin = String(ready.pin);
+    this.env = {
+      EPOCHCTL_ENDPOINTS: this.endpoints.join(),
+      EPOCH_PIN: this.pin,
+      EPOCHD_PIN: this.pin,
+      EPOCH_LEDGER: join(this.#folder, 'ledger.db'),
+    };
+    if (redirects) addRedirect(this);
+  }
+
+  /**
+   * Ends the holder's session, as if its TTL had run out. Its `lockDelay` applies. When this resolves,
+   * a holder in this process knows of its loss, unless it is kept `unaware`.
+   */
+  expire(scope: string, options: FaultOptions = {}): Promise<void> {
+    return this.#endGrant(scope, options, (epoch) => this.#dev.ask({ expire: { scope, epoch } }));
+  }
+
+  /** Ends the scope's grant as an operator does. Otherwise as `expire`. */
+  revoke(scope: string, options: FaultOptions = {}): Promise<void> {
+    return this.#endGrant(scope, options, (epoch) => this.epochctl('revoke', `--epoch=${epoch}`, '--', scope));
+  }
+
+  /** Waits for a worker in the background to take the scope. */
+  async waitUntilHeld(scope: string, options: { timeout?: Duration } = {}): Promise<void> {
+    checkOptions('waitUntilHeld()', options, ['timeout']);
+    const timeoutMs = durationMs('timeout', options.timeout ?? '30s');
+    if (await until(async () => (await this.#epochOf(scope)) > 0, timeoutMs)) return;
+    throw new EpochError(`nobody has taken ${JSON.stringify(scope)}; check that the worker runs`);
+  }
+
+  /**
+   * Installs the guard in a PostgreSQL database, and makes it trust this cluster. A guard that an earlier
+   * test run has pinned is pinned anew, and forgets that run's writes. Any other pin throws `UsageError`.
+   */
+  async installGuard(url: string, options: GuardOptions = {}): Promise<void> {
+    this.#requireRunning();
+    checkOptions('installGuard()', options, ['writers', 'schema', 'replacePin']);
+    const { writers = [], schema = 'epoch_guard', replacePin } = options;
+    const database = new GuardedDatabase(url, schema, { pin: this.pin, pid: this.#dev.pid, folder: this.#folder });
+    const install = ['guard', 'install', `--schema=${schema}`, `--pin=${this.pin}`];
+    install.push(...texts('writers', writers).map((role) => `--writer=${role}`));
+    const variables = { ...this.env, EPOCHCTL_DATABASE: database.url };
+    await database.claim(replacePin, (flags) => runJson(this.#epochctl, [...install, ...flags], variables));
+    this.#databases.set(`${schema} ${database.url}`, database);
+  }
+
+  /** Runs `epochctl` on this cluster, and returns its output, parsed if it is JSON. */
+  async epochctl(...args: string[]): Promise<unknown> {
+    this.#requireRunning();
+    return runJson(this.#epochctl, args, this.env);
+  }
+
+  /**
+   * Ends all grants, waits and lock delays, and erases all records. The guards of `installGuard` forget
+   * their fences, intents and refusals. Gateways that start from now on get a new ledger.
+   */
+  async reset(): Promise<void> {
+    this.#requireRunning();
+    await this.#endHolds('when the test cluster was reset');
+    if ((await this.#dev.ask({ reset: {} })).was_used) {
+      for (const [key, database] of this.#databases) if (!(await database.reset())) this.#databases.delete(key);
+    }
+    this.env.EPOCH_LEDGER = join(this.#folder, `ledger-${++this.#resets}.db`);
+    if (this.#redirects) applyRedirect();
+  }
+
+  /** Stops the cluster, removes its folder, and restores the variables. */
+  stop(): Promise<void> {
+    return (this.#stopped ??= this.#stop());
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.stop();
+  }
+
+  async #stop(): Promise<void> {
+    await this.#endHolds('when the test cluster stopped');
+    await this.#dev.stop();
+    if (this.#redirects) removeRedirect(this);
+    // It is still there if the process was killed.
+    rmSync(this.#folder, { recursive: true, force: true });
+  }
+
+  #requireRunning(): void {
+    if (this.#stopped) throw new UsageError('this test cluster has stopped; start another');
+  }
+
+  #holds(): Hold[] {
+    const isOurs = (origin: string) => this.endpoints.includes(new URL(origin).host);
+    return ([...testHooks.leases] as Hold[]).filter(({ session }) => session.cluster.pool.route.origins.some(isOurs));
+  }
+
+  async #endHolds(when: string): Promise<void> {
+    await Promise.all(this.#holds().map((hold) => hold.end(when)));
+  }
+
+  /** The current epoch or 0, once no answer to an acquire is on its way to this process. */
+  async #epochOf(scope: string): Promise<number> {
+    let state: { held?: boolean; epoch?: number; waiting?: number } = {};
+    await until(async () => {
+      const pending = () => this.#holds().filter((it) => it.scope === scope && it.epoch === 0).length;
+      const before = pending();
+      state = (await this.epochctl('get', '--', checkScope(scope))) as typeof state;
+      return Math.max(before, pending()) <= (state.waiting ?? 0);
+    });
+    return state.held ? Number(state.epoch) : 0;
+  }
+
+  async #endGrant(scope: string, options: FaultOptions, end: (epoch: number) => Promise<unknown>): Promise<void> {
+    checkOptions('expire() or revoke()', options, ['unaware']);
+    const epoch = await this.#epochOf(scope);
+    const name = JSON.stringify(scope);
+    if (epoch === 0) {
+      throw new UsageError(`nobody holds ${name}; await this within the worker's block, or after waitUntilHeld()`);
+    }
+    const hold = this.#holds().find((it) => it.scope === scope && it.epoch === epoch);
+    if (hold) {
+      hold.isUnaware = Boolean(options.unaware);
+    } else if (options.unaware) {
+      throw new UsageError(
+        `the holder of ${name} is in another process, so it cannot be kept unaware; pause it with SIGSTOP instead`,
+      );
+    }
+    await end(epoch);
+    if (hold && !hold.isUnaware && !(await until(() => hold.signal.aborted))) {
+      throw new Unavailable(`the holder of ${name} got no notice of its loss`);
+    }
+  }
+}

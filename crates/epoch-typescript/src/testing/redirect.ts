@@ -1,0 +1,38 @@
+// Pointing this process, and those that it starts, at a test cluster.
+
+import process from 'node:process';
+import { testHooks } from '../test-hooks.js';
+
+/** The variables that name a cluster, its credentials, a grant, a guard's database or a ledger. */
+const OF_A_CLUSTER =
+  /^(EPOCHCTL_(?!BIN$).*|EPOCHD_PIN|EPOCH(_(PIN|LEDGER|SCOPE|SESSION|(CERT|LEASE|PROGRESS)_FILE))?)$/;
+
+interface Target {
+  readonly endpoints: readonly string[] | undefined;
+  readonly env: Readonly<Record<string, string | undefined>>;
+}
+
+/** The developer's own settings, then each cluster that redirects. The last is in force. */
+let layers: Target[] = [];
+
+export function addRedirect(target: Target): void {
+  if (layers.length < 2) layers = [{ endpoints: testHooks.redirect, env: Object.fromEntries(variables()) }];
+  layers.push(target);
+  applyRedirect();
+}
+
+/** Clusters may stop in any order. */
+export function removeRedirect(target: Target): void {
+  layers = layers.filter((it) => it !== target);
+  applyRedirect();
+}
+
+export function applyRedirect(): void {
+  for (const [name] of variables()) Reflect.deleteProperty(process.env, name);
+  Object.assign(process.env, layers.at(-1)?.env);
+  testHooks.redirect = layers.at(-1)?.endpoints;
+}
+
+function variables(): [string, string | undefined][] {
+  return Object.entries(process.env).filter(([name]) => OF_A_CLUSTER.test(name));
+}

@@ -1,0 +1,61 @@
+// Users' suites, each in a project and a runner of its own.
+
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, writeFileSync } from 'node:fs';
+import { resolve } from 'node:path';
+import { test } from 'node:test';
+import { run, until } from '../support/cluster.js';
+
+const SUITE = `
+import { connect, GrantLost } from 'epochd';
+import { startCluster } from 'epochd/testing';
+const client = connect({ ttl: '10m' });
+const cluster = await startCluster();
+beforeEach(() => cluster.reset());
+afterAll(() => cluster.stop());
+test('a grant is left behind', async () => {
+  expect(process.env.EPOCH_PIN).toBe(cluster.pin);
+  await client.grant('x');
+}, 60000);
+test.each(['real', 'fake'])('it expires under %s timers', async (timers) => {
+  if (timers === 'fake') mocks.useFakeTimers();
+  await expect(client.withGrant('x', () => cluster.expire('x'))).rejects.toBeInstanceOf(GrantLost);
+}, 60000);`;
+
+const RUNNERS = {
+  jest: ["import { jest as mocks } from '@jest/globals';", 'jest/bin/jest.js', '--transform={}', '--cacheDirectory=c'],
+  vitest: ["import { vi as mocks } from 'vitest';", 'vitest/vitest.mjs', 'run', '--globals'],
+} as const;
+
+function project(source: string) {
+  const cwd = resolve(mkdtempSync('project-'));
+  for (const name of ['package.json', 'dist']) cpSync(name, `${cwd}/node_modules/epochd/${name}`, { recursive: true });
+  mkdirSync(`${cwd}/tmp`);
+  writeFileSync(`${cwd}/package.json`, '{"type": "module"}');
+  writeFileSync(`${cwd}/user.test.js`, source);
+  const env = { ...process.env, TMPDIR: `${cwd}/tmp`, EPOCHCTL_ENDPOINTS: '://', EPOCHD_DATA_DIR: 'real' };
+  return { cwd, env: { ...env, NODE_TEST_CONTEXT: undefined }, timeout: 180_000 };
+}
+
+for (const [name, [imports, program, ...args]] of Object.entries(RUNNERS)) {
+  test(`a suite passes in ${name}`, async () => {
+    const command = ['--experimental-vm-modules', resolve('node_modules', program), ...args];
+    const { stdout, stderr } = await run(process.execPath, command, project(imports + SUITE));
+    assert.match(stdout + stderr, /3 passed/);
+  });
+}
+
+for (const [name, end] of Object.entries({ 'forgets to stop': '', 'is killed': 'process.kill(0, 9)' })) {
+  test(`a process that ${name} leaves nothing behind`, async () => {
+    const options = project(`
+      const { endpoints } = await (await import('epochd/testing')).startCluster();
+      process.stdout.write(endpoints[0], () => { ${end} });`);
+    const child = spawn(process.execPath, ['user.test.js'], { ...options, detached: true });
+    const [endpoint, exit] = await Promise.all([once(child.stdout, 'data'), once(child, 'exit')]);
+    assert.deepEqual(exit, end ? [null, 'SIGKILL'] : [0, null]);
+    await until(() => readdirSync(options.env.TMPDIR).length === 0);
+    await assert.rejects(fetch(`http://${String(endpoint)}/livez`));
+  });
+}
