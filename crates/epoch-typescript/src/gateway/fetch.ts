@@ -1,0 +1,93 @@
+// One request to a gateway, with its repetitions and redirects.
+//
+// `fetch` copies unknown headers into a redirect, also to another origin. So redirects are followed
+// here, by the rules of the Fetch standard, and each hop gets credentials of its own or none.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { CallInFlight } from '../errors.js';
+import type { Lease } from '../lease.js';
+import { PAUSE_MS, refused, WAIT_MS } from './call.js';
+import { headersFor, parseUrl, refusalOf, startOfBody } from './wire.js';
+
+const REDIRECTS_MAX = 20;
+const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
+const BODY_HEADER = /^content-(encoding|language|length|location|type)$/;
+const ORIGIN_HEADER = /^(authorization|cookie|host|proxy-authorization|epoch-.*)$/;
+
+type Hop = Omit<RequestInit, 'headers'> & { method: string; headers: Record<string, string> };
+
+export async function fetchUnder(
+  lease: Lease | undefined,
+  send: typeof fetch,
+  input: string | URL | Request,
+  init: RequestInit | undefined,
+): Promise<Response> {
+  const request = new Request(input, init);
+  // Not the copy's signal, which stops following the caller's once the copy is collected.
+  const signal = init?.signal === undefined && input instanceof Request ? input.signal : init?.signal;
+  let url = new URL(request.url);
+  const { origin } = url;
+  const headers = Object.fromEntries(request.headers);
+  let hop: Hop = { ...init, method: request.method, headers, body: await bodyOf(request, signal), signal };
+  for (let count = 0; count <= REDIRECTS_MAX; count++) {
+    // From here on `send` follows, so no other site can lead back to the gateway under the grant.
+    if (url.origin !== origin) return redirected(await send(url.href, without(ORIGIN_HEADER, hop)));
+    const response = withLocation(await sendHop(lease, send, url, hop));
+    const { status } = response;
+    const location = response.headers.get('location');
+    if (location === null || !REDIRECT_STATUSES.includes(status) || request.redirect === 'manual') {
+      return count === 0 ? response : redirected(response);
+    }
+    await startOfBody(response);
+    const next = parseUrl(location, url);
+    if (request.redirect === 'error') throw new TypeError(`${origin} redirects, and the request forbids that`);
+    if (!next) throw new TypeError(`${origin} redirects to something that is not an HTTP URL`);
+    url = next;
+    if (status === 303 ? hop.method !== 'HEAD' : status < 303 && hop.method === 'POST') {
+      hop = { ...without(BODY_HEADER, hop), method: 'GET', body: undefined };
+    }
+  }
+  throw new TypeError(`${origin} redirects more than ${REDIRECTS_MAX} times`);
+}
+
+/** The whole body, so that it can be sent again. The gateway waits for all of it anyway. */
+async function bodyOf(request: Request, signal: AbortSignal | null | undefined): Promise<Blob | undefined> {
+  if (!request.body) return undefined;
+  const body = signal ? request.body.pipeThrough(new TransformStream(), { signal }) : request.body;
+  // Node 20's `fetch` cannot follow a redirect with plain bytes.
+  return new Response(body).blob();
+}
+
+async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, hop: Hop): Promise<Response> {
+  const deadline = performance.now() + ('idempotency-key' in hop.headers ? WAIT_MS : 0);
+  for (;;) {
+    hop.signal?.throwIfAborted();
+    const headers = { ...hop.headers, ...headersFor(lease, hop.method, url) };
+    const response = await send(url.href, { ...hop, headers, redirect: 'manual' });
+    const refusal = await refusalOf(url.origin, response);
+    if (!refusal) return response;
+    const error = refused(lease, refusal);
+    // An SDK does not know our error, and would give up a retry that is safe.
+    if (!(error instanceof CallInFlight) || performance.now() >= deadline) throw error;
+    await sleep(PAUSE_MS);
+  }
+}
+
+function without(names: RegExp, hop: Hop): Hop {
+  return { ...hop, headers: Object.fromEntries(Object.entries(hop.headers).filter(([name]) => !names.test(name))) };
+}
+
+/** Undoes `Epoch-Redirect: manual`. */
+function withLocation(response: Response): Response {
+  const location = response.headers.get('epoch-location');
+  if (location === null) return response;
+  const headers = new Headers(response.headers);
+  headers.delete('epoch-location');
+  headers.set('location', location);
+  const { body, status, statusText, url } = response;
+  return Object.defineProperty(new Response(body, { status, statusText, headers }), 'url', { value: url });
+}
+
+function redirected(response: Response): Response {
+  return Object.defineProperty(response, 'redirected', { value: true });
+}

@@ -1,0 +1,86 @@
+// A gateway that serves HTTP, and its barrier.
+
+import { currentLease } from '../current.js';
+import { type EpochError, fromGateway, UsageError } from '../errors.js';
+import { type BarrierTarget, type Lease, RAISE_BARRIER } from '../lease.js';
+import { checkOptions, text } from '../values.js';
+import { type FenceOptions, type FenceSettings, membersOf, repeatBarrier, settingsOf } from './call.js';
+import { fetchUnder } from './fetch.js';
+import { headersFor, jsonObject, parseUrl, refusalOf, startOfBody } from './wire.js';
+
+/** The codes with which Node refuses a server's TLS certificate. */
+const UNTRUSTED = /CERT|^UNABLE_TO_VERIFY/;
+
+export interface GatewayOptions extends FenceOptions {
+  /** Sends requests and barriers. Default: the global `fetch`. */
+  fetch?: typeof fetch;
+}
+
+/** An `epoch-gateway` that serves HTTP. It has a fenced `fetch`, and can be one of `barriers`. */
+export class Gateway implements BarrierTarget {
+  /** The URL without a final slash, for an SDK's base URL. */
+  readonly url: string;
+  readonly #origin: string;
+  readonly #settings: FenceSettings;
+  readonly #send: typeof fetch;
+
+  /** All requests to the scheme, host and port of `url` are fenced. */
+  constructor(url: string | URL, options: GatewayOptions = {}) {
+    checkOptions('Gateway', options, ['scopePrefix', 'barrierWait', 'fetch']);
+    this.url = text('url', url instanceof URL ? url.href : url).trim().replace(/\/$/, '');
+    const origin = parseUrl(this.url)?.origin;
+    if (!origin) {
+      throw new UsageError(`${JSON.stringify(url)} is no gateway's URL; write it as in http://127.0.0.1:7680`);
+    }
+    this.#origin = origin;
+    this.#settings = settingsOf(options);
+    // Taken now, so that a program can replace the global one with `this.fetch`.
+    this.#send = options.fetch ?? fetch;
+    if (typeof this.#send !== 'function') throw new UsageError('the option fetch must be a function, as the global is');
+  }
+
+  /**
+   * As the global `fetch`. A request to the gateway carries the current grant, and its refusal is
+   * thrown as this package's error. A path such as `/mail` is appended to `url`. Requests to other
+   * origins stay as they are.
+   */
+  readonly fetch = async (input: string | URL | Request, init?: RequestInit): Promise<Response> => {
+    const send = this.#send;
+    const target = typeof input === 'string' && /^\/(?!\/)/.test(input) ? this.url + input : input;
+    const url = parseUrl(typeof target === 'object' && 'url' in target ? target.url : String(target));
+    if (url?.origin !== this.#origin) return send(target, init);
+    return fetchUnder(currentLease(this.#settings.scopePrefix), send, target, init);
+  };
+
+  [RAISE_BARRIER](lease: Lease): Promise<void> {
+    return repeatBarrier(lease, this.#settings.barrierWaitMs, (timeoutMs) => this.#sendBarrier(lease, timeoutMs));
+  }
+
+  async #sendBarrier(lease: Lease, timeoutMs: number): Promise<EpochError | undefined> {
+    const send = this.#send;
+    const url = new URL('/.epoch/barrier', this.#origin);
+    const headers = headersFor(lease, 'POST', url);
+    let response, receipt;
+    try {
+      const signal = AbortSignal.timeout(timeoutMs);
+      response = await send(url.href, { method: 'POST', headers, redirect: 'manual', signal });
+      const refusal = await refusalOf(this.#origin, response);
+      if (refusal) return refusal;
+      receipt = jsonObject(await startOfBody(response));
+    } catch (error) {
+      const cause = membersOf(error).cause ?? error;
+      if (!UNTRUSTED.test(String(membersOf(cause).code))) return this.#unreachable(cause);
+      const nextStep = 'name its CA in NODE_EXTRA_CA_CERTS, or give Gateway a `fetch` that trusts it';
+      throw new UsageError(`${url.href}: ${String(cause)}; ${nextStep}`, {}, { cause });
+    }
+    if (response.status >= 500) return this.#unreachable(`HTTP ${response.status}`);
+    if (response.status === 200 && receipt.scope === lease.scope) return undefined;
+    const nextStep = 'give the URL of epoch-gateway, not that of its upstream';
+    throw new UsageError(`${url.href} answered ${response.status} without a receipt; ${nextStep}`);
+  }
+
+  #unreachable(cause: unknown): EpochError {
+    const message = `the barrier at ${this.#origin} failed: ${String(cause)}; check that the gateway runs`;
+    return fromGateway(this.#origin, 'NOT_FORWARDED', message);
+  }
+}

@@ -1,0 +1,23 @@
+// The examples of the pages "Fence an HTTP API" and "Fence an agent's tools".
+
+import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/client';
+import { connect } from 'epochd';
+import { fenceTools, Gateway } from 'epochd/gateway';
+
+export async function sendMail(url: string): Promise<Response> {
+  const mail = new Gateway(url);
+  const sent = await connect().withGrant('jobs/42', { wait: '30s', barriers: [mail] }, () =>
+    mail.fetch('/mail', { method: 'POST', body: 'Hello, Ada', headers: { 'Idempotency-Key': 'greeting' } }),
+  );
+  return sent;
+}
+
+export async function callTool(url: string): Promise<unknown> {
+  const mail = fenceTools(new Client({ name: 'mailer', version: '1' }));
+  await mail.connect(new StreamableHTTPClientTransport(new URL(url)));
+  const result = await connect().withGrant('jobs/42', { wait: '30s', barriers: [mail] }, () =>
+    mail.callTool({ name: 'send', arguments: { to: 'grace' } }),
+  );
+  await mail.close();
+  return result.content;
+}

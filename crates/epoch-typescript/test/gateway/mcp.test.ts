@@ -1,0 +1,191 @@
+import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { resolve } from 'node:path';
+import { beforeEach, test, type TestContext } from 'node:test';
+import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/client';
+import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
+import { Client as OldClient } from '@modelcontextprotocol/sdk/client/index.js';
+import { StreamableHTTPClientTransport as OldTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
+import { CallInDoubt, GrantLost, Superseded, UsageError } from 'epochd';
+import { fenceTools } from 'epochd/gateway';
+import { setting, until } from '../support/cluster.js';
+import { callTool } from './examples.js';
+import { client, cluster, folder, gatewayFlags, newJob, serve, startGateway } from './stage.js';
+
+const INFO = { name: 'test', version: '1' };
+const SENT = [{ type: 'text', text: 'sent' }];
+const QUESTION = { message: 'Send?', requestedSchema: { type: 'object', properties: {} } };
+let outbox: string[] = [];
+let mayAnswer = false;
+let job = '';
+
+interface Call {
+  id?: number;
+  method: string;
+  params?: { arguments?: { to?: string }; inputResponses?: object; task?: object; taskId?: string };
+}
+
+/** A mail server. The recipient says how it behaves. */
+async function resultOf({ method, params = {} }: Call): Promise<object> {
+  const capabilities = { tools: {}, tasks: { requests: { tools: { call: {} } } } };
+  const to = params.arguments?.to ?? '';
+  const now = new Date().toISOString();
+  const { taskId = randomUUID() } = params;
+  const task = { taskId, ttl: null, createdAt: now, lastUpdatedAt: now, pollInterval: 10 };
+  if (method === 'initialize') return { protocolVersion: '2025-11-25', capabilities, serverInfo: INFO };
+  if (method === 'server/discover') return { supportedVersions: ['2026-07-28'], capabilities, serverInfo: INFO };
+  if (method === 'tools/list') return { tools: [], ttlMs: 0, cacheScope: 'private' };
+  if (method === 'tasks/get') return { ...task, status: mayAnswer ? 'completed' : 'working' };
+  if (to === 'ask' && !params.inputResponses) {
+    return { resultType: 'input_required', inputRequests: { ok: { method: 'elicitation/create', params: QUESTION } } };
+  }
+  if (to) outbox.push(to);
+  if (to === 'slow') await until(() => mayAnswer);
+  return params.task ? { task: { ...task, status: 'working' } } : { content: SENT };
+}
+
+const server = await serve(async (request, body, response) => {
+  const call = JSON.parse(body || '{}') as Call;
+  if (call.id === undefined) return void response.writeHead(body ? 202 : 405).end();
+  const isModern = request.headers['mcp-protocol-version'] === '2026-07-28';
+  const result = { ...(isModern && { resultType: 'complete' }), ...(await resultOf(call)) };
+  const to = call.params?.arguments?.to;
+  const answer = to === 'error' ? { error: { code: -32603, message: 'it failed' } } : { result };
+  response.writeHead(to === 'crash' ? 500 : 200, { 'content-type': 'application/json' });
+  response.end(JSON.stringify({ jsonrpc: '2.0', id: call.id, ...answer }));
+});
+const url = `${await startGateway(`${server}/mcp`, '--mcp', '--proof')}/mcp`;
+const proof = { proof: true };
+
+async function oldClient(t: TestContext, at = url) {
+  const mail = fenceTools(new OldClient(INFO));
+  await mail.connect(new OldTransport(new URL(at)));
+  t.after(() => mail.close());
+  const send = (args: Record<string, unknown>, signal?: AbortSignal) =>
+    mail.callTool({ name: 'send', arguments: args }, undefined, { signal });
+  return { mail, send };
+}
+
+async function newClient(t: TestContext, at = url) {
+  const mail = new Client(INFO, { versionNegotiation: { mode: 'auto' }, capabilities: { elicitation: {} } });
+  await mail.connect(new StreamableHTTPClientTransport(new URL(at)));
+  t.after(() => mail.close());
+  assert.equal(mail.getNegotiatedProtocolVersion(), '2026-07-28');
+  const send = (args: Record<string, unknown>, signal?: AbortSignal) =>
+    mail.callTool({ name: 'send', arguments: args }, { signal });
+  return { mail: fenceTools(fenceTools(mail)), send };
+}
+
+beforeEach(() => {
+  [outbox, mayAnswer, job] = [[], false, newJob()];
+});
+
+for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newClient })) {
+  test(`${version}: a late call is not run, whether the worker knows of its loss or not`, async (t) => {
+    const { mail, send } = await open(t);
+    for (const unaware of [true, false]) {
+      const work = client.withGrant(job, proof, async () => {
+        await send({ to: 'ada' });
+        await cluster.expire(job, { unaware });
+        if (unaware) await client.withGrant(job, { barriers: [mail] }, () => undefined);
+        await send({ to: 'late' });
+        outbox.push('went on');
+      });
+      await assert.rejects(work, unaware ? Superseded : GrantLost);
+    }
+    await assert.rejects(send({ to: 'bare' }), /withGrant/);
+    assert.deepEqual(outbox, ['ada', 'ada']);
+  });
+
+  test(`${version}: only a call that got no answer is repeated under its intent`, async (t) => {
+    const { send } = await open(t);
+    await client.withGrant(job, proof, async () => {
+      const abort = new AbortController();
+      const first = send({ to: 'slow', cc: 1 }, abort.signal);
+      await until(() => outbox.length);
+      abort.abort();
+      await assert.rejects(first);
+      const again = () => send({ cc: 1, to: 'slow' });
+      assert.match(JSON.stringify((await again()).content), /CALL_IN_FLIGHT/);
+      mayAnswer = true;
+      await until(async () => !(await again()).isError);
+      assert.deepEqual(outbox, ['slow']);
+      await again();
+      for (const to of ['error', 'error']) await assert.rejects(send({ to }), /it failed/);
+    });
+    assert.deepEqual(outbox, ['slow', 'slow', 'error', 'error']);
+  });
+
+  test(`${version}: after a swallowed doubt, no tool runs and the block throws`, async (t) => {
+    const { send } = await open(t);
+    const work = client.withGrant(job, proof, async () => {
+      for (const to of ['crash', 'ada']) await send({ to }).catch((it: unknown) => outbox.push((it as Error).name));
+    });
+    await assert.rejects(work, (error) => error instanceof CallInDoubt && typeof error.call === 'string');
+    assert.deepEqual(outbox, ['crash', 'CallInDoubt', 'CallInDoubt']);
+  });
+
+  test(`${version}: a barrier needs a gateway and a connection`, async (t) => {
+    const { mail } = await open(t, server);
+    await assert.rejects(client.grant(job, { barriers: [mail] }), /has no barrier/);
+    await mail.close();
+    await assert.rejects(client.grant(job, { barriers: [mail] }), /not connected/);
+    assert.throws(() => fenceTools(mail, { scopePrefix: 'other/' }), /other options/);
+    assert.throws(() => fenceTools({} as never), UsageError);
+  });
+}
+
+test('each round of a call has its own proof, and a loss during the question stops it', async (t) => {
+  const { mail, send } = await newClient(t);
+  mail.setRequestHandler('elicitation/create', async () => {
+    if (outbox.length > 0) await cluster.revoke(job);
+    return { action: 'accept', content: {} };
+  });
+  const work = client.withGrant(job, proof, async () => {
+    assert.deepEqual((await send({ to: 'ask' })).content, SENT);
+    await send({ to: 'ask' });
+  });
+  await assert.rejects(work, GrantLost);
+  assert.deepEqual(outbox, ['ask']);
+});
+
+test('a task runs again only if its result was fetched, and its refusal is noticed', async (t) => {
+  const { mail } = await oldClient(t);
+  const run = async (to: string, last = 'result') => {
+    const steps = mail.experimental.tasks.callToolStream({ name: 'send', arguments: { to } }, undefined, { task: {} });
+    for await (const step of steps) if (step.type === last) return true;
+    return false;
+  };
+  const work = client.withGrant(job, proof, async () => {
+    assert.ok(await run('left', 'taskCreated'));
+    mayAnswer = true;
+    await until(async () => !(await mail.callTool({ name: 'send', arguments: { to: 'left' } })).isError);
+    for (const to of ['ada', 'ada', 'crash']) await run(to);
+  });
+  await assert.rejects(work, CallInDoubt);
+  assert.deepEqual(outbox, ['left', 'ada', 'ada', 'crash']);
+});
+
+test('the example calls its tool', async () => {
+  assert.deepEqual(await callTool(`${await startGateway(`${server}/mcp`, '--mcp')}/mcp`), SENT);
+});
+
+test('an unchanged stdio server is fenced', async (t) => {
+  const program = resolve('node_modules/@modelcontextprotocol/server-filesystem/dist/index.js');
+  const args = ['stdio', ...gatewayFlags(), '--', process.execPath, program, folder];
+  const files = fenceTools(new Client(INFO));
+  const command = setting('EPOCH_GATEWAY_BIN');
+  await files.connect(new StdioClientTransport({ command, args, env: cluster.env, stderr: 'ignore' }));
+  t.after(() => files.close());
+  await files.listTools();
+  const path = `${folder}/report`;
+  const write = (content: string) => files.callTool({ name: 'write_file', arguments: { path, content } });
+  const work = client.withGrant(job, { barriers: [files] }, async () => {
+    await cluster.expire(job, { unaware: true });
+    await client.withGrant(job, () => write('by the successor'));
+    await write('late');
+  });
+  await assert.rejects(work, Superseded);
+  assert.equal(readFileSync(path, 'utf8'), 'by the successor');
+});
