@@ -1,0 +1,157 @@
+// A LangGraph checkpointer for PostgreSQL that refuses the writes of a replaced worker.
+//
+// Each write opens a transaction, has the guard admit the thread's scope, and lets LangGraph's own
+// saver write in that transaction. Its tables and its format are unchanged.
+
+import { PostgresSaver } from '@langchain/langgraph-checkpoint-postgres';
+import pg from 'pg';
+import { UsageError } from '../errors.js';
+import { sqlState, translated } from '../postgres/failures.js';
+import { admit, advance, transaction, type TransactionOptions } from '../postgres/index.js';
+import { checkOptions, text } from '../values.js';
+import { type GrantFor, ThreadScopes } from './scopes.js';
+
+const TABLES = ['checkpoints', 'checkpoint_blobs', 'checkpoint_writes'];
+/** At prune's isolation level, an admission fails if another write has just committed. */
+const PRUNE_TRIES = 10;
+
+type Config = Parameters<PostgresSaver['getTuple']>[0];
+
+export interface FencedSaverOptions {
+  /** The schema of LangGraph's tables. The default is `public`. */
+  schema?: string;
+  /** The template of a thread's scope. The default is `threads/{thread_id}`. */
+  scope?: string;
+  /** Finds the grant of a scope. The default is that of an enclosing `withGrant` or `grant.run`. */
+  grantFor?: GrantFor;
+}
+
+/**
+ * A `PostgresSaver` that changes a thread only under a grant of the thread's scope.
+ *
+ * A write throws `Superseded` or `GrantLost` if the grant has ended, and `UsageError` if there is
+ * none. It then stores nothing. A read needs no grant. Under one, it first raises the fence, so
+ * that no earlier worker can add to what it returns.
+ */
+export class FencedSaver extends PostgresSaver {
+  // Not #private: such fields cannot be read through a Proxy that wraps the saver.
+  private readonly database: pg.Pool;
+  private readonly schema: string;
+  private readonly scopes: ThreadScopes;
+
+  constructor(pool: pg.Pool, serde?: PostgresSaver['serde'], options: FencedSaverOptions = {}) {
+    checkOptions('FencedSaver', options, ['schema', 'scope', 'grantFor']);
+    if (!('totalCount' in Object(pool))) {
+      throw new UsageError('FencedSaver needs a pg.Pool; for a URL, use FencedSaver.fromConnString(url)');
+    }
+    if (serde && !('dumpsTyped' in (serde as object))) {
+      throw new UsageError('the second argument is a serializer; write new FencedSaver(pool, undefined, options)');
+    }
+    const { schema = 'public', scope, grantFor } = options;
+    super(pool, serde, { schema });
+    this.database = pool;
+    this.schema = schema;
+    this.scopes = new ThreadScopes(scope, grantFor);
+  }
+
+  /** A saver with a pool of its own, which `end` closes. */
+  static override fromConnString(connectionString: string, options?: FencedSaverOptions): FencedSaver {
+    // The pool drops an idle connection that fails. Without a listener, it would end the process.
+    const pool = new pg.Pool({ connectionString }).on('error', () => undefined);
+    return new this(pool, undefined, options);
+  }
+
+  /** The scope to hold while this thread runs. */
+  scopeOf(threadId: string | number): string {
+    return this.scopes.scopeOf(threadId);
+  }
+
+  /** Makes the database refuse plain savers. The tables' owner calls it after `setup`. */
+  async protect(guardSchema = 'epoch_guard'): Promise<void> {
+    const guard = text('guardSchema', guardSchema).trim().toLowerCase();
+    const sql = `SELECT ${pg.escapeIdentifier(guard)}.protect(format('%I.%I', $1::text, name)::regclass, $2)
+      FROM unnest($3::text[]) name`;
+    await this.database.query(sql, [this.schema, this.scopes.template, TABLES]).catch((error: unknown) => {
+      // A missing privilege is the table owner's here, and not a writer's.
+      throw sqlState(error) === '42501' ? error : translated(error, guard);
+    });
+  }
+
+  override async getTuple(config: Config): ReturnType<PostgresSaver['getTuple']> {
+    await this.barrier(config);
+    return super.getTuple(config);
+  }
+
+  override async *list(...values: Parameters<PostgresSaver['list']>): ReturnType<PostgresSaver['list']> {
+    await this.barrier(values[0]);
+    yield* super.list(...values);
+  }
+
+  override put(...values: Parameters<PostgresSaver['put']>): Promise<Config> {
+    return this.admitted([threadOf(values[0])], (plain) => plain.put(...values));
+  }
+
+  override putWrites(...values: Parameters<PostgresSaver['putWrites']>): Promise<void> {
+    return this.admitted([threadOf(values[0])], (plain) => plain.putWrites(...values));
+  }
+
+  override deleteThread(threadId: string): Promise<void> {
+    return this.admitted([threadId], (plain) => plain.deleteThread(threadId));
+  }
+
+  /** Prunes all the threads or none. It needs the grant of each. */
+  override async prune(...values: Parameters<PostgresSaver['prune']>): Promise<void> {
+    const [threadIds] = values;
+    if (!Array.isArray(threadIds)) throw new UsageError('prune takes an array of thread ids');
+    for (let tries = 1; ; tries++) {
+      try {
+        // LangGraph asks for this level, which a transaction cannot change after its admission.
+        await this.admitted(threadIds, (plain) => plain.prune(...values), 'repeatable read');
+        return;
+      } catch (error) {
+        if (sqlState(error) !== '40001' || tries === PRUNE_TRIES) throw error;
+      }
+    }
+  }
+
+  private async barrier(config: Config): Promise<void> {
+    const thread = threadOf(config);
+    const held = thread === undefined ? undefined : await this.scopes.held(this.scopes.scopeOf(thread));
+    if (held) await advance(held.lease, this.database, held.scope);
+  }
+
+  /**
+   * `write` starts at once, so that it serialises the state before a later node can change it. Its
+   * statements wait for the admission. The level is explicit because parallel nodes write at once,
+   * and above READ COMMITTED all but one would fail at the fence.
+   */
+  private async admitted<T>(
+    threadIds: unknown[],
+    write: (plain: PostgresSaver) => Promise<T>,
+    isolationLevel: TransactionOptions['isolationLevel'] = 'read committed',
+  ): Promise<T> {
+    let open: (client: pg.PoolClient) => void;
+    const pool = poolWithin(new Promise((resolve) => (open = resolve)));
+    const written = write(new PostgresSaver(pool, this.serde, { schema: this.schema }));
+    // It is awaited below, unless the admission fails.
+    written.catch(() => undefined);
+    const [first, ...others] = await this.scopes.required(threadIds);
+    if (!first) return written;
+    return transaction(first.lease, this.database, { scope: first.scope, isolationLevel }, async (client) => {
+      for (const { lease, scope } of others) await admit(lease, client, { scope });
+      open(client);
+      return written;
+    });
+  }
+}
+
+function threadOf(config: Config | undefined): unknown {
+  return config?.configurable?.thread_id ?? undefined;
+}
+
+/** A pool whose statements and transactions all run within the client's open transaction. */
+function poolWithin(client: Promise<pg.PoolClient>): pg.Pool {
+  const query = async (sql: string | pg.QueryConfig, values?: unknown[]) =>
+    typeof sql === 'string' && /^(BEGIN\b|COMMIT$|ROLLBACK$)/.test(sql) ? undefined : (await client).query(sql, values);
+  return { query, connect: () => Promise.resolve({ query, release: () => undefined }) } as unknown as pg.Pool;
+}

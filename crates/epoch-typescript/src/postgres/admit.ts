@@ -1,0 +1,112 @@
+// Calls to the guard in a transaction that the caller begins and ends.
+
+import { randomUUID } from 'node:crypto';
+import { EpochError, UsageError } from '../errors.js';
+import type { Lease } from '../lease.js';
+import { bytes, checkIntent, checkOptions } from '../values.js';
+import { driverFor } from './drivers/index.js';
+import { sqlState } from './failures.js';
+import { EndedEarly, Guard } from './guard.js';
+import type { Admission, Transaction, WriteOptions } from './types.js';
+import { Watch } from './watch.js';
+import { checkWrite, WRITE_OPTIONS } from './write.js';
+
+const PENDING = 'epochd: this transaction cannot commit before the guard has answered; await each call of the grant';
+const REFUSED = 'the epochd guard refused this transaction, and all of it was rolled back';
+/** The SQLSTATE with which the cursor of `failAtCommit` fails. */
+const UNDEFINED_OBJECT = '42704';
+
+export function admit(lease: Lease, tx: Transaction, options: WriteOptions = {}): Promise<Admission> {
+  return Noticed.run((isAwaited) => {
+    checkOptions('admit', options, WRITE_OPTIONS);
+    const write = checkWrite(lease, options);
+    return guarded(lease, tx, isAwaited, (guard) => guard.admit(write));
+  });
+}
+
+export function finish(lease: Lease, tx: Transaction, intent: string, outcome: string | Uint8Array): Promise<void> {
+  return Noticed.run((isAwaited) => {
+    const checked = [checkIntent(intent), bytes('outcome', outcome)] as const;
+    return guarded(lease, tx, isAwaited, (guard) => guard.finish(...checked));
+  });
+}
+
+/** From the moment of this call until the guard has agreed, the transaction cannot commit. */
+async function guarded<T>(
+  lease: Lease,
+  tx: Transaction,
+  isAwaited: () => boolean,
+  call: (guard: Guard) => Promise<T>,
+): Promise<T> {
+  const driver = driverFor(tx);
+  if (driver.isPool) throw notATransaction('this is a pool or a database');
+  const cursor = `epochd_${randomUUID().replaceAll('-', '')}`;
+  await driver.query(failAtCommit(cursor, PENDING)).catch((error: unknown) => {
+    throw sqlState(error) === UNDEFINED_OBJECT ? notATransaction('the connection is not in a transaction') : error;
+  });
+  if (!isAwaited()) {
+    throw new UsageError(
+      'grant.admit() or grant.finish() was not awaited, so its transaction cannot commit; add `await`',
+    );
+  }
+  // postgres.js 3 does not name the connection while its pipeline is full.
+  if (!driver.connection()) await driver.query('SELECT 1');
+  const connection = driver.connection();
+  if (!connection) {
+    throw new UsageError('epochd cannot follow a transaction of this version of the driver; use grant.transaction()');
+  }
+  const watch = Watch.of(connection);
+  const query = watch.own(driver.query);
+  return watch.inTurn(async () => {
+    const guard = new Guard(lease, query, { cursor });
+    try {
+      const result = await call(guard);
+      watch.isConfirmed = true;
+      // A successor that got the scope before the commit could read what is about to change.
+      lease.keepFor(watch.ended);
+      await query(`CLOSE ${cursor}`);
+      return result;
+    } catch (error) {
+      if (error instanceof EndedEarly) {
+        if (!watch.isConfirmed) watch.end();
+      } else if (error instanceof EpochError) {
+        await watch.fail(error, async () => {
+          await guard.undo();
+          // A caller that catches the error and commits would believe that its work is stored.
+          await query(failAtCommit(cursor, REFUSED));
+        });
+      }
+      throw error;
+    }
+  });
+}
+
+/** A commit runs the query of each held cursor. This one fails, with the text in its message. */
+function failAtCommit(cursor: string, text: string): string {
+  return `DECLARE ${cursor} CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('${text}')`;
+}
+
+function notATransaction(cause: string): UsageError {
+  return new UsageError(
+    `${cause}, so the check and the write would be two transactions; ` +
+      'give the transaction, or use grant.transaction(db, async (tx) => ...)',
+  );
+}
+
+/** A promise that knows whether anybody waits for it: `await` calls the `then` of a subclass. */
+class Noticed<T> extends Promise<T> {
+  #isAwaited = false;
+
+  static run<T>(work: (isAwaited: () => boolean) => Promise<T>): Promise<T> {
+    const promise: Noticed<T> = new Noticed<T>((resolve) => resolve(work(() => promise.#isAwaited)));
+    return promise;
+  }
+
+  override then<A = T, B = never>(
+    fulfilled?: ((value: T) => A | PromiseLike<A>) | null,
+    rejected?: ((error: unknown) => B | PromiseLike<B>) | null,
+  ): Promise<A | B> {
+    this.#isAwaited = true;
+    return super.then(fulfilled, rejected);
+  }
+}

@@ -1,0 +1,102 @@
+// pg, also called node-postgres.
+
+import type { EventEmitter } from 'node:events';
+import {
+  type Driver,
+  firstColumn,
+  type Observer,
+  plainTransaction,
+  type Query,
+  replaceMethod,
+  whileIdle,
+} from './driver.js';
+
+export interface PgClient extends EventEmitter {
+  query: (...values: unknown[]) => unknown;
+  /** pg-native has none. */
+  connection?: EventEmitter;
+}
+
+export interface PgPool extends PgClient {
+  connect(): Promise<PgClient & { release(discard: boolean): void }>;
+}
+
+type Callback = (error: unknown, result?: unknown) => void;
+type Config = string | { text?: string; submit?: unknown; callback?: Callback } | undefined;
+
+const UNPARSED = { getTypeParser: () => String };
+const ignore = () => undefined;
+
+export function pgClient(client: PgClient): Driver {
+  catchErrorEvents(client);
+  const query = queryOn(client);
+  return {
+    isPool: false,
+    query,
+    connection: () => ({ identity: client, observe: (observer) => observe(client, observer) }),
+    transaction: (work) => whileIdle(client, query, () => plainTransaction(query, () => work(client))),
+  };
+}
+
+export function pgPool(pool: PgPool): Driver {
+  return {
+    isPool: true,
+    query: queryOn(pool),
+    connection: () => undefined,
+    async transaction(work) {
+      const client = await pool.connect();
+      catchErrorEvents(client);
+      let isBroken = false;
+      const discard = () => (isBroken = true);
+      try {
+        return await plainTransaction(queryOn(client), () => work(client), discard);
+      } finally {
+        client.release(isBroken);
+      }
+    },
+  };
+}
+
+/**
+ * A successor ends a stalled holder's connection. pg then emits `error`, which ends the process if
+ * nobody listens. The next statement fails too, and that is where the caller can handle it.
+ */
+function catchErrorEvents(client: PgClient): void {
+  // It stays, since the event can come after the transaction's last statement has failed.
+  if (!client.listeners('error').includes(ignore)) client.on('error', ignore);
+}
+
+function queryOn(client: PgClient): Query {
+  return async (text, values = []) => {
+    const result = (await client.query({ text, values, types: UNPARSED })) as { rows: object[] };
+    return firstColumn(result.rows);
+  };
+}
+
+function observe(client: PgClient, observer: Observer): () => void {
+  const original = client.query.bind(client);
+  const restore = replaceMethod(client, 'query', (...values) => {
+    const config = values[0] as Config;
+    const { text = '', submit, callback } = typeof config === 'string' ? { text: config } : (config ?? {});
+    // A cursor or a stream has no promise to stand in for.
+    if (submit ?? callback) return original(...values);
+    const done = typeof values.at(-1) === 'function' ? (values.pop() as Callback) : undefined;
+    const result = observer
+      .statement(text, () => original(...values) as Promise<unknown>)
+      .then((sent) => sent ?? { rows: [] });
+    if (!done) return result;
+    void result.then((sent) => done(null, sent), done);
+    return undefined;
+  });
+  // For a COMMIT that is not the first statement of its text.
+  const onReady = ({ status }: { status: string }) => {
+    if (status === 'I') observer.end();
+  };
+  client.connection?.prependListener('readyForQuery', onReady);
+  client.on('end', observer.end);
+  return () => {
+    restore();
+    client.connection?.off('readyForQuery', onReady);
+    client.off('end', observer.end);
+  };
+}

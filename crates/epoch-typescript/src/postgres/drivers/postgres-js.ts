@@ -1,0 +1,112 @@
+// postgres.js 3 and 4. Neither has a hook for a transaction's end, so `observe` uses their internals.
+
+import {
+  type Connection,
+  type Driver,
+  firstColumn,
+  inTransactionAlready,
+  type Observer,
+  plainTransaction,
+  type Query,
+  replaceMethod,
+  whileIdle,
+} from './driver.js';
+
+export interface Sql {
+  unsafe(sql: string, values: unknown[], options: object): Statement;
+  begin<T>(work: (tx: Sql) => Promise<T>): Promise<T>;
+}
+
+interface Statement extends Promise<object[]> {
+  raw(): Statement;
+  execute(): Statement;
+  strings: string[];
+  resolve(rows: object[]): void;
+  reject(error: unknown): void;
+  connection?: { lease?: Lease4 | null };
+}
+
+interface Connection3 {
+  /** Returns whether the connection takes another statement now. */
+  execute: (statement: Statement) => unknown;
+  /** Sends the transaction's next queued statement. */
+  reserved: (() => void) | null;
+  onclose: ((error: unknown) => void) | null;
+}
+
+interface Lease4 {
+  send: (statement: Statement) => void;
+  release: () => void;
+}
+
+export function postgresJs(sql: Sql): Driver {
+  const isPool = 'end' in sql;
+  let connection: Connection | undefined;
+  const onexecute = (used: Connection3) => {
+    connection = { identity: used, observe: (observer) => observe3(used, observer) };
+    return true;
+  };
+  const query: Query = async (text, values = []) => {
+    const statement = sql.unsafe(text, values, { onexecute }).raw().execute();
+    const rows = await statement;
+    const lease = statement.connection?.lease;
+    if (lease) connection = { identity: lease, observe: (observer) => observe4(lease, observer) };
+    return firstColumn(rows);
+  };
+  return {
+    isPool,
+    query,
+    connection: () => connection,
+    async transaction(work) {
+      if (isPool) return sql.begin(work);
+      if ('savepoint' in sql) throw inTransactionAlready();
+      return whileIdle(sql, query, () => plainTransaction(query, () => work(sql)));
+    },
+  };
+}
+
+function observe3(connection: Connection3, observer: Observer): () => void {
+  const { execute, onclose } = connection;
+  const restoreExecute = replaceMethod(connection, 'execute', (statement) => {
+    const sent: unknown[] = [];
+    pass(statement, observer, () => sent.push(execute(statement)));
+    if (sent.length > 0) return sent[0];
+    // No answer of the server will make it go on.
+    connection.reserved?.();
+    return true;
+  });
+  const restoreOnclose = replaceMethod(connection, 'onclose', (error) => {
+    onclose?.(error);
+    observer.end();
+  });
+  return () => {
+    restoreExecute();
+    restoreOnclose();
+  };
+}
+
+function observe4(lease: Lease4, observer: Observer): () => void {
+  const { send, release } = lease;
+  const restoreSend = replaceMethod(lease, 'send', (statement) => pass(statement, observer, () => send(statement)));
+  const restoreRelease = replaceMethod(lease, 'release', () => {
+    release();
+    observer.end();
+  });
+  return () => {
+    restoreSend();
+    restoreRelease();
+  };
+}
+
+function pass(statement: Statement, observer: Observer, send: () => void): void {
+  let isSent = false;
+  const result = observer.statement(statement.strings[0] ?? '', () => {
+    isSent = true;
+    send();
+    return statement;
+  });
+  result.then(
+    () => (isSent ? undefined : statement.resolve([])),
+    (error: unknown) => (isSent ? undefined : statement.reject(error as Error)),
+  );
+}

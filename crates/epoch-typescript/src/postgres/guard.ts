@@ -1,0 +1,214 @@
+// Calls to the PostgreSQL guard's functions. The database verifies and decides.
+
+import { Buffer } from 'node:buffer';
+import process from 'node:process';
+import { EpochError, GrantLost, Refused, Unavailable, UsageError } from '../errors.js';
+import type { Lease } from '../lease.js';
+import type { Query } from './drivers/driver.js';
+import { redact, translated } from './failures.js';
+import type { Admission } from './types.js';
+import type { Write } from './write.js';
+
+/** The guard's step that these calls need. What later steps add is used only where it is installed. */
+const VERSION = 6;
+/** An import, a fresh certificate, and three answers: a challenge can change before it is answered. */
+const REMEDIES_MAX = 5;
+/**
+ * Drivers and the server show the parameters of a statement that fails or is slow. So the
+ * certificate goes ahead in a statement that is neither, and lasts until the transaction ends.
+ */
+const CERTIFICATE = "pg_catalog.current_setting('epochd.certificate')";
+
+type Values = (string | null)[];
+
+export interface Circumstances {
+  /** The transaction has done nothing yet, so it may commit and begin again. */
+  isEmpty?: boolean;
+  /** A cursor that exists only in the transaction that the call is meant for. */
+  cursor?: string;
+}
+
+/** The transaction ended while a call to the guard was under way. */
+export class EndedEarly extends UsageError {
+  constructor() {
+    super('the transaction ended before the guard had answered; await grant.admit(tx) before anything else in it');
+  }
+}
+
+/** One call of one grant, in an open transaction. After an `EpochError`, call `undo`. */
+export class Guard {
+  readonly #lease: Lease;
+  readonly #query: Query;
+  readonly #circumstances: Circumstances;
+  readonly #schema: string;
+  #certificate: string;
+  /** The trust bundles, if this call has imported them. */
+  #chain: string | undefined;
+  #hasRenewed = false;
+  /** This database's refusal. The lease's loss can be another guard's. */
+  #refusal: Refused | undefined;
+  /** Why the cluster did not answer the guard's challenge. */
+  #unanswered: EpochError | undefined;
+
+  constructor(lease: Lease, query: Query, circumstances: Circumstances) {
+    this.#lease = lease;
+    this.#query = query;
+    this.#circumstances = circumstances;
+    this.#schema = `"${lease.guardSchema}"`;
+    this.#certificate = lease.certificate();
+  }
+
+  async admit(write: Write): Promise<Admission> {
+    const row = await this.#decide(
+      write,
+      "replayed, revision, pg_catalog.encode(outcome, 'hex')",
+      `admit(${CERTIFICATE}, $1::text, intent => $2::text, expected_revision => $3::text::bigint,
+        payload_sha256 => pg_catalog.decode($4::text, 'hex'))`,
+      [write.intent ?? null, write.expectedRevision?.toString() ?? null, write.digest ?? null],
+    );
+    const [replayed, revision, outcome] = row as [boolean, number, string | null];
+    return { replayed, revision, outcome: outcome === null ? undefined : Buffer.from(outcome, 'hex') };
+  }
+
+  async advance(scope: string): Promise<boolean> {
+    return (await this.#decide({ scope }, 'raised', `advance(${CERTIFICATE}, $1::text)`, []))?.[0] === true;
+  }
+
+  async finish(intent: string, outcome: Uint8Array): Promise<void> {
+    const values = [this.#lease.scope, intent, Buffer.from(outcome).toString('hex')];
+    const call = "finish($1::text, $2::text, pg_catalog.decode($3::text, 'hex'))";
+    if (!(await this.#call('', call, values, this.#isSameTransaction()))) throw new EndedEarly();
+  }
+
+  /**
+   * Rolls the whole transaction back, and records a refusal in one of its own. With AND CHAIN,
+   * neither the driver nor a pooler sees the connection idle, and no second connection is needed.
+   */
+  async undo(): Promise<void> {
+    await this.#query('ROLLBACK AND CHAIN');
+    const error = this.#refusal;
+    if (!error) return;
+    try {
+      await this.#query('SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE');
+      await this.#setCertificate('true');
+      // The import may have been rolled back too.
+      if (this.#chain) await this.#import(this.#chain);
+      await this.#call('', `record_refusal($1::text::jsonb, ${CERTIFICATE})`, [JSON.stringify(error.detail)]);
+      await this.#query('COMMIT AND CHAIN');
+      error.recorded = true;
+    } catch (failure) {
+      process.emitWarning(`epochd: the refusal was not recorded: ${String(failure)}`);
+      await this.#query('ROLLBACK AND CHAIN');
+    }
+  }
+
+  /**
+   * The database is asked even if the grant is known to be lost: only its refusal says whether the
+   * intent took effect, and leaves a record of the late write.
+   */
+  async #decide(write: Write, columns: string, call: string, values: Values): Promise<unknown[] | undefined> {
+    let row;
+    try {
+      row = await this.#whenReady(write.scope, (ready) => this.#call(columns, call, [write.scope, ...values], ready));
+    } catch (error) {
+      if (this.#refusal) Object.assign(this.#refusal, { intent: write.intent, payload: write.payload });
+      if (error instanceof GrantLost) this.#lease.lose(error);
+      else if (error instanceof EpochError && !(error instanceof EndedEarly)) throw this.#lease.loss() ?? error;
+      throw error;
+    }
+    const loss = this.#lease.loss();
+    if (loss) throw loss;
+    return row;
+  }
+
+  /**
+   * A refusal would abort the caller's transaction. So while a remedy is left, the function runs
+   * only if the guard knows the certificate's key and has no challenge for it.
+   */
+  async #whenReady<T>(scope: string, call: (condition: string) => Promise<T>): Promise<T> {
+    const hasChallenges = await this.#setCertificate();
+    const challenge = hasChallenges ? `${this.#schema}.challenge(${CERTIFICATE}, $1::text)` : 'NULL';
+    const needsBundles = `${this.#schema}.needs_bundles(${CERTIFICATE})`;
+    for (let remedies = 0; remedies < REMEDIES_MAX; remedies++) {
+      const row = await call(`NOT ${needsBundles} AND ${challenge} IS NULL`);
+      if (row) return row;
+      const needs = await this.#select(`${needsBundles}, ${challenge}`, '', hasChallenges ? [scope] : []);
+      if (!(await this.#remedy(...(needs as [boolean, string | null])))) break;
+      await this.#setCertificate();
+    }
+    const row = await call('true');
+    if (this.#unanswered instanceof GrantLost) throw this.#unanswered;
+    return row;
+  }
+
+  /** Returns whether another try may help. */
+  async #remedy(needsBundles: boolean, challenge: string | null): Promise<boolean> {
+    if (challenge !== null && !this.#unanswered) {
+      try {
+        this.#certificate = await this.#lease.answer(challenge);
+      } catch (error) {
+        if (!(error instanceof EpochError)) throw error;
+        this.#unanswered = error;
+        return needsBundles && !error.retryable;
+      }
+    } else if (needsBundles && !this.#chain) {
+      await this.#import(await this.#lease.fetchChain());
+      // Other importers wait until this commits.
+      if (this.#circumstances.isEmpty) await this.#query('COMMIT AND CHAIN');
+    } else if (needsBundles && !this.#hasRenewed) {
+      // The key was retired. Without a fresh certificate, the guard refuses the old one.
+      this.#hasRenewed = true;
+      this.#certificate = await this.#lease.certify().catch(() => this.#certificate);
+    } else {
+      return !needsBundles && challenge === null;
+    }
+    return true;
+  }
+
+  async #import(chain: string): Promise<void> {
+    await this.#call('', 'import_bundles($1::text::jsonb)', [chain]);
+    this.#chain = chain;
+  }
+
+  /** Returns whether the guard has challenges. */
+  async #setCertificate(condition = this.#isSameTransaction()): Promise<boolean> {
+    const columns = `pg_catalog.to_regprocedure('${this.#schema}.challenge(text, text)') IS NOT NULL,
+      pg_catalog.set_config('epochd.certificate', $1::text, true) = ''`;
+    const row = await this.#select(columns, `WHERE ${condition}`, [this.#certificate]);
+    if (!row) throw new EndedEarly();
+    return row[0] === true;
+  }
+
+  #isSameTransaction(): string {
+    const { cursor } = this.#circumstances;
+    return cursor ? `EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = '${cursor}')` : 'true';
+  }
+
+  #call(columns: string, call: string, values: Values, condition = 'true'): Promise<unknown[] | undefined> {
+    const version = `${this.#schema}.require_version(${VERSION})`;
+    return this.#select(columns, `FROM ${this.#schema}.${call} WHERE ${version} AND ${condition}`, values);
+  }
+
+  async #select(columns: string, clauses: string, values: Values): Promise<unknown[] | undefined> {
+    try {
+      const row = await this.#query(`SELECT pg_catalog.json_build_array(${columns})::text ${clauses}`, values);
+      return row === undefined ? undefined : (JSON.parse(row) as unknown[]);
+    } catch (error) {
+      redact(error, this.#certificate);
+      const known = translated(error, this.#lease.guardSchema);
+      if (known instanceof Refused) this.#refusal ??= known;
+      throw this.#explained(known);
+    }
+  }
+
+  /** An open challenge is no fault of the database: the cause is why it has no answer. */
+  #explained(error: unknown): unknown {
+    if (!(error instanceof EpochError) || error instanceof GrantLost || !error.detail.challenge) return error;
+    if (this.#unanswered?.retryable === false) return this.#unanswered;
+    return new Unavailable(
+      'the database was restarted, restored or promoted, and needs the cluster to confirm this grant: ' +
+        `${this.#unanswered?.message ?? 'its challenge kept changing'}; roll back, and try the transaction again`,
+      error.detail,
+    );
+  }
+}

@@ -1,0 +1,92 @@
+// Follows one of the caller's transactions from its first admission to its end.
+
+import { setImmediate } from 'node:timers/promises';
+import type { Connection, Observer, Query } from './drivers/driver.js';
+import { EndedEarly } from './guard.js';
+
+const OWN = '/* epochd */ ';
+const LEADING_COMMENTS = /^(\s|--.*|\/\*[^]*?\*\/)*/;
+const SAVEPOINT = /^(savepoint|release|rollback(\s+(work|transaction))?\s+to)\b/i;
+const ENDING = /^(commit|end|rollback|abort|prepare\s+transaction)\b/i;
+
+const watches = new WeakMap<object, Watch>();
+
+export class Watch implements Observer {
+  /** Resolves when the transaction has committed or rolled back, or its connection is closed. */
+  readonly ended: Promise<void>;
+  /** Whether a call to the guard has succeeded, which proves that the end is still to come. */
+  isConfirmed = false;
+  readonly #identity: object;
+  readonly #stopObserving: () => void;
+  #resolveEnded!: () => void;
+  /** After the statement that ends the transaction, the connection may be somebody else's. */
+  #isOpen = true;
+  #lastCall: Promise<unknown> = Promise.resolve();
+  #failure: { error: Error; undone: Promise<unknown> } | undefined;
+
+  static of(connection: Connection): Watch {
+    return watches.get(connection.identity) ?? new Watch(connection);
+  }
+
+  private constructor(connection: Connection) {
+    this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
+    this.#identity = connection.identity;
+    this.#stopObserving = connection.observe(this);
+    watches.set(this.#identity, this);
+  }
+
+  /** The guard's statements: they pass after a refusal, but not after the transaction's end. */
+  own(query: Query): Query {
+    return async (sql, values) => {
+      if (!this.#isOpen) throw new EndedEarly();
+      // postgres.js 3 never answers what is queued behind the end. A driver's own error comes first.
+      const dropped = this.ended.then(() => setImmediate()).then(() => Promise.reject(new EndedEarly()));
+      return Promise.race([query(OWN + sql, values), dropped]);
+    };
+  }
+
+  /** Calls run one after another, since a transaction has one setting for the certificate. */
+  inTurn<T>(call: () => Promise<T>): Promise<T> {
+    const result = this.#lastCall.then(() => (this.#failure ? Promise.reject(this.#failure.error) : call()));
+    this.#lastCall = result.catch(() => undefined);
+    return result;
+  }
+
+  /**
+   * From here on the caller's statements fail with `error`. Otherwise one of a concurrent task
+   * could be committed with the record of the refusal. No failure of `undo` hides the error.
+   */
+  async fail(error: Error, undo: () => Promise<void>): Promise<void> {
+    this.#failure = { error, undone: undo().catch(() => undefined) };
+    await this.#failure.undone;
+  }
+
+  async statement<T>(sql: string, send: () => Promise<T>): Promise<T | undefined> {
+    if (!this.#isOpen || sql.startsWith(OWN)) return send();
+    const command = sql.replace(LEADING_COMMENTS, '');
+    // The savepoints went with the rollback. An error for each would hide the refusal.
+    if (SAVEPOINT.test(command)) return this.#failure ? undefined : send();
+    if (!ENDING.test(command)) return this.#failure ? Promise.reject(this.#failure.error) : send();
+    if (this.#failure) await this.#failure.undone;
+    this.#close();
+    try {
+      return await send();
+    } catch (error) {
+      throw this.#failure?.error ?? error;
+    } finally {
+      this.end();
+    }
+  }
+
+  readonly end = (): void => {
+    this.#close();
+    this.#resolveEnded();
+  };
+
+  #close(): void {
+    if (!this.#isOpen) return;
+    this.#isOpen = false;
+    this.#stopObserving();
+    watches.delete(this.#identity);
+  }
+}

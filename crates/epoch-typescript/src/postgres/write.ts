@@ -1,0 +1,27 @@
+// One guarded write as the caller states it.
+
+import { createHash } from 'node:crypto';
+import { UsageError } from '../errors.js';
+import type { Lease } from '../lease.js';
+import { bytes, checkIntent, checkScope, whole } from '../values.js';
+import type { WriteOptions } from './types.js';
+
+export const WRITE_OPTIONS = ['intent', 'payload', 'expectedRevision', 'scope'];
+
+export interface Write extends WriteOptions {
+  scope: string;
+  /** The payload's SHA-256 in hex, if there is an intent. */
+  digest?: string;
+}
+
+export function checkWrite(lease: Lease, options: WriteOptions): Write {
+  const { scope = lease.scope, intent, payload, expectedRevision } = options;
+  checkScope(scope);
+  if (expectedRevision !== undefined) whole('expectedRevision', expectedRevision);
+  if (intent === undefined) {
+    if (payload !== undefined) throw new UsageError('a payload tells retries of one intent apart; give `intent` too');
+    return { scope, expectedRevision };
+  }
+  const hash = createHash('sha256').update(bytes('payload', payload ?? ''));
+  return { scope, intent: checkIntent(intent), payload, expectedRevision, digest: hash.digest('hex') };
+}

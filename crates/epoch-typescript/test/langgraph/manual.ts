@@ -1,0 +1,30 @@
+// The JavaScript examples of langgraph.md.
+
+import { MessagesAnnotation, START, StateGraph } from '@langchain/langgraph';
+import type { Client } from 'epochd';
+import { FencedSaver } from 'epochd/langgraph';
+
+export async function setUp(ownerUrl: string): Promise<void> {
+  const saver = FencedSaver.fromConnString(ownerUrl);
+  await saver.setup();
+  await saver.protect();
+  await saver.end();
+}
+
+export async function work(client: Client, databaseUrl: string): Promise<number> {
+  const builder = new StateGraph(MessagesAnnotation)
+    .addNode('answer', () => ({ messages: [{ role: 'assistant', content: 'Fine.' }] }))
+    .addEdge(START, 'answer');
+
+  const saver = FencedSaver.fromConnString(databaseUrl);
+  const graph = builder.compile({ checkpointer: saver });
+  const state = await client.withGrant(saver.scopeOf('7'), { wait: '30s' }, (g) =>
+    graph.invoke(
+      { messages: [{ role: 'user', content: 'How are the reports?' }] },
+      { configurable: { thread_id: '7' }, durability: 'sync', signal: g.signal },
+    ),
+  );
+
+  await saver.end();
+  return state.messages.length;
+}
