@@ -12,7 +12,7 @@ fail() {
 need() {
     local package missing=() as_root=()
     command -v dpkg-query >/dev/null ||
-        fail "this needs Debian, with $*. Elsewhere, only \`scripts/package archive\` works"
+        fail "this needs Debian, with $*. Elsewhere, name the formats that you need, as in \`scripts/package wheels\`"
     for package; do
         [[ $(dpkg-query --show --showformat '${db:Status-Status}' "$package" 2>/dev/null) == installed ]] ||
             missing+=("$package")
@@ -31,7 +31,7 @@ release_build() {
     local programs=("${@:3}")
     command -v cargo >/dev/null || fail "cargo is not on the PATH: install Rust, or give binaries"
     (cd "$1" && CARGO_TARGET_DIR=$2 cargo build --release --locked "${programs[@]/#/--bin=}") &&
-        echo "$2/release"
+        echo "$2/${CARGO_BUILD_TARGET:+$CARGO_BUILD_TARGET/}release"
 }
 
 # Prints the absolute path of a folder, if it has all programs, they run here, and they have no

@@ -1,0 +1,54 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  linux:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # Some tests build or read earlier commits.
+          fetch-depth: 0
+      - uses: ./.github/actions/tools
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
+      - run: .ci/run
+
+  clients:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+      - name: Rust
+        run: cargo test --locked -p epoch-core -p epoch-client -p epoch-guard
+      - name: Python, and the programs
+        run: scripts/test-wheels
+      - name: TypeScript
+        run: |
+          programs=$PWD/target/$(rustc --print host-tuple)/release
+          export EPOCHD_BIN=$programs/epochd EPOCHCTL_BIN=$programs/epochctl
+          mkdir -p target/interop/node
+          cp tests/interop/package.json target/interop/node
+          npm --prefix target/interop/node install
+          node crates/epoch-typescript/scripts/test.js test/core
