@@ -95,6 +95,10 @@ requests! {
     "PermissionService.AddToken" => AddTokenRequest;
     "PermissionService.RemoveToken" => RemoveTokenRequest;
     "PermissionService.SetLimits" => SetLimitsRequest;
+    "IdentityService.PutRule" => PutIdentityRuleRequest;
+    "IdentityService.RemoveRule" => RemoveIdentityRuleRequest;
+    "IdentityService.ListRules" => ListIdentityRulesRequest;
+    "IdentityService.WhoAmI" => WhoAmIRequest;
     "ClusterService.Status" => StatusRequest;
     "ClusterService.Audit" => AuditRequest;
     "ClusterService.Backup" => BackupRequest;

@@ -21,7 +21,7 @@ impl Format {
     pub const FIRST: Self = Self(1);
     /// It allows more grants: see [`grants_max`](crate::grants_max).
     pub const SECOND: Self = Self(2);
-    /// It adds [`Verb::Metrics`](crate::Verb::Metrics).
+    /// It adds [`Verb::Metrics`](crate::Verb::Metrics), and [identity rules](crate::IdentityRule).
     pub const THIRD: Self = Self(3);
     /// The highest format that this version reads.
     pub const NEWEST: Self = Self::THIRD;

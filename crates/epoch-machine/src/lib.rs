@@ -46,6 +46,9 @@ mod rows {
     pub(crate) mod audit;
     pub(crate) mod bundle;
     pub(crate) mod format;
+    pub(crate) mod identity_rule;
+    pub(crate) mod issuer;
+    pub(crate) mod issuer_key;
     pub(crate) mod limits;
     pub(crate) mod node;
     pub(crate) mod offer;
@@ -79,6 +82,9 @@ table::tables! {
     statements: Statement(statement::StatementRow),
     nodes: Node(node::NodeRow),
     format: Format(format::FormatRow),
+    issuers: Issuer(issuer::TokenIssuer),
+    issuer_keys: IssuerKey(issuer_key::IssuerKeyRow),
+    identity_rules: IdentityRule(identity_rule::IdentityRule),
 }
 
 /// The commands. Each value is already checked for form; [`apply`] checks it against the state.
@@ -96,9 +102,12 @@ pub mod commands {
     mod offer_key;
     mod open;
     mod put_bundle;
+    mod put_identity_rule;
+    mod put_issuer_keys;
     mod put_statement;
     mod raise_format;
     mod release;
+    mod remove_identity_rule;
     mod remove_token;
     mod retire_key;
     mod revoke;
@@ -117,6 +126,8 @@ pub mod commands {
         release::Release, remove_token::RemoveToken, retire_key::RetireKey, revoke::Revoke,
         revoke_permission::RevokePermission, rotate_keys::RotateKeys, set_limits::SetLimits,
         transfer::Transfer, transfer_leader::TransferLeader, write_record::WriteRecord,
+        put_identity_rule::PutIdentityRule, put_issuer_keys::PutIssuerKeys,
+        remove_identity_rule::RemoveIdentityRule,
     }
 }
 

@@ -356,6 +356,15 @@ pub enum CommandError {
     /// The token or its label is already in use.
     #[error("the token or its label is used already; remove that one, or use another")]
     TokenReused,
+    /// Too many identity rules or issuers.
+    #[error("the cluster has reached its limit of identity rules or issuers; remove some rules")]
+    RuleLimit,
+    /// One rule could build the principal of another.
+    #[error(
+        "one rule could build another's principal: a rule that uses claims reserves all names that \
+         begin with its own and a colon"
+    )]
+    RuleOverlap,
     /// Too many principals with limits.
     #[error("too many principals have limits; remove those of another principal")]
     LimitsLimit,
@@ -385,10 +394,12 @@ impl CommandError {
             Self::QueueFull => Reason::QueueFull,
             Self::WaitLimit | Self::PrincipalWaitLimit => Reason::WaitLimit,
             Self::TargetExpired => Reason::TargetExpired,
-            Self::TargetIsSelf | Self::FirstOperator | Self::LastOperator => {
+            Self::TargetIsSelf | Self::FirstOperator | Self::LastOperator | Self::RuleOverlap => {
                 Reason::InvalidArgument
             }
-            Self::PermissionLimit | Self::TokenLimit | Self::LimitsLimit => Reason::PermissionLimit,
+            Self::PermissionLimit | Self::TokenLimit | Self::LimitsLimit | Self::RuleLimit => {
+                Reason::PermissionLimit
+            }
             Self::RevisionMismatch { .. } => Reason::RevisionMismatch,
             Self::IntentReused => Reason::IntentReused,
             Self::RecordLimit => Reason::RecordLimit,

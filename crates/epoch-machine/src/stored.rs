@@ -164,6 +164,7 @@ fn valid<T>(value: T) -> Result<T, Infallible> {
 }
 
 stored_value!(bool as bool, |flag| *flag, |flag| valid(flag));
+stored_value!(u8 as u8, |n| *n, |n| valid(n));
 stored_value!(u32 as u32, |n| *n, |n| valid(n));
 stored_value!(u64 as u64, |n| *n, |n| valid(n));
 stored_value!(Option<NonZeroU64> as u64, |n| n.map_or(0, NonZeroU64::get), |n| valid(NonZeroU64::new(n)));

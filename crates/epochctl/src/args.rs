@@ -17,8 +17,8 @@ pub(crate) use self::globals::Globals;
 pub(crate) use self::session_id::{Redacted, SessionFlag, SessionPositional};
 pub(crate) use self::usage_error::usage_error;
 use crate::{
-    acquire, audit, backup, bench, cluster, drill, grant, guard, held, key, member, permission,
-    proof, record, run, scope, session, statement, verify, watch,
+    acquire, audit, backup, bench, cluster, drill, grant, guard, held, identity, key, member,
+    permission, proof, record, run, scope, session, statement, verify, watch,
 };
 
 /// The longest TTL, stall limit, wait or lock delay.
@@ -94,6 +94,11 @@ pub(crate) enum CtlCommand {
     /// Manage permissions (for operators). While there are none, everyone may do everything.
     #[command(subcommand)]
     Permission(permission::PermissionCommand),
+    /// Let workloads log in with their platform's tokens, such as Kubernetes' (for operators).
+    #[command(subcommand)]
+    Identity(identity::IdentityCommand),
+    /// Say who the cluster takes you for and what you may do, or why it refuses your token.
+    Whoami,
     /// List operator actions or denied calls, newest first (for operators).
     Audit(audit::AuditArgs),
     /// Say whether the cluster is healthy, and what to do. Exits with 6 without a leader.

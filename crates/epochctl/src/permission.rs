@@ -155,6 +155,13 @@ fn not_found(message: &str) -> CliError {
         .with_next_step("see `epochctl permission list` for what there is")
 }
 
+pub(crate) fn covered_scopes(permission: &v1::Permission) -> String {
+    match permission.prefix.as_str() {
+        "" => "every scope".to_owned(),
+        prefix => format!("{prefix}…"),
+    }
+}
+
 /// One row for each permission, token and set of limits.
 fn principals_table(principals: &[v1::Principal]) -> String {
     if principals.is_empty() {
@@ -165,10 +172,7 @@ fn principals_table(principals: &[v1::Principal]) -> String {
         let name = &principal.principal;
         let mut add = |kind: &str, of, what| rows.push([name.clone(), kind.to_owned(), of, what]);
         for permission in &principal.permissions {
-            let prefix = match permission.prefix.as_str() {
-                "" => "every scope".to_owned(),
-                prefix => format!("{prefix}…"),
-            };
+            let prefix = covered_scopes(permission);
             add("permission", prefix, permission.verbs.join(","));
         }
         for token in &principal.tokens {

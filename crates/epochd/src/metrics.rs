@@ -103,6 +103,8 @@ metrics_table! {
         time_ahead "epochd_time_ahead_seconds" "How far the cluster's time is ahead of real time";
         time_poisoned "epochd_time_poisoned"
             "1 while the cluster's time is so far ahead that nothing is granted";
+        issuers_failing "epochd_issuers_failing"
+            "On the leader: token issuers whose keys could not be fetched at the latest attempt";
         key_signs "epochd_key_signs" "1 while this node has a key that signs certificates";
         bundle_left "epochd_bundle_left_seconds"
             "Time until the newest trust bundle expires, after which resources refuse everything";
@@ -116,6 +118,9 @@ metrics_table! {
         certificates "epochd_certificates_total" "Certificates signed";
         handshakes_failed "epochd_tls_handshakes_failed_total"
             "Connections that were refused in the TLS handshake, or did not finish it";
+        issuer_fetches "epochd_issuer_fetches_total" "Attempts to fetch a token issuer's keys";
+        issuer_fetches_failed "epochd_issuer_fetches_failed_total" "Those attempts that failed";
+        jwts_verified "epochd_jwts_verified_total" "JWTs that matched a rule and entered the cache";
         spans_failed "epochd_trace_spans_failed_total" "Spans that the collector did not accept";
         log_lines_dropped "epochd_log_lines_dropped_total"
             "Log lines that were dropped because standard error was not read, or was full";

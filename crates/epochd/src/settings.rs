@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use self::backups::BackupArgs;
 pub use self::backups::BackupSettings;
+use crate::identity::IssuerCredentials;
 use crate::tls::TlsFiles;
 use crate::traces::Collector;
 pub use epoch_consensus::Storage;
@@ -46,6 +47,15 @@ pub struct NodeArgs {
         default_missing_value = "true"
     )]
     allow_plaintext: Option<bool>,
+    /// When fetching this token issuer's keys, send DIR/token, and trust DIR/ca.crt if it is there.
+    /// A Kubernetes API server needs that. Repeatable.
+    #[arg(
+        long,
+        env = "EPOCHD_ISSUER_CREDENTIALS",
+        value_name = "ISSUER=DIR",
+        value_delimiter = ','
+    )]
+    issuer_credentials: Option<Vec<IssuerCredentials>>,
     #[command(flatten)]
     #[serde(default)]
     tls: TlsArgs,
@@ -132,6 +142,8 @@ pub struct Settings {
     pub collector: Option<Collector>,
     /// The schedule of backups, if there is one.
     pub backups: Option<BackupSettings>,
+    /// What this node presents to token issuers.
+    pub issuer_credentials: Vec<IssuerCredentials>,
 }
 
 impl NodeArgs {
@@ -161,6 +173,7 @@ impl NodeArgs {
             peer_listen: self.peer_listen.or(file.peer_listen),
             admin_listen: self.admin_listen.or(file.admin_listen),
             allow_plaintext: self.allow_plaintext.or(file.allow_plaintext),
+            issuer_credentials: self.issuer_credentials.or(file.issuer_credentials),
             tls: TlsArgs {
                 cert: self.tls.cert.or(file.tls.cert),
                 key: self.tls.key.or(file.tls.key),
@@ -210,6 +223,7 @@ impl NodeArgs {
             allow_plaintext: self.allow_plaintext.unwrap_or(false),
             collector: self.traces.collector()?,
             backups: self.backup.settings()?,
+            issuer_credentials: self.issuer_credentials.unwrap_or_default(),
         })
     }
 }

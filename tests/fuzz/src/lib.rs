@@ -25,7 +25,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 17] = [
+pub const TARGETS: [(&str, FuzzTarget); 18] = [
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
@@ -35,6 +35,9 @@ pub const TARGETS: [(&str, FuzzTarget); 17] = [
     ("gateway", epoch_gateway::fuzz::parse),
     ("grpc", requests::grpc),
     ("http", requests::http),
+    ("identity", |input| {
+        str::from_utf8(input).is_ok_and(epochd::fuzz_identity)
+    }),
     ("key_offer", signed::key_offer),
     ("key_set", stored::key_set),
     ("proof", signed::proof),

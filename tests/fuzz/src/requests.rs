@@ -47,6 +47,7 @@ impl LoneNode {
             allow_plaintext: false,
             collector: None,
             backups: None,
+            issuer_credentials: Vec::new(),
         };
         let (server, service) = runtime.block_on(async {
             let server = Server::start(&settings, None).await?;

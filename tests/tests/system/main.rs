@@ -18,6 +18,7 @@ mod failover;
 mod gateway;
 mod handover;
 mod host;
+mod identity;
 mod inspect;
 mod interop;
 mod layers;

@@ -5,6 +5,7 @@
 //! backup, the root key, an operator's token, a guard's SQLite file, and the cluster's answers then.
 //! The nodes have their own loopback addresses (127.0.19.N), since a cluster keeps its addresses.
 //! Each later sample is the previous one's cluster, raised and written to.
+//! From format 3 on, it has an identity rule, and a JWT for it.
 
 use std::fs;
 
@@ -48,6 +49,7 @@ async fn open_sample(format: u8) -> Result<()> {
     restored.call_as(token.trim_end());
     tokio::try_join!(cluster.start_all(), restored.start_all())?;
 
+    check_identity([&cluster, &restored], format).await?;
     let client = cluster.client(2)?;
     assert_eq!(
         Value::from(client.scopes("", 100).await?),
@@ -82,4 +84,21 @@ async fn open_sample(format: u8) -> Result<()> {
     ensure!(fence(&reports)?.incarnation > stored.incarnation);
     restored.unharmed()?;
     cluster.unharmed()
+}
+
+/// The stored rule and key accept their token. An earlier format refuses rules, and names the cure.
+async fn check_identity(clusters: [&Cluster; 2], format: u8) -> Result<()> {
+    for cluster in clusters {
+        let client = cluster.client(1)?;
+        if Format(format) < Format::THIRD {
+            let rule = json!({"name": "n", "issuer": "i", "audience": "a", "subject": "s", "principal": "p"});
+            let refused = client.post("/v1/identity/put", &rule).await?;
+            ensure!(refused.text.contains("version raise"), "{}", refused.text);
+        } else {
+            let jwt = fs::read_to_string(clusters[0].path().join("workload.jwt"))?;
+            let caller = client.with_token(Some(&jwt)).get("/v1/whoami", &[]).await?;
+            assert_eq!(caller.ok()?["principal"], "ci:acme/reports");
+        }
+    }
+    Ok(())
 }

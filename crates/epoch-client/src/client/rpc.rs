@@ -5,6 +5,7 @@ use std::time::Duration;
 use epoch_core::{OpenId, Reason};
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient as Cluster;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient as Epochs;
+use epoch_proto::v1::identity_service_client::IdentityServiceClient as Identity;
 use epoch_proto::v1::permission_service_client::PermissionServiceClient as Permissions;
 use epoch_proto::v1::record_service_client::RecordServiceClient as Records;
 use epoch_proto::v1::session_service_client::SessionServiceClient as Sessions;
@@ -25,6 +26,8 @@ use crate::transport::{CallEffect, to_error};
 
 /// How long a node may take to change the membership: a leader transfer and two log entries.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
+/// How long the leader may take to fetch an issuer's keys.
+const ISSUER_WAIT: Duration = Duration::from_secs(5);
 /// How long a node may take to snapshot the largest state, before the first byte of a backup.
 const BACKUP_WAIT: Duration = Duration::from_secs(600);
 
@@ -100,6 +103,18 @@ unary_rpcs! {
     get(GetRequest) -> ScopeState = Read Epochs.get;
     /// Lists one page of the held scopes, in byte order.
     list(ListRequest) -> ListResponse = Read Epochs.list;
+
+    /// Reads who the cluster takes this client for, and its permissions.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`, with the reason why its credential is invalid.
+    who_am_i(WhoAmIRequest) -> WhoAmIResponse = Read Identity.who_am_i;
+    /// Removes an identity rule.
+    remove_identity_rule(RemoveIdentityRuleRequest) -> RemoveIdentityRuleResponse
+        = Repeatable Identity.remove_rule;
+    /// Lists the identity rules, and the state of each issuer's keys.
+    list_identity_rules(ListIdentityRulesRequest) -> ListIdentityRulesResponse
+        = Read Identity.list_rules;
 
     /// Reads a scope's record.
     record_get(GetRecordRequest) -> Record = Read Records.get;
@@ -268,6 +283,18 @@ impl Client {
     ) -> Result<v1::DeleteRecordResponse, Error> {
         request.intent_id.get_or_insert_with(random_id);
         call!(self, CallEffect::Repeatable, Records.delete, request)
+    }
+
+    /// Adds an identity rule, or replaces the one of that name.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the rule is unsafe, or its issuer's keys cannot be fetched.
+    pub async fn put_identity_rule(
+        &self,
+        request: v1::PutIdentityRuleRequest,
+    ) -> Result<v1::PutIdentityRuleResponse, Error> {
+        let request = |_left| request.clone();
+        call!(self, CallEffect::Repeatable, Identity.put_rule, request, wait: ISSUER_WAIT)
     }
 
     /// Reads who is in the cluster, and who leads.

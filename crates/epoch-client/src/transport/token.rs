@@ -28,7 +28,7 @@ struct TokenFile {
 
 /// Why a text is not a token. The message does not repeat the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a token is 1 to 4,096 printable ASCII characters without spaces")]
+#[error("a token is 1 to 8,192 printable ASCII characters without spaces")]
 pub struct TokenError;
 
 /// Why a file gives no token.
@@ -43,9 +43,9 @@ pub enum TokenFileError {
 }
 
 /// The longest token, in bytes.
-const TOKEN_BYTES_MAX: usize = 4_096;
+const TOKEN_BYTES_MAX: usize = 8_192;
 /// The most that is read of a token file: the longest token, with room for white space, in UTF-16.
-const FILE_BYTES_MAX: u64 = 16_384;
+const FILE_BYTES_MAX: u64 = 32_768;
 
 impl Token {
     /// Reads a token from a file, ignoring white space around it. Each call reads the file again,
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn text_that_cannot_be_a_header_is_not_a_token() {
-        for text in ["", "a b", "a\n", "é", &"x".repeat(4_097)] {
+        for text in ["", "a b", "a\n", "é", &"x".repeat(8_193)] {
             assert!(text.parse::<Token>().is_err(), "{text:?}");
         }
     }

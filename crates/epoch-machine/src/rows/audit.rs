@@ -5,7 +5,8 @@ use std::sync::Arc;
 use epoch_core::{Principal, Reason};
 
 use crate::{
-    LoadError, Loader, RowHasher, RowKind, State, Stored, keyed_row, stored_struct, stored_value,
+    Format, LoadError, Loader, RowHasher, RowKind, State, Stored, keyed_row, stored_struct,
+    stored_value,
 };
 
 /// The newest audit records kept.
@@ -69,6 +70,9 @@ audit_actions! {
     14 MemberRemove "member-remove",
     15 LeaderTransfer "leader-transfer",
     16 FormatRaise "format-raise",
+    17 IdentityPut "identity-put",
+    18 IdentityRemove "identity-remove",
+    19 IssuerKeys "issuer-keys",
 }
 
 /// What an action acted on, as text of at most 600 bytes.
@@ -133,6 +137,13 @@ impl RowKind for AuditRecord {
             .audit_numbers()
             .map_or(0, |(oldest, newest)| newest - oldest);
         LoadError::unless(span < AUDIT_KEPT, "too many audit records")
+    }
+
+    fn format(&self) -> Format {
+        match self.action >= AuditAction::IdentityPut {
+            true => Format::THIRD,
+            false => Format::FIRST,
+        }
     }
 }
 

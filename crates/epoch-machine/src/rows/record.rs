@@ -212,6 +212,11 @@ impl TableIndex<ScopeRecord> for RecordIndex {
 }
 
 impl State {
+    /// All records, also removed ones that still remember intents.
+    pub fn records(&self) -> impl Iterator<Item = (&Scope, &ScopeRecord)> {
+        self.rows.records.iter()
+    }
+
     /// A scope's record, which may be a deleted one.
     #[must_use]
     pub fn record(&self, scope: &Scope) -> Option<&ScopeRecord> {

@@ -164,24 +164,31 @@ pub(crate) fn assert_row(row: &AnyRow, stored: &str, key: &str, hash: &str) {
 pub(crate) fn assert_fits(row: &AnyRow) {
     let bytes = row.encode();
     assert!(bytes.len() <= ROW_BYTES_MAX, "{}", bytes.len());
-    assert_eq!(AnyRow::decode(&bytes, Format::FIRST).unwrap(), *row);
+    assert_eq!(AnyRow::decode(&bytes, Format::NEWEST).unwrap(), *row);
 }
 
 /// Checks a command's stored bytes, and that malformed ones are refused rather than partly read.
 #[track_caller]
 pub(crate) fn assert_command(command: impl Into<Command>, stored: &str) {
+    assert_command_since(Format::FIRST, command, stored);
+}
+
+/// The same for a command that `format` added. Earlier formats must refuse it.
+#[track_caller]
+pub(crate) fn assert_command_since(format: Format, command: impl Into<Command>, stored: &str) {
     let batch = batch_of(command);
     let (encoded, decode) = (batch.encoded(), |bytes: &[u8]| {
         Batch::decode(bytes, READABLE)
     });
-    let bytes = encoded.encode(Format::FIRST);
+    let bytes = encoded.encode(format);
+    assert!((1..format.0).all(|earlier| decode(&encoded.encode(Format(earlier))).is_err()));
     let start = bytes.len() - encoded.commands[0].size();
     assert_eq!(hex(&bytes[start..]), stored);
     assert_eq!(decode(&bytes).unwrap(), batch);
     assert!((start + 1..bytes.len()).all(|end| decode(&bytes[..end]).is_err()));
     assert!((0..=255).all(|extra| decode(&[&bytes[..], &[extra]].concat()).is_err()));
     for other in corruptions(&bytes).filter_map(|changed| decode(&changed).ok()) {
-        let again = other.encoded().encode(Format::FIRST);
+        let again = other.encoded().encode(format);
         assert_eq!(again.len(), bytes.len(), "bytes were dropped: {other:?}");
     }
 }

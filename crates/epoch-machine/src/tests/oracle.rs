@@ -64,7 +64,7 @@ impl Oracle {
         named("events", self.events.follow(step))?;
         named("permissions", self.permissions.follow(step))?;
         let newest = |state: &State| state.audit(None, 1).items.pop().map_or(0, |it| it.number);
-        let audited = step.batch.commands.iter().filter(|it| is_audited(it));
+        let audited = step.results().filter(is_audited);
         let expected = newest(before) + u64::try_from(audited.count()).unwrap();
         ensure!(newest(after) == expected, "audit: expected {expected}");
         named("records", self.records.follow(step))
@@ -92,12 +92,13 @@ fn no_ops_change_nothing(step: &Transition<'_>, apply: ApplyFn<'_>) -> CheckResu
     Ok(())
 }
 
-fn is_audited(command: &Command) -> bool {
+fn is_audited((command, outcome): &(&Command, &Outcome)) -> bool {
     match command {
         Command::PutBundle(PutBundle { bundle, .. }) => {
             bundle.names_signer(bundle.bundle().terms().root.id())
         }
         Command::Revoke(_) => true,
+        Command::PutIssuerKeys(_) => !is_no_op(outcome),
         other => permissions::operator(other).is_some(),
     }
 }

@@ -1,5 +1,6 @@
 //! Runs the scripts in `tests/scenarios` and compares their output.
 
+mod identity;
 mod language;
 mod queries;
 mod script;
@@ -12,7 +13,7 @@ use crate::{CommandError, Outcome};
 pub(super) use script::Scenario;
 
 /// The scripts use at least this many kinds of command.
-const COMMAND_KINDS: usize = 25;
+const COMMAND_KINDS: usize = 28;
 
 /// The names of all variants. A variant that is missing from the list does not compile.
 macro_rules! variant_names {
@@ -33,7 +34,7 @@ fn all_refusals() -> BTreeSet<String> {
         PrincipalSessionLimit PrincipalWaitLimit QueueFull RecordLimit RequestIdReused
         RequestIdTooOld RequestIdsOver RevisionMismatch ScopeHeld SessionExpired SessionLimit
         StatementInvalid StatementOlder Superseded TargetExpired TargetIsSelf TokenLimit
-        TokenReused WaitCancelled WaitExpired WaitLimit
+        TokenReused WaitCancelled WaitExpired WaitLimit RuleLimit RuleOverlap
     }
 }
 

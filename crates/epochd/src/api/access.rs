@@ -8,7 +8,7 @@ use epoch_core::{Holder, Principal, Reason, Scope, SessionId};
 use epoch_machine::{CommandError, State, Verb};
 
 use super::rpcs::Rpc;
-use super::{Api, ApiError, Credential, Result};
+use super::{Api, ApiError, Result};
 
 /// How often, and how far apart, a follower checks a token that it may not have applied yet.
 const TOKEN_TRIES: u32 = 6;
@@ -19,6 +19,8 @@ const TOKEN_RETRY_AFTER: Duration = Duration::from_millis(50);
 pub(super) enum Needs {
     /// Not even a credential.
     Nothing,
+    /// A valid credential, with or without permissions.
+    Credential,
     /// Any permission other than `metrics`.
     AnyPermission,
     /// As `AnyPermission`. The handler also checks that the session is the caller's.
@@ -98,7 +100,7 @@ impl Api {
         rpc: Rpc,
         target: AccessTarget<'_>,
     ) -> Result<AdmittedAs> {
-        let has_token = matches!(self.credential, Credential::Token(_));
+        let has_token = self.credential.token_hash().is_some();
         if has_token && self.node.state.read().bundle().is_none() {
             // This node has no state yet, so it cannot tell a wrong token from a right one.
             return Err(self.node.why_no_leader().into());
@@ -121,6 +123,9 @@ impl Api {
     /// Checks again the permission of an admitted stream. This does not count against a rate limit.
     pub(super) fn readmit(&self, rpc: Rpc, target: AccessTarget<'_>) -> Result<AdmittedAs> {
         let checked = self.check_permission(&self.node.state.read(), rpc, target);
+        if checked.is_err() {
+            self.check_jwt_still_valid()?;
+        }
         checked.map_err(|denial| self.record(denial, rpc, target))
     }
 
@@ -132,7 +137,7 @@ impl Api {
     ) -> AccessDecision {
         let unauthenticated = |why| Err((None, ApiError::new(Reason::Unauthenticated, why)));
         match self.authenticate(state) {
-            Err(why) => unauthenticated(why),
+            Err(error) => Err((None, error)),
             Ok(_) if state.is_open() => Ok(None),
             Ok(None) => unauthenticated("the call has no token or client certificate"),
             Ok(Some(who)) if is_allowed(state, &who, rpc.needs, target) => Ok(Some(who)),
@@ -170,21 +175,6 @@ impl Api {
         let denials = &self.node.denials;
         denials.record(who.as_ref(), rpc.name, on.to_string(), error.reason);
         error
-    }
-
-    /// The principal of the caller's credential, or why the credential is invalid.
-    fn authenticate(&self, state: &State) -> std::result::Result<Option<Principal>, &'static str> {
-        match &self.credential {
-            Credential::None => Ok(None),
-            Credential::Malformed(why) => Err(why),
-            Credential::Token(hash) => match state.principal_of_token(hash, self.node.now_ms()) {
-                Some(principal) => Ok(Some(principal.clone())),
-                None => Err("the token is unknown or has expired"),
-            },
-            Credential::Uri(uri) => Principal::parse(uri)
-                .map(Some)
-                .map_err(|_malformed| "the client certificate's URI is not a valid principal"),
-        }
     }
 
     /// The principal of a valid credential, even while the cluster has no permissions.
@@ -228,7 +218,7 @@ pub(super) fn check_session_owner(
 
 fn is_allowed(state: &State, principal: &Principal, needs: Needs, on: AccessTarget<'_>) -> bool {
     let Needs::Verb(verb) = needs else {
-        return state.is_user(principal);
+        return needs == Needs::Credential || state.is_user(principal);
     };
     let who = Some(principal);
     match on {

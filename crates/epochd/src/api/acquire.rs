@@ -64,7 +64,9 @@ impl Api {
                 Outcome::Granted { .. } => {}
                 Outcome::Waiting => {
                     let wait = self.wait_in_queue(&scope, &session, request_id, &terms, wait);
-                    break Box::pin(self.unless_stopping(wait)).await?;
+                    let grant = Box::pin(self.unless_stopping(wait)).await?;
+                    self.check_jwt_still_valid()?;
+                    break grant;
                 }
                 other => return Err(unexpected(&other)),
             }

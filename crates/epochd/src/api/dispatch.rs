@@ -159,11 +159,12 @@ async fn answer_client(
     mut request: Request,
 ) -> Response {
     let uris = client.as_ref().map(|client| &*client.uris);
-    let credential = Credential::of_client(request.headers(), uris.unwrap_or_default());
+    let jwt = |text: &str| node.workload_token(text);
+    let credential = Credential::of_client(request.headers(), uris.unwrap_or_default(), &jwt);
     let connection = client.map(|client| client.connection);
     let in_flight = connection.as_ref().and_then(|it| it.begin_request());
     let large_reply = LargeReply::default();
-    let api = Api {
+    let mut api = Api {
         node: Arc::clone(node),
         forwarded: false,
         credential,
@@ -171,6 +172,9 @@ async fn answer_client(
         large_reply: large_reply.clone(),
         keeps_wait_deadline: false,
     };
+    if let Some(refusal) = api.missing_key() {
+        Box::pin(api.look_for_key(refusal)).await;
+    }
     let deadline = Deadline::of_client(&request);
     let call = match grpc {
         Some(service) => service(api, request),
@@ -212,12 +216,16 @@ impl PeerService {
         let call = if name == peer_service_server::SERVICE_NAME {
             self.raft.call(request)
         } else if let Some(service) = rpcs::grpc_service(name) {
-            let api = Api {
+            let jwt = |text: &str| self.node.workload_token(text);
+            let mut api = Api {
                 forwarded: true,
-                credential: Credential::of_peer(request.headers()),
+                credential: Credential::of_peer(request.headers(), &jwt),
                 keeps_wait_deadline: proxies::keeps_wait_deadline(request.headers()),
                 ..Api::new(&self.node)
             };
+            if let Some(refusal) = api.missing_key() {
+                Box::pin(api.look_for_key(refusal)).await;
+            }
             service(api, request)
         } else {
             Box::pin(self.others.oneshot(request))

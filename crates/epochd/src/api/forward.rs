@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tonic::transport::Channel;
 
 use super::rpcs::Unary;
-use super::{Api, ApiError, Result, proxies};
+use super::{Api, ApiError, Credential, Result, proxies};
 
 /// Longer than a proposal may take on the leader, so that the leader's own reply arrives.
 const TIMEOUT: Duration = OUTCOME_WITHIN.saturating_add(Duration::from_secs(1));
@@ -37,6 +37,10 @@ impl Api {
         }
         if self.forwarded {
             return Err(ApiError::not_leader());
+        }
+        // The leader would see no credential at all, and give the wrong reason.
+        if let Credential::Malformed(why) = self.credential {
+            return Err(ApiError::new(Reason::Unauthenticated, why));
         }
         let leader = self.node.consensus.leader();
         let Some((leader, addresses)) = leader.filter(|(leader, _)| *leader != self.node.id) else {
@@ -92,7 +96,7 @@ impl RemoteLeader<'_> {
         };
         tokio::select! {
             biased;
-            reply = call => reply.map_err(ApiError::from_leader),
+            reply = call => reply.map_err(leader_error),
             () = vanished, if self.wait.is_zero() => Err(ApiError::no_reply()),
         }
     }
@@ -131,4 +135,12 @@ impl RemoteLeader<'_> {
         replies.resize_with(count, || Err(error.clone()));
         replies
     }
+}
+
+fn leader_error(status: tonic::Status) -> ApiError {
+    if status.code() == tonic::Code::Unimplemented && !epoch_proto::is_refusal(&status) {
+        let why = "the leader runs an older version, which lacks this call; upgrade every node";
+        return ApiError::verbatim(Reason::Unimplemented, why.to_owned());
+    }
+    ApiError::from_leader(status)
 }

@@ -2,7 +2,8 @@
 //!
 //! The state machine refuses to remove the last `operate` permission. That is not enough, because
 //! its owner must also be able to authenticate: with a token that never expires, or with the client
-//! certificate of this request. A node knows nothing of other certificates.
+//! certificate of this request. A node knows nothing of other certificates. An identity rule does not
+//! count: if its issuer fails, somebody must be able to change it.
 
 use epoch_core::Principal;
 use epoch_machine::{Prefix, State, TokenLabel, Verb, Verbs};
@@ -46,7 +47,9 @@ impl Api {
         let can_authenticate = |who: &Principal, change| {
             by_certificate.as_ref() == Some(who) || has_permanent_token(&state, who, change)
         };
-        let could_operate = before.iter().any(|who| can_authenticate(who, None));
+        let is_by_jwt = matches!(self.credential, Credential::Jwt { .. });
+        let could_operate = before.iter().any(|who| can_authenticate(who, None))
+            || (is_by_jwt && after.len() < before.len());
         let stays_open = before.is_empty() && after.is_empty();
         if stays_open
             || !(could_operate || state.is_open())

@@ -30,9 +30,11 @@ mod error;
 mod forward;
 mod grants;
 mod http;
+mod identity;
 mod keepalives;
 mod latency;
 mod lockout;
+mod login;
 mod losses;
 mod members;
 mod openapi;
@@ -53,7 +55,7 @@ use std::sync::Arc;
 
 use axum::http::Extensions;
 use epoch_core::{Position, Reason};
-use epoch_machine::{Command, Outcome};
+use epoch_machine::{Command, Format, Outcome};
 use epoch_proto::v1;
 
 use self::credential::Credential;
@@ -111,6 +113,19 @@ impl Api {
             return Err(ApiError::unread_replies());
         }
         Ok(())
+    }
+
+    /// Refuses `what` until the cluster's format can store it.
+    fn require_format(&self, needed: Format, field: &str, what: &str) -> Result<()> {
+        let format = self.node.state.read().format();
+        if format >= needed {
+            return Ok(());
+        }
+        let why = format!(
+            "{what} needs format {needed}, and this cluster is at format {format}: upgrade every \
+             node, and run `epochctl version raise --to {needed}`"
+        );
+        Err(ApiError::field(field, why))
     }
 
     /// Replicates and applies a command. A refusal by the state machine becomes the error.

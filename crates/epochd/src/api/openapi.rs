@@ -135,6 +135,7 @@ fn other_paths() -> Value {
 fn operation(name: &str, needs: Needs, comment: &str, media_type: &str, reply: &Value) -> Value {
     let access = match needs {
         Needs::Nothing => "none".to_owned(),
+        Needs::Credential => "none, but a valid credential".to_owned(),
         Needs::AnyPermission => "any but `metrics`".to_owned(),
         Needs::OwnSession => "the session must be the caller's".to_owned(),
         Needs::Verb(verb) => format!("`{}`", verb.as_str()),

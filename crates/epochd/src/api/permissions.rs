@@ -30,13 +30,17 @@ impl Api {
         }
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::GRANT_PERMISSION, AccessTarget::Nothing)?;
-        let (format, needed) = (self.node.state.read().format(), verbs.format());
-        if format < needed {
+        self.require_format(verbs.format(), "verbs", &verbs.to_string())?;
+        let known = self.node.state.read().identity();
+        if verbs.has(Verb::Operate)
+            && let Some(rule) = known.rules().find(|rule| rule.reserves(principal.as_str()))
+        {
             let why = format!(
-                "{verbs} needs format {needed}, and this cluster is at format {format}: upgrade \
-                 every node, and run `epochctl version raise --to {needed}`"
+                "the identity rule {} builds this name from claims, so it may not operate; give \
+                 that workload a rule with a fixed principal",
+                rule.name
             );
-            return Err(ApiError::field("verbs", why));
+            return Err(ApiError::field("principal", why));
         }
         self.prevent_lockout(AccessChange::Permission(&principal, &prefix, Some(verbs)))?;
         let command = GrantPermission {
@@ -170,21 +174,19 @@ fn limits_of(limits: Option<&v1::Limits>, format: Format) -> Limits {
     }
 }
 
+pub(super) fn permission_messages(state: &State, principal: &Principal) -> Vec<v1::Permission> {
+    let message = |Permission { prefix, verbs, .. }: &Permission| v1::Permission {
+        prefix: prefix.to_string(),
+        verbs: verbs.iter().map(|verb| verb.as_str().to_owned()).collect(),
+    };
+    state.permissions_of(principal).map(message).collect()
+}
+
 fn principal_message(state: &State, principal: &Principal) -> v1::Principal {
     let limits = state.limits(principal);
     v1::Principal {
         principal: principal.to_string(),
-        permissions: state
-            .permissions_of(principal)
-            .map(|permission| v1::Permission {
-                prefix: permission.prefix.to_string(),
-                verbs: permission
-                    .verbs
-                    .iter()
-                    .map(|verb| verb.as_str().to_owned())
-                    .collect(),
-            })
-            .collect(),
+        permissions: permission_messages(state, principal),
         tokens: state
             .tokens(principal)
             .map(|token| v1::Token {

@@ -221,6 +221,21 @@ rpcs! {
             => set_limits, Verb(Operate), post "/v1/limits" body;
     }
 
+    IdentityService in identity_service_server::IdentityServiceServer,
+        identity_service_client::IdentityServiceClient<_>
+    {
+        PUT_IDENTITY_RULE "PutRule" put_rule(PutIdentityRuleRequest) -> PutIdentityRuleResponse
+            => put_identity_rule, Verb(Operate), post "/v1/identity/put" body;
+        REMOVE_IDENTITY_RULE "RemoveRule" remove_rule(RemoveIdentityRuleRequest)
+            -> RemoveIdentityRuleResponse
+            => remove_identity_rule, Verb(Operate), post "/v1/identity/remove" body;
+        LIST_IDENTITY_RULES "ListRules" list_rules(ListIdentityRulesRequest)
+            -> ListIdentityRulesResponse
+            => list_identity_rules, Verb(Operate), get "/v1/identity" query;
+        WHO_AM_I "WhoAmI" who_am_i(WhoAmIRequest) -> WhoAmIResponse
+            => who_am_i, Needs::Credential, get "/v1/whoami" query;
+    }
+
     ClusterService in cluster_service_server::ClusterServiceServer,
         cluster_service_client::ClusterServiceClient<_>
     {

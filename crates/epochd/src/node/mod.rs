@@ -41,6 +41,8 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::{Channel, Error as ChannelError};
 
 use crate::clock;
+use crate::identity::WorkloadTokens;
+use crate::identity::refresh::KeyFetches;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
 use crate::quotas::Quota;
@@ -81,6 +83,8 @@ pub(crate) struct Node {
     pub(crate) keys: Keys,
     pub(crate) denials: Denials,
     pub(crate) rates: Rates,
+    pub(crate) workload_tokens: WorkloadTokens,
+    pub(crate) key_fetches: KeyFetches,
     pub(crate) metrics: Metrics,
     pub(crate) traces: Traces,
     pub(crate) proposer: Proposer,
@@ -162,6 +166,8 @@ impl Node {
             keys,
             denials: Denials::default(),
             rates: Rates::default(),
+            workload_tokens: WorkloadTokens::default(),
+            key_fetches: KeyFetches::new(settings.issuer_credentials.clone()),
             metrics,
             traces,
             proposer,
@@ -199,15 +205,7 @@ impl Node {
             ("keepalives", renewing.boxed()),
         ];
         for (name, task) in consensus_tasks.into_iter().chain(own_tasks) {
-            let stop = stop.clone();
-            tasks.spawn(async move {
-                tokio::select! {
-                    // Checked first, so that a task ended by the stop is not logged as a failure.
-                    biased;
-                    () = stop.cancelled() => {}
-                    () = task => tracing::error!(name, "a task that never ends has ended"),
-                }
-            });
+            tasks.spawn(run_until(stop.clone(), name, task));
         }
         Ok(node)
     }
@@ -288,5 +286,15 @@ impl Node {
 
     fn delays(&self) -> MutexGuard<'_, LockDelays> {
         self.delays.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Runs a task that only the node's stop may end.
+async fn run_until(stop: CancellationToken, name: &str, task: impl Future<Output = ()>) {
+    tokio::select! {
+        // Checked first, so that a task ended by the stop is not logged as a failure.
+        biased;
+        () = stop.cancelled() => {}
+        () = task => tracing::error!(name, "a task that never ends has ended"),
     }
 }

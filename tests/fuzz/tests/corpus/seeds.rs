@@ -59,6 +59,26 @@ pub(crate) fn all() -> Vec<Seed> {
             "refused-ports",
             "postgresql:///db?host=a,b,c&port=1,2",
         ),
+        seed(
+            "identity",
+            "valid-jwt",
+            "eyJhbGciOiJSUzI1NiJ9.eyJleHAiOjF9.AA",
+        ),
+        seed(
+            "identity",
+            "refused-none",
+            "eyJhbGciOiJub25lIn0.eyJleHAiOjF9.",
+        ),
+        seed(
+            "identity",
+            "valid-keys",
+            r#"{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"Ag"},{"kty":"RSA","n":"AQ"}]}"#,
+        ),
+        seed(
+            "identity",
+            "refused-rule",
+            "r:{a}/{/b/0}*\n{\"a\":1,\"b\":[\"c\"]}",
+        ),
         seed("gateway", "valid-answer", "http1 201\nlocation:/a\n\nbody"),
     ]);
     all.extend(batches());

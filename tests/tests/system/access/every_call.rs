@@ -23,6 +23,7 @@ fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> 
     match (principal, service, method) {
         (_, "Trust", "Bundle") => None,
         (None | Some("unknown"), ..) => Some("UNAUTHENTICATED"),
+        (_, "Identity", "WhoAmI") => None,
         (Some("scraper"), ..) => Some("PERMISSION_DENIED"),
         // To close a session that does not exist succeeds.
         (_, "Session", "List" | "Close") | (_, "Trust", "Keys") | (_, "Cluster", "Status") => None,
@@ -64,6 +65,7 @@ async fn field_values(tenants: &Tenants) -> Result<[Value; 2]> {
         "principal": "owner", "label": "test", "kid": kid, "node": 1,
 
         "request_id": 7, "ttl": "10s", "value": "AA", "verbs": ["read"], "hash": kid, "format": 2,
+        "name": "rule", "issuer": "issuer", "subject": "subject",
         "bundle": foreign_bundle()?, "statement": "a.b.c",
         "client": node["client"], "peer": node["peer"], "admin": node["admin"],
     });
@@ -85,6 +87,10 @@ async fn field_values(tenants: &Tenants) -> Result<[Value; 2]> {
 fn pick<'a>(values: &Value, names: impl Iterator<Item = &'a String>) -> Map<String, Value> {
     let fields = names.filter_map(|name| Some((name.clone(), values.get(name)?.clone())));
     let mut fields: Map<_, _> = fields.collect();
+    // Other calls have a list under this name.
+    if fields.contains_key("issuer") {
+        fields.insert("audience".to_owned(), "epochd".into());
+    }
     // A watch takes one or the other.
     if fields.contains_key("scope") {
         fields.remove("prefix");

@@ -6,9 +6,9 @@ use epoch_core::{Principal, Scope, SessionHash, SessionId};
 
 use super::{CheckResult, Transition};
 use crate::commands::{
-    Acquire, AcquireMany, AddToken, ChangeNode, Close, Expire, GrantPermission, Open, PutStatement,
-    RaiseFormat, RemoveToken, RetireKey, Revoke, RevokePermission, RotateKeys, SetLimits, Transfer,
-    TransferLeader, WriteRecord,
+    Acquire, AcquireMany, AddToken, ChangeNode, Close, Expire, GrantPermission, Open,
+    PutIdentityRule, PutStatement, RaiseFormat, RemoveIdentityRule, RemoveToken, RetireKey, Revoke,
+    RevokePermission, RotateKeys, SetLimits, Transfer, TransferLeader, WriteRecord,
 };
 use crate::{
     Command, CommandError, Outcome, Permission, Prefix, SessionKey, State, Usage, Verb, Verbs,
@@ -180,6 +180,8 @@ pub(super) fn operator(command: &Command) -> Option<&Option<Principal>> {
         | Command::RevokePermission(RevokePermission { by, .. })
         | Command::AddToken(AddToken { by, .. })
         | Command::RemoveToken(RemoveToken { by, .. })
+        | Command::PutIdentityRule(PutIdentityRule { by, .. })
+        | Command::RemoveIdentityRule(RemoveIdentityRule { by, .. })
         | Command::SetLimits(SetLimits { by, .. })
         | Command::RotateKeys(RotateKeys { by, .. })
         | Command::RetireKey(RetireKey { by, .. })

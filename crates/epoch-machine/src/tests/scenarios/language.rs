@@ -218,6 +218,7 @@ impl SessionNames {
                 to: Format(byte(line.word("a format")?)?),
                 by: line.by()?,
             }),
+            "put-rule" | "remove-rule" | "fetched" => super::identity::command(&mut line)?,
             "put" | "delete" => self.write(&mut line)?,
             verb => match trust::command(&mut line, state, wall_ms)? {
                 Some(command) => command,

@@ -49,6 +49,7 @@ impl Scenario {
                 format!("{value} revision {revision} by {epoch}, intents {intents}")
             })),
             "time" => vec![state.now_ms().to_string()],
+            "issuers" => super::identity::issuers(state),
             "format" => vec![state.format().to_string()],
             "permissions" | "tokens" | "whose" | "limits" | "audit" | "may" => self.access(line)?,
             "keys" | "bundles" | "due" | "needed" | "statements" => {

@@ -23,6 +23,7 @@ use super::{PAGE, Ui, refusal};
 use crate::api::access::AccessTarget;
 use crate::api::body::JsonBody;
 use crate::api::{Api, ApiError, Credential, Result, http};
+use crate::identity::WorkloadToken;
 use crate::token::hash_of_token;
 
 /// Makes and reads this node's cookie.
@@ -117,7 +118,13 @@ pub(super) async fn sign_in(
 ) -> Response {
     let signing_in = async {
         check_own_form(&headers)?;
-        let hash = hash_of_token(token_in(&body)?.trim());
+        let token = token_in(&body)?;
+        let hash = hash_of_token(token.trim());
+        if WorkloadToken::is_jwt(token.trim()) && api.node.state.read().token(&hash).is_none() {
+            let why = "this form takes no JWT; send it in the Authorization header, or sign in \
+                       with a token from `epochctl permission token add`";
+            return Err(ApiError::verbatim(Reason::Unauthenticated, why.to_owned()));
+        }
         api.credential = Credential::Token(hash);
         api.admit_locally(PAGE, AccessTarget::Nothing).await?;
         let failed = || ApiError::new(Reason::Internal, "the cookie cannot be encrypted");

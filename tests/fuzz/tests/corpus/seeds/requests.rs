@@ -133,6 +133,11 @@ fn of_operators() -> Vec<Seed> {
             {"principal": "agent-a", "label": "ci-1"};
         "PermissionService/SetLimits" "POST limits" SetLimitsRequest
             {"principal": "agent-a", "limits": {"sessions": 7}};
+        "IdentityService/PutRule" "POST identity/put" PutIdentityRuleRequest
+            {"name": "r", "issuer": "i", "audience": "a", "subject": "k:o/*", "principal": "r:{sub}"};
+        "IdentityService/RemoveRule" "POST identity/remove" RemoveIdentityRuleRequest {"name": "r"};
+        "IdentityService/ListRules" "GET identity" ListIdentityRulesRequest {};
+        "IdentityService/WhoAmI" "GET whoami" WhoAmIRequest {};
         "ClusterService/Audit" "GET audit?limit=5&denials=true" AuditRequest
             {"limit": 5, "denials": true};
         "ClusterService/TransferLeader" "POST leader/transfer" TransferLeaderRequest {"node": 2};

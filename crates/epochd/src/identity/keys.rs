@@ -1,0 +1,117 @@
+//! An issuer's key set (RFC 7517), and the signature algorithms that each kind of key may verify.
+
+use anyhow::Context as _;
+use aws_lc_rs::signature::{self as aws, RsaParameters, VerificationAlgorithm};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use epoch_machine::{BoundedList, IdentityText, IssuerKey, IssuerKeys};
+use serde_json::Value;
+
+use self::SignatureCheck::{Curve, Rsa};
+
+/// 2,048 bits.
+const MODULUS_BYTES_MIN: usize = 256;
+
+/// A value of `alg`, and its check.
+pub(super) struct JwsAlgorithm(&'static str, SignatureCheck);
+
+enum SignatureCheck {
+    Rsa(&'static RsaParameters),
+    Curve(&'static str, &'static dyn VerificationAlgorithm),
+}
+
+/// Neither `none` nor an HMAC is here: anyone could make those from a public key.
+pub(super) static ALGORITHMS: [JwsAlgorithm; 11] = [
+    JwsAlgorithm("RS256", Rsa(&aws::RSA_PKCS1_2048_8192_SHA256)),
+    JwsAlgorithm("RS384", Rsa(&aws::RSA_PKCS1_2048_8192_SHA384)),
+    JwsAlgorithm("RS512", Rsa(&aws::RSA_PKCS1_2048_8192_SHA512)),
+    JwsAlgorithm("PS256", Rsa(&aws::RSA_PSS_2048_8192_SHA256)),
+    JwsAlgorithm("PS384", Rsa(&aws::RSA_PSS_2048_8192_SHA384)),
+    JwsAlgorithm("PS512", Rsa(&aws::RSA_PSS_2048_8192_SHA512)),
+    JwsAlgorithm("ES256", Curve("P-256", &aws::ECDSA_P256_SHA256_FIXED)),
+    JwsAlgorithm("ES384", Curve("P-384", &aws::ECDSA_P384_SHA384_FIXED)),
+    JwsAlgorithm("ES512", Curve("P-521", &aws::ECDSA_P521_SHA512_FIXED)),
+    JwsAlgorithm("EdDSA", Curve("Ed25519", &aws::ED25519)),
+    JwsAlgorithm("Ed25519", Curve("Ed25519", &aws::ED25519)),
+];
+
+impl JwsAlgorithm {
+    pub(super) fn named(name: &str) -> Option<&'static Self> {
+        ALGORITHMS.iter().find(|algorithm| algorithm.0 == name)
+    }
+
+    pub(super) fn fits(&self, key: &IssuerKey) -> bool {
+        let kind = match self.1 {
+            Rsa(_) => "RSA",
+            Curve(curve, _) => curve,
+        };
+        let only = key.algorithm.as_ref();
+        key.kind.as_str() == kind && only.is_none_or(|only| only.as_str() == self.0)
+    }
+
+    pub(super) fn verifies(&self, key: &IssuerKey, signed: &[u8], signature: &[u8]) -> bool {
+        let (public, e) = (&*key.public, &*key.exponent);
+        let verify = || match self.1 {
+            Rsa(padding) => {
+                aws::RsaPublicKeyComponents { n: public, e }.verify(padding, signed, signature)
+            }
+            Curve(_, curve) => aws::UnparsedPublicKey::new(curve, public).verify(signed, signature),
+        };
+        self.fits(key) && verify().is_ok()
+    }
+}
+
+/// The supported signature keys of a set, in an order of their own. Other keys are skipped.
+pub(crate) fn parse_set(json: &[u8]) -> anyhow::Result<IssuerKeys> {
+    const FORM: &str = r#"it is not a JSON Web Key Set, {"keys":[…]}"#;
+    let set: Value = serde_json::from_slice(&epoch_core::to_utf8(json)?).context(FORM)?;
+    let listed = set["keys"].as_array().context(FORM)?;
+    let mut keys = Vec::from_iter(listed.iter().filter_map(parse_key));
+    keys.sort();
+    keys.dedup();
+    IssuerKeys::new(keys).context("its keys")
+}
+
+fn parse_key(jwk: &Value) -> Option<IssuerKey> {
+    let operations = jwk["key_ops"].as_array();
+    // SPIFFE's bundles have a `use` of their own.
+    let verifies = matches!(jwk["use"].as_str(), None | Some("sig" | "jwt-svid"))
+        && operations.is_none_or(|all| all.iter().any(|it| it == "verify"));
+    let text = |name: &str| {
+        let given = jwk[name].as_str().filter(|text| !text.is_empty());
+        given.map(IdentityText::parse).transpose().ok()
+    };
+    let bytes = |name: &str| {
+        URL_SAFE_NO_PAD
+            .decode(jwk[name].as_str()?.trim_end_matches('='))
+            .ok()
+    };
+    // Some issuers write a sign byte.
+    let number = |name| {
+        Some(Vec::from_iter(
+            bytes(name)?.into_iter().skip_while(|it| *it == 0),
+        ))
+    };
+    let (kind, public, exponent) = match jwk["kty"].as_str()? {
+        "RSA" => (
+            "kty",
+            number("n").filter(|n| n.len() >= MODULUS_BYTES_MIN)?,
+            number("e")?,
+        ),
+        "EC" => (
+            "crv",
+            [vec![4], bytes("x")?, bytes("y")?].concat(),
+            Vec::new(),
+        ),
+        "OKP" => ("crv", bytes("x")?, Vec::new()),
+        _ => return None,
+    };
+    let key = IssuerKey {
+        id: text("kid")?,
+        kind: text(kind)??,
+        algorithm: text("alg")?,
+        public: BoundedList::new(public).ok()?,
+        exponent: BoundedList::new(exponent).ok()?,
+    };
+    (verifies && ALGORITHMS.iter().any(|it| it.fits(&key))).then_some(key)
+}
