@@ -3,17 +3,15 @@
 import { after, nowMs } from '../clock.js';
 import type { Fetch } from '../options.js';
 import { call } from '../transport/call.js';
-import { Gate } from '../transport/gate.js';
 import { Pool } from '../transport/pool.js';
 import type { Route } from '../transport/route.js';
-import { type Held, type Link, Renewal, type Schedule, type Terms } from './renewal.js';
+import { Link } from './link.js';
+import { type Held, Renewal, type Schedule, type Terms } from './renewal.js';
 
 /** Timers stop in a suspend and leases do not: after a resume, a lapse is noticed within this time. */
 const TICK_MS_MAX = 250;
 /** Each tick looks at every session. This is below the lease's margin. */
 const TICK_MS_MIN = 15;
-const KEEPALIVES_IN_FLIGHT_MAX = 128;
-const STREAMS_OPENING_MAX = 32;
 /** How long the process's exit waits for its sessions to be closed. */
 export const EXIT_MS = 3000;
 
@@ -26,7 +24,7 @@ export type Order =
 export class Keeper implements Schedule {
   offsetMs = 0;
   readonly #renewals = new Map<string, { renewal: Renewal; key: string }>();
-  readonly #links = new Map<string, Link & { users: number }>();
+  readonly #links = new Map<string, Link>();
   #timer: { atMs: number; cancel(): void } | undefined;
 
   constructor(private readonly onLoss: (path: string) => void) {}
@@ -67,13 +65,8 @@ export class Keeper implements Schedule {
   #track(order: Order & { kind: 'track' }, fetch?: Fetch): void {
     // By TTL too, so that a short lease never queues behind the patient calls of long ones.
     const key = [order.client, order.route.home, order.ttlMs].join();
-    const link = this.#links.get(key) ?? {
-      pool: Object.assign(new Pool(order.route, fetch, true), { preferred: order.preferred }),
-      keepalives: new Gate(KEEPALIVES_IN_FLIGHT_MAX),
-      streams: new Gate(STREAMS_OPENING_MAX),
-      users: 0,
-    };
-    link.users++;
+    const link = this.#links.get(key) ?? new Link(new Pool(order.route, fetch, true));
+    if (link.sessions++ === 0) link.pool.preferred = order.preferred;
     this.#links.set(key, link);
     const renewal = new Renewal(order, link, this);
     this.#renewals.set(order.path, { renewal, key });
@@ -86,7 +79,7 @@ export class Keeper implements Schedule {
     this.#renewals.delete(path);
     tracked.renewal.stop();
     const link = this.#links.get(tracked.key);
-    if (link && --link.users === 0) {
+    if (link && --link.sessions === 0) {
       this.#links.delete(tracked.key);
       link.pool.close();
     }

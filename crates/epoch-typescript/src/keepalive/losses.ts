@@ -2,9 +2,8 @@
 
 import { after, pause } from '../clock.js';
 import { ATTEMPT_MS } from '../transport/call.js';
-import type { Gate } from '../transport/gate.js';
 import { BODY_LENGTH_MAX, readJson } from '../transport/http.js';
-import type { Pool } from '../transport/pool.js';
+import type { Link } from './link.js';
 
 /** A node sends a line every 5 s. */
 const SILENCE_MS = 15_000;
@@ -27,30 +26,30 @@ export interface Listener {
   notified(notice: Notice): void;
 }
 
-/** Keeps a stream open until the listener stops. `opening` limits how many are being opened. */
-export async function followLosses(pool: Pool, opening: Gate, listener: Listener): Promise<void> {
+/** Keeps a stream open until the listener stops. */
+export async function followLosses(link: Link, listener: Listener): Promise<void> {
   let pauseMs = PAUSE_MS_MIN;
   let origin: string | undefined;
   for (;;) {
     await pause(pauseMs * (1 + Math.random()), { signal: listener.stopped, isBackground: true });
     if (listener.stopped.aborted) return;
-    origin = origin === undefined ? pool.preferred : pool.next(origin);
-    const pauseMsMax = await readStream(pool, origin, opening, listener);
-    pauseMs = Math.min(pauseMs * 1.5, pauseMsMax);
+    origin = origin === undefined ? link.pool.preferred : link.pool.next(origin);
+    const pauseMsMax = await readStream(link, origin, listener);
+    pauseMs = Math.min(pauseMs * (pauseMsMax === REFUSED_PAUSE_MS_MAX ? 8 : 1.5), pauseMsMax);
   }
 }
 
 /** Returns the longest pause before the next stream. */
-async function readStream(pool: Pool, origin: string, opening: Gate, listener: Listener): Promise<number> {
+async function readStream(link: Link, origin: string, listener: Listener): Promise<number> {
   const stream = new AbortController();
   const stop = () => stream.abort();
   listener.stopped.addEventListener('abort', stop);
   let cancelTimeout: (() => void) | undefined;
   let lineCount = 0;
   try {
-    const response = await opening.pass(() => {
+    const response = await link.openStream(() => {
       cancelTimeout = after(2 * ATTEMPT_MS, stop, true);
-      return pool.send(origin, { method: 'GET', path: `${listener.path}/losses` }, stream.signal);
+      return link.pool.send(origin, { method: 'GET', path: `${listener.path}/losses` }, stream.signal);
     });
     if (response.status !== 200) {
       listener.notified((await readJson(response)) ?? {});

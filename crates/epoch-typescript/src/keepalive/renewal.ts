@@ -3,15 +3,16 @@
 import { createHash } from 'node:crypto';
 import { EpochError } from '../errors.js';
 import { ATTEMPT_MS, call } from '../transport/call.js';
-import type { Gate } from '../transport/gate.js';
-import type { Pool } from '../transport/pool.js';
 import { LeaseCell, type Loss } from './cell.js';
+import type { Link } from './link.js';
 import { followLosses, type Listener, type Notice } from './losses.js';
 
 const KEEPALIVES_PER_TTL = 4;
 /** After a failure they follow faster: a load balancer may pick a frozen node several times. */
 const RETRIES_PER_TTL = 16;
 const RETRY_MS_MIN = 250;
+/** Keepalives are due at multiples of this, so that those of many sessions are sent together. */
+const SLOT_MS = 100;
 
 export interface Terms {
   /** The session's path, which contains its secret id. */
@@ -25,13 +26,6 @@ export interface Terms {
 export interface Held {
   scope: string;
   epoch: number;
-}
-
-/** What the sessions of one client and TTL share. */
-export interface Link {
-  pool: Pool;
-  keepalives: Gate;
-  streams: Gate;
 }
 
 export interface Schedule {
@@ -65,7 +59,7 @@ export class Renewal implements Listener {
 
   hold(held: Held): void {
     this.#held = held;
-    void followLosses(this.link.pool, this.link.streams, this);
+    void followLosses(this.link, this);
   }
 
   /** Does what is due, and asks to be woken for what comes next. */
@@ -143,7 +137,8 @@ export class Renewal implements Listener {
 
   /** With jitter, so that sessions spread out again after a failover. */
   #nextAfter(sentMs: number): number {
-    return sentMs + this.#periodMs * (1 - Math.random() / 5);
+    const dueMs = sentMs + this.#periodMs * (1 - Math.random() / 10);
+    return dueMs - (dueMs % SLOT_MS);
   }
 
   #lose(cause: Loss): void {

@@ -27,7 +27,7 @@ export interface Limits {
   deadlineMs: number;
   /** How long a node may hold the call. The deadline counts on top of it. */
   waitMs?: number;
-  /** How long a node may take before the next is asked too: the first node, and each later one. */
+  /** How long a node may take before the next is asked too: at first, and after a failure. */
   attemptMs?: number;
   retryMs?: number;
   signal?: AbortSignal;
@@ -64,25 +64,27 @@ class RunningCall<T> {
   async run(): Promise<Answer<T>> {
     const { pool, limits } = this;
     let origin = pool.preferred;
+    let attemptMs = limits.attemptMs ?? ATTEMPT_MS;
     for (let count = 0; ; count++) {
       limits.signal?.throwIfAborted();
       const leftMs = Math.max(0, Math.ceil(this.#waitEndMs - nowMs()));
-      const attemptMs = (count === 0 ? limits.attemptMs : limits.retryMs) ?? ATTEMPT_MS;
       const latest = this.#start(origin, leftMs);
       // After an earlier attempt's refusal this one may still succeed, so its answer goes first.
       const isOver = () => !this.#open.has(latest) || (this.#final !== undefined && 'body' in this.#final);
       await this.#until(isOver, Math.min(leftMs + attemptMs, WAIT_REPEAT_MS));
-      if (!isOver() && nowMs() > this.#waitEndMs) {
-        if (!this.#failures.has(origin)) this.#failures.set(origin, { cause: 'no answer in time' });
-        pool.failed(origin);
-      }
+      const isOverdue = !isOver() && nowMs() > this.#waitEndMs;
+      // A node that answers other calls is only busy. Faster retries through its followers would bury it.
+      const isBusy = isOverdue && pool.hasAnsweredSince(origin, nowMs() - attemptMs / 2);
+      if (isOverdue && !this.#failures.has(origin)) this.#failures.set(origin, { cause: 'no answer in time' });
+      if (isOverdue && !isBusy) pool.failed(origin);
+      attemptMs = (isBusy ? limits.attemptMs : limits.retryMs) ?? ATTEMPT_MS;
       const pauseMs = Math.min(PAUSE_MS_MIN * 1.05 ** count, PAUSE_MS_MAX) * (1 + Math.random());
       await this.#until(() => this.#final !== undefined, pauseMs + Math.min(pool.calls, CROWD_MS_MAX));
       if (this.#final && 'body' in this.#final) return this.#final;
       if (this.#final) throw this.#final.refusal;
       const isAstray = pool.route.origins.every((each) => this.#failures.get(each)?.reason === 'WRONG_CLUSTER');
       if (isAstray || nowMs() >= this.#endMs) throw unavailable(this.#failures);
-      origin = pool.preferred === origin || leftMs > 0 ? pool.next(origin) : pool.preferred;
+      origin = (pool.preferred === origin && !isBusy) || leftMs > 0 ? pool.next(origin) : pool.preferred;
     }
   }
 

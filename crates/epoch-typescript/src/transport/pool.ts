@@ -58,6 +58,10 @@ export class Pool {
     return response;
   }
 
+  hasAnsweredSince(origin: string, ms: number): boolean {
+    return (this.#answeredMs.get(origin) ?? -Infinity) > ms;
+  }
+
   failed(origin: string): void {
     this.#answeredMs.delete(origin);
     if (this.preferred === origin) this.preferred = this.next(origin);
@@ -73,7 +77,7 @@ export class Pool {
   }
 
   #isKnown(origin: string): boolean {
-    return nowMs() - (this.#answeredMs.get(origin) ?? -Infinity) < IDLE_MS;
+    return this.hasAnsweredSince(origin, nowMs() - IDLE_MS);
   }
 
   async #greet(origin: string, signal: AbortSignal): Promise<void> {

@@ -8,19 +8,26 @@ import { describe, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { connect } from 'epochd';
 import { build, type BuildOptions } from 'esbuild';
+import { Gate } from '../../src/transport/gate.js';
 import { IS_LONG, Nodes, until } from '../support/cluster.js';
 import { Proxy } from '../support/proxy.js';
 import { client, endpoints, launch, lossOf, nodes, program, RUNTIME, stateOf } from './stage.js';
 
-const [TTL_MS, BLOCK_MS] = IS_LONG ? [5000, 30_000] : [3000, 4500];
+const TTL_MS = 5000;
+const BLOCK_MS = IS_LONG ? 30_000 : 6500;
+/** A dozen runtimes that start at once would starve the node. */
+const starting = new Gate(2);
 const HELD = { code: 0, lines: ['blocked', 'held'], errors: '' };
 const LOST = { code: 0, lines: ['blocked', 'lost', 'GrantLost'], errors: '' };
 const ONLY_NODE = { skip: !RUNTIME[0]?.endsWith('node') };
 
 async function blocked(t: TestContext, options = {}, { file = program('blocks'), env = nodes.env } = {}) {
   const scope = randomUUID();
-  const worker = launch(t, [file, scope, scope, JSON.stringify({ ttl: TTL_MS, ...options })], env);
-  await worker.said('blocked');
+  const worker = await starting.pass(async () => {
+    const started = launch(t, [file, scope, scope, JSON.stringify({ ttl: TTL_MS, ...options })], env);
+    await started.said('blocked');
+    return started;
+  });
   const resume = () => {
     writeFileSync(scope, '');
     worker.child.kill('SIGCONT');
@@ -113,7 +120,7 @@ describe(`an event loop that is blocked for ${BLOCK_MS} ms at a TTL of ${TTL_MS}
     copyFileSync(path('token'), path('stale'));
 
     copyFileSync(path('peer-ca.pem'), path('ca.pem'));
-    const options = { endpoints: secure.endpoints, ca: path('ca.pem'), holder: 'team/2', deadline: '2s' };
+    const options = { endpoints: secure.endpoints, ca: path('ca.pem'), holder: 'team/2', deadline: '4s' };
     const stale = connect({ ...options, tokenFile: path('stale'), ttl: TTL_MS });
     const [, ...workers] = await Promise.all([
       assert.rejects(stale.grant('a'), { name: 'Unavailable', message: /certificate.*options ca/ }),
@@ -136,6 +143,7 @@ describe(`an event loop that is blocked for ${BLOCK_MS} ms at a TTL of ${TTL_MS}
 
 describe('a process', { concurrency: true }, () => {
   for (const [way, code] of Object.entries({ forgets: 0, 'forgets, on timers': 0, exits: 3, throws: 1 })) {
+    // Deno emits no `exit` event after an uncaught error.
     const skip = way === 'throws' && RUNTIME[0]?.endsWith('deno');
     test(`that ${way} ends, and gives its scope back`, { skip }, async (t) => {
       assert.equal((await launch(t, [program('ends'), way]).ended).code, code);

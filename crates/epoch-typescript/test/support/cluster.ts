@@ -21,13 +21,15 @@ export function setting(name: string): string {
 /** Polls until `probe` gives something truthy without throwing. A minute means a hang. */
 export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable<T>> {
   let cause: unknown;
-  for (const end = performance.now() + 60_000; performance.now() < end; await sleep(20)) {
+  const end = performance.now() + 60_000;
+  while (performance.now() < end) {
     try {
       const result = await probe();
       if (result) return result;
     } catch (error) {
       cause = error;
     }
+    await sleep(20);
   }
   throw new Error(`never true: ${probe.toString()}`, { cause });
 }
