@@ -17,7 +17,7 @@ const ignore = () => undefined;
 function onEach(name: string, check: (db: Db, row: ReturnType<typeof subject>) => Promise<void>): void {
   for (const driver of DRIVERS) {
     const isPlain = !driver.includes('/');
-    if (!IS_LONG && ['kysely/postgres', 'drizzle/postgres3'].includes(driver)) continue;
+    if (!IS_LONG && driver.includes('/postgres')) continue;
     for (const url of IS_LONG || (isPlain && name.includes('recorded')) ? [server.url(), pooler] : [server.url()]) {
       test(`${driver}${url === pooler ? ' behind PgBouncer' : ''}: ${name}`, { timeout: 120_000 }, async (t) => {
         const db = await opened(t, driver, url);

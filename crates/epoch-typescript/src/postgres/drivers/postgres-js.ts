@@ -22,7 +22,7 @@ interface Statement extends Promise<object[]> {
   execute(): Statement;
   strings: string[];
   resolve(rows: object[]): void;
-  reject(error: unknown): void;
+  reject(error: Error): void;
   connection?: { lease?: Lease4 | null };
 }
 
