@@ -121,13 +121,14 @@ test('redirects behave as in the global fetch, with a proof for each hop', async
       async (it) => [it.status, it.redirected, new URL(it.url).pathname, it.headers.has('location'), await it.text()],
       (error: unknown) => error instanceof TypeError,
     );
-    return [result, lines(), seen.at(-1)?.headers['content-type']];
+    // Bun follows more redirects than the standard's 20.
+    return [result, lines().slice(0, 21), seen.at(-1)?.headers['content-type']];
   };
   const paths = [...[301, 302, 303, 307, 308].map((status) => `/${status}?/mail`), '/307?data:,a', '/loop'];
   const inits: RequestInit[] = [{}, { method: 'PUT' }, { redirect: 'manual' }, { redirect: 'error' }];
   await client.withGrant(job, { proof: true }, async () => {
     for (const path of paths) {
-      for (const init of inits.map((it) => ({ ...post('a'), ...it }))) {
+      for (const init of inits.map((it) => ({ ...post('a'), headers: { 'content-type': 'text/plain' }, ...it }))) {
         const expected = await outcome(fetch, api + path, init);
         assert.deepEqual(await outcome(new Gateway(proofUrl).fetch, path, init), expected);
       }
