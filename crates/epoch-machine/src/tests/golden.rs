@@ -173,7 +173,7 @@ pub(crate) fn assert_command(command: impl Into<Command>, stored: &str) {
     assert_command_since(Format::FIRST, command, stored);
 }
 
-/// The same for a command that `format` added. Earlier formats must refuse it.
+/// The same for a command that `format` added. No batch with it may name an earlier one.
 #[track_caller]
 pub(crate) fn assert_command_since(format: Format, command: impl Into<Command>, stored: &str) {
     let batch = batch_of(command);
@@ -181,7 +181,7 @@ pub(crate) fn assert_command_since(format: Format, command: impl Into<Command>, 
         Batch::decode(bytes, READABLE)
     });
     let bytes = encoded.encode(format);
-    assert!((1..format.0).all(|earlier| decode(&encoded.encode(Format(earlier))).is_err()));
+    assert_eq!(encoded.encode(Format::FIRST), bytes);
     let start = bytes.len() - encoded.commands[0].size();
     assert_eq!(hex(&bytes[start..]), stored);
     assert_eq!(decode(&bytes).unwrap(), batch);
