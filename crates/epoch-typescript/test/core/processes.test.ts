@@ -70,7 +70,7 @@ describe(`an event loop that is blocked for ${BLOCK_MS} ms at a TTL of ${TTL_MS}
     const output = { path: nodes.folder, filename: 'webpack.cjs' };
     const problems = await new Promise((resolve) => {
       webpack({ mode: 'production', target: 'node', entry: program('blocks'), output }, (error, stats) => {
-        resolve(error ?? stats?.toString('errors-warnings'));
+        resolve(error ?? stats?.compilation.errors.concat(stats.compilation.warnings).join());
       });
     });
     assert.equal(problems, '');
