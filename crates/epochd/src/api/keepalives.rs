@@ -109,6 +109,8 @@ impl Api {
             }
             Err(error) => return refused(error),
         }
+        let sessions = keepalives.iter().map(|keepalive| &keepalive.session);
+        self.look_for_holders_key(sessions).await;
         let principal = match self.admit(rpcs::KEEP_ALIVE, AccessTarget::Nothing) {
             Ok(principal) => principal,
             Err(error) => return refused(error),
