@@ -74,9 +74,10 @@ class Node:
         """`fields` are those that the call cannot do without."""
         operation = self.operations[name][2]
         assert set(self.required(operation)) == set(fields) - {"id"}, name
+        whole = fields | (optional or {})
         for missing in set(fields) - {"id"}:
-            self.refused(name, **{key: fields[key] for key in fields if key != missing})
-        response = self.send(name, fields | (optional or {}))
+            self.refused(name, **{key: whole[key] for key in whole if key != missing})
+        response = self.send(name, whole)
         assert response.status_code == 200, (name, response.text)
         self.succeeded.add(name)
         media_type = response.headers["content-type"].split(";")[0]
@@ -132,6 +133,12 @@ def operate(node):
     node("PermissionService_RemoveToken", principal="app", label="t")
     node("PermissionService_Revoke", principal="app", prefix="")
     node("ClusterService_RaiseFormat", format=node("ClusterService_Status")["format"])
+    # With keys of its own, a rule makes the node ask nobody.
+    keys = {"keys": json.dumps(node("TrustService_Jwks"))}
+    rule = {"issuer": "no-address", "audience": "epochd", "subject": "job", "principal": "app"}
+    node("IdentityService_PutRule", keys, name="r", **rule)
+    node("IdentityService_ListRules")
+    node("IdentityService_RemoveRule", name="r")
     with socket.socket() as unanswered:
         unanswered.bind(("127.0.0.1", 0))
         peer = "{}:{}".format(*unanswered.getsockname())

@@ -13,7 +13,13 @@ use serde_json::json;
 const DOCUMENT: &str = include_str!("../../../crates/epochd/docs/api.md");
 const ERRORS: &str = include_str!("../../../crates/epochd/docs/errors.md");
 /// Routes that no proto describes.
-const PLAIN: [&str; 3] = ["/.well-known/jwks.json", "/livez", "/readyz"];
+const PLAIN: [&str; 5] = [
+    "/.well-known/jwks.json",
+    "/livez",
+    "/openapi.json",
+    "/readyz",
+    "/v1/sessions/{id}/losses",
+];
 
 /// A row of the table.
 #[derive(Debug)]

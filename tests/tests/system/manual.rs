@@ -192,7 +192,8 @@ fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
             let broken = || format!("{}: {link}", page.name);
             ensure!(target.exists(), broken());
             if !anchor.is_empty() {
-                let text = fs::read_to_string(target)?.to_lowercase().replace(',', "");
+                let text = fs::read_to_string(target)?.to_lowercase();
+                let text = text.replace([',', '\''], "");
                 let mut headings = text.lines().filter_map(|line| line.strip_prefix("## "));
                 headings
                     .find(|heading| heading.replace(' ', "-") == anchor)
