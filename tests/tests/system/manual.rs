@@ -182,6 +182,7 @@ fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
             .split("](")
             .skip(1)
             .filter_map(|rest| rest.split(')').next())
+            .filter(|link| !link.starts_with("https://"))
         {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = page::path(&page.name).with_file_name(if file.is_empty() {
@@ -193,7 +194,7 @@ fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
             ensure!(target.exists(), broken());
             if !anchor.is_empty() {
                 let text = fs::read_to_string(target)?.to_lowercase();
-                let text = text.replace([',', '\''], "");
+                let text = text.replace([',', '.', '\''], "");
                 let mut headings = text.lines().filter_map(|line| line.strip_prefix("## "));
                 headings
                     .find(|heading| heading.replace(' ', "-") == anchor)
