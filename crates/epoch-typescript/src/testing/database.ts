@@ -124,26 +124,27 @@ function isRunning(pid: number): boolean {
   }
 }
 
-/** A package of the user's project, or one beside this package. */
-function load(name: string): unknown {
-  for (const from of [resolve('package.json'), import.meta.url]) {
+/** A package of the user's project, or one beside this package. Jest cannot compile `import.meta` to CommonJS. */
+async function load(name: string): Promise<unknown> {
+  const beside = async () => ((await import(name)) as { default: unknown }).default;
+  for (const find of [createRequire(resolve('package.json')), beside]) {
     try {
-      return createRequire(from)(name);
+      return (await find(name)) as unknown;
     } catch (error) {
-      if ((error as NodeJS.ErrnoException).code !== 'MODULE_NOT_FOUND') throw error;
+      if (!(error as NodeJS.ErrnoException).code?.endsWith('MODULE_NOT_FOUND')) throw error;
     }
   }
   return undefined;
 }
 
 async function connect(url: string): Promise<Connection> {
-  const nodePostgres = load('pg') as typeof pg | undefined;
+  const nodePostgres = (await load('pg')) as typeof pg | undefined;
   if (nodePostgres) {
     const client = new nodePostgres.Client(url);
     await client.connect();
     return { rows: async (sql) => (await client.query<Record<string, string>>(sql)).rows, end: () => client.end() };
   }
-  const loaded = load('postgres') as (typeof postgres & { default?: typeof postgres }) | undefined;
+  const loaded = (await load('postgres')) as (typeof postgres & { default?: typeof postgres }) | undefined;
   if (!loaded) throw new UsageError('no PostgreSQL driver is installed; install pg or postgres');
   const pool = (loaded.default ?? loaded)(url, { max: 1 });
   await pool`SELECT 1`.catch(async (error: unknown) => {

@@ -47,6 +47,22 @@ for (const [name, [imports, program, ...args]] of Object.entries(RUNNERS)) {
   });
 }
 
+test('a suite passes in a Jest that compiles the package to CommonJS', async () => {
+  const start = 'let cluster; beforeAll(async () => { cluster = await startCluster(); }, 60000);';
+  const options = project(`const mocks = jest; ${SUITE.replace('const cluster = await startCluster();', start)}`);
+  const jest = {
+    transform: { '\\.js$': './compile.cjs' },
+    transformIgnorePatterns: ['/node_modules/(?!epochd/)'],
+  };
+  writeFileSync(`${options.cwd}/package.json`, JSON.stringify({ jest }));
+  // Like ts-jest, it leaves `import.meta` as it is.
+  const compiler = `const ts = require('typescript'), options = { module: 'commonjs', target: 'es2022' };
+    exports.process = (source) => ({ code: ts.transpile(source, options) });`;
+  writeFileSync(`${options.cwd}/compile.cjs`, compiler);
+  const command = [resolve('node_modules/jest/bin/jest.js'), '--cacheDirectory=c'];
+  assert.match((await run(process.execPath, command, options)).stderr, /3 passed/);
+});
+
 for (const [name, end] of Object.entries({ 'forgets to stop': '', 'is killed': 'process.kill(0, 9)' })) {
   test(`a process that ${name} leaves nothing behind`, async () => {
     const options = project(`

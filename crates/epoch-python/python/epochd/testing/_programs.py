@@ -20,6 +20,8 @@ from .._errors import Error, Unavailable, UsageError
 PATIENCE_SECONDS = 60
 _LOG_BYTES_SHOWN = 4000
 _DEV = ["dev", "--ephemeral", "--port=0", "--output=json", "--test-control"]
+#: A test may replace `subprocess.run` or `subprocess.Popen`, and call `expire` from that stub.
+_Popen = subprocess.Popen
 
 
 def find(name: str) -> str:
@@ -43,21 +45,24 @@ def _environment() -> dict[str, str]:
 
 
 def run_json(program: str, arguments: Sequence[str], variables: Mapping[str, str]) -> Any:
-    ran = subprocess.run(
+    with _Popen(
         [program, "--output=json", *arguments],
         env={**_environment(), **variables},
         stdin=subprocess.DEVNULL,
-        capture_output=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
         encoding="utf-8",
-        timeout=PATIENCE_SECONDS,
-        check=False,
-    )
+    ) as ran:
+        try:
+            output, errors = ran.communicate(timeout=PATIENCE_SECONDS)
+        finally:
+            ran.kill()
     if ran.returncode != 0:
-        raise Error(f"epochctl failed: {(ran.stderr or ran.stdout).strip()}")
+        raise Error(f"epochctl failed: {(errors or output).strip()}")
     try:
-        return json.loads(ran.stdout)
+        return json.loads(output)
     except ValueError:
-        return ran.stdout
+        return output
 
 
 class DevProcess:
@@ -70,7 +75,7 @@ class DevProcess:
         with contextlib.ExitStack() as stack:
             self._log = stack.enter_context(tempfile.TemporaryFile("a+b"))
             # In a session of its own, it survives Ctrl-C, so that fixtures can still release.
-            self._process = subprocess.Popen(
+            self._process = _Popen(
                 command,
                 bufsize=0,
                 stdin=subprocess.PIPE,
