@@ -18,7 +18,7 @@ const COMMIT_NOTICE_MS = 100;
 export async function acquire(hold: Hold, { signal, barriers = [] }: GrantOptions): Promise<void> {
   let cancel = (): void => undefined;
   const cancelled = new Promise<void>((resolve) => (cancel = resolve));
-  signal?.addEventListener('abort', cancel);
+  const stopListening = signal && onAbort(signal, cancel);
   try {
     await Promise.race([take(hold, barriers), cancelled]);
     signal?.throwIfAborted();
@@ -26,8 +26,24 @@ export async function acquire(hold: Hold, { signal, barriers = [] }: GrantOption
     await pause(hold.session.isOpen ? RELEASE_MS : 0, { event: hold.end('before it was handed out') });
     throw error;
   } finally {
-    signal?.removeEventListener('abort', cancel);
+    stopListening?.();
   }
+}
+
+const listening = new WeakMap<AbortSignal, { actions: Set<() => void>; listener: () => void }>();
+
+/** Waits share one listener, since Node.js warns of a leak at a signal's eleventh. */
+function onAbort(signal: AbortSignal, action: () => void): () => void {
+  const known = listening.get(signal);
+  const actions = known?.actions ?? new Set<() => void>();
+  const listener = known?.listener ?? (() => actions.forEach((each) => each()));
+  listening.set(signal, { actions, listener });
+  actions.add(action);
+  signal.addEventListener('abort', listener);
+  return () => {
+    actions.delete(action);
+    if (actions.size === 0) signal.removeEventListener('abort', listener);
+  };
 }
 
 async function take(hold: Hold, barriers: readonly object[]): Promise<void> {

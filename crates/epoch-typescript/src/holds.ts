@@ -29,7 +29,8 @@ function releaseForgotten(): void {
 
 function releaseAtExit(): void {
   const holds = allHolds().filter((hold) => !hold.needsExpiry);
-  closeAtExit(holds.map((hold) => hold.session.path));
+  const sessions = holds.map((hold) => hold.session).filter((each) => each.isOpen && each.cluster.settings.wantsThread);
+  closeAtExit(sessions.filter((each) => !each.wasLost).map((each) => each.address));
   // A later exit handler must not take its grant for held.
   for (const hold of holds) hold.session.cell.lose('expired');
 }

@@ -12,6 +12,7 @@ import { EpochError, GrantLost, Unavailable } from './errors.js';
 import { HolderKey } from './holder-key.js';
 import { LeaseCell, type Loss } from './keepalive/cell.js';
 import { Keepalives, startThread } from './keepalive/index.js';
+import type { Address } from './keepalive/keeper.js';
 import type { GrantRequest } from './settings.js';
 import type { Call } from './transport/pool.js';
 import { warn } from './warn.js';
@@ -55,6 +56,15 @@ export class Session implements Certified {
 
   get path(): string {
     return `/v1/sessions/${this.#id}`;
+  }
+
+  get wasLost(): boolean {
+    return this.#loss !== undefined;
+  }
+
+  get address(): Address {
+    const { id: client, pool } = this.cluster;
+    return { path: this.path, client, route: pool.route, preferred: pool.preferred };
   }
 
   async acquire(): Promise<void> {
@@ -148,19 +158,12 @@ export class Session implements Certified {
   }
 
   #keepAlive(): void {
-    const { id: client, pool, settings } = this.cluster;
+    const { settings } = this.cluster;
     const { path, request } = this;
-    const terms = { path, ttlMs: request.ttlMs, cell: this.cell.buffer };
+    const terms = { ttlMs: request.ttlMs, cell: this.cell.buffer };
     const waitEndMs = nowMs() + request.waitMs + settings.deadlineMs;
     this.#keepalives = new Keepalives(path, settings.wantsThread, settings.fetch, () => this.loss());
-    this.#keepalives.order({
-      kind: 'track',
-      client,
-      route: pool.route,
-      preferred: pool.preferred,
-      waitEndMs,
-      ...terms,
-    });
+    this.#keepalives.order({ kind: 'track', ...this.address, waitEndMs, ...terms });
   }
 
   #lose(loss: Loss): void {

@@ -76,7 +76,8 @@ export function routeOf(options: ConnectOptions): Route {
   const token =
     options.token === undefined ? file('tokenFile', options) : { text: text('token', options.token).trim() };
   if (token && !isToken(token.text)) {
-    throw new UsageError(`${token.path ?? 'token'} holds no token; give printable ASCII characters without spaces`);
+    const step = 'give at most 8,192 printable ASCII characters without spaces';
+    throw new UsageError(`${token.path ?? 'token'} holds no token; ${step}`);
   }
   const given = texts('endpoints', options.endpoints ?? variable('ENDPOINTS') ?? ENDPOINTS_DEFAULT);
   const origins = (given.join().match(/[^\s,]+/g) ?? ['']).map((endpoint) => {

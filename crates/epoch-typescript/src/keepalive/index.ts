@@ -5,7 +5,7 @@ import threads from 'node:worker_threads';
 import { after, nowMs, pause } from '../clock.js';
 import type { Fetch } from '../options.js';
 import { warn } from '../warn.js';
-import { EXIT_MS, Keeper, type Order } from './keeper.js';
+import { type Address, EXIT_MS, Keeper, type Order } from './keeper.js';
 import { THREAD_SOURCE } from './thread-source.js';
 
 /** A thread that is later than this still gets its orders. */
@@ -70,11 +70,10 @@ function fallBack(cause: unknown): void {
 }
 
 /** For the process's `exit` event, after which only another thread can make calls. */
-export function closeAtExit(all: string[]): void {
-  const paths = all.filter((path) => tracked.get(path)?.isInThread);
-  if (!thread || paths.length === 0) return;
+export function closeAtExit(sessions: Address[]): void {
+  if (!thread || sessions.length === 0) return;
   const done = new Int32Array(new SharedArrayBuffer(4));
-  thread.worker.postMessage([{ kind: 'exit', paths, done } satisfies Order, nowMs()]);
+  thread.worker.postMessage([{ kind: 'exit', sessions, done } satisfies Order, nowMs()]);
   Atomics.wait(done, 0, 0, EXIT_MS);
 }
 

@@ -15,11 +15,19 @@ const TICK_MS_MIN = 15;
 /** How long the process's exit waits for its sessions to be closed. */
 export const EXIT_MS = 3000;
 
+/** A session, and the way to its cluster. */
+export interface Address {
+  path: string;
+  client: string;
+  route: Route;
+  preferred: string;
+}
+
 export type Order =
-  | ({ kind: 'track'; client: string; route: Route; preferred: string } & Terms)
+  | ({ kind: 'track' } & Address & Terms)
   | { kind: 'hold'; path: string; held: Held }
   | { kind: 'forget'; path: string }
-  | { kind: 'exit'; paths: string[]; done: Int32Array };
+  | { kind: 'exit'; sessions: Address[]; done: Int32Array };
 
 export class Keeper implements Schedule {
   offsetMs = 0;
@@ -35,7 +43,7 @@ export class Keeper implements Schedule {
     if (order.kind === 'track') this.#track(order, fetch);
     else if (order.kind === 'hold') this.#renewals.get(order.path)?.renewal.hold(order.held);
     else if (order.kind === 'forget') this.#forget(order.path);
-    else void this.#closeAll(order.paths, order.done);
+    else void this.#closeAll(order.sessions, order.done);
   }
 
   nowMs(): number {
@@ -85,15 +93,22 @@ export class Keeper implements Schedule {
     }
   }
 
-  async #closeAll(paths: string[], done: Int32Array): Promise<void> {
-    const close = async (path: string) => {
+  async #closeAll(sessions: Address[], done: Int32Array): Promise<void> {
+    const links = new Map<string, Link>();
+    const close = async ({ path, client, route, preferred }: Address) => {
       const renewal = this.#renewals.get(path)?.renewal;
-      if (!renewal) return;
-      renewal.stop();
-      const { pool, keepalives } = renewal.link;
+      renewal?.stop();
+      // A session whose release has begun is no longer tracked.
+      let link = renewal?.link ?? links.get(client);
+      if (!link) {
+        link = new Link(new Pool(route, undefined, true));
+        link.pool.preferred = preferred;
+        links.set(client, link);
+      }
+      const { pool, keepalives } = link;
       await keepalives.pass(() => call(pool, { method: 'DELETE', path }, { deadlineMs: EXIT_MS }));
     };
-    await Promise.allSettled(paths.map(close));
+    await Promise.allSettled(sessions.map(close));
     Atomics.store(done, 0, 1);
     Atomics.notify(done, 0);
   }

@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
+import { getEventListeners } from 'node:events';
 import { cpSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { describe, test } from 'node:test';
@@ -210,4 +211,21 @@ describe('grants', { concurrency: true }, () => {
       await assert.rejects(client.grant('copied'), copy.ScopeHeld);
     });
   });
+});
+
+test('many waits share one listener on a signal, which cancels them all', async () => {
+  const shutdown = new AbortController();
+  const { signal } = shutdown;
+  await client.withGrant('shared-signal', { signal }, async (g) => {
+    assert.equal(getEventListeners(signal, 'abort').length, 0);
+    const waits = Array.from({ length: 12 }, () => client.grant(g.scope, { signal, wait: '1m' }));
+    const listeners = getEventListeners(signal, 'abort').length;
+    shutdown.abort();
+    await Promise.all(waits.map((wait) => assert.rejects(wait, { name: 'AbortError' })));
+    assert.equal(listeners, 1);
+  });
+});
+
+test('the refusal of a long token names the limit', async () => {
+  await assert.rejects(connect({ endpoints, token: 'x'.repeat(8193) }).getRecord('x'), /8,192/);
 });

@@ -142,7 +142,8 @@ describe(`an event loop that is blocked for ${BLOCK_MS} ms at a TTL of ${TTL_MS}
 });
 
 describe('a process', { concurrency: true }, () => {
-  for (const [way, code] of Object.entries({ forgets: 0, 'forgets, on timers': 0, exits: 3, throws: 1 })) {
+  const codes = { forgets: 0, 'forgets, on timers': 0, exits: 3, 'exits while closing': 3, throws: 1 };
+  for (const [way, code] of Object.entries(codes)) {
     // Deno emits no `exit` event after an uncaught error.
     const skip = way === 'throws' && RUNTIME[0]?.endsWith('deno');
     test(`that ${way} ends, and gives its scope back`, { skip }, async (t) => {

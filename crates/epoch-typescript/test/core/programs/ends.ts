@@ -23,6 +23,7 @@ if (/awaits|thread/.test(way)) {
   await client.grant(way, { lockDelay: way.includes('lock delay') ? '1m' : 0 });
   // The stream of losses opens meanwhile.
   await sleep(300);
+  if (way.includes('closing')) void client.close();
   if (way.startsWith('exits')) process.exit(3);
   if (way === 'throws') throw new Error('a bug');
 }
