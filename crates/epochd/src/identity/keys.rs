@@ -92,6 +92,17 @@ fn parse_key(jwk: &Value) -> Option<IssuerKey> {
             bytes(name)?.into_iter().skip_while(|it| *it == 0),
         ))
     };
+    // Others drop a coordinate's leading zeros, although RFC 7518 forbids that.
+    let coordinate = |name| {
+        let width: usize = match jwk["crv"].as_str()? {
+            "P-256" => 32,
+            "P-384" => 48,
+            "P-521" => 66,
+            _ => return None,
+        };
+        let digits = number(name)?;
+        Some([vec![0; width.checked_sub(digits.len())?], digits].concat())
+    };
     let (kind, public, exponent) = match jwk["kty"].as_str()? {
         "RSA" => (
             "kty",
@@ -100,7 +111,7 @@ fn parse_key(jwk: &Value) -> Option<IssuerKey> {
         ),
         "EC" => (
             "crv",
-            [vec![4], bytes("x")?, bytes("y")?].concat(),
+            [vec![4], coordinate("x")?, coordinate("y")?].concat(),
             Vec::new(),
         ),
         "OKP" => ("crv", bytes("x")?, Vec::new()),
@@ -114,4 +125,26 @@ fn parse_key(jwk: &Value) -> Option<IssuerKey> {
         exponent: BoundedList::new(exponent).ok()?,
     };
     (verifies && ALGORITHMS.iter().any(|it| it.fits(&key))).then_some(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn leading_zeros_of_a_coordinate_do_not_change_the_key() {
+        for (curve, width) in [("P-256", 32), ("P-384", 48), ("P-521", 66)] {
+            let public = |lead: &[u8]| {
+                let text = URL_SAFE_NO_PAD.encode([lead, &vec![7; width - 1]].concat());
+                let key = parse_key(&json!({"kty": "EC", "crv": curve, "x": text, "y": text}));
+                key.map(|key| key.public.to_vec())
+            };
+            assert_eq!(public(&[0]).unwrap().len(), 1 + 2 * width);
+            assert_eq!(public(&[]), public(&[0]));
+            assert_eq!(public(&[0, 0]), public(&[0]));
+            assert_eq!(public(&[1, 0]), None);
+        }
+    }
 }
