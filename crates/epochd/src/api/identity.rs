@@ -13,9 +13,6 @@ use super::parse::InField as _;
 use super::{Api, ApiError, Result, rpcs};
 use crate::identity::{fetch, keys, rule};
 
-const NO_KEYS: &str =
-    "the key set has no signature key of RSA (2,048 bits or more), P-256, P-384, P-521 or Ed25519";
-
 impl Api {
     pub(super) async fn put_identity_rule(
         &self,
@@ -53,8 +50,8 @@ impl Api {
 
     /// A source that does not work is refused now, instead of each workload later.
     async fn first_keys(&self, issuer: &TokenIssuer) -> Result<IssuerKeys> {
-        let why = match self.node.fetch_keys(issuer).await {
-            Ok(keys) if keys.is_empty() => NO_KEYS.to_owned(),
+        let why = match self.node.fetch_keys(issuer, fetch::FETCH_WITHIN).await {
+            Ok(keys) if keys.is_empty() => keys::NO_KEYS.to_owned(),
             Ok(keys) => return Ok(keys),
             Err(error) => format!(
                 "node {} cannot fetch its keys: {error:#}; check the address, or give the issuer's \
@@ -159,7 +156,7 @@ fn parse_source(
     source.is_fixed = true;
     let why = match keys::parse_set(json.as_bytes()) {
         _ if discovers => "these are never fetched; leave out discovery and ca".to_owned(),
-        Ok(keys) if keys.is_empty() => NO_KEYS.to_owned(),
+        Ok(keys) if keys.is_empty() => keys::NO_KEYS.to_owned(),
         Ok(keys) => return Ok((Some(source), keys)),
         Err(error) => format!("{error:#}"),
     };

@@ -141,12 +141,12 @@ impl Api {
 }
 
 fn jwt_error(refusal: &LoginRefusal, is_key_awaited: bool) -> ApiError {
-    match refusal {
+    match refusal.issuer_to_ask() {
         // Clients retry this reason, so a new key fails no call.
-        LoginRefusal::UnknownKey { issuer, id } if is_key_awaited => {
+        Some((issuer, _)) if is_key_awaited => {
             let why = format!(
-                "the token's key {id} is not known yet, and {issuer} is asked for its keys at \
-                 most every {COOL_DOWN:?}; try again"
+                "no known key verifies the token's signature, and {issuer} is asked for new keys \
+                 at most every {COOL_DOWN:?}; try again, or check the issuer (epochctl identity list)"
             );
             ApiError::verbatim(Reason::Overloaded, why)
         }

@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::keys;
 use super::refusal::shown;
 
-/// For both requests together.
+/// How long a call waits for both requests together.
 pub(crate) const FETCH_WITHIN: Duration = Duration::from_secs(5);
 /// Holds the most keys, each with a chain of certificates.
 const DOCUMENT_BYTES_MAX: usize = 512 << 10;
@@ -60,6 +60,7 @@ impl TryFrom<String> for IssuerCredentials {
 pub(super) async fn fetch(
     issuer: &TokenIssuer,
     credentials: &[IssuerCredentials],
+    within: Duration,
 ) -> Result<IssuerKeys> {
     let name = issuer.name.as_str();
     let own = credentials.iter().find(|it| it.issuer == name);
@@ -77,8 +78,8 @@ pub(super) async fn fetch(
         let keys = get(&client, &url).await.and_then(|it| keys::parse_set(&it));
         keys.context(url)
     };
-    let fetched = tokio::time::timeout(FETCH_WITHIN, fetching).await.ok();
-    fetched.with_context(|| format!("{name} did not answer within {FETCH_WITHIN:?}"))?
+    let fetched = tokio::time::timeout(within, fetching).await.ok();
+    fetched.with_context(|| format!("{name} did not answer within {within:?}"))?
 }
 
 fn discovery_url(issuer: &str) -> Result<Url> {

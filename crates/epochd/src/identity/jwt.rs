@@ -17,6 +17,8 @@ const EARLY_MS_MAX: u64 = 60_000;
 const LATE_MS_MAX: u64 = 5_000;
 /// Keys tried for a token without a key id. It bounds what a stranger's request costs.
 const KEYS_TRIED_MAX: usize = 8;
+/// So much of a signature tells one token from another.
+const SIGNATURE_ID_BYTES: usize = 16;
 
 /// A token whose signature has not been checked.
 pub(super) struct Jwt<'a> {
@@ -64,12 +66,11 @@ impl<'a> Jwt<'a> {
         let issuer = named.as_str().and_then(|it| IdentityText::parse(it).ok());
         let issuer = issuer.filter(|issuer| known.issuer(issuer).is_some());
         let issuer = issuer.ok_or_else(|| LoginRefusal::Issuer(shown(named)))?;
-        let keys = known
-            .keys(&issuer)
-            .filter(|key| match (&key.id, id.as_str()) {
-                (Some(own), Some(id)) => own.as_str() == id,
-                _ => self.algorithm.fits(key),
-            });
+        let key_id = id.as_str().filter(|id| !id.is_empty());
+        let keys = known.keys(&issuer).filter(|key| match (&key.id, key_id) {
+            (Some(own), Some(id)) => own.as_str() == id,
+            _ => self.algorithm.fits(key),
+        });
         let keys = Vec::from_iter(keys.take(KEYS_TRIED_MAX));
         let (signed, signature) = (self.signed.as_bytes(), &self.signature);
         if keys
@@ -77,13 +78,14 @@ impl<'a> Jwt<'a> {
             .any(|key| self.algorithm.verifies(key, signed, signature))
         {
             Ok(issuer)
-        } else if keys.is_empty() && id.is_string() {
+        } else if keys.is_empty() && key_id.is_some() {
             Err(LoginRefusal::UnknownKey {
                 issuer,
                 id: shown(id),
             })
         } else {
-            Err(LoginRefusal::Signature { issuer })
+            let id = URL_SAFE_NO_PAD.encode(&signature[..signature.len().min(SIGNATURE_ID_BYTES)]);
+            Err(LoginRefusal::Signature { issuer, id })
         }
     }
 

@@ -61,12 +61,17 @@ impl JwsAlgorithm {
     }
 }
 
+pub(crate) const NO_KEYS: &str =
+    "the key set has no signature key of RSA (2,048 bits or more), P-256, P-384, P-521 or Ed25519";
+
 /// The supported signature keys of a set, in an order of their own. Other keys are skipped.
 pub(crate) fn parse_set(json: &[u8]) -> anyhow::Result<IssuerKeys> {
     const FORM: &str = r#"it is not a JSON Web Key Set, {"keys":[…]}"#;
     let set: Value = serde_json::from_slice(&epoch_core::to_utf8(json)?).context(FORM)?;
     let listed = set["keys"].as_array().context(FORM)?;
     let mut keys = Vec::from_iter(listed.iter().filter_map(parse_key));
+    // Only an empty list withdraws all keys. A damaged one must not end every lease.
+    anyhow::ensure!(listed.is_empty() || !keys.is_empty(), NO_KEYS);
     keys.sort();
     keys.dedup();
     IssuerKeys::new(keys).context("its keys")

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use epoch_consensus::clock::ticks;
 use epoch_machine::commands::PutIssuerKeys;
-use epoch_machine::{IdentityText, IssuerKeys, TokenIssuer};
+use epoch_machine::{IdentityText, IssuerKey, IssuerKeys, TokenIssuer};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +25,8 @@ const HOLDER_COOL_DOWN: Duration = Duration::from_secs(1);
 const AWAITED_FOR: Duration = Duration::from_secs(1);
 /// Unknown key ids remembered for each fetch. Callers with further ones are told to retry.
 const UNKNOWN_IDS_MAX: usize = 1_024;
+/// Nobody waits for the whole of a background fetch, so it can outlast a lost DNS packet.
+const BACKGROUND_FETCH_WITHIN: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Who presents a token that the known keys do not verify.
@@ -50,11 +52,26 @@ struct FetchState {
     begun_for_holder: Option<Instant>,
     /// Cancelled when the running fetch ends.
     running: Option<CancellationToken>,
-    /// Key ids that were presented since the latest fetch began.
+    /// Ids of keys and signatures that were presented since the latest fetch began.
     wanted: BTreeSet<String>,
-    /// Key ids that were presented before the last finished fetch began.
+    /// Those that were presented before the last successful fetch began.
     looked_for: BTreeSet<String>,
+    /// The keys that fetches have added lately, and when.
+    new_keys: BTreeMap<IssuerKey, Instant>,
     report: FetchReport,
+}
+
+impl FetchState {
+    /// A replica or a cache of the issuer may lack a new key for a while, which does not withdraw it.
+    fn with_new_keys(&mut self, known: &[IssuerKey], fetched: IssuerKeys) -> IssuerKeys {
+        self.new_keys
+            .retain(|key, added| known.contains(key) && added.elapsed() < REFRESH_INTERVAL);
+        let added = fetched.iter().filter(|key| !known.contains(key));
+        self.new_keys
+            .extend(added.map(|key| (key.clone(), Instant::now())));
+        let all = BTreeSet::from_iter(fetched.iter().chain(self.new_keys.keys()).cloned());
+        IssuerKeys::new(Vec::from_iter(all)).unwrap_or(fetched)
+    }
 }
 
 /// The fetches of one node.
@@ -131,24 +148,22 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 impl Node {
     /// On the leader: looks for a refused token's key, if a cool-down allows it. Returns whether a
-    /// fetch that has not ended yet may still find its key id.
+    /// fetch that has not ended yet may still find it.
     pub(crate) async fn look_for_key(
         self: &Arc<Self>,
         refusal: &LoginRefusal,
         asker: KeyAsker,
     ) -> bool {
         let known = self.state.read().identity();
-        let issuer = refusal.issuer_to_ask().and_then(|name| known.issuer(name));
-        let Some(issuer) = issuer.filter(|issuer| !issuer.source.is_fixed) else {
+        let Some((name, id)) = refusal.issuer_to_ask() else {
             return false;
         };
-        let id = match refusal {
-            LoginRefusal::UnknownKey { id, .. } => Some(id),
-            _ => None,
+        let Some(issuer) = known.issuer(name).filter(|issuer| !issuer.source.is_fixed) else {
+            return false;
         };
         let running = self.key_fetches.with(&issuer.name, |state| {
             if state.wanted.len() < UNKNOWN_IDS_MAX {
-                state.wanted.extend(id.cloned());
+                state.wanted.insert(id.clone());
             }
             let is_due = match asker {
                 KeyAsker::Stranger => is_over(COOL_DOWN, state.begun),
@@ -169,11 +184,7 @@ impl Node {
             };
             let _late = timeout_at(begun + patience, ended.cancelled()).await;
         }
-        id.is_some_and(|id| {
-            !self
-                .key_fetches
-                .with(&issuer.name, |it| it.looked_for.contains(id))
-        })
+        !self.key_fetches.with(name, |it| it.looked_for.contains(id))
     }
 
     /// The fetch has its own task, so it ends even if its caller goes away.
@@ -190,18 +201,29 @@ impl Node {
                     (None, Some(_)) => tracing::info!(%name, "an issuer's keys were fetched again"),
                     _ => {}
                 }
+                if error.is_none() {
+                    state.looked_for = wanted;
+                }
                 let fetched_ms = fetched_ms.or(state.report.fetched_ms);
                 state.report = FetchReport { fetched_ms, error };
-                (state.running, state.looked_for) = (None, wanted);
+                state.running = None;
             });
             ended.cancel();
         }));
     }
 
     async fn refresh_keys(&self, issuer: &TokenIssuer) -> anyhow::Result<()> {
-        let keys = self.fetch_keys(issuer).await?;
-        let known = self.state.read().identity();
-        if !known.keys(&issuer.name).eq(keys.iter()) {
+        let stored = || Vec::from_iter(self.state.read().identity().keys(&issuer.name).cloned());
+        let known = stored();
+        let fetched = self.fetch_keys(issuer, BACKGROUND_FETCH_WITHIN).await?;
+        if stored() != known {
+            // An operator has had them fetched meanwhile, perhaps to withdraw one.
+            return Ok(());
+        }
+        let keys = self
+            .key_fetches
+            .with(&issuer.name, |it| it.with_new_keys(&known, fetched));
+        if *keys != *known {
             let command = PutIssuerKeys {
                 issuer: issuer.clone(),
                 keys,
@@ -212,9 +234,13 @@ impl Node {
     }
 
     /// Asks the issuer now, and stores nothing.
-    pub(crate) async fn fetch_keys(&self, issuer: &TokenIssuer) -> anyhow::Result<IssuerKeys> {
+    pub(crate) async fn fetch_keys(
+        &self,
+        issuer: &TokenIssuer,
+        within: Duration,
+    ) -> anyhow::Result<IssuerKeys> {
         self.metrics.issuer_fetches.increment(1);
-        let fetched = Box::pin(fetch::fetch(issuer, &self.key_fetches.credentials)).await;
+        let fetched = Box::pin(fetch::fetch(issuer, &self.key_fetches.credentials, within)).await;
         fetched.inspect_err(|_| self.metrics.issuer_fetches_failed.increment(1))
     }
 }

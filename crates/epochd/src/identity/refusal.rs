@@ -29,7 +29,11 @@ pub(crate) enum LoginRefusal {
     )]
     UnknownKey { issuer: IdentityText, id: String },
     #[error("the token's signature does not verify with the keys of {issuer}; get a new token")]
-    Signature { issuer: IdentityText },
+    Signature {
+        issuer: IdentityText,
+        /// The signature's first bytes. An issuer may have replaced a key and kept its id.
+        id: String,
+    },
     #[error(
         "the token expired {0} s ago; get a new one, and keep it in a token file, which clients read again for each call"
     )]
@@ -59,10 +63,10 @@ pub(crate) enum LoginRefusal {
 }
 
 impl LoginRefusal {
-    /// The issuer whose newer keys might verify the token.
-    pub(crate) fn issuer_to_ask(&self) -> Option<&IdentityText> {
+    /// The issuer whose newer keys might verify the token, and an id of what is looked for.
+    pub(crate) fn issuer_to_ask(&self) -> Option<(&IdentityText, &String)> {
         match self {
-            Self::UnknownKey { issuer, .. } | Self::Signature { issuer } => Some(issuer),
+            Self::UnknownKey { issuer, id } | Self::Signature { issuer, id } => Some((issuer, id)),
             _ => None,
         }
     }

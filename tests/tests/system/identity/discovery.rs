@@ -109,3 +109,58 @@ async fn a_withdrawn_key_stops_working_although_no_new_one_is_presented() -> Res
     eventually!(rig.whoami(&token).await?.status == 401);
     rig.cluster.unharmed()
 }
+
+/// Returns when a new fetch has ended. A keepalive under an unknown key causes one soonest.
+async fn fetch_again(rig: &IdentityRig, session: &str) -> Result<()> {
+    let token = rig
+        .key
+        .sign(json!({"kid": "unknown"}), &rig.claims(json!({})))?;
+    let holder = rig.cluster.client(1)?.with_token(Some(&token));
+    let path = format!("/v1/sessions/{session}/keepalive");
+    let before = rig.issuer.requests(DISCOVERY);
+    eventually!({
+        let has_begun = rig.issuer.requests(DISCOVERY) > before;
+        holder.post(&path, &json!({})).await?;
+        has_begun
+    });
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_a_lagging_or_an_overtaken_answer_changes_no_key() -> Result<()> {
+    let mut rig = IdentityRig::start(1, &[]).await?;
+    let key = JwtSigner::new("ES256", "second")?;
+    let old = rig.token(json!({}))?;
+    let new = key.sign(json!({}), &rig.claims(json!({})))?;
+    let worker = rig.cluster.client(1)?.with_token(Some(&old));
+    let session = worker.open("worker", "10m").await?;
+
+    rig.issuer.answer(KEYS, "200 OK", &json!({"keys": [{}]}));
+    rig.whoami(&new).await?;
+    fetch_again(&rig, &session).await?;
+    rig.principal(&old).await?;
+    says(&rig.whoami(&new).await?, 429, "try again")?;
+
+    for published in [&[&rig.key, &key][..], &[&rig.key]] {
+        rig.issuer.publish(published);
+        fetch_again(&rig, &session).await?;
+        rig.principal(&new).await?;
+    }
+
+    let url = &rig.issuer.url;
+    let slow = json!({"issuer": url, "jwks_uri": format!("{url}/slow")});
+    rig.issuer.answer(DISCOVERY, "200 OK", &slow);
+    let withdrawal = async {
+        eventually!(rig.issuer.requests("/slow") > 0);
+        rig.issuer.publish(&[&key]);
+        rig.put(json!({"discovery": true})).await?.ok()?;
+        // No later fetch may repair the keys.
+        rig.issuer.answer(KEYS, "500 Error", &json!({}));
+        rig.issuer
+            .answer("/slow", "200 OK", &json!({"keys": [rig.key.jwk()]}));
+        Ok(())
+    };
+    tokio::try_join!(fetch_again(&rig, &session), withdrawal)?;
+    assert_ne!(rig.whoami(&old).await?.status, 200);
+    rig.cluster.unharmed()
+}

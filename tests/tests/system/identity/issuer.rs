@@ -21,7 +21,7 @@ pub(super) struct LocalIssuer {
     pub(super) url: String,
     /// Its self-signed certificate, as PEM.
     pub(super) ca: String,
-    /// Whole replies, by path. A request for another path hangs.
+    /// Whole replies, by path. A request for another path hangs, until that has a reply.
     replies: watch::Sender<BTreeMap<&'static str, String>>,
     heads: watch::Sender<Vec<String>>,
 }
@@ -64,9 +64,8 @@ impl LocalIssuer {
         }
         self.heads.send_modify(|heads| heads.push(head.clone()));
         let path = head.split(' ').nth(1).unwrap_or_default();
-        let Some(reply) = self.replies.borrow().get(path).cloned() else {
-            return std::future::pending().await;
-        };
+        let mut replies = self.replies.subscribe();
+        let reply = replies.wait_for(|all| all.contains_key(path)).await?[path].clone();
         stream.write_all(reply.as_bytes()).await?;
         Ok(stream.shutdown().await?)
     }

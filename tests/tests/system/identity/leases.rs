@@ -95,6 +95,20 @@ async fn a_lease_a_watch_a_wait_and_a_run_outlive_their_token_and_its_key() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_is_replaced_under_its_id_fails_no_call() -> Result<()> {
+    let second = JwtSigner::new("ES256", "first")?;
+    let mut rig = IdentityRig::start(1, &[]).await?;
+    let forged = JwtSigner::new("ES256", "first")?.sign(json!({}), &rig.claims(json!({})))?;
+    // A cool-down runs after this.
+    rig.whoami(&forged).await?;
+    rig.key = second;
+    rig.issuer.publish(&[&rig.key]);
+    hold(rig.worker(&rig.token(json!({}))?)?, TTL).await?;
+    eventually!(says(&rig.whoami(&forged).await?, 401, "signature").is_ok());
+    rig.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_outage_ends_no_lease_across_a_failover_and_a_restart_of_all_nodes() -> Result<()> {
     let mut rig = IdentityRig::start(3, &[]).await?;
     let client = rig.worker(&rig.token(json!({}))?)?;
