@@ -127,6 +127,28 @@ async fn connections_on_every_listener_leave_files_for_the_log_and_room_for_a_pr
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn loss_streams_leave_half_of_the_connections_for_keepalives() -> Result<()> {
+    let mut cluster = Cluster::init_nodes(1, &[])?;
+    let node = serve(&cluster, &[]).await?;
+    let client = cluster.client(1)?;
+    let path = format!("/v1/sessions/{}/losses", client.open("a", "1h").await?);
+    let mut open = Vec::new();
+    for _ in 0..576 / 2 {
+        open.push(
+            client
+                .request("GET", &path)?
+                .send()
+                .await?
+                .error_for_status()?,
+        );
+    }
+    assert_eq!(client.request("GET", &path)?.send().await?.status(), 429);
+    drop(open);
+    stop(node).await?;
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_refuses_its_long_calls_and_cuts_none_off() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let [leader, follower, _] = cluster.roles().await?;

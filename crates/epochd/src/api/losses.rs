@@ -35,7 +35,8 @@ impl Api {
     ) -> Result<impl Stream<Item = KeepAliveResponse> + Send + use<>> {
         let session = parse::session_id(session)?;
         let caller = self.admit_locally(LOSSES, AccessTarget::Nothing).await?;
-        let Some(permit) = self.node.loss_stream_quota.try_acquire(caller.as_ref()) else {
+        let connection = self.connection.as_ref();
+        let Some(permit) = connection.and_then(|it| it.reserve_loss_stream(caller.as_ref())) else {
             let why =
                 "this node is at its limit of loss streams, or this principal has half of them";
             return Err(ApiError::new(Reason::WatchLimit, why));

@@ -36,7 +36,7 @@ pub(crate) use self::serve::{Http2Limits, serve};
 use self::table::ConnectionTable;
 pub(crate) use self::table::Evicted;
 use crate::metrics::ConnectionMetrics;
-use crate::quotas::Quota;
+use crate::quotas::{Quota, QuotaPermit};
 
 /// How often idle unproven connections are closed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,6 +48,8 @@ pub(crate) struct Connections {
     /// A permit for each socket. The table forgets an evicted connection before its socket closes.
     sockets: Arc<Semaphore>,
     large_replies: Quota,
+    /// Over HTTP/1.1 each takes a socket, and keepalives need the others.
+    loss_streams: Quota,
     pub(crate) metrics: ConnectionMetrics,
 }
 
@@ -60,6 +62,7 @@ impl Connections {
             table: Mutex::new(ConnectionTable::new(open_max)),
             sockets: Arc::new(Semaphore::new(sockets)),
             large_replies: Quota::new(large_reply::PER_LISTENER_MAX),
+            loss_streams: Quota::new(sockets / 2),
             metrics,
         })
     }
@@ -151,6 +154,10 @@ impl ConnectionHandle {
         if !self.is_proven() && self.connections.update(|table| table.prove(self.id, who)) {
             self.proven.store(true, Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn reserve_loss_stream(&self, who: Option<&Principal>) -> Option<QuotaPermit> {
+        self.connections.loss_streams.try_acquire(who)
     }
 
     /// Counts a request as in flight. Requests on a proven connection are not counted.

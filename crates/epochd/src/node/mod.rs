@@ -96,7 +96,6 @@ pub(crate) struct Node {
     /// Notifies keepalive streams of lost grants.
     pub(crate) notices: Notices,
     pub(crate) watch_quota: Quota,
-    pub(crate) loss_stream_quota: Quota,
     pub(crate) backup_quota: Quota,
     /// Serializes reads of many rows, so that they cannot starve heartbeats.
     pub(crate) scans: Semaphore,
@@ -176,7 +175,6 @@ impl Node {
             watches,
             notices,
             watch_quota: Quota::new(WATCHES_MAX),
-            loss_stream_quota: Quota::new(WATCHES_MAX),
             backup_quota: Quota::new(BACKUPS_MAX),
             scans: Semaphore::new(1),
             leases: Mutex::default(),
