@@ -30,7 +30,7 @@ impl<S> GatewayService<S> {
         B: Default,
         R: Body<Error: Into<BoxError>>,
     {
-        let url = self.layer.origin.url("/.epoch/barrier");
+        let url = format!("{}/.epoch/barrier", self.layer.base);
         let mut last = Error::unavailable(None, "it did not answer".to_owned());
         let attempts = async {
             loop {
@@ -54,7 +54,7 @@ impl<S> GatewayService<S> {
         let grant = &self.layer.grant;
         match receipt["raised"].as_bool() {
             Some(raised) if receipt["scope"] == grant.scope().as_str() => Ok(Receipt {
-                resource: self.layer.origin.url(""),
+                resource: self.layer.base.to_string(),
                 scope: grant.scope().clone(),
                 incarnation: grant.incarnation(),
                 epoch: grant.epoch(),

@@ -37,25 +37,29 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// redirects off below the layer.
 #[derive(Debug, Clone)]
 pub struct GatewayLayer {
-    pub(super) origin: Origin,
+    origin: Origin,
+    /// The gateway's URL, without a final slash.
+    pub(super) base: Arc<str>,
     pub(super) grant: Grant,
     key: Option<Arc<HolderKey>>,
 }
 
 impl GatewayLayer {
-    /// Only the scheme, host and port of `url` count.
+    /// Fences all requests to the scheme, host and port of `url`. A barrier is sent under its path.
     ///
     /// # Errors
     /// `url` is not an `http://` or `https://` URL, or has a user name.
     pub fn new(url: &str, grant: &Grant) -> Result<Self, Error> {
-        let origin = url.parse().ok().and_then(|url| Origin::of(&url));
         let unusable = || {
             Error::usage(format!(
                 "{url:?} is not a gateway's URL; write it as in http://127.0.0.1:7680"
             ))
         };
+        let url = url.parse().ok().ok_or_else(unusable)?;
+        let origin = Origin::of(&url).ok_or_else(unusable)?;
         Ok(Self {
-            origin: origin.ok_or_else(unusable)?,
+            base: origin.url(url.path().trim_end_matches('/')).into(),
+            origin,
             grant: grant.clone(),
             key: None,
         })

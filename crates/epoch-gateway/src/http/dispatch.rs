@@ -51,6 +51,10 @@ impl Server {
         if path.first().is_some_and(|it| it == ".epoch") {
             return Box::pin(self.own(&site, head, &path[1..].join("/"))).await;
         }
+        // An ingress may route by a prefix, so clients append this to their whole URL.
+        if matches!(&path[..], [.., folder, name] if folder == ".epoch" && name == "barrier") {
+            return Box::pin(self.own(&site, head, "barrier")).await;
+        }
         if let Some(tools) = &site.tools
             && head.uri.path().trim_end_matches('/') == site.upstream.mcp_path
         {

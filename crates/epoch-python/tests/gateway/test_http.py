@@ -205,6 +205,18 @@ def test_a_barrier_needs_a_gateway(client: epochd.Client, stage: Stage) -> None:
             pytest.fail("the block has begun")
 
 
+def test_a_barrier_goes_where_an_ingress_has_mounted_the_gateway(
+    client: epochd.Client, stage: Stage
+) -> None:
+    api = stage.api().url
+    mounted = epochd.Gateway(stage.gateway(api, "--proof") + "/pay/")
+    with client.grant(new_job(), proof=True, barriers=[mounted]):
+        pass
+    wrong = client.grant(new_job(), barriers=[epochd.Gateway(f"{api}/pay/")])
+    with pytest.raises(epochd.UsageError, match=r"/pay/\.epoch/barrier answered"), wrong:
+        pytest.fail("the block has begun")
+
+
 def test_a_barrier_verifies_tls(client: epochd.Client, stage: Stage) -> None:
     cert, key = str(stage.folder / "cert.pem"), str(stage.folder / "key.pem")
     command = (

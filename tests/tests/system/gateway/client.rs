@@ -130,7 +130,8 @@ async fn a_barrier_waits_for_the_earlier_holders_call() -> Result<()> {
     let slow = tokio::spawn(old.oneshot(fixture.mail("slow")?));
     eventually!(!mails.sent.lock().await.is_empty());
 
-    let mut new = http(&fixture.layer(&fixture.successor().await?)?)?;
+    let mounted = fixture.gateway.url("/pay/");
+    let mut new = http(&GatewayLayer::new(&mounted, &fixture.successor().await?)?)?;
     let barrier = tokio::spawn(async move { new.barrier(wait::BOUND).await });
     let metrics = fixture.gateway.url("/.epoch/metrics");
     let is_refusal = |line: &str| line.contains("CALL_IN_FLIGHT") && !line.ends_with(" 0");
@@ -144,7 +145,9 @@ async fn a_barrier_waits_for_the_earlier_holders_call() -> Result<()> {
     );
     ensure!(!barrier.is_finished());
     mails.finish.notify_one();
-    assert_eq!(barrier.await??.scope.as_str(), SCOPE);
+    let receipt = barrier.await??;
+    assert_eq!(receipt.scope.as_str(), SCOPE);
+    assert_eq!(receipt.resource + "/", mounted);
     ensure!(slow.await??.status().is_success());
     fixture.cluster.unharmed()
 }

@@ -7,6 +7,7 @@ import http.client
 import ssl
 import time
 from typing import TypeVar
+from urllib.parse import quote, urlsplit
 
 from .._errors import Error, UsageError, from_gateway
 from .._lease import Lease
@@ -26,9 +27,10 @@ _ANSWER_BYTES_MAX = 64 * 1024
 class Gateway:
     """An `epoch-gateway` that serves HTTP. It fences clients, and can be one of `barriers`.
 
-    Only the scheme, host and port of `url` count. A request carries the innermost grant whose scope
-    begins with `scope_prefix`. A barrier is repeated for `barrier_wait` while an earlier call is in
-    flight or the gateway cannot serve. It has its own connection, which uses `barrier_tls`.
+    A request to the scheme, host and port of `url` carries the innermost grant whose scope begins
+    with `scope_prefix`. A barrier is sent under the path of `url`, and is repeated for
+    `barrier_wait` while an earlier call is in flight or the gateway cannot serve. It has its own
+    connection, which uses `barrier_tls`.
     """
 
     def __init__(
@@ -74,11 +76,13 @@ class Gateway:
             lease.over.wait(BARRIER_PAUSE_SECONDS)
 
     def _send_barrier(self, lease: Lease, deadline: float) -> Error | None:
-        url = self._origin + _BARRIER_PATH
+        prefix = urlsplit(self.url.strip()).path.rstrip("/")
+        path = quote(prefix, safe="/%:@!$&'()*+,;=") + _BARRIER_PATH
+        url = self._origin + path
         timeout = attempt_seconds(deadline)
         try:
             with contextlib.closing(self._connection(timeout)) as connection:
-                connection.request("POST", _BARRIER_PATH, headers=headers_for(lease, "POST", url))
+                connection.request("POST", path, headers=headers_for(lease, "POST", url))
                 with connection.getresponse() as answer:
                     body = answer.read(_ANSWER_BYTES_MAX)
         except ssl.SSLCertVerificationError as error:
