@@ -47,7 +47,6 @@ pub(crate) struct Check<T = String> {
 pub(crate) struct Write<'a> {
     pub(crate) credentials: Credentials,
     pub(crate) intent: Option<&'a str>,
-    pub(crate) expected_revision: Option<&'a str>,
     /// What is called, such as `POST /mail?to=a`.
     pub(crate) operation: &'a str,
     pub(crate) content: PayloadDigest,
@@ -157,10 +156,8 @@ impl Rule {
             "intent" => Ok(intent.as_ref().map(|id| id.as_str().to_owned())),
             _ => values(name),
         };
-        let revision = write
-            .expected_revision
-            .map(|it| it.trim().parse())
-            .transpose();
+        let revision = write.credentials.expected_revision.as_ref();
+        let revision = revision.map(|it| it.trim().parse()).transpose();
         let wrong = |_| Refusal::invalid("the expected revision must be a whole number");
         let call = Call {
             id: Uuid::now_v7(),

@@ -47,6 +47,8 @@ pub(crate) enum Target<S> {
 pub(crate) struct Credentials {
     pub(crate) certificate: Option<String>,
     pub(crate) proof: Option<Proof>,
+    /// A client that knows of its loss sends one that no scope reaches.
+    pub(crate) expected_revision: Option<String>,
 }
 
 /// A proof of possession, and the request that it must be for.

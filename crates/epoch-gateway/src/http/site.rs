@@ -115,6 +115,7 @@ impl Site {
         let path = head.uri.path();
         Ok(Credentials {
             certificate: header(&head.headers, "epoch-certificate")?.map(Into::into),
+            expected_revision: header(&head.headers, "epoch-expected-revision")?.map(Into::into),
             proof: header(&head.headers, "epoch-proof")?.map(|text| Proof {
                 text: text.to_owned(),
                 method: head.method.to_string(),

@@ -59,7 +59,6 @@ pub(crate) fn action(
         credentials,
         // The IETF's draft puts it in quotes, and most clients do not.
         intent: header(&head.headers, "idempotency-key")?.map(|it| it.trim_matches('"')),
-        expected_revision: header(&head.headers, "epoch-expected-revision")?,
         operation: &operation,
         content: content.digest,
         summary: request::summary(head),

@@ -195,7 +195,7 @@ impl Wrapper<'_> {
             message,
             Credentials {
                 certificate,
-                proof: None,
+                ..Credentials::default()
             },
         )
     }

@@ -82,6 +82,9 @@ impl Tools {
         credentials.certificate = own("certificate")
             .map(Into::into)
             .or(credentials.certificate);
+        credentials.expected_revision = own("expected-revision")
+            .map(Into::into)
+            .or(credentials.expected_revision);
         if let Some(text) = own("proof") {
             credentials.proof = Some(Proof {
                 text: text.into(),
@@ -101,7 +104,6 @@ impl Tools {
         rule.action(Write {
             credentials,
             intent: own("intent"),
-            expected_revision: own("expected-revision"),
             operation: &operation,
             content: json::digest(arguments)?,
             summary: excerpt(&operation),

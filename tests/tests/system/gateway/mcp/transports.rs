@@ -65,6 +65,8 @@ async fn headers_must_agree(site: &Site, wire: &mut Http) -> Result<()> {
             .header("mcp-method", "tools/call")
             .header("mcp-name", "send")
     };
+    let stale = post().header("epoch-expected-revision", "99");
+    assert_refused(&stale.answer().await?.json(), "REVISION_MISMATCH");
     for status in [200, 404, 200, 500] {
         let caller = post().start();
         let held = site.upstream.held("mcp").await?;
