@@ -36,6 +36,10 @@ async fn clients_call_a_follower_over_tls_and_their_mistakes_are_named() -> Resu
     let cluster = &shell.cluster;
     let follower = cluster.all_but(cluster.leader().await?)[0];
     let (address, port) = client_address(cluster, follower)?;
+    // A load balancer's checks are no failed handshakes.
+    for _ in 0..20 {
+        std::net::TcpStream::connect(&address)?;
+    }
     // With a CA, an endpoint without a scheme means TLS.
     let flags = format!("--endpoints {address} --ca client-ca.pem");
     let session = shell
@@ -62,7 +66,8 @@ async fn clients_call_a_follower_over_tls_and_their_mistakes_are_named() -> Resu
     let client = JsonClient::over_tls(&address, &read("client-ca.pem")?, Some(&identity))?;
     assert_eq!(client.cluster().await?["node"], follower);
     // The admin listener has the same certificate.
-    cluster.metric(follower, "epochd_is_leader").await?;
+    let failed = cluster.metric(follower, "epochd_tls_handshakes_failed_total");
+    assert!(failed.await? < 20);
 
     // 0.0.0.0 does not count as loopback, and leads to this node and no other host.
     fs::write(cluster.path().join("token"), "s3cret")?;

@@ -120,6 +120,9 @@ impl<T: ListenerTls> Acceptor<T> {
                 self.report(None, why);
             }
             handshakes.spawn(async move {
+                if acceptor.is_port_check(&stream, &guard).await {
+                    return;
+                }
                 match acceptor.handshake(stream, guard).await {
                     // The send fails only if the server has stopped.
                     Ok(connection) => drop(acceptor.ready.send(connection).await),
@@ -130,6 +133,16 @@ impl<T: ListenerTls> Acceptor<T> {
                 }
             });
         }
+    }
+
+    /// A load balancer checks a port by closing it without a byte. That is no failed handshake.
+    async fn is_port_check(&self, stream: &TcpStream, guard: &ConnectionGuard) -> bool {
+        if self.tls.server_config().is_none() {
+            return false;
+        }
+        let closing = &guard.handle.closing;
+        let first = closing.run_until_cancelled(stream.peek(&mut [0])).await;
+        matches!(first, Some(Ok(0) | Err(_)))
     }
 
     async fn handshake(
