@@ -1,7 +1,7 @@
 // What a call to a gateway carries and what its refusal means, over HTTP and MCP alike.
 
-import { setTimeout as sleep } from 'node:timers/promises';
-import { CallInDoubt, CertificateInvalid, type EpochError, GrantLost } from '../errors.js';
+import { after, nowMs, pause } from '../clock.js';
+import { CallInDoubt, CertificateInvalid, type EpochError, fromGateway, GrantLost } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { type Duration, durationMs, text } from '../values.js';
 
@@ -59,25 +59,35 @@ export function refused(lease: Lease | undefined, refusal: EpochError): EpochErr
   return new Kind(loss.message, { ...loss.detail, gateway: refusal.detail.gateway });
 }
 
+/** The refusal of a barrier that got no answer. `gateway` is an origin, or `mcp`. */
+export function unreachable(gateway: string, cause: unknown): EpochError {
+  const place = gateway === 'mcp' ? 'over MCP' : `at ${gateway}`;
+  const message = `the barrier ${place} failed: ${String(cause)}; check that the gateway runs`;
+  return fromGateway(gateway, 'NOT_FORWARDED', message);
+}
+
 /** Repeats a barrier. `attempt` returns its refusal, if there is one. */
 export async function repeatBarrier(
   lease: Lease,
   waitMs: number,
   attempt: (timeoutMs: number) => Promise<EpochError | undefined>,
 ): Promise<void> {
-  const deadline = performance.now() + waitMs;
+  const deadline = nowMs() + waitMs;
   // Waiting for the predecessor's call is not stalling.
-  const progress = setInterval(() => lease.progress(), PAUSE_MS);
+  let stopProgress = after(PAUSE_MS, function report() {
+    lease.progress();
+    stopProgress = after(PAUSE_MS, report);
+  });
   try {
     for (;;) {
-      const refusal = await attempt(Math.ceil(Math.max(deadline - performance.now(), ATTEMPT_MS_MIN)));
+      const refusal = await attempt(Math.ceil(Math.max(deadline - nowMs(), ATTEMPT_MS_MIN)));
       if (!refusal) return;
       const error = refused(lease, refusal);
-      if (!error.retryable || performance.now() >= deadline) throw error;
-      await sleep(PAUSE_MS);
+      if (!error.retryable || nowMs() >= deadline) throw error;
+      await pause(PAUSE_MS);
     }
   } finally {
-    clearInterval(progress);
+    stopProgress();
   }
 }
 

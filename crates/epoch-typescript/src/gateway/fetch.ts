@@ -3,7 +3,7 @@
 // `fetch` copies unknown headers into a redirect, also to another origin. So redirects are followed
 // here, by the rules of the Fetch standard, and each hop gets credentials of its own or none.
 
-import { setTimeout as sleep } from 'node:timers/promises';
+import { nowMs, pause } from '../clock.js';
 import { CallInFlight } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { PAUSE_MS, refused, WAIT_MS } from './call.js';
@@ -59,7 +59,7 @@ async function bodyOf(request: Request, signal: AbortSignal | null | undefined):
 }
 
 async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, hop: Hop): Promise<Response> {
-  const deadline = performance.now() + ('idempotency-key' in hop.headers ? WAIT_MS : 0);
+  const deadline = nowMs() + ('idempotency-key' in hop.headers ? WAIT_MS : 0);
   for (;;) {
     hop.signal?.throwIfAborted();
     const headers = { ...hop.headers, ...headersFor(lease, hop.method, url) };
@@ -68,8 +68,8 @@ async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, h
     if (!refusal) return response;
     const error = refused(lease, refusal);
     // An SDK does not know our error, and would give up a retry that is safe.
-    if (!(error instanceof CallInFlight) || performance.now() >= deadline) throw error;
-    await sleep(PAUSE_MS);
+    if (!(error instanceof CallInFlight) || nowMs() >= deadline) throw error;
+    await pause(PAUSE_MS);
   }
 }
 

@@ -1,10 +1,11 @@
 // A gateway that serves HTTP, and its barrier.
 
+import { after } from '../clock.js';
 import { currentLease } from '../current.js';
-import { type EpochError, fromGateway, UsageError } from '../errors.js';
+import { type EpochError, UsageError } from '../errors.js';
 import { type BarrierTarget, type Lease, RAISE_BARRIER } from '../lease.js';
 import { checkOptions, text } from '../values.js';
-import { type FenceOptions, type FenceSettings, membersOf, repeatBarrier, settingsOf } from './call.js';
+import { type FenceOptions, type FenceSettings, membersOf, repeatBarrier, settingsOf, unreachable } from './call.js';
 import { fetchUnder } from './fetch.js';
 import { headersFor, jsonObject, parseUrl, refusalOf, startOfBody } from './wire.js';
 
@@ -58,29 +59,29 @@ export class Gateway implements BarrierTarget {
 
   async #sendBarrier(lease: Lease, timeoutMs: number): Promise<EpochError | undefined> {
     const send = this.#send;
-    const url = new URL('/.epoch/barrier', this.#origin);
+    const url = new URL(this.url);
+    // Under the URL's path, since a proxy may serve another gateway at its root.
+    url.pathname = url.pathname.replace(/\/*$/, '/.epoch/barrier');
     const headers = headersFor(lease, 'POST', url);
     let response, receipt;
+    const timeout = new AbortController();
+    const cancelTimer = after(timeoutMs, () => timeout.abort(new Error('no answer in time')));
     try {
-      const signal = AbortSignal.timeout(timeoutMs);
-      response = await send(url.href, { method: 'POST', headers, redirect: 'manual', signal });
+      response = await send(url.href, { method: 'POST', headers, redirect: 'manual', signal: timeout.signal });
       const refusal = await refusalOf(this.#origin, response);
       if (refusal) return refusal;
       receipt = jsonObject(await startOfBody(response));
     } catch (error) {
       const cause = membersOf(error).cause ?? error;
-      if (!UNTRUSTED.test(String(membersOf(cause).code))) return this.#unreachable(cause);
+      if (!UNTRUSTED.test(String(membersOf(cause).code))) return unreachable(this.#origin, cause);
       const nextStep = 'name its CA in NODE_EXTRA_CA_CERTS, or give Gateway a `fetch` that trusts it';
       throw new UsageError(`${url.href}: ${String(cause)}; ${nextStep}`, {}, { cause });
+    } finally {
+      cancelTimer();
     }
-    if (response.status >= 500) return this.#unreachable(`HTTP ${response.status}`);
+    if (response.status >= 500) return unreachable(this.#origin, `HTTP ${response.status}`);
     if (response.status === 200 && receipt.scope === lease.scope) return undefined;
     const nextStep = 'give the URL of epoch-gateway, not that of its upstream';
     throw new UsageError(`${url.href} answered ${response.status} without a receipt; ${nextStep}`);
-  }
-
-  #unreachable(cause: unknown): EpochError {
-    const message = `the barrier at ${this.#origin} failed: ${String(cause)}; check that the gateway runs`;
-    return fromGateway(this.#origin, 'NOT_FORWARDED', message);
   }
 }

@@ -1,4 +1,4 @@
-// Tool calls and the barrier in the official MCP SDK's `Client`, versions 1 and 2.
+// Tool calls and the barrier in an MCP client.
 //
 // `request` chooses the grant and the intent. The transport adds the credentials, since one request
 // can take several rounds: each needs a proof of its own, and the grant may be lost in between.
@@ -16,37 +16,15 @@ import {
   refused,
   repeatBarrier,
   settingsOf,
+  unreachable,
 } from './call.js';
 import { UnansweredIntents } from './intents.js';
+import { ANY_RESULT, isAnswer, outageOf, replaceRequest, sdkOf } from './sdks.js';
+import type { McpClient, Message, SdkClient, Send } from './sdks.js';
 
 /** A tool call has no URL of its own, so its proof names this one. */
 const PROOF_URL = 'https://mcp.invalid/';
-/** The codes of version 1's own errors: a closed connection, and a time-out or an abort. */
-const LOCAL_CODES = [-32000, -32001];
 const SETTINGS = Symbol.for('epochd.fenceTools');
-/** A result schema that accepts anything, in the forms of both versions. */
-const ANY_RESULT = {
-  safeParse: (data: unknown) => ({ success: true, data }),
-  '~standard': { version: 1, vendor: 'epochd', validate: (value: unknown) => ({ value }) },
-};
-
-/** The `Client` of `@modelcontextprotocol/client` or of `@modelcontextprotocol/sdk`. */
-export interface McpClient {
-  request(...args: never[]): Promise<unknown>;
-  callTool(...args: never[]): Promise<unknown>;
-  readonly transport: unknown;
-}
-
-interface Message {
-  method?: string;
-  params?: { name?: string; arguments?: unknown; taskId?: unknown; _meta?: Record<string, unknown> };
-}
-type Send = (message: Message, ...rest: unknown[]) => Promise<unknown>;
-interface SdkClient {
-  request: Send;
-  transport: { send: Send } | undefined;
-  [SETTINGS]?: string;
-}
 
 /**
  * Changes and returns the client of one MCP server that is behind `epoch-gateway`.
@@ -57,14 +35,10 @@ interface SdkClient {
 export function fenceTools<C extends McpClient>(client: C, options: FenceOptions = {}): C & BarrierTarget {
   checkOptions('fenceTools', options, ['scopePrefix', 'barrierWait']);
   const settings = settingsOf(options);
-  if (typeof membersOf(client).request !== 'function' || !('transport' in client && 'getServerVersion' in client)) {
-    throw new UsageError('this cannot be fenced; give a Client of @modelcontextprotocol/client or of its sdk');
-  }
-  const sdk = client as unknown as SdkClient;
+  const sdk: SdkClient & { [SETTINGS]?: string } = sdkOf(client);
   if (sdk[SETTINGS] === undefined) {
     const fence = new ToolFence(sdk, settings);
     Object.assign(client, {
-      request: fence.request.bind(fence),
       [RAISE_BARRIER]: fence.raiseBarrier.bind(fence),
       [SETTINGS]: JSON.stringify(settings),
     });
@@ -85,7 +59,7 @@ class ToolFence {
 
   constructor(client: SdkClient, settings: FenceSettings) {
     this.#client = client;
-    this.#request = client.request.bind(client);
+    this.#request = replaceRequest(client, this.request.bind(this));
     this.#settings = settings;
   }
 
@@ -109,15 +83,19 @@ class ToolFence {
   }
 
   async raiseBarrier(lease: Lease): Promise<void> {
-    if (!this.#client.transport) {
+    if (!this.#client.transport || this.#client.isClosed) {
       throw new UsageError("the barrier's MCP client is not connected; connect it before you take the grant");
     }
     const message = { method: 'tools/call', params: { name: 'epochd/barrier', arguments: {} } };
     await repeatBarrier(lease, this.#settings.barrierWaitMs, async (timeout) => {
-      const result = await this.#send(lease, message, [ANY_RESULT, { timeout }]).catch((error: unknown) => {
-        if (isAnswer(error)) return { isError: true };
-        throw error;
-      });
+      let result;
+      try {
+        result = await this.#send(lease, message, [ANY_RESULT, { timeout }]);
+      } catch (error) {
+        const outage = outageOf(error);
+        if (outage) return unreachable('mcp', outage);
+        if (!isAnswer(error)) throw error;
+      }
       const refusal = refusalOf(result);
       if (refusal || membersOf(membersOf(result).structuredContent).scope === lease.scope) return refusal;
       throw new UsageError('this MCP server has no barrier; put epoch-gateway in front of it');
@@ -182,12 +160,6 @@ function refusalOf(result: unknown): EpochError | undefined {
 function orRefusal(schema: unknown): unknown {
   const own = schema as typeof ANY_RESULT;
   return { safeParse: (data: unknown) => (refusalOf(data) ? ANY_RESULT : own).safeParse(data) };
-}
-
-/** Whether the server has sent this error. */
-function isAnswer(error: unknown): boolean {
-  const { name, code } = membersOf(error);
-  return name === 'ProtocolError' || (name === 'McpError' && !LOCAL_CODES.includes(Number(code)));
 }
 
 function endsTask({ method }: Message, answer: unknown): boolean {

@@ -192,6 +192,21 @@ test('an SDK that retries and wraps errors repeats nothing, and hides nothing', 
   assert.deepEqual(lines(), ['POST /fail', 'POST /mail {"to":"ada"}']);
 });
 
+test("a loss is found in an error's `detail`, where Stripe's SDK keeps the cause", async () => {
+  const late = client.withGrant(job, async () => {
+    await cluster.revoke(job);
+    const detail = await mail.fetch('/mail', post('late')).catch((it: unknown) => it);
+    throw Object.assign(new Error('no connection'), { detail });
+  });
+  await assert.rejects(late, { reason: 'EPOCH_SUPERSEDED' });
+});
+
+test("a barrier goes to the URL's path, where a proxy may have mounted the gateway", async () => {
+  await assert.rejects(client.grant(job, { barriers: [new Gateway(`${api}/pay/?a=1`)] }), UsageError);
+  await client.withGrant(job, { barriers: [new Gateway(`${url}/v1`)] }, () => undefined);
+  assert.deepEqual(lines(), ['POST /pay/.epoch/barrier']);
+});
+
 test('a wrong address or option is named', async () => {
   const broken = await serve((request) => Promise.resolve(void request.socket.destroy()));
   await assert.rejects(client.grant(job, { barriers: [new Gateway(api)] }), /not that of its upstream/);

@@ -3,6 +3,7 @@ import { randomUUID } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { beforeEach, test, type TestContext } from 'node:test';
+import { createMCPClient } from '@ai-sdk/mcp';
 import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/client';
 import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
 import { Client as OldClient } from '@modelcontextprotocol/sdk/client/index.js';
@@ -15,6 +16,7 @@ import { client, cluster, folder, gatewayFlags, newJob, serve, startGateway } fr
 
 const INFO = { name: 'test', version: '1' };
 const SENT = [{ type: 'text', text: 'sent' }];
+const TOOL = { name: 'send', inputSchema: { type: 'object' } };
 const QUESTION = { message: 'Send?', requestedSchema: { type: 'object', properties: {} } };
 let outbox: string[] = [];
 let mayAnswer = false;
@@ -35,7 +37,7 @@ async function resultOf({ method, params = {} }: Call): Promise<object> {
   const task = { taskId, ttl: null, createdAt: now, lastUpdatedAt: now, pollInterval: 10 };
   if (method === 'initialize') return { protocolVersion: '2025-11-25', capabilities, serverInfo: INFO };
   if (method === 'server/discover') return { supportedVersions: ['2026-07-28'], capabilities, serverInfo: INFO };
-  if (method === 'tools/list') return { tools: [], ttlMs: 0, cacheScope: 'private' };
+  if (method === 'tools/list') return { tools: [TOOL], ttlMs: 0, cacheScope: 'private' };
   if (method === 'tasks/get') return { ...task, status: mayAnswer ? 'completed' : 'working' };
   if (to === 'ask' && !params.inputResponses) {
     return { resultType: 'input_required', inputRequests: { ok: { method: 'elicitation/create', params: QUESTION } } };
@@ -77,11 +79,20 @@ async function newClient(t: TestContext, at = url) {
   return { mail: fenceTools(fenceTools(mail)), send };
 }
 
+async function vercelClient(t: TestContext, at = url) {
+  const mail = fenceTools(await createMCPClient({ transport: { type: 'http', url: at } }));
+  t.after(() => mail.close());
+  const tools = await mail.tools();
+  const send = async (args: Record<string, unknown>, abortSignal?: AbortSignal) =>
+    (await tools.send?.execute(args, { toolCallId: '1', messages: [], abortSignal })) as Record<string, unknown>;
+  return { mail, send };
+}
+
 beforeEach(() => {
   [outbox, mayAnswer, job] = [[], false, newJob()];
 });
 
-for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newClient })) {
+for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newClient, Vercel: vercelClient })) {
   test(`${version}: a late call is not run, whether the worker knows of its loss or not`, async (t) => {
     const { mail, send } = await open(t);
     for (const unaware of [true, false]) {
@@ -124,6 +135,22 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
     });
     await assert.rejects(work, (error) => error instanceof CallInDoubt && typeof error.call === 'string');
     assert.deepEqual(outbox, ['crash', 'CallInDoubt', 'CallInDoubt']);
+  });
+
+  test(`${version}: a barrier outlasts a gateway's restart, but not a proxy's denial`, async (t) => {
+    const faults: (number | 'reset')[] = [];
+    const proxy = await serve(async ({ headers, socket }, body, response) => {
+      const fault = body ? faults.shift() : 405;
+      if (fault === 'reset') return void socket.destroy();
+      if (fault) return void response.writeHead(fault).end();
+      const answer = await fetch(url, { method: 'POST', headers: headers as Record<string, string>, body });
+      response.writeHead(answer.status, { 'content-type': 'application/json' }).end(await answer.text());
+    });
+    const { mail } = await open(t, proxy);
+    faults.push('reset', 502);
+    await client.withGrant(job, { barriers: [mail] }, () => assert.equal(faults.length, 0));
+    faults.push(403);
+    await assert.rejects(client.grant(job, { barriers: [mail] }), /POSTing/);
   });
 
   test(`${version}: a barrier needs a gateway and a connection`, async (t) => {
