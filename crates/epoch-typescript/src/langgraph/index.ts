@@ -9,7 +9,7 @@ import { UsageError } from '../errors.js';
 import { sqlState, translated } from '../postgres/failures.js';
 import { admit, advance, transaction, type TransactionOptions } from '../postgres/index.js';
 import { checkOptions, text } from '../values.js';
-import { type GrantFor, ThreadScopes } from './scopes.js';
+import { type GrantFor, ThreadScopes, withAdvice } from './scopes.js';
 
 const TABLES = ['checkpoints', 'checkpoint_blobs', 'checkpoint_writes'];
 /** At prune's isolation level, an admission fails if another write has just committed. */
@@ -87,6 +87,15 @@ export class FencedSaver extends PostgresSaver {
     yield* super.list(...values);
   }
 
+  /**
+   * LangGraph calls this between steps, so a graph stops here once its grant has ended. A refused
+   * write would not stop it: by default, LangGraph awaits its writes only at the end of the run.
+   */
+  override getNextVersion(current: number | undefined): number {
+    this.scopes.checkCurrent();
+    return super.getNextVersion(current);
+  }
+
   override put(...values: Parameters<PostgresSaver['put']>): Promise<Config> {
     return this.admitted([threadOf(values[0])], (plain) => plain.put(...values));
   }
@@ -117,7 +126,7 @@ export class FencedSaver extends PostgresSaver {
   private async barrier(config: Config): Promise<void> {
     const thread = threadOf(config);
     const held = thread === undefined ? undefined : await this.scopes.held(this.scopes.scopeOf(thread));
-    if (held) await advance(held.lease, this.database, held.scope);
+    if (held) await advance(held.lease, this.database, held.scope).catch(rethrow);
   }
 
   /**
@@ -141,8 +150,12 @@ export class FencedSaver extends PostgresSaver {
       for (const { lease, scope } of others) await admit(lease, client, { scope });
       open(client);
       return written;
-    });
+    }).catch(rethrow);
   }
+}
+
+function rethrow(error: unknown): never {
+  throw withAdvice(error);
 }
 
 function threadOf(config: Config | undefined): unknown {

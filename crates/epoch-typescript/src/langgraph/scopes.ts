@@ -1,7 +1,7 @@
 // Maps a thread to its scope, and finds the caller's grant of it.
 
-import { findGrant, leaseOf } from '../current.js';
-import { UsageError } from '../errors.js';
+import { currentLease, findGrant, leaseOf } from '../current.js';
+import { GrantLost, UsageError } from '../errors.js';
 import type { Grant } from '../grant.js';
 import type { Lease } from '../lease.js';
 import { kindOf, text } from '../values.js';
@@ -19,6 +19,8 @@ const BRACES = /\{\{|\}\}|\{\s*thread_id\s*\}/g;
 export class ThreadScopes {
   readonly template: string;
   readonly #grantFor: GrantFor;
+  /** The leases that are known to be a thread's. */
+  readonly #used = new WeakSet<Lease>();
 
   constructor(template = 'threads/{thread_id}', grantFor: GrantFor = findGrant) {
     if (/[{}]/.test(text('scope', template).replace(BRACES, ''))) {
@@ -39,7 +41,18 @@ export class ThreadScopes {
 
   async held(scope: string): Promise<Held | undefined> {
     const grant = await this.#grantFor(scope);
-    return grant && { scope, lease: leaseOf(grant) };
+    if (!grant) return undefined;
+    const lease = leaseOf(grant);
+    this.#used.add(lease);
+    return { scope, lease };
+  }
+
+  /** Throws if the grant of the thread whose block the caller is in has ended. */
+  checkCurrent(): void {
+    const prefix = this.template.replace(/[{}].*/s, '');
+    const lease = this.#grantFor === findGrant ? currentLease(prefix) : undefined;
+    const loss = lease && this.#used.has(lease) ? lease.loss() : undefined;
+    if (loss) throw withAdvice(loss);
   }
 
   /** The scopes are sorted, so that two writers cannot deadlock. */
@@ -47,6 +60,13 @@ export class ThreadScopes {
     const scopes = [...new Set(threadIds.map((id) => this.scopeOf(id)))].sort();
     return Promise.all(scopes.map(async (scope) => (await this.held(scope)) ?? notHeld(JSON.stringify(scope))));
   }
+}
+
+/** A loss without a reason is a release, so the graph has outlived its block. */
+export function withAdvice(error: unknown): unknown {
+  if (!(error instanceof GrantLost) || error.reason) return error;
+  const advice = 'await the graph, or read its stream to the end, inside the block';
+  return new GrantLost(`${error.message}; ${advice}`, error.detail);
 }
 
 function notHeld(scope: string): never {

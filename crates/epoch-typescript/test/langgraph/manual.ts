@@ -28,3 +28,20 @@ export async function work(client: Client, databaseUrl: string): Promise<number>
   await saver.end();
   return state.messages.length;
 }
+
+export function respond(client: Client, saver: FencedSaver, answer: () => Promise<object>): Promise<Response> {
+  const builder = new StateGraph(MessagesAnnotation).addNode({ answer }).addEdge(START, 'answer');
+  const graph = builder.compile({ checkpointer: saver });
+  const input = { messages: ['How are the reports?'] };
+
+  return new Promise<Response>((resolve, reject) => {
+    const run = client.withGrant(saver.scopeOf('8'), { wait: '30s' }, async ({ signal }) => {
+      const config = { configurable: { thread_id: '8' }, signal };
+      const events = await graph.stream(input, { ...config, streamMode: 'values', encoding: 'text/event-stream' });
+      const [body, copy] = events.tee();
+      resolve(new Response(body, { headers: { 'Content-Type': 'text/event-stream' } }));
+      await copy.pipeTo(new WritableStream()); // holds the grant until the graph ends
+    });
+    run.catch(reject);
+  });
+}

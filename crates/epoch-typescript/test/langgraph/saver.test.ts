@@ -4,12 +4,12 @@ import { test } from 'node:test';
 import { Annotation, Command, interrupt, START, StateGraph } from '@langchain/langgraph';
 import { emptyCheckpoint } from '@langchain/langgraph-checkpoint';
 import { PostgresSaver } from '@langchain/langgraph-checkpoint-postgres';
-import { GrantLost } from 'epochd';
+import { currentGrant, GrantLost } from 'epochd';
 import { FencedSaver } from 'epochd/langgraph';
 import pg from 'pg';
 import { admin, client, env, formerGrant, nodes, server, waitsForLock } from '../postgres/stage.js';
 import { IS_LONG, run, until } from '../support/cluster.js';
-import { setUp, work } from './manual.js';
+import { respond, setUp, work } from './manual.js';
 
 process.env.LANGSMITH_TRACING = process.env.LANGCHAIN_TRACING_V2 = 'false';
 await setUp(env.OWNER_URL);
@@ -109,11 +109,50 @@ for (const durability of ['sync', 'async', 'exit'] as const) {
     await nodes.epochctl('revoke', scope);
     await client.withGrant(scope, () => successor.invoke(durability === 'exit' ? { steps: [] } : null, config));
     resume?.({ steps: ['late'] });
-    await assert.rejects(late, { name: 'Superseded' });
+    await assert.rejects(late, { reason: 'EPOCH_SUPERSEDED' });
     assert.deepEqual((await successor.getState(config)).values, { steps: ['first', 'new', 'last'] });
     assert.equal(new Set(await parents()).size, await count());
   });
 }
+
+for (const durability of IS_LONG ? (['async', 'exit'] as const) : (['async'] as const)) {
+  test(`a graph without a signal begins no step after its grant, with durability ${durability}`, async () => {
+    const { config, scope } = thread();
+    let [begun, late] = [0, 0];
+    const first = async () => {
+      begun++;
+      await until(() => currentGrant().lost);
+      return {};
+    };
+    const builder = new StateGraph(State).addSequence({ first, last: () => ({ steps: [String(late++)] }) });
+    const graph = builder.addEdge(START, 'first').compile({ checkpointer: saver });
+    const start = async () =>
+      (await graph.stream({ steps: [] }, { ...config, durability })).pipeTo(new WritableStream());
+    const revoke = until(() => begun).then(() => nodes.epochctl('revoke', scope));
+    await assert.rejects(client.withGrant(scope, start), { reason: 'EPOCH_SUPERSEDED' });
+    await revoke;
+    const [outlived] = await client.withGrant(scope, async () => [
+      assert.rejects(start(), /GrantLost.*read its stream to the end/),
+      await until(() => begun === 2),
+    ]);
+    await outlived;
+    assert.equal(late, 0);
+  });
+}
+
+test("the manual's handler responds at once, and saves its run whether or not the browser reads it", async () => {
+  const { config, scope } = thread('8');
+  for (const browser of ['reads', 'leaves', 'hangs']) {
+    let hasResponded = false;
+    const answer = () => until(() => hasResponded).then(() => ({ messages: [browser] }));
+    const response = await respond(client, saver, answer);
+    hasResponded = true;
+    if (browser === 'reads') assert.match(await response.text(), /reads/);
+    if (browser === 'leaves') await response.body?.cancel();
+    const saved = await client.withGrant(scope, { wait: '30s' }, () => saver.getTuple(config));
+    assert.ok(JSON.stringify(saved?.checkpoint.channel_values).includes(browser));
+  }
+});
 
 test("the grant's signal stops a graph, and the block throws the loss", async () => {
   const { config, scope } = thread();
