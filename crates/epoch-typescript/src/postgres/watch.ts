@@ -1,6 +1,6 @@
 // Follows one of the caller's transactions from its first admission to its end.
 
-import { setImmediate } from 'node:timers/promises';
+import { pause } from '../clock.js';
 import type { Connection, Observer, Query } from './drivers/driver.js';
 import { EndedEarly } from './guard.js';
 
@@ -40,7 +40,7 @@ export class Watch implements Observer {
     return async (sql, values) => {
       if (!this.#isOpen) throw new EndedEarly();
       // postgres.js 3 never answers what is queued behind the end. A driver's own error comes first.
-      const dropped = this.ended.then(() => setImmediate()).then(() => Promise.reject(new EndedEarly()));
+      const dropped = this.ended.then(() => pause(0)).then(() => Promise.reject(new EndedEarly()));
       return Promise.race([query(OWN + sql, values), dropped]);
     };
   }

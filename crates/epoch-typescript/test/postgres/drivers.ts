@@ -27,14 +27,13 @@ export const logged: unknown[] = [];
 export async function open(driver: string, url: string): Promise<Db> {
   if (driver.endsWith('pg')) {
     const { default: pg } = await import('pg');
-    const pool = new pg.Pool({ connectionString: url, max: 1 }).on('error', () => undefined);
+    const pool = new pg.Pool({ connectionString: url, max: 1 });
     pool.on('connect', (client) => {
       const { BOOL, BYTEA, INT8, JSON, JSONB } = pg.types.builtins;
       for (const type of [BOOL, BYTEA, INT8, JSON, JSONB]) client.setTypeParser(type, () => 'custom');
     });
     if (driver === 'pg') return overPg(pool);
     if (driver === 'kysely/pg') {
-      pool.on('connect', (client) => client.on('error', () => undefined));
       return overKysely(new (await import('kysely')).PostgresDialect({ pool }), () => pool.end());
     }
     return overDrizzle((await import('drizzle-orm/node-postgres')).drizzle(pool, { logger }), () => pool.end());

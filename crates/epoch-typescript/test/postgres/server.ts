@@ -1,6 +1,6 @@
 // A PostgreSQL server of the test's own, and PgBouncer in front of it.
 
-import { type ChildProcess, spawn } from 'node:child_process';
+import { type ChildProcess, execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { chownSync, mkdtempSync, openSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -33,6 +33,11 @@ export class Server {
 
   url(user = 'app', database = 'postgres'): string {
     return `postgresql://${user}@127.0.0.1:${this.#port}/${database}`;
+  }
+
+  /** Blocks the event loop until the statement is done. */
+  runBlocking(text: string): void {
+    execFileSync('psql', ['-Xc', text, this.url('admin')], this.#options);
   }
 
   log(): string {

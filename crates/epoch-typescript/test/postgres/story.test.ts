@@ -44,8 +44,7 @@ describe('the late writer', { concurrency: IS_LONG ? 3 : 6, timeout: 900_000 }, 
       assert.deepEqual(await refusals(), ['EPOCH_SUPERSEDED']);
     });
   }
-  // postgres.js 3 can end the process when it writes to a connection that has closed.
-  for (const driver of IS_LONG ? DRIVERS.filter((name) => !name.endsWith('3')) : ['pg', 'postgres']) {
+  for (const driver of IS_LONG ? DRIVERS : ['kysely/pg', 'postgres3']) {
     test(`${driver}: the successor ends the transaction of a worker that was paused in it`, async (t) => {
       assert.equal((await story(t, driver, 'inside')).said, 'lost');
     });

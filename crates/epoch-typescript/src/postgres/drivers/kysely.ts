@@ -1,15 +1,12 @@
 // Kysely, over any dialect for PostgreSQL.
 
+import { type KyselyConnection, surviveDisconnect } from './below-kysely.js';
 import { type Driver, firstColumn, inTransactionAlready, type Observer, replaceMethod, requireLive } from './driver.js';
 
 export interface Kysely {
   isTransaction: boolean;
   getExecutor(): { provideConnection<T>(use: (connection: KyselyConnection) => Promise<T>): Promise<T> };
   transaction(): { execute<T>(work: (tx: Kysely) => Promise<T>): Promise<T> };
-}
-
-interface KyselyConnection {
-  executeQuery: (query: { sql: string; parameters: unknown[] }, ...rest: unknown[]) => Promise<{ rows: object[] }>;
 }
 
 export function kysely(db: Kysely): Driver {
@@ -20,6 +17,7 @@ export function kysely(db: Kysely): Driver {
       const query = { sql, parameters, query: { kind: 'RawNode', sqlFragments: [sql], parameters: [] } };
       const run = async (connection: KyselyConnection) => {
         used = connection;
+        surviveDisconnect(connection);
         // Kysely's log shows parameters. It wraps the method on the object, and not on its class.
         const ofClass = (Object.getPrototypeOf(connection) as Partial<KyselyConnection>).executeQuery;
         const execute = (parameters.length > 0 ? ofClass : undefined) ?? connection.executeQuery;

@@ -11,27 +11,19 @@ import {
   replaceMethod,
   whileIdle,
 } from './driver.js';
+import { type Connection3, shield, type Statement3 } from './postgres-js-3.js';
 
 export interface Sql {
   unsafe(sql: string, values: unknown[], options: object): Statement;
   begin<T>(work: (tx: Sql) => Promise<T>): Promise<T>;
 }
 
-interface Statement extends Promise<object[]> {
+interface Statement extends Promise<object[]>, Statement3 {
   raw(): Statement;
   execute(): Statement;
   strings: string[];
   resolve(rows: object[]): void;
-  reject(error: Error): void;
   connection?: { lease?: Lease4 | null };
-}
-
-interface Connection3 {
-  /** Returns whether the connection takes another statement now. */
-  execute: (statement: Statement) => unknown;
-  /** Sends the transaction's next queued statement. */
-  reserved: (() => void) | null;
-  onclose: ((error: unknown) => void) | null;
 }
 
 interface Lease4 {
@@ -42,11 +34,19 @@ interface Lease4 {
 export function postgresJs(sql: Sql): Driver {
   const isPool = 'end' in sql;
   let connection: Connection | undefined;
-  const onexecute = (used: Connection3) => {
-    connection = { identity: used, observe: (observer) => observe3(used, observer) };
-    return true;
+  const onLoss = (error: Error) => {
+    // The pool has taken the connection back.
+    if ('release' in sql) sql.release = () => undefined;
+    if ('savepoint' in sql) sql.savepoint = () => Promise.reject(error);
   };
   const query: Query = async (text, values = []) => {
+    // Version 3 names its connection only to a statement without parameters. Both go in one round trip.
+    if (!connection && values.length > 0) query('').catch(() => undefined);
+    const onexecute = (used: Connection3) => {
+      shield(used, statement, onLoss);
+      connection = { identity: used, observe: (observer) => observe3(used, observer) };
+      return true;
+    };
     const statement = sql.unsafe(text, values, { onexecute }).raw().execute();
     const rows = await statement;
     const lease = statement.connection?.lease;
@@ -65,7 +65,7 @@ export function postgresJs(sql: Sql): Driver {
   };
 }
 
-function observe3(connection: Connection3, observer: Observer): () => void {
+function observe3(connection: Connection3<Statement>, observer: Observer): () => void {
   const { execute, onclose } = connection;
   const restoreExecute = replaceMethod(connection, 'execute', (statement) => {
     const sent: unknown[] = [];

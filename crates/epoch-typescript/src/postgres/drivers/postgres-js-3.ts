@@ -1,0 +1,142 @@
+// postgres.js 3 goes on using a connection that has closed in a transaction. The next statement
+// writes to a socket that is gone, which ends the process. After a reconnect, it runs in somebody
+// else's session instead.
+
+import { sqlState } from '../failures.js';
+import { replaceMethod } from './driver.js';
+
+export interface Statement3 {
+  /** Sends a statement. The pool, each transaction and each savepoint have their own. */
+  handler: (statement: Statement3) => void;
+  options: { onexecute?: (connection: Connection3) => boolean };
+  /** One object for all statements of a connection. Each new session sets `pid`. */
+  state: { pid: number | null };
+  reject: (error: Error) => void;
+  /** Only on the stand-in with which `sql.reserve()` waits. */
+  reserve?: (connection: Connection3) => void;
+}
+
+export interface Connection3<S = Statement3> {
+  /** Returns whether the connection takes another statement now. */
+  execute: (statement: S) => unknown;
+  /** Sends the transaction's next queued statement. Without one, it changes `queue`. */
+  reserved: (() => void) | null;
+  /** The pool's list of the connections in this state. */
+  queue: Record<'push' | 'remove', (connection: object) => void>;
+  onclose: ((error: Error) => void) | null;
+  connect: (first: Statement3) => void;
+  end: () => unknown;
+}
+
+/** A transaction's use of a connection. */
+interface Use {
+  sendNext: () => void;
+  onclose: Connection3['onclose'];
+  /** By handler, what to call when the connection is lost. */
+  handlers: Map<object, ((error: Error) => void) | undefined>;
+}
+
+const NO_SESSION = -1;
+const shields = new WeakMap<object, Shield>();
+
+/** Call it from the statement's `onexecute`. `onLoss` must keep the connection from being released. */
+export function shield(connection: Connection3, statement: Statement3, onLoss: (error: Error) => void): void {
+  const found = shields.get(connection) ?? new Shield(connection, statement.state);
+  shields.set(connection, found);
+  found.cover(statement, onLoss);
+}
+
+/** Makes the statements of a transaction fail once its connection is lost. */
+class Shield {
+  readonly #lostHandlers = new WeakSet<object>();
+  #error: Error | undefined;
+  #use: Use | undefined;
+
+  constructor(
+    private readonly connection: Connection3,
+    private readonly session: Statement3['state'],
+  ) {
+    const { execute } = connection;
+    connection.execute = (statement) => {
+      if (this.#error && (session.pid === NO_SESSION || this.#lostHandlers.has(statement.handler))) {
+        statement.reject(this.#error);
+        return true;
+      }
+      if (this.#use?.sendNext === connection.reserved) this.#follow(this.#use, statement);
+      return execute(statement);
+    };
+  }
+
+  cover(statement: Statement3, onLoss: (error: Error) => void): void {
+    const { reserved, onclose } = this.connection;
+    if (!reserved) return;
+    if (this.#use?.sendNext !== reserved) {
+      this.#use = { sendNext: reserved, onclose, handlers: new Map() };
+      this.connection.onclose = this.#closed;
+      this.#follow(this.#use, statement);
+    }
+    this.#use.handlers.set(statement.handler, onLoss);
+  }
+
+  #follow(use: Use, statement: Statement3): void {
+    const { handler, reject } = statement;
+    if (!use.handlers.has(handler)) use.handlers.set(handler, undefined);
+    statement.reject = (error) => {
+      // A ROLLBACK between a socket's error and its close would stay buffered, and block each reconnect.
+      if (this.#use === use && ['EPIPE', 'ECONNRESET'].includes(sqlState(error))) this.#lose(use, error);
+      reject(error);
+    };
+  }
+
+  #lose(use: Use, error: Error): void {
+    this.#error = error;
+    // A proxy that has sent no pid will send none for the next session.
+    if (this.session.pid !== null) this.session.pid = NO_SESSION;
+    for (const [handler, onLoss] of use.handlers) {
+      this.#lostHandlers.add(handler);
+      onLoss?.(error);
+    }
+  }
+
+  readonly #closed = (error: Error): void => {
+    const use = this.#use;
+    if (!use) return;
+    this.#use = undefined;
+    this.#lose(use, error);
+    failQueued(this.connection, use);
+    prepareReconnect(this.connection, this.session);
+    use.onclose?.(error);
+  };
+}
+
+/** The driver would never answer these. */
+function failQueued(connection: Connection3, use: Use): void {
+  const closed = connection.queue;
+  while (connection.queue === closed) use.sendNext();
+  connection.queue.remove(connection);
+  connection.queue = closed;
+  closed.push(connection);
+}
+
+/** The driver keeps the interrupted statement and its error until the next session is ready. */
+function prepareReconnect(connection: Connection3, session: Statement3['state']): void {
+  let isClosing = true;
+  void Promise.resolve().then(() => (isClosing = false));
+  // `sql.end()` would wait for that statement.
+  const restoreEnd = replaceMethod(connection, 'end', () => undefined);
+  const restoreConnect = replaceMethod(connection, 'connect', (first) => {
+    restoreEnd();
+    restoreConnect();
+    const { reject, reserve } = first;
+    // The pool has taken this waiter off its list, and would forget it.
+    if (reserve && isClosing) connection.reserved = Object.assign(() => reserve(connection), { release: true });
+    first.reject = (error) => {
+      first.reject = reject;
+      // The server's error, after a login, for a statement that has no state because it was never sent.
+      const isOfLastSession = !(first as Partial<Statement3>).state && session.pid !== NO_SESSION && 'severity' in error;
+      if (!isOfLastSession) reject(error);
+      else if (!reserve) first.handler(first);
+    };
+    connection.connect(first);
+  });
+}

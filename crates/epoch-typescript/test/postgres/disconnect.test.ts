@@ -1,0 +1,84 @@
+// The server ends a transaction's connection. A driver's uncaught exception fails the test.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { Grant, Transaction } from 'epochd';
+import type { Sql } from 'postgres';
+import { isDisconnect } from '../../src/postgres/index.js';
+import { IS_LONG } from '../support/cluster.js';
+import { type Db, DRIVERS } from './drivers.js';
+import { admin, client, opened, server, subject } from './stage.js';
+
+type Work = (tx: Transaction) => Promise<unknown>;
+
+const LIMIT = { timeout: 120_000 };
+const TERMINATE = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'app'";
+const TERMINATE_SELF = 'SELECT pg_terminate_backend(pg_backend_pid())';
+
+const WAYS: Record<string, (g: Grant, db: Db, work: Work) => Promise<unknown>> = {
+  transaction: (g, db, work) => g.transaction(db.root, (tx) => work(tx as Transaction)),
+  admit: (g, db, work) => db.begin((tx) => g.admit(tx).then(() => work(tx))),
+  'admit in a savepoint': (g, db, work) =>
+    db.begin((outer) => db.nested(outer, (tx) => g.admit(tx).then(() => work(tx)))),
+};
+
+const MOMENTS: Record<string, (db: Db, tx: Transaction) => unknown> = {
+  'while idle': () => admin(TERMINATE),
+  'in a statement': (db, tx) => db.run(tx, TERMINATE_SELF),
+  'while the event loop is blocked': () => server.runBlocking(TERMINATE),
+  // Drivers then get an error of the socket before its close.
+  'before two writes': (db, tx) => {
+    server.runBlocking(TERMINATE);
+    return Promise.all([1, 2].map(() => db.run(tx, 'SELECT'.padEnd(2000))));
+  },
+};
+
+for (const driver of IS_LONG ? DRIVERS : ['postgres3', 'kysely/pg', 'kysely/postgres3']) {
+  for (const [way, begin] of Object.entries(WAYS).slice(0, IS_LONG ? undefined : 1)) {
+    for (const [moment, end] of Object.entries(MOMENTS).slice(0, IS_LONG ? undefined : 2)) {
+      test(`${driver}, ${way}: a disconnect ${moment} is an error, and the pool goes on`, LIMIT, async (t) => {
+        const db = await opened(t, driver);
+        for (const hasWaiter of [false, true]) {
+          const row = subject();
+          const next = () => db.begin((tx) => db.run(tx, row.insert('next', 'note')));
+          let waiter: Promise<unknown> | undefined;
+          const failed = client.withGrant(row.scope, (g) =>
+            begin(g, db, async (tx) => {
+              if (hasWaiter) waiter = next();
+              await db.run(tx, row.insert('undone'));
+              await end(db, tx);
+            }),
+          );
+          await assert.rejects(failed, isDisconnect);
+          await (waiter ?? next());
+          assert.deepEqual(await client.withGrant(row.scope, { wait: '1m' }, row.stored), ['next']);
+        }
+      });
+    }
+  }
+}
+
+test("postgres3: a lost transaction's statements stay out of the next one", LIMIT, async (t) => {
+  const [db, row] = [await opened(t, 'postgres3'), subject()];
+  await using g = await client.grant(row.scope);
+  let lost: unknown;
+  await assert.rejects(g.transaction(db.root, (tx) => db.run((lost = tx), TERMINATE_SELF)));
+  const late = (tx: unknown) => db.run(tx, row.insert('late'));
+  await g.transaction(db.root, async () => {
+    await assert.rejects(late(lost), isDisconnect);
+    await assert.rejects(db.nested(lost, late), isDisconnect);
+  });
+  assert.deepEqual(await row.stored(), []);
+});
+
+test('postgres3: a lost reserved connection fails its queue, and can be released and ended', LIMIT, async (t) => {
+  const sql = (await opened(t, 'postgres3')).root as Sql;
+  await using g = await client.grant(subject().scope);
+  for (const next of [() => sql`SELECT`, () => sql.end()]) {
+    const reserved = await sql.reserve();
+    const work = () => Promise.allSettled([reserved.unsafe(`${TERMINATE_SELF}, $1`, ['a']), reserved`SELECT`]);
+    await assert.rejects(g.transaction(reserved, work), isDisconnect);
+    reserved.release();
+    await next();
+  }
+});
