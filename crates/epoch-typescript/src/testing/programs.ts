@@ -6,6 +6,7 @@ import type { Socket } from 'node:net';
 import { delimiter, join, resolve } from 'node:path';
 import process from 'node:process';
 import { createInterface } from 'node:readline';
+import { requireRealTicks } from '../clock.js';
 import { EpochError, Unavailable, UsageError } from '../errors.js';
 import { PATIENCE_MS, patiently } from './waiting.js';
 
@@ -40,6 +41,7 @@ function environment(): NodeJS.ProcessEnv {
 }
 
 export async function runJson(program: string, args: string[], variables: Record<string, string>): Promise<unknown> {
+  requireRealTicks();
   const options = { env: { ...environment(), ...variables }, timeout: PATIENCE_MS, maxBuffer: Infinity };
   const output = await new Promise<string>((done, fail) => {
     execFile(program, ['--output=json', ...args], options, (error, stdout, stderr) => {
@@ -63,6 +65,7 @@ export class DevProcess {
   #log = '';
 
   constructor(nodes: number) {
+    requireRealTicks();
     // Detached, it survives Ctrl-C, and can clean up after a kill of the runner's process group.
     const child = spawn(find('epochd'), [...DEV, `--nodes=${nodes}`], { env: environment(), detached: true });
     const log = (text: unknown) => (this.#log = (this.#log + String(text)).slice(-LOG_CHARACTERS_KEPT));
@@ -89,6 +92,7 @@ export class DevProcess {
 
   /** See `epochd/src/dev/test_control.rs`. */
   async ask(request: object): Promise<Record<string, unknown>> {
+    requireRealTicks();
     this.#child.stdin.write(`${JSON.stringify(request)}\n`);
     const answer = await this.read();
     if (typeof answer.error === 'string') throw new EpochError(answer.error);

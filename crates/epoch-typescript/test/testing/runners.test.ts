@@ -6,7 +6,7 @@ import { once } from 'node:events';
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, writeFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { test } from 'node:test';
-import { run, until } from '../support/cluster.js';
+import { IS_LONG, run, until } from '../support/cluster.js';
 
 const SUITE = `
 import { connect, GrantLost } from 'epochd';
@@ -61,6 +61,43 @@ test('a suite passes in a Jest that compiles the package to CommonJS', async () 
   writeFileSync(`${options.cwd}/compile.cjs`, compiler);
   const command = [resolve('node_modules/jest/bin/jest.js'), '--cacheDirectory=c'];
   assert.match((await run(process.execPath, command, options)).stderr, /3 passed/);
+});
+
+/** Each step needs a timer or a clock of the package. */
+const UNDER_FAKE_TIMERS = `
+const { default: assert } = await import('node:assert');
+const { connect } = await import('epochd');
+const cluster = await (await import('epochd/testing')).startCluster();
+await assert.rejects(cluster.waitUntilHeld('x', { timeout: '200ms' }), /nobody/);
+const lost = connect().withGrant('x', () => cluster.expire('x'));
+await assert.rejects(lost, { name: 'GrantLost' });
+await cluster.stop();
+await assert.rejects(connect({ endpoints: cluster.endpoints, deadline: '100ms' }).grant('x'), { name: 'Unavailable' });
+const { wallMs } = await import('./node_modules/epochd/dist/clock.js');
+assert.ok(Date.now() === 0 && wallMs() > 0);`;
+const IN_A_TEST = `test('it', async () => { ${UNDER_FAKE_TIMERS} }, 60000);`;
+const SINON = "(await import('@sinonjs/fake-timers')).install";
+
+const EARLY_FAKES = {
+  'node:test': [`(await import('node:test')).mock.timers.enable(); ${UNDER_FAKE_TIMERS}`, 'user.test.js'],
+  Sinon: [`${SINON}({ toNotFake: ['nextTick'] }); ${UNDER_FAKE_TIMERS}`, 'user.test.js'],
+  Vitest: [`vi.useFakeTimers({ now: 0 }); ${IN_A_TEST}`, '../node_modules/vitest/vitest.mjs', 'run', '--globals'],
+  Jest: [
+    IN_A_TEST,
+    '../node_modules/jest/bin/jest.js',
+    `--config=${JSON.stringify({ fakeTimers: { enableGlobally: true, now: 0 }, transform: {}, cacheDirectory: 'c' })}`,
+  ],
+} as const;
+
+for (const [name, [source, ...args]] of Object.entries(EARLY_FAKES).slice(0, IS_LONG ? undefined : 1)) {
+  test(`the fake timers of ${name} may be on before the import`, async () => {
+    await run(process.execPath, ['--experimental-vm-modules', ...args], project(source));
+  });
+}
+
+test('a fake process.nextTick is named at once', async () => {
+  const options = project(`${SINON}(); await (await import('epochd/testing')).startCluster();`);
+  await assert.rejects(run(process.execPath, ['user.test.js'], options), /UsageError: .*process.nextTick/);
 });
 
 for (const [name, end] of Object.entries({ 'forgets to stop': '', 'is killed': 'process.kill(0, 9)' })) {
