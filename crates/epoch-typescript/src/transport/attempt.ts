@@ -68,7 +68,11 @@ export function unavailable(failures: Map<string, Failure>): Unavailable {
     step = 'check the endpoints; if you have replaced the cluster on purpose, restart this program';
   } else if (reason === 'RATE_LIMITED' || reason === 'OVERLOADED') {
     step = 'try again later';
-  } else if (!reason && /certificate|SSL|TLS|Parse Error/.test(causes)) {
+  } else if (!reason && causes.includes('EMFILE')) {
+    step = 'this process has too many open files: close some, or raise its limit (ulimit -n)';
+  } else if (!reason && causes.includes('altnames')) {
+    step = "use an address that the node's certificate lists, or add this one to its subjectAltName";
+  } else if (!reason && /certificate|SSL|TLS|fatal alert|Parse Error/.test(causes)) {
     step = 'check whether the nodes serve TLS, and the options ca, cert and key';
   }
   return new Unavailable(`no epochd node served the call: ${causes}; ${step}`, reason ? { reason } : {});

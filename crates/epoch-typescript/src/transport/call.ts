@@ -68,6 +68,7 @@ class RunningCall<T> {
     for (let count = 0; ; count++) {
       limits.signal?.throwIfAborted();
       const leftMs = Math.max(0, Math.ceil(this.#waitEndMs - nowMs()));
+      const startMs = nowMs();
       const latest = this.#start(origin, leftMs);
       // After an earlier attempt's refusal this one may still succeed, so its answer goes first.
       const isOver = () => !this.#open.has(latest) || (this.#final !== undefined && 'body' in this.#final);
@@ -77,6 +78,8 @@ class RunningCall<T> {
       const isBusy = isOverdue && pool.hasAnsweredSince(origin, nowMs() - attemptMs / 2);
       if (isOverdue && !this.#failures.has(origin)) this.#failures.set(origin, { cause: 'no answer in time' });
       if (isOverdue && !isBusy) pool.failed(origin);
+      const isBroken = latest.signal.aborted && !this.#failures.get(origin)?.reason;
+      if (isBroken || (isOverdue && !isBusy)) pool.closeIdle(origin, startMs);
       attemptMs = (isBusy ? limits.attemptMs : limits.retryMs) ?? ATTEMPT_MS;
       const pauseMs = Math.min(PAUSE_MS_MIN * 1.05 ** count, PAUSE_MS_MAX) * (1 + Math.random());
       await this.#until(() => this.#final !== undefined, pauseMs + Math.min(pool.calls, CROWD_MS_MAX));

@@ -2,15 +2,13 @@
 
 import http from 'node:http';
 import https from 'node:https';
-import { createSecureContext } from 'node:tls';
 import { nowMs } from '../clock.js';
 import type { Fetch } from '../options.js';
-import { isPem, reread } from './files.js';
 import type { Route } from './route.js';
+import { checkAltNames, TlsFiles } from './tls.js';
 
 /** Nodes close an idle connection after 10 s if it has shown no permission. */
 export const IDLE_MS = 8000;
-const TLS_REREAD_MS = 250;
 /** More than any answer of a node has. */
 export const BODY_LENGTH_MAX = 4 << 20;
 
@@ -30,29 +28,31 @@ export interface HttpResponse {
 
 export interface Http {
   send(url: string, request: HttpRequest): Promise<HttpResponse>;
+  /** Closes the connections that have been idle since that time. */
+  closeIdle?(origin: string, sinceMs: number): void;
   close(): void;
 }
 
 /** The global `fetch` takes no CA or client certificate, and frameworks replace it by one that caches. */
 export class Sockets implements Http {
-  readonly #plain = new http.Agent({ keepAlive: true, timeout: IDLE_MS });
-  readonly #secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS });
-  #tls: { ca?: string; cert?: string; key?: string };
-  #tlsReadMs = -Infinity;
+  readonly #agents = new Map<string, http.Agent>();
+  readonly #answeredMs = new WeakMap<object, number>();
+  readonly #tls: TlsFiles;
 
   constructor(
-    private readonly route: Route,
+    route: Route,
     private readonly isBackground: boolean,
   ) {
-    this.#tls = { ca: route.ca?.text, cert: route.cert?.text, key: route.key?.text };
+    this.#tls = new TlsFiles(route);
   }
 
   send(url: string, { method, headers, body, signal }: HttpRequest): Promise<HttpResponse> {
     return new Promise((resolve, reject) => {
       signal.throwIfAborted();
+      const agent = this.#agentOf(new URL(url).origin);
       const request = url.startsWith('https:')
-        ? https.request(url, { method, headers, agent: this.#secure, ...this.#currentTls() })
-        : http.request(url, { method, headers, agent: this.#plain });
+        ? https.request(url, { method, headers, agent, ...this.#tls.current() })
+        : http.request(url, { method, headers, agent });
       let fail = reject;
       const abort = () => {
         fail(new Error('no answer in time'));
@@ -62,6 +62,7 @@ export class Sockets implements Http {
       if (this.isBackground) request.on('socket', (socket) => socket.unref());
       request.on('error', (error) => fail(error));
       request.on('response', (response) => {
+        if (request.socket) this.#answeredMs.set(request.socket, nowMs());
         const ended = new Promise<void>((end, broken) => {
           fail = broken;
           response.on('error', broken).on('end', () => {
@@ -93,23 +94,26 @@ export class Sockets implements Http {
     });
   }
 
-  close(): void {
-    this.#plain.destroy();
-    this.#secure.destroy();
+  closeIdle(origin: string, sinceMs: number): void {
+    for (const socket of Object.values(this.#agents.get(origin)?.freeSockets ?? {}).flat()) {
+      if (socket && (this.#answeredMs.get(socket) ?? 0) <= sinceMs) socket.destroy();
+    }
   }
 
-  /** The agent keeps connections apart by these values, so renewed files get new ones. */
-  #currentTls() {
-    if (nowMs() - this.#tlsReadMs < TLS_REREAD_MS) return this.#tls;
-    this.#tlsReadMs = nowMs();
-    const [ca, cert, key] = [this.route.ca, this.route.cert, this.route.key].map((file) => file && reread(file, isPem));
-    try {
-      if (cert !== this.#tls.cert || key !== this.#tls.key) createSecureContext({ cert, key });
-      this.#tls = { ca, cert, key };
-    } catch {
-      // Only one of the certificate and its key has been replaced so far.
+  close(): void {
+    for (const agent of this.#agents.values()) agent.destroy();
+  }
+
+  #agentOf(origin: string): http.Agent {
+    let agent = this.#agents.get(origin);
+    if (!agent) {
+      const options = { keepAlive: true, timeout: IDLE_MS };
+      agent = origin.startsWith('https:')
+        ? new https.Agent({ ...options, checkServerIdentity: checkAltNames })
+        : new http.Agent(options);
+      this.#agents.set(origin, agent);
     }
-    return this.#tls;
+    return agent;
   }
 }
 

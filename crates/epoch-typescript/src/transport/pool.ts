@@ -6,8 +6,10 @@ import type { Fetch } from '../options.js';
 import { isToken, reread } from './files.js';
 import { type Http, type HttpResponse, IDLE_MS, overFetch, readJson, Sockets } from './http.js';
 import { mayCarryToken, parseOrigin, type Route } from './route.js';
+import { reserveStream } from './streams.js';
 
 const CLUSTER_HEADER = 'epochd-cluster';
+const LOSSES_PATH = /^[^?]*\/losses$/;
 /** How long the leader's advertised address may take to answer, and when it is tried again. */
 const HINT_TIMEOUT_MS = 1000;
 const HINT_RETRY_MS = 5000;
@@ -45,6 +47,7 @@ export class Pool {
 
   /** A node gets a call, and with it the token, only after it has named its cluster. */
   async send(origin: string, { method, path, body }: Call, signal: AbortSignal): Promise<HttpResponse> {
+    if (LOSSES_PATH.test(path)) reserveStream(signal);
     if (!this.#isKnown(origin)) await this.#greet(origin, signal);
     const { home, token } = this.route;
     const headers: Record<string, string> = {};
@@ -60,6 +63,11 @@ export class Pool {
 
   hasAnsweredSince(origin: string, ms: number): boolean {
     return (this.#answeredMs.get(origin) ?? -Infinity) > ms;
+  }
+
+  /** A firewall that has forgotten one connection has forgotten the idle ones too. Each would cost an attempt. */
+  closeIdle(origin: string, sinceMs: number): void {
+    this.#http.closeIdle?.(origin, sinceMs);
   }
 
   failed(origin: string): void {

@@ -1,7 +1,11 @@
 import assert from 'node:assert/strict';
+import { copyFileSync } from 'node:fs';
+import { syncBuiltinESMExports } from 'node:module';
+import { join } from 'node:path';
 import { describe, test, type TestContext } from 'node:test';
+import tls from 'node:tls';
 import { connect, type ConnectOptions, type Fetch } from 'epochd';
-import { IS_LONG, Nodes, until } from '../support/cluster.js';
+import { IS_LONG, Nodes, run, until } from '../support/cluster.js';
 import { Proxy } from '../support/proxy.js';
 import { client, endpoints, lossOf, nodes, queued, sessionsOf, stateOf } from './stage.js';
 
@@ -52,6 +56,68 @@ describe('a client', { concurrency: true }, () => {
     await behind.getRecord('slow');
     proxy.delayMs = 2500;
     assert.equal((await behind.getRecord('slow')).revision, 0);
+  });
+
+  for (const action of ['hang', 'lose answer'] as const) {
+    test(`tries only one of many dead connections (${action})`, async (t) => {
+      const { proxy, behind } = await proxied(t);
+      await Promise.all(Array.from({ length: 5 }, () => behind.getRecord('a')));
+      const dead = new Set<unknown>(proxy.requests.splice(0).map(({ socket }) => socket));
+      proxy.rule = () => (dead.has(proxy.requests.at(-1)?.socket) ? action : 'pass');
+      await behind.getRecord('a');
+      assert.ok(proxy.requests.filter(({ socket }) => dead.has(socket)).length <= 1);
+    });
+  }
+
+  test('holds more grants than it may open files', { skip: !IS_LONG || process.platform !== 'linux' }, async () => {
+    const source = `
+      const client = (await import('${import.meta.resolve('epochd')}')).connect({ ttl: '10m' });
+      for (let count = 0; count < 300; count++) await client.grant('files/' + count);
+      for (let count = 0; count < 20; count++) (await import('node:fs')).openSync('/dev/null');`;
+    const args = ['--nofile=256', process.execPath, '--input-type=module', '--eval', source];
+    const { stderr } = await run('prlimit', args, { env: { PATH: process.env.PATH, ...nodes.env } });
+    assert.equal(stderr.match(/only 256 files, so grants beyond 64/g)?.length, 1);
+  });
+
+  test('over TLS', async (t) => {
+    const secure = await Nodes.start(1, ['--dev-certs']);
+    t.after(() => secure.stop());
+    const path = (name: string) => join(secure.folder, `${name}.pem`);
+    const options = { endpoints: secure.endpoints, ca: path('client-ca'), ttl: '10m' };
+
+    await t.test('parses its CAs once for all connections', async () => {
+      const { mock } = t.mock.method(tls, 'createSecureContext');
+      syncBuiltinESMExports();
+      await Promise.all(Array.from({ length: 5 }, () => connect(options).getRecord('a')));
+      assert.equal(mock.callCount(), 1);
+    });
+
+    await t.test('keeps a new grant alive while its key does not match its certificate', async () => {
+      const renewing = connect({ ...options, cert: path('operator'), key: path('operator-key') });
+      const held = await renewing.grant('renewing');
+      copyFileSync(path('peer-ca-key'), path('operator-key'));
+      // This outlasts the interval at which the files are read.
+      await assert.rejects(renewing.grant('renewing', { wait: 300 }), { name: 'ScopeHeld' });
+      await held.release();
+      const g = await renewing.grant('renewing');
+      await secure.epochctl('revoke', 'renewing');
+      assert.equal((await lossOf(g)).reason, 'EPOCH_SUPERSEDED');
+      await renewing.close();
+    });
+
+    await t.test('trusts an intermediate CA, and ignores the CN', { skip: !IS_LONG }, async () => {
+      const issue = (name: string, ca: string, subject: string) =>
+        run('openssl', [
+          ...'req -x509 -newkey ed25519 -nodes -addext subjectAltName=IP:127.0.0.1'.split(' '),
+          ...['-subj', subject, '-CA', path(ca), '-CAkey', path(`${ca}-key`)],
+          ...['-out', path(name), '-keyout', path(`${name}-key`)],
+        ]);
+      await issue('middle', 'client-ca', '/CN=middle');
+      await issue('node1/tls/server', 'middle', '/CN=localhost');
+      const read = (at: string) => connect({ endpoints: at, ca: path('middle'), deadline: '2s' }).getRecord('a');
+      await until(() => read(secure.endpoints.join()));
+      await assert.rejects(read(secure.endpoints.join().replace('127.0.0.1', 'localhost')), /subjectAltName/);
+    });
   });
 
   test('that is cut off knows of its loss before a successor has the scope', async (t) => {

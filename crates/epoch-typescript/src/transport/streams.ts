@@ -1,0 +1,36 @@
+// Each stream of losses takes a socket. They must leave files for keepalives and for the application.
+
+import { readFileSync } from 'node:fs';
+import { warn } from '../warn.js';
+
+/** Up to this many, the limit is not looked up: in Deno that needs a permission. */
+const STREAMS_MIN = 32;
+const FILES_PER_STREAM = 4;
+
+let streams = 0;
+let filesMax: number | undefined;
+let hasWarned = false;
+
+/** Counts a stream until `ended` aborts. Throws if there is no room for it. */
+export function reserveStream(ended: AbortSignal): void {
+  ended.throwIfAborted();
+  if (streams >= STREAMS_MIN && streams * FILES_PER_STREAM >= (filesMax ??= readFilesMax())) {
+    const message =
+      `this process may open only ${filesMax} files, so grants beyond ${streams} learn of a revoke ` +
+      'at their next keepalive; raise the limit (ulimit -n)';
+    if (!hasWarned) warn(message);
+    hasWarned = true;
+    throw new Error(message);
+  }
+  streams++;
+  ended.addEventListener('abort', () => streams--);
+}
+
+/** Only Linux shows the limit in a file. */
+function readFilesMax(): number {
+  try {
+    return Number(/^Max open files +(\d+)/m.exec(readFileSync('/proc/self/limits', 'utf8'))?.[1] ?? Infinity);
+  } catch {
+    return Infinity;
+  }
+}
