@@ -73,8 +73,9 @@ function overPostgresJs(connection: KyselyConnection, send: () => void): void {
   connection.executeQuery = (...values) => (lost ? Promise.reject(lost) : execute(...values));
   const onLoss = (error: Error) => {
     lost = error;
-    for (const key of Object.getOwnPropertySymbols(Object.getPrototypeOf(connection))) {
-      if (key.description === 'release') Reflect.set(connection, key, ignore);
+    // The pool has taken the connection back. The dialect's method has a name in version 2, and a symbol in 3.
+    for (const key of Reflect.ownKeys(Object.getPrototypeOf(connection) as object)) {
+      if (String(key).includes('release')) Reflect.set(connection, key, ignore);
     }
   };
   statement.options.onexecute = (used) => {

@@ -24,7 +24,8 @@ export interface Connection3<S = Statement3> {
   /** The pool's list of the connections in this state. */
   queue: Record<'push' | 'remove', (connection: object) => void>;
   onclose: ((error: Error) => void) | null;
-  connect: (first: Statement3) => void;
+  /** In 3.4.5, `sql.reserve()` gives no statement. */
+  connect: (first?: Statement3) => unknown;
   end: () => unknown;
 }
 
@@ -127,9 +128,12 @@ function prepareReconnect(connection: Connection3, session: Statement3['state'])
   const restoreConnect = replaceMethod(connection, 'connect', (first) => {
     restoreEnd();
     restoreConnect();
+    if (!first) return connection.connect();
     const { reject, reserve } = first;
     // The pool has taken this waiter off its list, and would forget it.
     if (reserve && isClosing) connection.reserved = Object.assign(() => reserve(connection), { release: true });
+    // 3.4.5 would take the waiter for a statement.
+    if (!Object.hasOwn(first, 'reject')) return connection.connect();
     first.reject = (error) => {
       first.reject = reject;
       // The server's error, after a login, for a statement that has no state because it was never sent.
@@ -137,6 +141,6 @@ function prepareReconnect(connection: Connection3, session: Statement3['state'])
       if (!isOfLastSession) reject(error);
       else if (!reserve) first.handler(first);
     };
-    connection.connect(first);
+    return connection.connect(first);
   });
 }
