@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib.util
 import json
 import os
 import selectors
@@ -20,8 +21,25 @@ from .._errors import Error, Unavailable, UsageError
 PATIENCE_SECONDS = 60
 _LOG_BYTES_SHOWN = 4000
 _DEV = ["dev", "--ephemeral", "--port=0", "--output=json", "--test-control"]
-#: A test may replace `subprocess.run` or `subprocess.Popen`, and call `expire` from that stub.
-_Popen = subprocess.Popen
+
+
+def _private_subprocess() -> Any:
+    """A copy of `subprocess` that is not in `sys.modules`.
+
+    A test may call `expire` from its stub of `subprocess.run` or `subprocess.Popen`, or while
+    pyfakefs has replaced `os` and `io` in each module that it finds.
+    """
+    # gevent's `os` works only with its own `Popen`.
+    if subprocess.Popen.__module__ == "gevent.subprocess":
+        return subprocess
+    spec: Any = subprocess.__spec__
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+_subprocess = _private_subprocess()
+_Popen: type[subprocess.Popen[Any]] = _subprocess.Popen
 
 
 def find(name: str) -> str:
@@ -116,7 +134,7 @@ class DevProcess:
         cast(IO[bytes], self._process.stdin).close()
         try:
             self._process.wait(PATIENCE_SECONDS)
-        except subprocess.TimeoutExpired:
+        except _subprocess.TimeoutExpired:
             self._process.kill()
 
     def _read(self) -> Any:
