@@ -155,3 +155,6 @@ onEach('no error or log shows the certificate', async (db, row) => {
   assert.match(inspect(errors), /permission denied for function set_config[^]*CERTIFICATE_INVALID/);
   assert.ok(!shown.includes(g.certificate.slice(-40)));
 });
+
+// These share this file's servers, which take seconds to start.
+await import('./disconnect.js');

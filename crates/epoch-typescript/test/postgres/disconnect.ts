@@ -12,7 +12,7 @@ import { admin, client, opened, server, subject } from './stage.js';
 type Work = (tx: Transaction) => Promise<unknown>;
 
 const LIMIT = { timeout: 120_000 };
-const TERMINATE = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'app'";
+const TERMINATE = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE state LIKE 'idle in%'";
 const TERMINATE_SELF = 'SELECT pg_terminate_backend(pg_backend_pid())';
 
 const WAYS: Record<string, (g: Grant, db: Db, work: Work) => Promise<unknown>> = {
@@ -35,7 +35,7 @@ const MOMENTS: Record<string, (db: Db, tx: Transaction) => unknown> = {
 
 for (const driver of IS_LONG ? DRIVERS : ['postgres3', 'kysely/pg', 'kysely/postgres3']) {
   for (const [way, begin] of Object.entries(WAYS).slice(0, IS_LONG ? undefined : 1)) {
-    for (const [moment, end] of Object.entries(MOMENTS).slice(0, IS_LONG ? undefined : 2)) {
+    for (const [moment, end] of Object.entries(MOMENTS).slice(0, IS_LONG ? undefined : 1)) {
       test(`${driver}, ${way}: a disconnect ${moment} is an error, and the pool goes on`, LIMIT, async (t) => {
         const db = await opened(t, driver);
         for (const hasWaiter of [false, true]) {
