@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 
 use crate::certificate::NativeCertificate;
 use crate::error::ErrorDetail;
+use crate::holder::HolderName;
 use crate::lease::{LeaseRequest, NativeLease, Tickets};
 use crate::per_process::PerProcess;
 use crate::runtime::{Mailbox, NativeRuntime, Ticket};
@@ -39,6 +40,14 @@ struct PemFile {
 }
 
 impl ConnectArguments {
+    fn holder(&self, default: &str) -> Result<HolderName, ErrorDetail> {
+        let is_default = self.holder.is_empty();
+        let name = Holder::parse(if is_default { default } else { &self.holder });
+        let name = name.map_err(ErrorDetail::usage)?;
+        let logs_in = self.token.is_some() || self.token_file.is_some() || self.identity.is_some();
+        Ok(HolderName::new(name, is_default && logs_in))
+    }
+
     fn options(&self) -> Result<Options, ErrorDetail> {
         let deadline = duration(self.deadline)?;
         let (ca, identity) = (self.ca.as_ref(), self.identity.as_ref());
@@ -77,7 +86,7 @@ pub(crate) struct NativeClient(PerProcess<Arc<SharedNativeClient>>);
 #[derive(Debug)]
 pub(crate) struct SharedNativeClient {
     pub(crate) client: epoch_client::Client,
-    pub(crate) holder: Holder,
+    pub(crate) holder: HolderName,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) runtime: Handle,
     pin: Option<Pin>,
@@ -88,7 +97,11 @@ pub(crate) struct SharedNativeClient {
 #[pymethods]
 impl NativeClient {
     #[new]
-    fn new(runtime: &NativeRuntime, settings: ConnectArguments) -> Result<Self, ErrorDetail> {
+    fn new(
+        runtime: &NativeRuntime,
+        settings: ConnectArguments,
+        default_holder: &str,
+    ) -> Result<Self, ErrorDetail> {
         let endpoints = settings.endpoints.iter().map(|text| text.parse());
         let endpoints: Result<Vec<Endpoint>, _> = endpoints.collect();
         let endpoints = endpoints.map_err(ErrorDetail::usage)?;
@@ -97,7 +110,7 @@ impl NativeClient {
         let _in_runtime = running.runtime.enter();
         Ok(Self(PerProcess::new(Arc::new(SharedNativeClient {
             client: epoch_client::Client::connect(endpoints, settings.options()?)?,
-            holder: Holder::parse(&settings.holder).map_err(ErrorDetail::usage)?,
+            holder: settings.holder(default_holder)?,
             mailbox: Arc::clone(&running.mailbox),
             runtime: running.runtime.handle().clone(),
             pin: pin.map_err(ErrorDetail::usage)?,

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use epoch_client::{Error, Grant, OpenOptions, Scope, Session};
-use epoch_core::HolderKey;
+use epoch_core::{Holder, HolderKey};
 use pyo3::prelude::*;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -41,7 +41,7 @@ pub(crate) struct NativeLease(PerProcess<(Arc<SharedNativeLease>, DropGuard)>);
 
 #[derive(Debug, Default)]
 struct SharedNativeLease {
-    grant: OnceLock<Grant>,
+    grant: OnceLock<(Grant, Holder)>,
     key: Option<HolderKey>,
     ending: CancellationToken,
 }
@@ -96,6 +96,10 @@ impl NativeLease {
         Ok(key.map(|key| key.proof(method, url, certificate, now_s, id)))
     }
 
+    fn holder(&self) -> Result<&str, ErrorDetail> {
+        Ok(self.granted()?.1.as_str())
+    }
+
     /// The grant's incarnation and epoch.
     fn rank(&self) -> Result<(String, u64), ErrorDetail> {
         let grant = self.grant()?;
@@ -118,7 +122,7 @@ impl NativeLease {
             let acquiring = Box::pin(acquire(&client, &request, &mut session));
             match state.ending.run_until_cancelled(acquiring).await {
                 Some(Ok(grant)) => {
-                    let grant = state.grant.get_or_init(|| grant);
+                    let (grant, _) = state.grant.get_or_init(|| grant);
                     client.mailbox.post(granted, Ok(String::new()));
                     state.ending.run_until_cancelled(grant.lost()).await;
                 }
@@ -144,6 +148,10 @@ impl NativeLease {
     }
 
     pub(crate) fn grant(&self) -> Result<&Grant, ErrorDetail> {
+        Ok(&self.granted()?.0)
+    }
+
+    fn granted(&self) -> Result<&(Grant, Holder), ErrorDetail> {
         let grant = self.state()?.grant.get();
         grant.ok_or_else(|| ErrorDetail::usage("the scope is not granted yet"))
     }
@@ -154,11 +162,9 @@ async fn acquire(
     client: &SharedNativeClient,
     request: &LeaseRequest,
     opened: &mut Option<Session>,
-) -> Result<Grant, Error> {
-    let opening = client
-        .client
-        .open_session_with(&client.holder, request.open.clone());
-    let session = &*opened.insert(opening.await?);
+) -> Result<(Grant, Holder), Error> {
+    let (session, holder) = client.holder.open(&client.client, &request.open).await?;
+    let session = &*opened.insert(session);
     let acquire = session
         .request(&request.scope)
         .wait(request.wait)
@@ -175,7 +181,7 @@ async fn acquire(
         };
         session.progress();
         if let Some(answer) = answer {
-            return answer;
+            return Ok((answer?, holder));
         }
     }
 }

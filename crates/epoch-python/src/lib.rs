@@ -12,6 +12,7 @@
 mod certificate;
 mod client;
 mod error;
+mod holder;
 mod lease;
 mod per_process;
 mod runtime;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,11 @@ def test_files_and_tokens_come_from_arguments_or_from_epochctls_variables(
         take(epochd.connect(deadline=1), "a")
     take(epochd.connect(ca=ca), "a")
 
+    early = epochd.connect(ca=ca, cert=cert, key=key)
+    default = f"{socket.gethostname()}:{os.getpid()}"
+    with early.grant("a") as grant:
+        assert grant.holder == default
+
     operator = "epochd-user:operator"
     monkeypatch.setenv("EPOCHCTL_CA", str(ca))
     with monkeypatch.context() as as_operator:
@@ -47,8 +53,12 @@ def test_files_and_tokens_come_from_arguments_or_from_epochctls_variables(
     take(epochd.connect(holder="team/1"), "team/a")
     with pytest.raises(epochd.Denied):
         take(epochd.connect(holder="team/1"), "other/a")
-    with pytest.raises(epochd.Denied, match="holder"):
-        take(epochd.connect(), "team/a")
+    with pytest.raises(epochd.Denied, match="name this holder team/other"):
+        take(epochd.connect(holder="other"), "team/a")
+    with epochd.connect() as client, client.grant("team/a") as grant:
+        assert grant.holder == f"team/{default}"
+    with early, early.grant("a") as grant:
+        assert grant.holder == f"{operator}/{default}"
 
 
 def test_a_renewed_file_is_read_by_a_running_client(tmp_path: Path) -> None:

@@ -2,7 +2,8 @@
 
 import { randomUUID } from 'node:crypto';
 import { CertificateWatch, jwtPart } from './certificates.js';
-import { nowMs } from './clock.js';
+import { nowMs, requireRealTicks } from './clock.js';
+import { HolderName } from './holder-name.js';
 import type { Settings } from './settings.js';
 import type { Answer } from './transport/attempt.js';
 import { call, type Limits } from './transport/call.js';
@@ -20,6 +21,7 @@ export class Cluster {
   readonly id: string = randomUUID();
   readonly pool: Pool;
   readonly certificates: CertificateWatch;
+  readonly holder: HolderName;
   readonly #gate = new Gate(CALLS_IN_FLIGHT_MAX);
   #servedMs = 0;
 
@@ -28,6 +30,7 @@ export class Cluster {
     route: Route,
   ) {
     this.pool = new Pool(route, settings.fetch);
+    this.holder = new HolderName(this);
     this.certificates = new CertificateWatch(new Pool(route, settings.fetch, true));
   }
 
@@ -35,6 +38,7 @@ export class Cluster {
     const startMs = nowMs();
     const limitMs = Math.min(limits.deadlineMs ?? Infinity, this.settings.deadlineMs);
     const send = async () => {
+      requireRealTicks();
       // Time in the queue counts only while the cluster serves nothing.
       const deadlineMs = Math.max(Math.max(startMs, this.#servedMs) + limitMs - nowMs(), LAST_CHANCE_MS);
       const answer = await call<T>(this.pool, request, { ...limits, deadlineMs });

@@ -10,8 +10,9 @@ export async function endingOf(lease: Lease, error: unknown): Promise<unknown> {
   for (const found of causes) {
     const isEnding = found instanceof GrantLost || found instanceof CallInDoubt;
     if (isEnding && (found === error || found === lease.signal.reason || 'gateway' in found.detail)) return found;
-    const { cause, errors } = Object(found) as { cause?: unknown; errors?: unknown };
-    for (const inner of [cause, errors].flat()) causes.add(inner);
+    // Stripe's SDK keeps the cause in `detail`.
+    const { cause, errors, detail } = Object(found) as Record<string, unknown>;
+    for (const inner of [cause, errors, detail].flat()) causes.add(inner);
   }
   // Some SDKs drop an error's cause, and a caller that misses the doubt would repeat the call.
   const doubt = lease.callInDoubt;

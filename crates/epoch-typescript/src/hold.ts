@@ -15,7 +15,6 @@ const DAY_MS = 86_400_000;
 
 export class Hold implements Lease {
   readonly scope: string;
-  readonly holder: string;
   readonly guardSchema: string;
   readonly signal: AbortSignal;
   callInDoubt: CallInDoubt | undefined;
@@ -35,7 +34,6 @@ export class Hold implements Lease {
 
   constructor(cluster: Cluster, request: GrantRequest) {
     this.scope = request.scope;
-    this.holder = cluster.settings.holder;
     this.guardSchema = cluster.settings.guardSchema;
     this.#session = new Session(cluster, request, () => this.#review());
     this.signal = polling(this.#lost.signal, () => this.loss());
@@ -45,6 +43,10 @@ export class Hold implements Lease {
 
   get session(): Session {
     return this.#session;
+  }
+
+  get holder(): string {
+    return this.#session.holder;
   }
 
   get epoch(): number {

@@ -12,7 +12,7 @@ export type Fetch = (
 export interface ConnectOptions {
   /** A list, or text with commas. Default: `EPOCHCTL_ENDPOINTS`, else those of `epochd dev`. */
   endpoints?: string | readonly string[] | undefined;
-  /** This worker's name. Default: `host:pid`. With permissions, it must start with the principal's. */
+  /** This worker's name. Default: `host:pid`. With permissions: `principal/host:pid`. */
   holder?: string | undefined;
   /** How long a grant outlives a worker that has died. Default: 10 s. */
   ttl?: Duration | undefined;

@@ -28,6 +28,7 @@ const CAUSES: Record<Loss, string> = {
 const OPENS_MAX = 3;
 
 export class Session implements Certified {
+  holder = '';
   epoch = 0;
   incarnation = '';
   certificate = '';
@@ -37,7 +38,7 @@ export class Session implements Certified {
   /** Ends the session's calls when it is lost or closed. */
   readonly #over = new AbortController();
   #id = '';
-  #opening: Promise<void> | undefined;
+  #opening: Promise<string> | undefined;
   #keepalives: Keepalives | undefined;
   #loss: GrantLost | undefined;
 
@@ -72,7 +73,8 @@ export class Session implements Certified {
     const { signal } = this.#over;
     if (this.cluster.settings.wantsThread) await startThread();
     signal.throwIfAborted();
-    await (this.#opening = this.#open());
+    this.#opening = this.cluster.holder.use((holder) => this.#open(holder));
+    this.holder = await this.#opening;
     signal.throwIfAborted();
     this.#keepAlive();
     const terms = { lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
@@ -138,10 +140,10 @@ export class Session implements Certified {
     }
   }
 
-  async #open(): Promise<void> {
+  async #open(holder: string): Promise<void> {
     const { ttlMs, stallLimitMs } = this.request;
     const body = {
-      holder: this.cluster.settings.holder,
+      holder,
       ttl: `${ttlMs}ms`,
       open_id: randomUUID(),
       stall_limit: stallLimitMs && `${stallLimitMs}ms`,

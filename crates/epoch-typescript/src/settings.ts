@@ -1,6 +1,6 @@
 // Options and environment variables, checked.
 
-import { homedir, hostname } from 'node:os';
+import { homedir } from 'node:os';
 import { resolve } from 'node:path';
 import process from 'node:process';
 import { createSecureContext } from 'node:tls';
@@ -41,7 +41,7 @@ export function settingsOf(options: ConnectOptions) {
     throw new UsageError(`guardSchema ${JSON.stringify(guardSchema)} is no schema's name; use letters, digits and _`);
   }
   return {
-    holder: checkHolder(options.holder ?? `${hostname()}:${process.pid}`),
+    holder: options.holder === undefined ? undefined : checkHolder(options.holder),
     ttlMs: durationMs('ttl', options.ttl ?? '10s', 1000),
     deadlineMs: durationMs('deadline', options.deadline ?? '10s', DEADLINE_MS_MIN),
     wantsThread: keepalive === 'thread',

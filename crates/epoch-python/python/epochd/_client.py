@@ -40,8 +40,9 @@ def connect(
 
     `endpoints`, `token_file`, `ca`, `cert` and `key` default to epochctl's variables
     (`EPOCHCTL_ENDPOINTS` and so on). The files are read again, so they can be renewed while the
-    client runs. `holder` names this worker to others; it defaults to
-    `host:pid`. `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each
+    client runs. `holder` names this worker to others; it defaults to `host:pid`, or to
+    `principal/host:pid` if the cluster has permissions.
+    `ttl` is how long a grant outlives a worker that has died. `deadline` bounds each
     call to the cluster, retries included. With a `pin`, SQLite writes and bundle imports accept
     only that cluster's keys. `guard_schema` is where the PostgreSQL guard is installed.
     """

@@ -31,10 +31,6 @@ class Cluster:
         return self._settings.endpoints
 
     @property
-    def holder(self) -> str:
-        return self._settings.holder or f"{socket.gethostname()}:{os.getpid()}"
-
-    @property
     def native(self) -> _native.Client:
         """After a fork, the child gets connections of its own."""
         self._follow_redirect()
@@ -70,6 +66,6 @@ class Cluster:
             )
 
     def _make(self) -> tuple[Calls, _native.Client, list[str]]:
-        settings = dataclasses.replace(self._settings, holder=self.holder)
+        settings, holder = self._settings, f"{socket.gethostname()}:{os.getpid()}"
         with translated():
-            return calls(), _native.Client(calls().runtime, settings), settings.endpoints
+            return calls(), _native.Client(calls().runtime, settings, holder), settings.endpoints

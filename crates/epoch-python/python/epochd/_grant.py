@@ -31,7 +31,7 @@ class Grant:
         #: The incarnation that issued the epoch. It changes when a backup is restored.
         self.incarnation: str = incarnation
         #: This worker's name.
-        self.holder: str = lease.cluster.holder
+        self.holder: str = lease.holder()
         #: True once the grant is lost or released.
         self.lost: Lost = Lost(lease)
 

@@ -124,6 +124,10 @@ class Lease:
         """For a driver's hook. It is equal for all blocks of one grant."""
         return self._session.hurry
 
+    def holder(self) -> str:
+        with translated():
+            return self._session.native.holder()
+
     def rank(self) -> tuple[str, int]:
         """The incarnation and the epoch."""
         with translated():

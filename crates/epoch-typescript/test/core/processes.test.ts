@@ -113,7 +113,13 @@ describe(`an event loop that is blocked for ${BLOCK_MS} ms at a TTL of ${TTL_MS}
     const permission = (...args: string[]) => secure.epochctl('permission', ...args);
     const env = { ...secure.env, EPOCHCTL_TOKEN_FILE: path('token') };
     Object.assign(secure.env, { EPOCHCTL_CERT: path('operator.pem'), EPOCHCTL_KEY: path('operator-key.pem') });
+    const files = { ca: path('client-ca.pem'), cert: path('operator.pem'), key: path('operator-key.pem') };
+    const early = connect({ endpoints: secure.endpoints, ...files });
+    const holder = () => early.withGrant('early', (g) => g.holder);
+    const plain = await holder();
     await permission('grant', 'epochd-user:operator', '--all', '--verbs=operate,acquire');
+    assert.equal(await holder(), `epochd-user:operator/${plain}`);
+    await early.close();
     await permission('grant', 'team', '--all', '--verbs=acquire');
     for (const label of ['token', 'next'])
       await permission('token', 'add', 'team', '--label', label, '--out', path(label));
@@ -125,7 +131,7 @@ describe(`an event loop that is blocked for ${BLOCK_MS} ms at a TTL of ${TTL_MS}
     const [, ...workers] = await Promise.all([
       assert.rejects(stale.grant('a'), { name: 'Unavailable', message: /certificate.*options ca/ }),
       blocked(t, { holder: 'epochd-user:operator' }, { env: secure.env }),
-      blocked(t, { holder: 'team/1' }, { env }),
+      blocked(t, {}, { env }),
     ]);
     copyFileSync(path('client-ca.pem'), path('ca.pem'));
     await assert.rejects(connect(options).grant('a'), { name: 'Denied', reason: 'UNAUTHENTICATED' });

@@ -142,8 +142,8 @@ impl Api {
             Ok(None) => unauthenticated("the call has no token or client certificate"),
             Ok(Some(who)) if is_allowed(state, &who, rpc.needs, target) => Ok(Some(who)),
             Ok(Some(who)) => {
-                let why = missing_permission(&who, rpc.needs, target);
-                Err((Some(who), ApiError::new(Reason::PermissionDenied, why)))
+                let error = denial(&who, rpc.needs, target);
+                Err((Some(who), error))
             }
         }
     }
@@ -233,6 +233,19 @@ fn is_allowed(state: &State, principal: &Principal, needs: Needs, on: AccessTarg
 }
 
 /// Explains a denial from the request alone, without revealing whether the target exists.
+fn denial(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> ApiError {
+    match on {
+        AccessTarget::Holder(holder) if !who.owns(holder) => {
+            let why = format!(
+                "{who} opens sessions only for holders named {who} or {who}/…; \
+                 name this holder {who}/{holder}"
+            );
+            ApiError::verbatim(Reason::PermissionDenied, why)
+        }
+        _ => ApiError::new(Reason::PermissionDenied, missing_permission(who, needs, on)),
+    }
+}
+
 fn missing_permission(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> String {
     let Needs::Verb(verb) = needs else {
         return format!("{who} has no permission that allows this");
@@ -242,9 +255,6 @@ fn missing_permission(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> St
         _ if verb == Verb::Metrics => {
             let grant = "epochctl permission grant NAME --all --verbs metrics";
             return format!("{who} may not read the metrics: allow it with `{grant}`");
-        }
-        AccessTarget::Holder(holder) if !who.owns(holder) => {
-            return format!("{who} opens sessions only for holders named {who} or {who}/…");
         }
         AccessTarget::Scope(_) | AccessTarget::Scopes(_) => "here",
         AccessTarget::Prefix(_) => "every scope with this prefix",

@@ -1,0 +1,60 @@
+//! The name under which a client opens its sessions.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use epoch_client::{Client, Error, ErrorKind, OpenOptions, Session, v1};
+use epoch_core::{Holder, Reason};
+
+/// A cluster with permissions accepts only holders that begin with the caller's principal. A default
+/// name gets that prefix; one that the user gave is never changed.
+#[derive(Debug)]
+pub(crate) struct HolderName {
+    plain: Holder,
+    may_prefix: bool,
+    /// Empty until the cluster has named the principal.
+    known: Mutex<Option<Holder>>,
+}
+
+impl HolderName {
+    pub(crate) fn new(plain: Holder, may_prefix: bool) -> Self {
+        Self {
+            known: Mutex::new((!may_prefix).then(|| plain.clone())),
+            plain,
+            may_prefix,
+        }
+    }
+
+    pub(crate) async fn open(
+        &self,
+        client: &Client,
+        options: &OpenOptions,
+    ) -> Result<(Session, Holder), Error> {
+        let known = self.lock().clone();
+        if let Some(holder) = known {
+            match client.open_session_with(&holder, options.clone()).await {
+                // Permissions were switched on, or the credential now has another principal.
+                Err(it) if self.may_prefix && it.reason() == Some(Reason::PermissionDenied) => {}
+                opened => return Ok((opened?, holder)),
+            }
+        }
+        let holder = self.ask(client).await?;
+        let session = client.open_session_with(&holder, options.clone()).await?;
+        *self.lock() = Some(holder.clone());
+        Ok((session, holder))
+    }
+
+    async fn ask(&self, client: &Client) -> Result<Holder, Error> {
+        let principal = match client.who_am_i(v1::WhoAmIRequest {}).await {
+            Ok(caller) => caller.principal.filter(|_| !caller.open),
+            Err(error) if matches!(error.kind(), ErrorKind::Unavailable(_)) => return Err(error),
+            // An older node lacks the call. The open reports any other refusal.
+            Err(_) => None,
+        };
+        let prefixed = principal.and_then(|who| format!("{who}/{}", self.plain).parse().ok());
+        Ok(prefixed.unwrap_or_else(|| self.plain.clone()))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Holder>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
