@@ -77,10 +77,12 @@ class RunningCall<T> {
       // A node that answers other calls is only busy. Faster retries through its followers would bury it.
       const isBusy = isOverdue && pool.hasAnsweredSince(origin, nowMs() - attemptMs / 2);
       if (isOverdue && !this.#failures.has(origin)) this.#failures.set(origin, { cause: 'no answer in time' });
-      if (isOverdue && !isBusy) pool.failed(origin);
+      if (isOverdue && !isBusy) pool.failed(origin, false);
       const isBroken = latest.signal.aborted && !this.#failures.get(origin)?.reason;
       if (isBroken || (isOverdue && !isBusy)) pool.closeIdle(origin, startMs);
-      attemptMs = (isBusy ? limits.attemptMs : limits.retryMs) ?? ATTEMPT_MS;
+      // If those answers are quick, it is a load balancer, which may pick its frozen node again.
+      const isSlow = isBusy && pool.latencyMs > (limits.retryMs ?? 0) / 2;
+      attemptMs = (isSlow ? limits.attemptMs : limits.retryMs) ?? ATTEMPT_MS;
       const pauseMs = Math.min(PAUSE_MS_MIN * 1.05 ** count, PAUSE_MS_MAX) * (1 + Math.random());
       await this.#until(() => this.#final !== undefined, pauseMs + Math.min(pool.calls, CROWD_MS_MAX));
       if (this.#final && 'body' in this.#final) return this.#final;
@@ -111,7 +113,7 @@ class RunningCall<T> {
       else {
         open.abort();
         this.#failures.set(origin, outcome);
-        if (isLatest) pool.failed(origin);
+        if (isLatest) pool.failed(origin, !outcome.reason || outcome.reason === 'WRONG_CLUSTER');
       }
       this.#wake?.();
     });

@@ -25,6 +25,8 @@ export class Pool {
   preferred: string;
   /** How many calls are under way. */
   calls = 0;
+  /** How long the last answer took. */
+  latencyMs = 0;
   readonly #http: Http;
   /** When each address last answered for the home cluster. */
   readonly #answeredMs = new Map<string, number>();
@@ -55,7 +57,9 @@ export class Pool {
     if (token) headers.authorization = `Bearer ${reread(token, isToken)}`;
     if (body) headers['content-type'] = 'application/json';
     const request = { method, headers, body: body && JSON.stringify(body), signal };
+    const sentMs = nowMs();
     const response = await this.#http.send(origin + path, request);
+    this.latencyMs = nowMs() - sentMs;
     this.#admit(origin, response);
     if (response.status === 200) this.#follow(origin, response.header('epochd-leader'));
     return response;
@@ -70,8 +74,9 @@ export class Pool {
     this.#http.closeIdle?.(origin, sinceMs);
   }
 
-  failed(origin: string): void {
-    this.#answeredMs.delete(origin);
+  /** A sole endpoint may be a load balancer, where a new greeting is one more chance to pick a frozen node. */
+  failed(origin: string, isBroken: boolean): void {
+    if (isBroken || this.next(origin) !== origin) this.#answeredMs.delete(origin);
     if (this.preferred === origin) this.preferred = this.next(origin);
   }
 

@@ -51,6 +51,24 @@ describe('a client', { concurrency: true }, () => {
     ]);
   });
 
+  test('keeps a grant when a load balancer picks a frozen node for it four times in a row', async (t) => {
+    const { proxy, behind } = await proxied(t, { ttl: '10s' });
+    const g = await behind.grant('unlucky');
+    await until(() => proxy.count('/keepalive'));
+    const unlucky = proxy.requests.splice(0).find(({ url }) => url?.endsWith('/keepalive'))?.url ?? '';
+    proxy.rule = (path) => (path === unlucky && proxy.count(path) <= 4 ? 'hang' : 'pass');
+    // The keepalives of other grants are answered all the while.
+    await until(async () => {
+      await behind.withGrant('lucky', () => {
+        const count = proxy.count('/keepalive');
+        return until(() => proxy.count('/keepalive') > count);
+      });
+      return g.lost || proxy.count(unlucky) > 4;
+    });
+    assert.equal(g.lost, false);
+    await behind.close();
+  });
+
   test('takes an answer that comes after the time-out of its attempt', async (t) => {
     const { proxy, behind } = await proxied(t);
     await behind.getRecord('slow');
