@@ -14,6 +14,7 @@ import { LeaseCell, type Loss } from './keepalive/cell.js';
 import { Keepalives, startThread } from './keepalive/index.js';
 import type { Address } from './keepalive/keeper.js';
 import type { GrantRequest } from './settings.js';
+import type { Answer } from './transport/attempt.js';
 import type { Call } from './transport/pool.js';
 import { warn } from './warn.js';
 
@@ -26,6 +27,10 @@ const CAUSES: Record<Loss, string> = {
 };
 /** An open whose answer is read late is repeated, which renews the session. */
 const OPENS_MAX = 3;
+/** With less of its wait left, a waiter that has lost its place does not queue again. */
+const REQUEUE_MS_MIN = 1000;
+
+type Granted = Pick<Session, 'epoch' | 'incarnation' | 'certificate'>;
 
 export class Session implements Certified {
   holder = '';
@@ -69,7 +74,7 @@ export class Session implements Certified {
   }
 
   async acquire(): Promise<void> {
-    const { scope, waitMs, lockDelayMs, metadata, audience, signatures } = this.request;
+    const { scope } = this.request;
     const { signal } = this.#over;
     if (this.cluster.settings.wantsThread) await startThread();
     signal.throwIfAborted();
@@ -77,10 +82,7 @@ export class Session implements Certified {
     this.holder = await this.#opening;
     signal.throwIfAborted();
     this.#keepAlive();
-    const terms = { lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
-    const body = { scope, session_id: this.#id, request_id: 1, ...terms };
-    type Granted = Pick<Session, 'epoch' | 'incarnation' | 'certificate'>;
-    const answer = await this.cluster.call<Granted>({ method: 'POST', path: '/v1/acquire', body }, { waitMs, signal });
+    const answer = await this.#queue(1, this.request.waitMs);
     signal.throwIfAborted();
     ({ epoch: this.epoch, incarnation: this.incarnation, certificate: this.certificate } = answer.body);
     this.certifiedMs = answer.sentMs;
@@ -156,6 +158,22 @@ export class Session implements Certified {
       }
       this.#id = answer.body.session_id;
       this.cell.renew(answer.sentMs, ttlMs);
+    }
+  }
+
+  /** The cluster ends a wait early if no repeat of its call arrives for 10 s. */
+  async #queue(requestId: number, waitMs: number): Promise<Answer<Granted>> {
+    const { scope, lockDelayMs, metadata, audience, signatures } = this.request;
+    const { signal } = this.#over;
+    const terms = { lock_delay: `${lockDelayMs}ms`, metadata, audience, signatures };
+    const body = { scope, session_id: this.#id, request_id: requestId, ...terms };
+    const endMs = nowMs() + waitMs;
+    try {
+      return await this.cluster.call<Granted>({ method: 'POST', path: '/v1/acquire', body }, { waitMs, signal });
+    } catch (error) {
+      const leftMs = endMs - nowMs();
+      if (!(error instanceof EpochError) || error.reason !== 'WAIT_EXPIRED' || leftMs < REQUEUE_MS_MIN) throw error;
+      return this.#queue(requestId + 1, leftMs);
     }
   }
 

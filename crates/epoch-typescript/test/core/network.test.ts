@@ -39,6 +39,20 @@ describe('a client', { concurrency: true }, () => {
     assert.ok((await first) < (await second));
   });
 
+  test('queues again when it has lost its place', { skip: !IS_LONG }, async (t) => {
+    const { proxy, behind } = await proxied(t);
+    const held = await client.grant('requeue');
+    const waiting = behind.withGrant('requeue', { wait: '1h' }, ({ epoch }) => epoch);
+    await queued('requeue', 1);
+    proxy.rule = () => 502;
+    proxy.cut();
+    await queued('requeue', 0);
+    proxy.rule = () => 'pass';
+    await queued('requeue', 1);
+    await held.release();
+    assert.ok((await waiting) > held.epoch);
+  });
+
   test('passes a frozen node and a web server, and names each when nothing else is left', async (t) => {
     const [frozen, web] = await Promise.all([Proxy.start(t), Proxy.start(t)]);
     frozen.rule = () => 'hang';
