@@ -39,3 +39,18 @@ async fn a_lease_outlasts_a_balancer_that_picks_a_frozen_node_seven_times_in_a_r
     sleep(TTL * 2).await;
     assert_eq!(session.loss(), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_outlasts_a_balancer_that_connects_to_a_frozen_node_seven_times_in_a_row() {
+    let node = FakeNode::start();
+    let session = open(&client(&[&node])).await;
+    node.script().connects = 0;
+    node.script().drops_packets = true;
+    node.hang_up().await;
+    while node.script().connects < 7 && session.loss().is_none() {
+        sleep(SECOND / 100).await;
+    }
+    node.script().drops_packets = false;
+    sleep(TTL * 2).await;
+    assert_eq!(session.loss(), None);
+}

@@ -9,6 +9,8 @@ use epoch_proto::{CLUSTER_HEADER, ClusterName};
 use hyper::body::Incoming;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::header::{AUTHORIZATION, HeaderName, HeaderValue};
@@ -20,11 +22,16 @@ use super::greeting::{AddressSource, Greeting, HomeCluster, greet, ungreeted};
 use super::within;
 use crate::sync::lock;
 
+/// How many connections to a silent load balancer are begun within one attempt's time-out.
+const CONNECTIONS_PER_ATTEMPT: u32 = 4;
+
 /// What the channels to one node share.
 #[derive(Debug)]
 pub(super) struct ChannelTarget {
     pub(super) dialer: Dialer,
     pub(super) source: AddressSource,
+    /// The client's only endpoint may be a load balancer, which picks a node for each connection.
+    pub(super) is_sole_endpoint: bool,
     pub(super) home: Arc<HomeCluster>,
     /// Drives the connections.
     pub(super) runtime: Handle,
@@ -144,7 +151,7 @@ impl SharedChannel {
         self.target.runtime.spawn(async move {
             tokio::select! {
                 biased;
-                opened = target.open(to_greet_again) => drop(result.send(Some(opened))),
+                opened = target.open_any(to_greet_again) => drop(result.send(Some(opened))),
                 () = result.closed() => {}
             }
         });
@@ -159,6 +166,26 @@ async fn opened(mut opening: Opening) -> Result<GreetedConnection, Status> {
 }
 
 impl ChannelTarget {
+    /// A frozen node passes a load balancer's port check. So a silent connection only has a head
+    /// start, and the first result counts.
+    async fn open_any(
+        self: Arc<Self>,
+        mut connection: Option<Connection>,
+    ) -> Result<GreetedConnection, Status> {
+        if !self.is_sole_endpoint {
+            return self.open(connection).await;
+        }
+        let head_start = self.dialer.options.attempt_timeout / CONNECTIONS_PER_ATTEMPT;
+        let mut opening = JoinSet::new();
+        loop {
+            let (target, connection) = (Arc::clone(&self), connection.take());
+            opening.spawn(async move { target.open(connection).await });
+            if let Ok(Some(opened)) = timeout(head_start, opening.join_next()).await {
+                return opened.map_err(not_connected)?;
+            }
+        }
+    }
+
     async fn open(&self, connection: Option<Connection>) -> Result<GreetedConnection, Status> {
         let connection = match connection {
             Some(connection) => connection,

@@ -62,6 +62,7 @@ impl RemoteNode {
 #[derive(Debug)]
 struct NodeConnector {
     options: Options,
+    has_one_endpoint: bool,
     home: Arc<HomeCluster>,
     runtime: Handle,
 }
@@ -71,6 +72,7 @@ impl NodeConnector {
         let target = Arc::new(ChannelTarget {
             dialer: Dialer::new(endpoint.clone(), &self.options)?,
             source,
+            is_sole_endpoint: self.has_one_endpoint && matches!(source, AddressSource::Configured),
             home: Arc::clone(&self.home),
             runtime: self.runtime.clone(),
         });
@@ -145,6 +147,7 @@ impl NodePool {
         }
         let connector = NodeConnector {
             options,
+            has_one_endpoint: endpoints.len() == 1,
             home: Arc::default(),
             runtime: Handle::current(),
         };
@@ -163,6 +166,7 @@ impl NodePool {
     pub(crate) fn reconnect(&self) -> Arc<Self> {
         let connector = NodeConnector {
             options: self.connector.options.clone(),
+            has_one_endpoint: self.connector.has_one_endpoint,
             home: Arc::clone(&self.connector.home),
             runtime: Handle::current(),
         };
