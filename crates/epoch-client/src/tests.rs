@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::fake_node::FakeNode;
-use self::fake_node::FakeReply::{self, HeldLate, Late, Proxy, Refuse, Serve, Silence};
+use self::fake_node::FakeReply::{self, Late, Proxy, Refuse, RefuseLate, Serve, Silence};
 use crate::v1::{
     AcquireRequest, CertifyRequest, CloseRequest, GetSessionRequest, KeepAliveRequest, OpenRequest,
     PutRecordRequest, ReleaseRequest,

@@ -199,3 +199,14 @@ async fn many_waits_block_no_other_call() {
     session.grants().await.unwrap();
     assert!(waits.try_join_next().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_is_repeated_if_its_token_may_have_expired_on_the_way() {
+    let (node, session) = node_and_session().await;
+    let denied = Reason::Unauthenticated;
+    node.reply::<AcquireRequest>(&[RefuseLate(denied, 20_000), Serve, Refuse(denied)]);
+    let acquire = session.request(&scope("s")).wait(WAIT);
+    acquire.clone().send().await.unwrap();
+    assert_eq!(acquire.send().await.unwrap_err().reason(), Some(denied));
+    assert_eq!(request_ids(&node), [1, 1, 2]);
+}

@@ -63,11 +63,14 @@ async fn a_cluster_that_is_slower_than_the_attempt_time_out_still_serves() {
 async fn a_late_refusal_counts_only_if_the_retry_is_not_granted() {
     for (retry, refusal) in [
         (Late(1_200), None),
-        (HeldLate(2_400), Some(Reason::ScopeHeld)),
+        (
+            RefuseLate(Reason::ScopeHeld, 2_400),
+            Some(Reason::ScopeHeld),
+        ),
         (Silence, Some(Reason::ScopeHeld)),
     ] {
         let [first, second] = nodes();
-        first.reply::<AcquireRequest>(&[HeldLate(2_400)]);
+        first.reply::<AcquireRequest>(&[RefuseLate(Reason::ScopeHeld, 2_400)]);
         second.reply::<AcquireRequest>(&[retry]);
         let error = client(&[&first, &second]).acquire(request()).await.err();
         let kind = error.map(|it| it.kind());

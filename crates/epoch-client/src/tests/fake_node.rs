@@ -39,8 +39,8 @@ pub(super) enum FakeReply {
     Silence,
     /// The answer is this many milliseconds late.
     Late(u64),
-    /// `SCOPE_HELD`, this many milliseconds late.
-    HeldLate(u64),
+    /// A refusal, this many milliseconds late.
+    RefuseLate(Reason, u64),
     /// A proxy answers in the node's place.
     Proxy(Code),
 }
@@ -303,9 +303,9 @@ impl FakeNode {
             Refuse(reason) => return Err(self.refusal(reason)),
             Silence => std::future::pending().await,
             Late(ms) => sleep(Duration::from_millis(ms)).await,
-            HeldLate(ms) => {
+            RefuseLate(reason, ms) => {
                 sleep(Duration::from_millis(ms)).await;
-                return Err(self.refusal(Reason::ScopeHeld));
+                return Err(self.refusal(reason));
             }
             Proxy(code) => return Err(Status::new(code, "a proxy's answer")),
         }
@@ -321,7 +321,7 @@ impl FakeNode {
             Serve => (None, 0),
             Late(ms) => (None, ms),
             Refuse(reason) => (Some(reason), 0),
-            Silence | Proxy(_) | HeldLate(_) => return None,
+            Silence | Proxy(_) | RefuseLate(..) => return None,
         };
         if script.wants_progress && request.progress == script.served_mark {
             reason = Some(Reason::SessionStalled);

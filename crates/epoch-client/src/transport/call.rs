@@ -69,12 +69,7 @@ impl ClientTransport {
         let wait_end = Instant::now() + wait;
         let deadline = wait_end + self.options.deadline;
         let mut pauses = call_pauses();
-        let mut attempts = Attempts {
-            effect,
-            unknown: false,
-            failures: BTreeMap::new(),
-            refusal: None,
-        };
+        let mut attempts = Attempts::new(effect);
         let mut overdue = Vec::new();
         loop {
             let pool = self.pool();
@@ -122,7 +117,11 @@ impl ClientTransport {
                     return Ok(response.into_inner());
                 }
                 AttemptEnd::Answer(node, Err(status)) => {
-                    let outcome = pool.failed(&node, &status);
+                    let mut outcome = pool.failed(&node, &status);
+                    // The token may have expired while a frozen node held the wait.
+                    if is_unauthenticated(&status) && now.elapsed() > self.options.attempt_timeout {
+                        outcome = AttemptOutcome::NotDone;
+                    }
                     attempts.failed(&node.endpoint, outcome, status)?;
                 }
                 AttemptEnd::Deposed => {
@@ -190,6 +189,10 @@ fn is_final<T>(answer: &Result<T, Status>) -> bool {
     failure.is_none_or(|outcome| outcome == AttemptOutcome::Refused)
 }
 
+fn is_unauthenticated(status: &Status) -> bool {
+    epoch_proto::reason_of(status) == Some(Reason::Unauthenticated)
+}
+
 /// Runs a single attempt with a time limit.
 pub(crate) async fn within<T>(
     limit: Duration,
@@ -215,6 +218,15 @@ struct Attempts {
 }
 
 impl Attempts {
+    fn new(effect: CallEffect) -> Self {
+        Self {
+            effect,
+            unknown: false,
+            failures: BTreeMap::new(),
+            refusal: None,
+        }
+    }
+
     /// Counts a failed attempt; an error ends the call.
     fn failed(
         &mut self,
