@@ -53,7 +53,7 @@ def test_files_and_tokens_come_from_arguments_or_from_epochctls_variables(
     take(epochd.connect(holder="team/1"), "team/a")
     with pytest.raises(epochd.Denied):
         take(epochd.connect(holder="team/1"), "other/a")
-    with pytest.raises(epochd.Denied, match="name this holder team/other"):
+    with pytest.raises(epochd.Denied, match="put team/ before the holder's name"):
         take(epochd.connect(holder="other"), "team/a")
     with epochd.connect() as client, client.grant("team/a") as grant:
         assert grant.holder == f"team/{default}"

@@ -238,7 +238,7 @@ fn denial(who: &Principal, needs: Needs, on: AccessTarget<'_>) -> ApiError {
         AccessTarget::Holder(holder) if !who.owns(holder) => {
             let why = format!(
                 "{who} opens sessions only for holders named {who} or {who}/…; \
-                 name this holder {who}/{holder}"
+                 put {who}/ before the holder's name"
             );
             ApiError::verbatim(Reason::PermissionDenied, why)
         }
