@@ -136,7 +136,9 @@ fn client(mut ca: Vec<u8>, credentials: Option<&Path>, is_local: bool) -> Result
     if !ca.is_empty() {
         builder = builder.tls_certs_only(certificates(&ca)?);
     }
-    builder.build().context("the CAs cannot be loaded")
+    builder
+        .build()
+        .context("the CAs cannot be loaded; install ca-certificates, or give --issuer-ca")
 }
 
 fn bearer(file: &Path) -> Result<HeaderValue> {
