@@ -4,9 +4,9 @@
 //! and records the intent. The SQLite guard calls [`epoch_core::decide()`]. The PostgreSQL guard
 //! makes the same decision in SQL.
 //!
-//! The feature `sqlite` is on by default. For PostgreSQL, enable `sqlx` or `tokio-postgres`. The
-//! feature `conformance` adds the suite that every guard must pass, and `ledger` the gateway's
-//! ledger of effects.
+//! The feature `sqlite` is on by default. For PostgreSQL, enable `sqlx` or `tokio-postgres`. For
+//! buckets and folders, enable `object-store`. The feature `conformance` adds the suite that every
+//! guard must pass, and `ledger` the gateway's ledger of effects.
 //!
 //! # Example
 //!
@@ -59,11 +59,22 @@
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
+#[cfg(feature = "object-store")]
+pub mod document;
 #[cfg(feature = "ledger")]
 pub mod ledger;
+#[cfg(feature = "object-store")]
+pub mod object;
 #[cfg(feature = "postgres")]
 pub mod postgres;
+#[cfg(feature = "object-store")]
+#[doc(hidden)]
+pub mod proc_receive;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 #[doc(hidden)]
 pub mod sqlite_format;
+
+/// Whether this is a test build. `epochctl` has no library on which the tests could set a feature.
+#[doc(hidden)]
+pub const HAS_PLANTED_BUGS: bool = cfg!(feature = "planted-bugs");

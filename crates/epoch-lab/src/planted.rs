@@ -50,6 +50,12 @@ bugs! {
     ForwardBeforeBegin = "forward-before-begin",
     /// A gateway deletes the ledger's open calls when it starts.
     DoubtForgotten = "doubt-forgotten",
+    /// A fenced push forces the fence ref.
+    FenceForced = "fence-forced",
+    /// The git hook accepts a push that is not atomic.
+    HookWithoutAtomic = "hook-without-atomic",
+    /// A scope's pointer is replaced whatever its version.
+    PointerOverwritten = "pointer-overwritten",
     /// A leader applies its own entries, and answers, before they are on its disk.
     AppliedBeforeFlush,
     /// A follower expects its leader's disk to have all that it has sent.

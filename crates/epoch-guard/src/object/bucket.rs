@@ -1,0 +1,205 @@
+//! A prefix in an object store.
+
+use std::error::Error as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use object_store::path::Path;
+use object_store::{
+    Error, GetResult, ObjectStore, ObjectStoreExt as _, PutMode, PutPayloadMut, UpdateVersion,
+    WriteMultipart,
+};
+
+use super::content::Content;
+use super::error::{ObjectError, ObjectResult};
+use super::pointer::POINTER_BYTES_MAX;
+use super::probe;
+use super::store::{Children, ListedFile, Store, Versioned};
+
+/// S3 needs 5 MiB at least. R2 needs all parts but the last to be equal.
+const PART_BYTES_MIN: usize = 8 << 20;
+/// S3's limit.
+const PARTS_MAX: u64 = 10_000;
+/// With the part that is being filled, an upload holds 40 MiB.
+const PARTS_IN_FLIGHT: usize = 4;
+/// For a request without content, retries included.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone)]
+pub(super) struct Bucket {
+    pub(super) store: Arc<dyn ObjectStore>,
+    pub(super) prefix: Path,
+    pub(super) name: String,
+}
+
+impl Bucket {
+    fn path(&self, path: &str) -> Path {
+        self.prefix
+            .parts()
+            .chain(Path::from(path).parts())
+            .collect()
+    }
+
+    fn failed(&self, error: Error) -> ObjectError {
+        let mut message = format!("{}: {error}", self.name);
+        // Such as "connection refused", which the outer errors leave out.
+        let causes = std::iter::successors(error.source(), |&cause| cause.source());
+        if let Some(cause) = causes
+            .last()
+            .filter(|it| !message.contains(&it.to_string()))
+        {
+            message = format!("{message}: {cause}");
+        }
+        // The library's type for these answers is private.
+        let is_final = ["400 Bad", "405 Method", "413 ", "501 Not", "507 Ins"]
+            .iter()
+            .any(|status| message.contains(&format!("status code: {status}")));
+        match error {
+            Error::Generic { .. } if !is_final => ObjectError::Unavailable(message),
+            _ => ObjectError::Store(message),
+        }
+    }
+
+    async fn timed<T>(&self, request: impl Future<Output = T>) -> ObjectResult<T> {
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
+        answer.map_err(|_elapsed| {
+            ObjectError::Unavailable(format!(
+                "{} did not answer in {REQUEST_TIMEOUT:?}",
+                self.name
+            ))
+        })
+    }
+
+    async fn get(&self, path: &str) -> ObjectResult<Option<GetResult>> {
+        match self.timed(self.store.get(&self.path(path))).await? {
+            Ok(found) => Ok(Some(found)),
+            Err(Error::NotFound { source, .. }) if !source.to_string().contains("NoSuchBucket") => {
+                Ok(None)
+            }
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+
+    async fn send_parts(
+        &self,
+        parts: &mut WriteMultipart,
+        content: &mut Content,
+    ) -> ObjectResult<()> {
+        while let Some(chunk) = content.next().await? {
+            let ready = parts.wait_for_capacity(PARTS_IN_FLIGHT).await;
+            ready.map_err(|error| self.failed(error))?;
+            parts.put(chunk);
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Store for Bucket {
+    async fn probe(&self, folder: &str) -> ObjectResult<()> {
+        probe::run(self, folder).await
+    }
+
+    async fn read(&self, path: &str) -> ObjectResult<Option<Versioned>> {
+        let Some(found) = self.get(path).await? else {
+            return Ok(None);
+        };
+        if found.meta.size > POINTER_BYTES_MAX {
+            return Err(ObjectError::damaged(path, "it is too large"));
+        }
+        let version = UpdateVersion {
+            e_tag: found.meta.e_tag.clone(),
+            version: found.meta.version.clone(),
+        };
+        let bytes = self
+            .timed(found.bytes())
+            .await?
+            .map_err(|error| self.failed(error))?;
+        Ok(Some(Versioned { bytes, version }))
+    }
+
+    async fn swap(&self, path: &str, old: Option<&Versioned>, new: Bytes) -> ObjectResult<bool> {
+        let mode = old.map_or(PutMode::Create, |old| PutMode::Update(old.version.clone()));
+        match self
+            .timed(
+                self.store
+                    .put_opts(&self.path(path), new.into(), mode.into()),
+            )
+            .await?
+        {
+            Ok(_) => Ok(true),
+            Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+
+    async fn upload(&self, path: &str, content: &mut Content) -> ObjectResult<()> {
+        let (path, failed) = (self.path(path), |error| self.failed(error));
+        let mut first = PutPayloadMut::new();
+        while first.content_length() < PART_BYTES_MIN {
+            match content.next().await? {
+                Some(chunk) => first.push(chunk),
+                None => {
+                    return self
+                        .store
+                        .put(&path, first.freeze())
+                        .await
+                        .map(drop)
+                        .map_err(failed);
+                }
+            }
+        }
+        let needed = usize::try_from(content.size_hint.div_ceil(PARTS_MAX)).unwrap_or(usize::MAX);
+        let upload = self
+            .timed(self.store.put_multipart(&path))
+            .await?
+            .map_err(failed)?;
+        let mut parts = WriteMultipart::new_with_chunk_size(upload, needed.max(PART_BYTES_MIN));
+        first
+            .freeze()
+            .into_iter()
+            .for_each(|chunk| parts.put(chunk));
+        if let Err(error) = self.send_parts(&mut parts, content).await {
+            drop(self.timed(parts.abort()).await);
+            return Err(error);
+        }
+        let Err(error) = parts.finish().await else {
+            return Ok(());
+        };
+        // If the answer to the last request was lost, its repetition finds no such upload.
+        match self.timed(self.store.head(&path)).await {
+            Ok(Ok(found)) if found.size == content.measured().0 => Ok(()),
+            _ => Err(failed(error)),
+        }
+    }
+
+    async fn download(&self, path: &str) -> ObjectResult<Option<Content>> {
+        let bucket = self.clone();
+        let chunks = self.get(path).await?.map(GetResult::into_stream);
+        Ok(chunks.map(|it| Content::new(it.map_err(move |error| bucket.failed(error)))))
+    }
+
+    async fn list(&self, path: &str) -> ObjectResult<Children> {
+        let found = self.store.list_with_delimiter(Some(&self.path(path))).await;
+        let found = found.map_err(|error| self.failed(error))?;
+        let name = |path: &Path| path.filename().unwrap_or_default().to_owned();
+        Ok(Children {
+            folders: found.common_prefixes.iter().map(name).collect(),
+            files: Vec::from_iter(found.objects.iter().map(|it| ListedFile {
+                name: name(&it.location),
+                size: it.size,
+                modified: it.last_modified.into(),
+            })),
+        })
+    }
+
+    async fn remove(&self, path: &str) -> ObjectResult<()> {
+        match self.timed(self.store.delete(&self.path(path))).await? {
+            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The guard's errors.
+
+use epoch_core::{Reason, Scope};
+
+use super::pointer::{Key, POINTER_BYTES_MAX};
+use crate::document::Denied;
+
+pub(super) type ObjectResult<T> = Result<T, ObjectError>;
+
+/// Why an operation failed. Each message ends with the next step.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ObjectError {
+    /// The guard refused. The objects are unchanged, but a higher certificate has raised the fence.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// The URL, an option or a key is not valid.
+    #[error("{0}")]
+    Invalid(String),
+    /// The scope has no such object.
+    #[error("the scope {scope:?} has no object {:?}; list its keys, and check the URL", key.as_str())]
+    NotFound {
+        /// The scope.
+        scope: Scope,
+        /// The key.
+        key: Key,
+    },
+    /// The store failed the probe.
+    #[error(
+        "the store {store} cannot refuse a late write: it {fault}; nothing was written; use a store \
+         and proxy that honour conditional writes"
+    )]
+    Unconditional {
+        /// The store's URL and endpoint.
+        store: String,
+        /// What it did.
+        fault: &'static str,
+    },
+    /// The scope's list of objects is full.
+    #[error(
+        "the scope's list of objects would exceed {POINTER_BYTES_MAX} bytes; delete some, or use more scopes"
+    )]
+    Full,
+    /// A pointer does not parse, or an object is not what the pointer says.
+    #[error("{path} cannot be used: {detail}; restore it, or upgrade if a newer version wrote it")]
+    Damaged {
+        /// Where it is stored.
+        path: String,
+        /// The defect.
+        detail: String,
+    },
+    /// The caller's content could not be read. Nothing was changed.
+    #[error("cannot read the content: {0}; nothing was changed; check its source")]
+    Content(std::io::Error),
+    /// The store failed in a way that a retry does not mend.
+    #[error("{0}; check the URL, the permissions and the free space")]
+    Store(String),
+    /// The store did not answer, or is overloaded.
+    #[error("{0}; check the store, and try again")]
+    Unavailable(String),
+    /// The write may have taken effect, or still may.
+    #[error("the outcome is unknown: {0}. Retry with the same intent, or read the scope")]
+    Unknown(String),
+}
+
+impl ObjectError {
+    /// The stable reason. A failure of the store or of the content has none.
+    #[must_use]
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            Self::Denied(denied) => Some(denied.reason()),
+            Self::Invalid(_) => Some(Reason::InvalidArgument),
+            Self::NotFound { .. } => Some(Reason::NotFound),
+            Self::Unconditional { .. } => Some(Reason::Unimplemented),
+            Self::Full => Some(Reason::TooLarge),
+            _ => None,
+        }
+    }
+
+    /// Whether the same call can succeed later.
+    #[must_use]
+    pub fn retryable(&self) -> bool {
+        matches!(self, Self::Unavailable(_) | Self::Unknown(_))
+    }
+
+    pub(super) fn damaged(path: &str, detail: impl ToString) -> Self {
+        Self::Damaged {
+            path: path.to_owned(),
+            detail: detail.to_string(),
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! A folder as a store.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use object_store::UpdateVersion;
+use uuid::Uuid;
+
+use super::content::Content;
+use super::error::{ObjectError, ObjectResult};
+use super::pointer::POINTER_BYTES_MAX;
+use super::store::{Children, ListedFile, Store, Versioned};
+
+const LOCK: &str = "lock";
+/// Begins the name of a pointer that is about to be renamed into place.
+const DRAFT: &str = "draft-";
+/// The lock covers no flush, so a writer that holds it for all these polls (2 s) is paused.
+const LOCK_POLLS: u32 = 1_000;
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// An upload flushes in the background after this many chunks, so the disk works while it hashes.
+const FLUSH_CHUNKS: u64 = 32;
+
+/// The root, which is never created: an unmounted volume must not look like a scope without a fence.
+#[derive(Debug)]
+pub(super) struct Folder(pub(super) PathBuf);
+
+impl Folder {
+    /// Starts `work` at once on a thread, with the root and the full path.
+    fn spawn<T: Send + 'static>(
+        &self,
+        path: &str,
+        work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
+    ) -> impl Future<Output = ObjectResult<T>> {
+        let (root, full) = (self.0.clone(), self.0.join(path));
+        let task = tokio::task::spawn_blocking(move || work(&root, &full));
+        async move {
+            let result = task.await.unwrap_or_else(|error| Err(error.into()));
+            result.map_err(|error| {
+                ObjectError::Store(format!("{}: {error}", self.0.join(path).display()))
+            })
+        }
+    }
+}
+
+#[async_trait]
+impl Store for Folder {
+    /// A file system without locks fails in `swap` itself.
+    async fn probe(&self, _: &str) -> ObjectResult<()> {
+        Ok(())
+    }
+
+    async fn read(&self, path: &str) -> ObjectResult<Option<Versioned>> {
+        let reading = self.spawn(path, |root, path| {
+            fs::metadata(root)?;
+            let bytes = read(path)?;
+            // Its writer may have died before its flush. A read-only file system refuses this.
+            drop(sync_parent(path));
+            Ok(bytes)
+        });
+        let version = UpdateVersion {
+            e_tag: None,
+            version: None,
+        };
+        Ok(reading.await?.map(|bytes| Versioned { bytes, version }))
+    }
+
+    async fn swap(&self, path: &str, old: Option<&Versioned>, new: Bytes) -> ObjectResult<bool> {
+        let old = old.map(|old| old.bytes.clone());
+        let swapping = self.spawn(path, move |root, path| {
+            let draft = path.with_file_name(format!("{DRAFT}{}", Uuid::new_v4()));
+            let mut file = create(root, &draft)?;
+            let written = file.write_all(&new).and_then(|()| file.sync_all());
+            let swapped = written.and_then(|()| {
+                let lock = lock(&path.with_file_name(LOCK))?;
+                let renamed = rename_if_unchanged(&draft, path, old.as_ref());
+                // Closing is not enough if this process has forked meanwhile.
+                drop(lock.unlock());
+                renamed
+            });
+            if !matches!(swapped, Ok(true)) {
+                drop(fs::remove_file(&draft));
+            }
+            swapped
+        });
+        let is_swapped = swapping.await?;
+        if is_swapped {
+            let flushed = self.spawn(path, sync_parents).await;
+            flushed.map_err(|error| ObjectError::Unknown(error.to_string()))?;
+        }
+        Ok(is_swapped)
+    }
+
+    async fn upload(&self, path: &str, content: &mut Content) -> ObjectResult<()> {
+        let file = Arc::new(self.spawn(path, create).await?);
+        let (mut next, mut count, mut flushing) = (content.next().await?, 0, None);
+        while let Some(chunk) = next {
+            let (written, flushed) = (Arc::clone(&file), Arc::clone(&file));
+            let writing = self.spawn(path, move |_, _| (&*written).write_all(&chunk));
+            next = content.next().await?;
+            writing.await?;
+            count += 1;
+            if count % FLUSH_CHUNKS == 0
+                && let Some(earlier) =
+                    flushing.replace(self.spawn(path, move |_, _| flushed.sync_data()))
+            {
+                earlier.await?;
+            }
+        }
+        // Linux reports a failed flush only once.
+        if let Some(earlier) = flushing {
+            earlier.await?;
+        }
+        self.spawn(path, move |root, path| {
+            file.sync_all().and_then(|()| sync_parents(root, path))
+        })
+        .await
+    }
+
+    async fn download(&self, path: &str) -> ObjectResult<Option<Content>> {
+        let file = self
+            .spawn(path, |_, path| existing(File::open(path)))
+            .await?;
+        Ok(file.map(Content::from_file))
+    }
+
+    async fn list(&self, path: &str) -> ObjectResult<Children> {
+        let listing = self.spawn(path, |_, path| {
+            let mut children = Children::default();
+            for entry in existing(fs::read_dir(path))?.into_iter().flatten() {
+                let entry = entry?;
+                let name = entry.file_name().to_string_lossy().into_owned();
+                match existing(entry.metadata())? {
+                    Some(it) if it.is_dir() => children.folders.push(name),
+                    Some(it) => children.files.push(ListedFile {
+                        name,
+                        size: it.len(),
+                        modified: it.modified()?,
+                    }),
+                    None => {}
+                }
+            }
+            Ok(children)
+        });
+        listing.await
+    }
+
+    async fn remove(&self, path: &str) -> ObjectResult<()> {
+        self.spawn(path, |_, path| existing(fs::remove_file(path)).map(drop))
+            .await
+    }
+}
+
+/// The atomic step, under the lock.
+///
+/// A writer can be paused between its comparison and its rename, and then lose the lock. So each
+/// writer deletes all other drafts before it compares. The paused one has then either renamed
+/// already, which the comparison sees, or has nothing left to rename.
+fn rename_if_unchanged(draft: &Path, path: &Path, old: Option<&Bytes>) -> io::Result<bool> {
+    // A writer that has lost already must not make others lose.
+    if read(path)?.as_ref() != old || !draft.try_exists()? {
+        return Ok(false);
+    }
+    for entry in fs::read_dir(path.with_file_name("."))? {
+        let name = entry?.file_name();
+        if name.to_string_lossy().starts_with(DRAFT) && Some(&*name) != draft.file_name() {
+            existing(fs::remove_file(path.with_file_name(name)))?;
+        }
+    }
+    Ok(read(path)?.as_ref() == old && existing(fs::rename(draft, path))?.is_some())
+}
+
+/// Takes the kernel's lock, which ends with its process. It replaces the file of a paused holder.
+fn lock(path: &Path) -> io::Result<File> {
+    loop {
+        for _ in 0..LOCK_POLLS {
+            let file = File::options().create(true).append(true).open(path)?;
+            match file.try_lock() {
+                Ok(()) => return Ok(file),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_POLL_INTERVAL),
+                Err(TryLockError::Error(error)) => {
+                    return Err(io::Error::other(format!(
+                        "its file system cannot lock: {error}"
+                    )));
+                }
+            }
+        }
+        existing(fs::remove_file(path))?;
+    }
+}
+
+fn read(path: &Path) -> io::Result<Option<Bytes>> {
+    let Some(file) = existing(File::open(path))? else {
+        return Ok(None);
+    };
+    let mut bytes = Vec::new();
+    file.take(POINTER_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(Some(bytes.into()))
+}
+
+fn create(root: &Path, path: &Path) -> io::Result<File> {
+    fs::metadata(root)?;
+    fs::create_dir_all(path.parent().unwrap_or(root))?;
+    File::create(path)
+}
+
+/// Flushes every folder on the way, because the writer that created one may not have done so yet.
+fn sync_parents(root: &Path, path: &Path) -> io::Result<()> {
+    path.ancestors()
+        .take_while(|it| *it != root)
+        .try_for_each(sync_parent)
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(path.with_file_name("."))?.sync_all()
+}
+
+fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

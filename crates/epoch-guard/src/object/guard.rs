@@ -1,0 +1,278 @@
+//! The guard's operations.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use epoch_core::{Certificate, Intent, IntentId, PayloadDigest, Scope};
+use object_store::ObjectStore;
+use object_store::path::Path;
+use tokio::sync::OnceCell;
+
+use super::bucket::Bucket;
+use super::commit::{Commit, Edit, ReadPointer, twice};
+use super::content::Content;
+use super::error::ObjectError;
+use super::location;
+use super::pointer::{DATA, DataName, Key, Listing, StoredObject};
+use super::store::Store;
+use super::sweep::{self, Swept};
+use crate::document::{Accepted, Action, stored_name};
+
+/// Guards any number of scopes below one prefix or folder. It probes the store before its first write.
+///
+/// Every method can fail with [`ObjectError::Store`], [`ObjectError::Unavailable`] or
+/// [`ObjectError::Damaged`]. Those that take a certificate can also be [denied](ObjectError::Denied),
+/// or end [unknown](ObjectError::Unknown).
+#[derive(Debug)]
+pub struct ObjectGuard {
+    store: Arc<dyn Store>,
+    probed: OnceCell<()>,
+}
+
+/// One guarded write.
+#[derive(Debug, Clone, Copy)]
+pub struct Write<'a> {
+    /// The scope that the objects belong to.
+    pub scope: &'a Scope,
+    /// The writer's certificate. It may expire during a long upload: only the fence decides.
+    pub certificate: &'a Certificate,
+    /// Names the action, so that a second call with the same key and content changes nothing.
+    pub intent: Option<&'a IntentId>,
+    /// The scope's revision that the write is based on.
+    pub expected_revision: Option<u64>,
+}
+
+impl Write<'_> {
+    fn action(&self, payload: &str) -> Action {
+        let payload = PayloadDigest::of(payload.as_bytes());
+        Action::Write {
+            intent: self.intent.cloned().map(|id| Intent { id, payload }),
+            expected_revision: self.expected_revision,
+        }
+    }
+}
+
+impl ObjectGuard {
+    /// Opens `s3://BUCKET/PREFIX` or `file:///FOLDER`, which must exist. It sends no request.
+    /// `options` override the `AWS_*` variables, and have their names, in any case and with or
+    /// without that prefix.
+    pub fn open(
+        url: &str,
+        options: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self, ObjectError> {
+        let store = location::open(url, options.into_iter().collect())?;
+        Ok(Self {
+            store,
+            probed: OnceCell::new(),
+        })
+    }
+
+    /// Guards a prefix in any store that has conditional writes.
+    #[must_use]
+    pub fn new(store: Arc<dyn ObjectStore>, prefix: Path) -> Self {
+        let name = format!("{store}/{prefix}");
+        Self {
+            store: Arc::new(Bucket {
+                store,
+                prefix,
+                name,
+            }),
+            probed: OnceCell::new(),
+        }
+    }
+
+    /// Stores an object, or replaces it. A replay, or a write that is late already, uploads nothing.
+    pub async fn put(
+        &self,
+        write: &Write<'_>,
+        key: &Key,
+        mut content: Content,
+    ) -> Result<Accepted, ObjectError> {
+        let Write {
+            scope, certificate, ..
+        } = *write;
+        let (store, read) = (&*self.store, self.read_for_write(scope).await?);
+        let mut edit = Edit::Nothing;
+        if write
+            .intent
+            .is_some_and(|id| read.state().is_some_and(|it| it.recorded(id).is_some()))
+        {
+            // Only the digest tells a replay from a reused id.
+            while content.next().await?.is_some() {}
+        } else {
+            let decided = write.action("").decide(scope, read.state(), certificate);
+            if let (None, Err(denied)) = (decided.next, decided.answer) {
+                return Err(denied.into());
+            }
+            let data = DataName::new(certificate);
+            let path = data.path(scope, DATA);
+            if let Err(error) = store.upload(&path, &mut content).await {
+                drop(store.remove(&path).await);
+                return Err(error);
+            }
+            let (size, sha256) = content.measured();
+            edit = Edit::Put(
+                key,
+                StoredObject {
+                    data,
+                    size,
+                    sha256,
+                    revision: 0,
+                },
+            );
+        }
+        let sha256 = hex::encode(content.measured().1);
+        let action = write.action(&format!("put\n{}\n{sha256}", key.as_str()));
+        // The upload may have taken hours.
+        let read = ReadPointer::of(store, &stored_name(scope)).await?;
+        Commit {
+            store,
+            scope,
+            certificate,
+            action,
+            edit,
+        }
+        .run(read)
+        .await
+    }
+
+    /// Deletes objects in one write. A missing key is no error. The fence stays.
+    pub async fn delete(&self, write: &Write<'_>, keys: &[Key]) -> Result<Accepted, ObjectError> {
+        let names = Vec::from_iter(keys.iter().map(Key::as_str)).join("\n");
+        let action = write.action(&format!("delete\n{names}"));
+        self.commit(write.scope, write.certificate, action, Edit::Delete(keys))
+            .await
+    }
+
+    /// The barrier: raises the fence without a write. It accepts a holderless certificate too.
+    /// Returns whether the fence rose.
+    pub async fn advance(
+        &self,
+        scope: &Scope,
+        certificate: &Certificate,
+    ) -> Result<bool, ObjectError> {
+        let action = Action::Barrier {
+            replace_cluster: false,
+        };
+        Ok(!self
+            .commit(scope, certificate, action, Edit::Nothing)
+            .await?
+            .replayed)
+    }
+
+    /// Like [`advance`](Self::advance), but it also takes the scope over from another cluster.
+    pub async fn replace_cluster(
+        &self,
+        scope: &Scope,
+        certificate: &Certificate,
+    ) -> Result<bool, ObjectError> {
+        let action = Action::Barrier {
+            replace_cluster: true,
+        };
+        Ok(!self
+            .commit(scope, certificate, action, Edit::Nothing)
+            .await?
+            .replayed)
+    }
+
+    /// The scope's fence, revision and objects. `None` before its first certificate.
+    pub async fn list(&self, scope: &Scope) -> Result<Option<Listing>, ObjectError> {
+        Ok(ReadPointer::of(&*self.store, &stored_name(scope))
+            .await?
+            .listing)
+    }
+
+    /// Begins to read an object, or fails with [`ObjectError::NotFound`].
+    pub async fn get(&self, scope: &Scope, key: &Key) -> Result<Download, ObjectError> {
+        let mut missing = None;
+        // Repeats only if the object was replaced and swept between the two reads.
+        loop {
+            let listing = self.list(scope).await?;
+            let found =
+                listing.and_then(|mut it| Some((it.objects.remove(key)?, it.state.revision)));
+            let Some((object, revision)) = found else {
+                return Err(ObjectError::NotFound {
+                    scope: scope.clone(),
+                    key: key.clone(),
+                });
+            };
+            let path = object.data.path(scope, DATA);
+            if missing.replace(object.data) == Some(object.data) {
+                return Err(ObjectError::damaged(&path, "it is missing"));
+            }
+            if let Some(content) = self.store.download(&path).await? {
+                return Ok(Download {
+                    object,
+                    revision,
+                    path,
+                    content,
+                });
+            }
+        }
+    }
+
+    /// Removes contents that no pointer names or can still come to name, in one scope or in all.
+    /// Replaced and deleted ones stay for `grace`, for readers that have begun.
+    pub async fn sweep(
+        &self,
+        scope: Option<&Scope>,
+        grace: Duration,
+    ) -> Result<Swept, ObjectError> {
+        sweep::run(&*self.store, scope, grace).await
+    }
+
+    async fn commit(
+        &self,
+        scope: &Scope,
+        certificate: &Certificate,
+        action: Action,
+        edit: Edit<'_>,
+    ) -> Result<Accepted, ObjectError> {
+        let (store, read) = (&*self.store, self.read_for_write(scope).await?);
+        Commit {
+            store,
+            scope,
+            certificate,
+            action,
+            edit,
+        }
+        .run(read)
+        .await
+    }
+
+    async fn read_for_write(&self, scope: &Scope) -> Result<ReadPointer, ObjectError> {
+        // First, because some stores create a misspelled bucket for a write.
+        let folder = stored_name(scope);
+        let read = ReadPointer::of(&*self.store, &folder).await?;
+        self.probed
+            .get_or_try_init(|| twice(|| self.store.probe(&folder)))
+            .await?;
+        Ok(read)
+    }
+}
+
+/// An object that is being read.
+#[derive(Debug)]
+pub struct Download {
+    /// What the pointer says about it.
+    pub object: StoredObject,
+    /// The scope's revision at that moment, for a write's `expected_revision`.
+    pub revision: u64,
+    path: String,
+    content: Content,
+}
+
+impl Download {
+    /// The next chunk. It returns `None` only after the whole content has matched its digest.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, ObjectError> {
+        let chunk = self.content.next().await?;
+        if chunk.is_none() && self.content.measured() != (self.object.size, self.object.sha256) {
+            return Err(ObjectError::damaged(
+                &self.path,
+                "its SHA-256 is not the pointer's",
+            ));
+        }
+        Ok(chunk)
+    }
+}

@@ -1,0 +1,55 @@
+//! What the guard needs from a bucket or a folder. Paths are relative to its root.
+
+use std::fmt::Debug;
+use std::time::SystemTime;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use object_store::UpdateVersion;
+
+use super::content::Content;
+use super::error::ObjectResult;
+
+/// A small object as it was read.
+#[derive(Debug, Clone)]
+pub(super) struct Versioned {
+    pub(super) bytes: Bytes,
+    /// A folder has no versions, and compares the bytes.
+    pub(super) version: UpdateVersion,
+}
+
+/// What lies directly below a path.
+#[derive(Debug, Default)]
+pub(super) struct Children {
+    pub(super) folders: Vec<String>,
+    pub(super) files: Vec<ListedFile>,
+}
+
+#[derive(Debug)]
+pub(super) struct ListedFile {
+    pub(super) name: String,
+    pub(super) size: u64,
+    pub(super) modified: SystemTime,
+}
+
+#[async_trait]
+pub(super) trait Store: Debug + Send + Sync {
+    /// Checks that [`swap`](Self::swap) is conditional, within a scope's folder.
+    async fn probe(&self, folder: &str) -> ObjectResult<()>;
+
+    async fn read(&self, path: &str) -> ObjectResult<Option<Versioned>>;
+
+    /// Durably replaces an object if it is still `old`. False does not prove that nothing was stored:
+    /// a request that was repeated fails on its own first attempt.
+    async fn swap(&self, path: &str, old: Option<&Versioned>, new: Bytes) -> ObjectResult<bool>;
+
+    /// Durably stores an object under a name that nobody else writes.
+    async fn upload(&self, path: &str, content: &mut Content) -> ObjectResult<()>;
+
+    async fn download(&self, path: &str) -> ObjectResult<Option<Content>>;
+
+    async fn list(&self, path: &str) -> ObjectResult<Children>;
+
+    /// A missing object is no error.
+    async fn remove(&self, path: &str) -> ObjectResult<()>;
+}

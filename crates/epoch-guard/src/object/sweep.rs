@@ -1,0 +1,119 @@
+//! Removes contents that nothing needs. No clock decides whether a write is still running.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use epoch_core::Scope;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::commit::{PARALLEL_REQUESTS, ReadPointer};
+use super::error::ObjectResult;
+use super::pointer::{DATA, DataName, PROBE, REPLACED};
+use super::store::{ListedFile, Store};
+use crate::document::stored_name;
+
+/// How long replaced contents stay by default, for readers that have begun.
+pub const GRACE_DEFAULT: Duration = Duration::from_secs(15 * 60);
+/// A writer that was paused for longer in its probe repeats it.
+const PROBE_AGE: Duration = Duration::from_secs(3_600);
+
+/// What a sweep did.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Swept {
+    /// How many contents it removed.
+    pub removed: u64,
+    /// Their size.
+    pub removed_bytes: u64,
+    /// How many that no pointer names it kept, for a reader or a write that may be running.
+    pub kept: u64,
+}
+
+pub(super) async fn run(
+    store: &dyn Store,
+    scope: Option<&Scope>,
+    grace: Duration,
+) -> ObjectResult<Swept> {
+    let mut folders = match scope {
+        Some(scope) => vec![stored_name(scope)],
+        None => store.list("").await?.folders,
+    };
+    // The root may have other folders, such as `lost+found`.
+    folders.retain(|name| name.rsplit('-').next().is_some_and(|hash| hash.len() == 32));
+    let (mut swept, mut failure) = (Swept::default(), None);
+    for folder in folders {
+        match one_scope(store, &folder, grace, &mut swept).await {
+            Err(error) if error.retryable() => return Err(error),
+            // One damaged scope must not keep all others from being swept.
+            result => failure = failure.or(result.err()),
+        }
+    }
+    failure.map_or(Ok(swept), Err)
+}
+
+async fn one_scope(
+    store: &dyn Store,
+    folder: &str,
+    grace: Duration,
+    swept: &mut Swept,
+) -> ObjectResult<()> {
+    let files = |kind| async move {
+        store
+            .list(&format!("{folder}/{kind}"))
+            .await
+            .map(|it| it.files)
+    };
+    let path = |kind, file: &ListedFile| format!("{folder}/{kind}/{}", file.name);
+    let age = |file: &ListedFile| file.modified.elapsed().unwrap_or_default();
+    // Both before the pointer is read. A content is marked only after a pointer has named it, so if
+    // this later pointer does not, none will again.
+    let contents = files(DATA).await?;
+    let once_named = BTreeSet::from_iter(files(REPLACED).await?.into_iter().map(|it| it.name));
+    let Some(pointer) = ReadPointer::of(store, folder).await?.listing else {
+        swept.kept += contents.len() as u64;
+        return Ok(());
+    };
+    // Again, for the dates of all that this pointer has replaced.
+    let markers = files(REPLACED).await?.into_iter();
+    let mut markers =
+        BTreeMap::from_iter(markers.filter_map(|it| Some((DataName::parse(&it.name)?, it))));
+    let named = BTreeSet::from_iter(pointer.objects.values().map(|it| it.data));
+    let (fence, mut dead) = (pointer.state.fence(), Vec::new());
+    for file in &contents {
+        let Some(data) = DataName::parse(&file.name).filter(|it| !named.contains(it)) else {
+            continue;
+        };
+        let is_dead = match markers.get(&data) {
+            Some(marker) => once_named.contains(&marker.name) && age(marker) >= grace,
+            // Its writer can commit it for as long as the fence admits that epoch.
+            None => (data.incarnation, data.epoch) < (fence.incarnation, fence.epoch),
+        };
+        if is_dead {
+            dead.push(path(DATA, file));
+            swept.removed += 1;
+            swept.removed_bytes = swept.removed_bytes.saturating_add(file.size);
+        } else {
+            swept.kept += 1;
+        }
+    }
+    remove(store, dead).await?;
+    // A marker stays for as long as its content does.
+    for file in files(DATA).await? {
+        DataName::parse(&file.name).and_then(|data| markers.remove(&data));
+    }
+    let mut spent = Vec::from_iter(markers.values().map(|it| path(REPLACED, it)));
+    let mut probes = files(PROBE).await?;
+    probes.retain(|it| Uuid::parse_str(&it.name).is_ok() && age(it) >= PROBE_AGE);
+    spent.extend(probes.iter().map(|it| path(PROBE, it)));
+    remove(store, spent).await
+}
+
+async fn remove(store: &dyn Store, paths: Vec<String>) -> ObjectResult<()> {
+    let removals = stream::iter(paths).map(|path| async move { store.remove(&path).await });
+    removals
+        .buffer_unordered(PARALLEL_REQUESTS)
+        .try_collect()
+        .await
+}
