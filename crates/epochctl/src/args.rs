@@ -17,8 +17,8 @@ pub(crate) use self::globals::Globals;
 pub(crate) use self::session_id::{Redacted, SessionFlag, SessionPositional};
 pub(crate) use self::usage_error::usage_error;
 use crate::{
-    acquire, audit, backup, bench, cluster, drill, grant, guard, held, identity, key, member,
-    permission, proof, record, run, scope, session, statement, verify, watch,
+    acquire, audit, backup, bench, cluster, drill, git, grant, guard, held, identity, key, member,
+    object, permission, proof, record, run, scope, session, statement, verify, watch,
 };
 
 /// The longest TTL, stall limit, wait or lock delay.
@@ -74,9 +74,15 @@ pub(crate) enum CtlCommand {
     Record(record::RecordCommand),
     /// Verify a certificate offline, and show its claims.
     Verify(Box<verify::VerifyArgs>),
-    /// Install and operate the guard of a PostgreSQL database.
+    /// Install and operate the guard of a PostgreSQL database or a git server.
     #[command(subcommand)]
     Guard(Box<guard::GuardCommand>),
+    /// Push to a git branch, unless a later holder has taken over.
+    #[command(subcommand)]
+    Git(Box<git::GitCommand>),
+    /// Write and read a scope's objects, in S3 or in a folder.
+    #[command(subcommand)]
+    Object(Box<object::ObjectCommand>),
     /// Manage the nodes' signing keys, the trust bundles and the pin (for operators).
     #[command(subcommand)]
     Key(Box<key::KeyCommand>),

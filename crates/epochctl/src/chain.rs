@@ -3,11 +3,13 @@
 use std::fmt::Display;
 
 use epoch_client::Client;
-use epoch_core::{Pin, SignedBundle, Trust, without_bom};
+use epoch_core::{Pin, SignedBundle, StatementError, Trust, without_bom};
 use serde::{Deserialize, Serialize};
 
+use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::files;
+use crate::output::note;
 
 /// The longest document: many times a chain with years of rotations.
 pub(crate) const CHAIN_BYTES_MAX: usize = 16 << 20;
@@ -38,6 +40,18 @@ impl SuppliedChain {
         Ok(Self {
             bundles,
             statements,
+        })
+    }
+
+    /// Fetches all bundles, for a command that takes `--bundle` instead.
+    pub(crate) async fn fetch_for_verifying(cli: &Globals) -> CliResult<Self> {
+        let fetched = Self::fetch(&cli.client()?, 0).await;
+        fetched.map_err(|error| CliError {
+            message: format!("cannot fetch the trust bundles: {}", error.message),
+            next_step: error.next_step
+                + ". To verify offline, save them beforehand with \
+                   `epochctl key bundle > chain.json` and add --bundle chain.json",
+            ..error
         })
     }
 
@@ -73,10 +87,45 @@ impl SuppliedChain {
     /// Verifies the bundles under the pin.
     pub(crate) fn trust(&self, pin: &Pin) -> CliResult<Trust> {
         let mut trust = Trust::new(pin.clone());
-        trust.adopt(&self.bundles).map_err(|error| {
-            CliError::invalid(format!("the chain does not lead from the pin: {error}"))
-        })?;
+        self.extend(&mut trust)?;
         Ok(trust)
+    }
+
+    /// Makes `trust` adopt the bundles.
+    pub(crate) fn extend(&self, trust: &mut Trust) -> CliResult {
+        trust.adopt(&self.bundles).map(drop).map_err(|error| {
+            CliError::invalid(format!("the chain does not lead from the pin: {error}"))
+        })
+    }
+
+    /// As [`Self::trust`], with the statements that hold at `now_ms`.
+    pub(crate) fn trust_at(&self, pin: &Pin, now_ms: u64) -> CliResult<Trust> {
+        let mut trust = self.trust(pin)?;
+        for statement in &self.statements {
+            match trust.adopt_statement(statement, now_ms) {
+                Ok(_) | Err(StatementError::ForTheCluster | StatementError::Expired { .. }) => {}
+                Err(error) => note(format!("a statement is ignored: {error}")),
+            }
+        }
+        Ok(trust)
+    }
+
+    /// The cluster and root key that the chain itself names.
+    pub(crate) fn own_pin(&self) -> CliResult<Pin> {
+        let first = self
+            .bundles
+            .first()
+            .ok_or_else(|| malformed("it is empty"))?;
+        let terms = first.bundle().terms();
+        Ok(Pin {
+            cluster: terms.cluster,
+            root: terms.root.clone(),
+        })
+    }
+
+    /// The number of the newest bundle, or 0.
+    pub(crate) fn newest(&self) -> u64 {
+        self.bundles.last().map_or(0, sequence)
     }
 
     /// The document with the bundles whose number is above `after`.

@@ -1,4 +1,5 @@
 //! `guard`: installs and operates the PostgreSQL guard. The SQL functions do the work.
+//! `guard git` is in [`crate::git`].
 
 mod database;
 mod install;
@@ -15,8 +16,8 @@ use serde_json::{Value, json};
 use self::database::DatabaseArgs;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
-use crate::output::{aligned, or_dash, table};
-use crate::{files, times};
+use crate::output::{or_dash, table};
+use crate::{files, git, times, writer};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum GuardCommand {
@@ -36,6 +37,12 @@ pub(crate) enum GuardCommand {
     /// Tell the guard which grants are current, so that none has to answer a challenge after a
     /// restore or a failover. Every grant that has ended is refused.
     Reseed(reseed::ReseedArgs),
+    /// On a git server: make a repository verify certificates, and refuse plain pushes to protected
+    /// branches. Safe to run again; prints the rules.
+    Git(Box<git::install::GitGuardArgs>),
+    /// The hook that `guard git` installs.
+    #[command(hide = true)]
+    GitHook,
 }
 
 impl GuardCommand {
@@ -47,6 +54,8 @@ impl GuardCommand {
             Self::Refusals(args) => args.run(cli).await?,
             Self::Overrides(args) => args.run(cli).await?,
             Self::Advance(args) => args.run(cli).await?,
+            Self::Git(args) => Box::pin(args.run(cli)).await?,
+            Self::GitHook => Box::pin(git::hook::run()).await?,
             Self::Reseed(args) => args.run(cli).await?,
         }
         Ok(ExitCode::SUCCESS)
@@ -173,16 +182,7 @@ impl AdvanceArgs {
         let certificate = files::read_certificate(&self.certificate)?;
         let guard = connection.guard();
         let receipt = guard.advance(&mut connection.driver, &self.scope, &certificate);
-        let receipt = receipt.await?;
-        let receipt = json!({
-            "scope": receipt.scope,
-            "incarnation": receipt.incarnation,
-            "epoch": receipt.epoch,
-            "raised": receipt.raised,
-        });
-        let names = ["scope", "incarnation", "epoch", "raised"];
-        let rows = names.map(|name| [name.to_owned(), cell(&receipt[name])]);
-        cli.printer.result(&receipt, || aligned(rows))
+        writer::print_receipt(cli, &receipt.await?)
     }
 }
 

@@ -14,6 +14,7 @@ mod drill;
 mod escape;
 mod exit;
 mod files;
+mod git;
 mod grant;
 mod guard;
 mod held;
@@ -21,6 +22,7 @@ mod identity;
 mod key;
 mod local_run;
 mod member;
+mod object;
 mod output;
 mod paging;
 mod permission;
@@ -39,6 +41,7 @@ mod times;
 mod verify;
 mod watch;
 mod whoami;
+mod writer;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -108,6 +111,8 @@ async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
         CtlCommand::Version { command } => cluster::version(cli, command).await?,
         CtlCommand::Verify(args) => args.run(cli).await?,
         CtlCommand::Guard(command) => return command.run(cli).await,
+        CtlCommand::Git(command) => Box::pin(command.run(cli)).await?,
+        CtlCommand::Object(command) => Box::pin(command.run(cli)).await?,
         CtlCommand::Key(command) => command.run(cli).await?,
         CtlCommand::Statement(command) => command.run(cli).await?,
         CtlCommand::HolderKey(command) => command.run(cli)?,

@@ -68,7 +68,7 @@ impl Printer {
         ExitCode::from(error.code)
     }
 
-    fn error_text(self, error: &CliError) -> String {
+    pub(crate) fn error_text(self, error: &CliError) -> String {
         // A node's message already includes the next step.
         let text = match error.message.contains(&error.next_step) {
             true => error.message.clone(),
@@ -103,7 +103,7 @@ pub(crate) fn note_if_unknown(
 }
 
 /// Writes to stdout. Returns false if the pipe is closed.
-fn print(bytes: &[u8]) -> CliResult<bool> {
+pub(crate) fn print(bytes: &[u8]) -> CliResult<bool> {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(true),
@@ -142,6 +142,13 @@ pub(crate) fn aligned(rows: impl IntoIterator<Item: IntoIterator<Item = String>>
     }
     let lines: Vec<_> = table.lines().map(|line| line.trim().to_owned()).collect();
     lines.join("\n")
+}
+
+pub(crate) fn revision_text(revision: u64, replayed: bool) -> String {
+    match replayed {
+        true => format!("revision {revision} (replayed: this intent had taken effect before)"),
+        false => format!("revision {revision}"),
+    }
 }
 
 pub(crate) fn or_dash(value: &Option<impl ToString>) -> String {

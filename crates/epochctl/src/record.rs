@@ -9,7 +9,7 @@ use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::files;
 use crate::grant::GrantArgs;
-use crate::output::{note, note_if_unknown};
+use crate::output::{note, note_if_unknown, revision_text};
 
 /// More than a node accepts, so that the node reports the limit; bounded against endless input.
 const VALUE_BYTES_MAX: usize = 16 * 1_024;
@@ -115,11 +115,4 @@ fn intent(given: Option<IntentId>) -> (String, impl FnOnce(epoch_client::Error) 
     let id = given.map_or_else(|| uuid::Uuid::new_v4().to_string(), |id| id.to_string());
     let advice = format!("the outcome is unknown; retry with --intent {id}");
     (id, note_if_unknown(advice))
-}
-
-fn revision_text(revision: u64, replayed: bool) -> String {
-    match replayed {
-        true => format!("revision {revision} (replayed: this intent had taken effect before)"),
-        false => format!("revision {revision}"),
-    }
 }

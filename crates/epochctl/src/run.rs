@@ -34,9 +34,9 @@ use crate::signals::CaughtSignals;
 /// Hold a scope while a command runs.
 ///
 /// The command's environment has EPOCH, EPOCH_SCOPE and EPOCH_SESSION (the session's hash, never its
-/// id), and three files. EPOCH_CERT_FILE is the certificate; it is renewed, so read it again for each
+/// id), and four files. EPOCH_CERT_FILE is the certificate; it is renewed, so read it again for each
 /// write. Touch EPOCH_PROGRESS_FILE to report progress for --stall-limit. `epochctl held` reads
-/// EPOCH_LEASE_FILE.
+/// EPOCH_LEASE_FILE. `epochctl git` and `epochctl object` read the trust bundles in EPOCH_BUNDLE_FILE.
 ///
 /// The command has no terminal. It is ended with all its descendants, whatever their process group or
 /// session, and the scope is released when all have exited. If the lease is not renewed, they get
@@ -110,7 +110,7 @@ impl RunArgs {
             acquired = session.acquire() => acquired,
         };
         let result = match &acquired {
-            Ok(grant) => self.run_command(grant, grace, &mut signals).await,
+            Ok(grant) => self.run_command(&client, grant, grace, &mut signals).await,
             Err(error) => Err(error.clone()),
         };
         session.release(acquired.as_ref().ok()).await;
@@ -119,6 +119,7 @@ impl RunArgs {
 
     async fn run_command(
         &self,
+        client: &epoch_client::Client,
         grant: &Grant,
         grace: GracePeriod,
         signals: &mut CaughtSignals,
@@ -134,6 +135,7 @@ impl RunArgs {
         let exit = tokio::select! {
             exit = supervise(&mut tree, grant, signals, &mut others, grace) => exit,
             never = folder.keep_current(grant) => match never {},
+            never = Box::pin(folder.keep_bundles(client, grant)) => match never {},
             never = Box::pin(folder::refresh_certificate(grant)) => match never {},
         };
         // A loss outranks the exit code: the command's last work may have come after it.

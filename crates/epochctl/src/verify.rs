@@ -7,8 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_client::Tls;
 use epoch_core::{
-    Certificate, ClusterId, JWKS_BYTES_MAX, KeySet, Pin, Scope, StatementError, TextKind, Verifier,
-    error_chain,
+    Certificate, ClusterId, JWKS_BYTES_MAX, KeySet, Pin, Scope, TextKind, Verifier, error_chain,
 };
 use serde_json::{Value, json};
 
@@ -95,23 +94,9 @@ impl VerifyArgs {
             Some(given) => {
                 SuppliedChain::parse(&read_or_fetch(cli, given, "chain", CHAIN_BYTES_MAX).await?)?
             }
-            None => SuppliedChain::fetch(&cli.client()?, 0)
-                .await
-                .map_err(|error| CliError {
-                    message: format!("cannot fetch the trust bundles: {}", error.message),
-                    next_step: error.next_step
-                        + ". To verify offline, save them beforehand with \
-                       `epochctl key bundle > chain.json` and add --bundle chain.json",
-                    ..error
-                })?,
+            None => SuppliedChain::fetch_for_verifying(cli).await?,
         };
-        let mut trust = chain.trust(pin)?;
-        for statement in &chain.statements {
-            match trust.adopt_statement(statement, now_ms) {
-                Ok(_) | Err(StatementError::ForTheCluster | StatementError::Expired { .. }) => {}
-                Err(error) => note(format!("a statement is ignored: {error}")),
-            }
-        }
+        let trust = chain.trust_at(pin, now_ms)?;
         let nodes = usize::from(self.signatures.unwrap_or(1));
         Ok(Verifier::pinned(trust).with_signatures(nodes))
     }

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use epoch_client::Grant;
+use epoch_client::{Client, Grant};
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::lease_deadline::LeaseDeadline;
+use crate::chain::SuppliedChain;
 use crate::output::note;
 
 /// How often the files are updated: once for each renewal of the shortest lease.
@@ -26,8 +27,8 @@ const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(15);
 /// The file that `run` keeps locked.
 const LOCK: &str = "lock";
 
-/// A temporary folder that only its owner can read. Its files are replaced atomically, so a reader
-/// never sees a partial text.
+/// A temporary folder that only its owner can read. Certificate and lease are replaced atomically, so
+/// a reader never sees a partial text.
 #[derive(Debug)]
 pub(super) struct RunFolder {
     /// Removes the folder when dropped.
@@ -42,6 +43,8 @@ pub(super) struct RunFolder {
 pub(super) struct RunFiles {
     /// The newest certificate.
     pub(super) certificate: PathBuf,
+    /// The trust bundles that verify it. Empty at first and rewritten in place, so readers retry.
+    pub(super) bundles: PathBuf,
     /// Until when the scope is held.
     pub(super) lease: PathBuf,
     /// The command touches it to report progress.
@@ -76,12 +79,14 @@ impl RunFolder {
             .tempdir()?;
         let files = RunFiles {
             certificate: folder.path().join("certificate"),
+            bundles: folder.path().join("bundles"),
             lease: folder.path().join("lease"),
             progress: folder.path().join("progress"),
         };
         replace(&files.certificate, &first.certificate)?;
         replace(&files.lease, &first.deadline.to_text())?;
         File::create_new(&files.progress)?;
+        File::create_new(&files.bundles)?;
         let lock = lock(&folder.path().join(LOCK));
         Ok(Self {
             _folder: folder,
@@ -89,6 +94,49 @@ impl RunFolder {
             files,
             first,
         })
+    }
+
+    /// Looks for newer trust bundles whenever the certificate has changed.
+    pub(super) async fn keep_bundles(&self, client: &Client, grant: &Grant) -> Infallible {
+        let (mut checked_for, mut written) = (None, None);
+        loop {
+            let certificate = Some(grant.certificate());
+            if checked_for != certificate
+                && self.update_bundles(client, &mut written).await.is_some()
+            {
+                checked_for = certificate;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn update_bundles(
+        &self,
+        client: &Client,
+        written: &mut Option<SuppliedChain>,
+    ) -> Option<()> {
+        if let Some(known) = written {
+            let newer = SuppliedChain::fetch(client, known.newest()).await.ok()?;
+            if newer.bundles.is_empty() && newer.statements == known.statements {
+                return Some(());
+            }
+        }
+        let chain = SuppliedChain::fetch(client, 0).await.ok()?;
+        let (path, text) = (
+            self.files.bundles.clone(),
+            serde_json::to_string(&chain.document(0)).ok()?,
+        );
+        // Nothing is created here: after a short command, that would race with the folder's removal.
+        let write = move || {
+            File::options()
+                .write(true)
+                .truncate(true)
+                .open(path)?
+                .write_all(text.as_bytes())
+        };
+        spawn_blocking(write).await.ok()?.ok()?;
+        *written = Some(chain);
+        Some(())
     }
 
     /// Keeps the files up to date, and reports the command's progress to the session.

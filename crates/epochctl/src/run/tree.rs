@@ -287,6 +287,7 @@ async fn start_watchdog(
         .env("EPOCH", grant.epoch().to_string())
         .env("EPOCH_SCOPE", grant.scope().as_str())
         .env("EPOCH_CERT_FILE", &files.certificate)
+        .env("EPOCH_BUNDLE_FILE", &files.bundles)
         .env(LEASE_VARIABLE, &files.lease)
         .env("EPOCH_PROGRESS_FILE", &files.progress)
         .env("EPOCH_SESSION", grant.session().hash().to_string())

@@ -1,0 +1,40 @@
+//! Settings for one `git push`, and the user's `pre-push` hook, which sees neither them nor the fence.
+//!
+//! Tools such as pre-commit check only the first ref that they are given. They would check the fence
+//! commit, and pass the branch.
+
+use rustix::fs::{Access, access};
+use tokio::process::Command;
+
+use super::program::Git;
+use crate::exit::CliResult;
+use crate::files;
+
+const WRAPPER: &str = r#"#!/bin/sh
+# Written by `epochctl git push`: runs your pre-push hook without the fence ref.
+grep -av ' refs/epoch/' | GIT_CONFIG_COUNT=$EPOCH_GIT_CONFIG_COUNT "$EPOCH_PRE_PUSH" "$@"
+"#;
+
+/// Sets the options for the server. They go into the environment, because other users can read
+/// arguments. An empty one drops those before it.
+pub(super) fn configure(git: &Git, push: &mut Command, for_server: Vec<String>) -> CliResult {
+    let before = std::env::var("GIT_CONFIG_COUNT")
+        .ok()
+        .and_then(|it| it.parse::<u16>().ok());
+    let before = usize::from(before.unwrap_or(0));
+    let mut settings = Vec::from_iter(for_server.into_iter().map(|it| ("push.pushOption", it)));
+    let hook = git.hooks.join("pre-push");
+    if access(&hook, Access::EXEC_OK).is_ok() {
+        let folder = git.common.join("epoch-hooks");
+        files::replace_script(&folder.join("pre-push"), WRAPPER)?;
+        settings.push(("core.hooksPath", folder.display().to_string()));
+        push.env("EPOCH_PRE_PUSH", hook)
+            .env("EPOCH_GIT_CONFIG_COUNT", before.to_string());
+    }
+    push.env("GIT_CONFIG_COUNT", (before + settings.len()).to_string());
+    for (index, (name, value)) in (before..).zip(settings) {
+        push.env(format!("GIT_CONFIG_KEY_{index}"), name);
+        push.env(format!("GIT_CONFIG_VALUE_{index}"), value);
+    }
+    Ok(())
+}

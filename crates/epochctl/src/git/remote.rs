@@ -1,0 +1,192 @@
+//! Which remote a push goes to, and what its fence is.
+
+use epoch_core::{PayloadDigest, Scope};
+use epoch_guard::document::{FenceDocument, stored_name};
+
+use super::fence::{FENCE_REFS, FenceEntry, fence_ref};
+use super::program::{self, Git};
+use super::settings::{GUARD_REF, HookSettings};
+use crate::exit::{CliError, CliResult};
+
+/// Nothing but the given refs changes, whatever the user's settings.
+const FETCH: &str = "fetch --quiet --prune --no-prune-tags --no-tags --refmap= --no-write-fetch-head \
+                     --no-recurse-submodules --no-auto-gc --no-write-commit-graph --";
+
+#[derive(Debug)]
+pub(super) struct GitRemote<'a> {
+    pub(super) git: &'a Git,
+    /// A name or URL, for `git push`.
+    pub(super) name: String,
+    /// The same server, for `git fetch`.
+    source: String,
+    /// The prefix of the local copies of its refs.
+    copies: String,
+    scope: Scope,
+}
+
+/// A remote's refs at one moment.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct RemoteFence {
+    /// The fence ref's commit, and what it says.
+    pub(super) tip: Option<(String, FenceDocument)>,
+    /// Set if the server has the hook.
+    pub(super) hook: Option<HookSettings>,
+}
+
+impl RemoteFence {
+    pub(super) fn commit(&self) -> Option<&str> {
+        self.tip.as_ref().map(|(commit, _)| &**commit)
+    }
+
+    pub(super) fn state(&self) -> Option<&FenceDocument> {
+        self.tip.as_ref().map(|(_, state)| state)
+    }
+}
+
+pub(super) fn branch_setting<'a>(git: &'a Git, name: &str) -> Option<&'a str> {
+    git.value(&format!("branch.{}.{name}", git.branch.as_ref()?))
+}
+
+/// The remote that the current branch pulls from.
+pub(super) fn upstream_remote(git: &Git) -> &str {
+    let names = git
+        .settings()
+        .filter_map(|(name, _)| name.strip_prefix("remote.")?.strip_suffix(".url"));
+    branch_setting(git, "remote").unwrap_or(match Vec::from_iter(names)[..] {
+        [only] => only,
+        _ => "origin",
+    })
+}
+
+impl<'a> GitRemote<'a> {
+    pub(super) fn new(git: &'a Git, given: Option<&str>, scope: &Scope) -> CliResult<Self> {
+        let name = given
+            .or(branch_setting(git, "pushremote"))
+            .or(git.value("remote.pushdefault"));
+        let name = name.unwrap_or(upstream_remote(git));
+        let urls = |kind| git.values(&format!("remote.{name}.{kind}"));
+        let (url, push_url) = match (&urls("pushurl")[..], &urls("url")[..]) {
+            (&[url], _) => (url, Some(url.to_owned())),
+            ([], &[url]) => (url, rewritten_for_push(git, url)),
+            ([], []) => (name, rewritten_for_push(git, name)),
+            _ => {
+                let message =
+                    format!("the remote {name} has several URLs, and each has its own fence");
+                return Err(CliError::usage(message, "push to one URL at a time"));
+            }
+        };
+        let server = PayloadDigest::of(push_url.as_deref().unwrap_or(url).as_bytes());
+        Ok(Self {
+            git,
+            name: name.to_owned(),
+            source: push_url.unwrap_or(name.to_owned()),
+            copies: format!("refs/epoch-seen/{}/", hex::encode(&server.0[..6])),
+            scope: scope.clone(),
+        })
+    }
+
+    fn copy_of(&self, name: &str) -> String {
+        name.replacen(FENCE_REFS, &self.copies, 1)
+    }
+
+    /// What this clone saw last.
+    pub(super) async fn last_seen(&self) -> CliResult<RemoteFence> {
+        let (fence, guard) = (
+            self.copy_of(&fence_ref(&self.scope)),
+            self.copy_of(GUARD_REF),
+        );
+        let format = "--format=%(refname)%00%(objectname)%00%(contents)%00";
+        let found = self
+            .git
+            .text(&["for-each-ref", format, &fence, &guard], "")
+            .await?;
+        let mut seen = RemoteFence::default();
+        for [name, commit, message] in Vec::from_iter(found.split('\0')).as_chunks().0 {
+            self.add(&mut seen, name, commit, message)?;
+        }
+        Ok(seen)
+    }
+
+    /// Saves the next push a fetch.
+    pub(super) async fn remember(&self, commit: &str) {
+        let copy = self.copy_of(&fence_ref(&self.scope));
+        drop(self.git.text(&["update-ref", &copy, commit], "").await);
+    }
+
+    pub(super) async fn fetch(&self) -> CliResult<RemoteFence> {
+        let fence = fence_ref(&self.scope);
+        let mut command = self.git.command(&Vec::from_iter(FETCH.split(' ')));
+        // As patterns, because a missing ref is otherwise an error.
+        let refspecs = [&*fence, GUARD_REF].map(|name| format!("+{name}*:{}*", self.copy_of(name)));
+        command.arg(&self.source).args(refspecs);
+        let fetched = program::run(command, "", false).await?;
+        if fetched.succeeded {
+            return self.last_seen().await;
+        }
+        if !fetched.stderr.contains(&self.copies) && !fetched.stderr.contains("cannot lock") {
+            let message = format!("cannot read the fence: {}", fetched.message());
+            return Err(CliError::unavailable(
+                message,
+                "check the remote and your credentials",
+            ));
+        }
+        // Another git in this clone has locked the copy, and may be paused or dead. Do without it.
+        let mut seen = RemoteFence::default();
+        let listed = self
+            .git
+            .text(&["ls-remote", "--", &self.source, &fence, GUARD_REF], "")
+            .await?;
+        let listed = listed.lines().filter_map(|line| line.split_once('\t'));
+        for (commit, name) in listed.filter(|(_, name)| [&*fence, GUARD_REF].contains(name)) {
+            self.git
+                .text(
+                    &Vec::from_iter(FETCH.split(' ').chain([&*self.source, name])),
+                    "",
+                )
+                .await?;
+            self.add(
+                &mut seen,
+                name,
+                commit,
+                &self.git.text(&["cat-file", "commit", commit], "").await?,
+            )?;
+        }
+        Ok(seen)
+    }
+
+    fn add(&self, seen: &mut RemoteFence, name: &str, commit: &str, message: &str) -> CliResult {
+        if name.ends_with(&stored_name(&self.scope)) {
+            seen.tip = Some((
+                commit.to_owned(),
+                FenceEntry::parse(&self.scope, message)?.state,
+            ));
+        } else {
+            seen.hook = Some(HookSettings::parse(message)?);
+        }
+        Ok(())
+    }
+
+    /// Whether the fence's history has this commit.
+    pub(super) async fn contains(&self, seen: &RemoteFence, commit: &str) -> CliResult<bool> {
+        let Some(tip) = seen.commit() else {
+            return Ok(false);
+        };
+        let asked = self
+            .git
+            .command(&["merge-base", "--is-ancestor", commit, tip]);
+        Ok(program::run(asked, "", false).await?.succeeded)
+    }
+}
+
+/// Applies the longest `url.BASE.pushInsteadOf` that matches.
+fn rewritten_for_push(git: &Git, url: &str) -> Option<String> {
+    let matches = git.settings().filter_map(|(name, prefix)| {
+        Some((
+            name.strip_prefix("url.")?.strip_suffix(".pushinsteadof")?,
+            url.strip_prefix(prefix)?,
+        ))
+    });
+    matches
+        .min_by_key(|(_, rest)| rest.len())
+        .map(|(base, rest)| format!("{base}{rest}"))
+}

@@ -1,0 +1,293 @@
+//! `object`: a scope's objects in a bucket or a folder. `epoch_guard::object` does the work.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use epoch_core::Scope;
+use epoch_guard::object::{
+    Content, Download, GRACE_DEFAULT, Key, ObjectError, ObjectGuard, StoredObject, Write,
+};
+use serde_json::{Value, json};
+
+use crate::args::Globals;
+use crate::escape;
+use crate::exit::{CliError, CliResult};
+use crate::output::{self, note, revision_text, table};
+use crate::writer::{BarrierArgs, FencedWriteArgs, VerifiedWriter, required_scope};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ObjectCommand {
+    /// Store an object, unless a later holder has reached the store.
+    Put {
+        #[command(flatten)]
+        store: StoreUrl,
+        /// The object's name within the scope.
+        #[arg(value_name = "KEY")]
+        name: Key,
+        /// The content. `-` reads it from stdin.
+        file: PathBuf,
+        #[command(flatten)]
+        write: FencedWriteArgs,
+    },
+    /// Read an object, and check its digest. This needs no grant and no cluster.
+    Get {
+        #[command(flatten)]
+        read: ObjectReadArgs,
+        /// The object's name within the scope.
+        #[arg(value_name = "KEY")]
+        name: Key,
+        /// The file to create or replace. Default: stdout.
+        file: Option<PathBuf>,
+    },
+    /// List a scope's objects. This needs no grant and no cluster.
+    List {
+        #[command(flatten)]
+        read: ObjectReadArgs,
+        /// Only keys that begin with this.
+        prefix: Option<String>,
+    },
+    /// Delete objects in one write. The fence stays.
+    Delete {
+        #[command(flatten)]
+        store: StoreUrl,
+        /// The objects' names. A missing one is no error.
+        #[arg(value_name = "KEY", required = true)]
+        names: Vec<Key>,
+        #[command(flatten)]
+        write: FencedWriteArgs,
+    },
+    /// Raise the scope's fence without a write: the barrier. Run it before you read.
+    Advance {
+        #[command(flatten)]
+        store: StoreUrl,
+        #[command(flatten)]
+        barrier: BarrierArgs,
+    },
+    /// Free the space of replaced, deleted and abandoned objects. Safe beside running writes.
+    Sweep {
+        #[command(flatten)]
+        store: StoreUrl,
+        /// Only this scope. Default: all.
+        #[arg(long, env = "EPOCH_SCOPE", allow_hyphen_values = true)]
+        scope: Option<Scope>,
+        /// How long replaced and deleted objects stay, for readers that have begun. Default: 15m.
+        #[arg(long, value_name = "DURATION", value_parser = epoch_proto::duration::parse)]
+        grace: Option<Duration>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct StoreUrl {
+    /// `s3://BUCKET/PREFIX`, with the AWS_* variables, or `file:///FOLDER`.
+    url: String,
+}
+
+impl StoreUrl {
+    fn open(&self) -> CliResult<ObjectGuard> {
+        Ok(ObjectGuard::open(&self.url, [])?)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ObjectReadArgs {
+    #[command(flatten)]
+    store: StoreUrl,
+    /// The scope. `run` sets the variable.
+    #[arg(long, env = "EPOCH_SCOPE", allow_hyphen_values = true)]
+    scope: Option<Scope>,
+}
+
+impl ObjectCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let accepted = match self {
+            Self::Put {
+                store,
+                name,
+                file,
+                write,
+            } => {
+                let (guard, file) = (store.open()?, source(&file, &write)?);
+                let writer = write.writer.verify(cli).await?;
+                guard
+                    .put(&request(&write, &writer), &name, Content::from_file(file))
+                    .await?
+            }
+            Self::Delete {
+                store,
+                names,
+                write,
+            } => {
+                let (guard, writer) = (store.open()?, write.writer.verify(cli).await?);
+                guard.delete(&request(&write, &writer), &names).await?
+            }
+            Self::Advance { store, barrier } => {
+                let (guard, writer) = (store.open()?, barrier.writer.verify(cli).await?);
+                let raised = match barrier.replace_cluster {
+                    true => {
+                        guard
+                            .replace_cluster(&writer.scope, &writer.certificate)
+                            .await?
+                    }
+                    false => guard.advance(&writer.scope, &writer.certificate).await?,
+                };
+                return writer.print_receipt(cli, raised);
+            }
+            Self::Get { read, name, file } => return read.get(cli, &name, file).await,
+            Self::List { read, prefix } => {
+                return read.list(cli, &prefix.unwrap_or_default()).await;
+            }
+            Self::Sweep {
+                store,
+                scope,
+                grace,
+            } => {
+                let swept = store
+                    .open()?
+                    .sweep(scope.as_ref(), grace.unwrap_or(GRACE_DEFAULT))
+                    .await?;
+                let text = format!(
+                    "removed {} ({} bytes); kept {} that a reader or a running write may need",
+                    swept.removed, swept.removed_bytes, swept.kept
+                );
+                return cli.printer.result(&swept, || text);
+            }
+        };
+        cli.printer.result(&accepted, || {
+            revision_text(accepted.revision, accepted.replayed)
+        })
+    }
+}
+
+fn request<'a>(args: &'a FencedWriteArgs, writer: &'a VerifiedWriter) -> Write<'a> {
+    Write {
+        scope: &writer.scope,
+        certificate: &writer.certificate,
+        intent: args.intent.as_ref(),
+        expected_revision: args.expected_revision,
+    }
+}
+
+fn source(path: &Path, write: &FencedWriteArgs) -> CliResult<File> {
+    let others = [&write.writer.certificate, &write.writer.bundle];
+    let file = if path != "-" {
+        File::open(path)
+    } else if others
+        .iter()
+        .any(|it| matches!(it.as_deref(), Some("-" | "@-")))
+    {
+        return Err(CliError::usage(
+            "two arguments read stdin",
+            "give a file for one of them",
+        ));
+    } else {
+        io::stdin().as_fd().try_clone_to_owned().map(File::from)
+    };
+    file.map_err(|error| crate::files::unreadable("object", path.display(), &error))
+}
+
+impl ObjectReadArgs {
+    async fn get(self, cli: &Globals, key: &Key, file: Option<PathBuf>) -> CliResult {
+        let mut download = self
+            .store
+            .open()?
+            .get(&required_scope(self.scope)?, key)
+            .await?;
+        if let Some(path) = file.filter(|path| path != "-" && path != "/dev/stdout") {
+            save(&mut download, &path).await?;
+            let json =
+                json!({"revision": download.revision, "object": described(key, &download.object)});
+            return cli
+                .printer
+                .result(&json, || revision_text(download.revision, false));
+        }
+        while let Some(mut chunk) = download.next().await? {
+            if io::stdout().is_terminal() {
+                chunk = escape::lines(&String::from_utf8_lossy(&chunk)).into();
+            }
+            if !output::print(&chunk)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn list(self, cli: &Globals, prefix: &str) -> CliResult {
+        let scope = required_scope(self.scope)?;
+        let listing = self.store.open()?.list(&scope).await?;
+        if listing.is_none() {
+            note(format!("{scope} has no fence and no objects at this URL"));
+        }
+        let objects = listing.iter().flat_map(|it| &it.objects);
+        let objects = Vec::from_iter(objects.filter(|(key, _)| key.as_str().starts_with(prefix)));
+        let fence = listing.as_ref().map(|it| it.state.fence()).map(|it| {
+            let holder = it.grant.map(|grant| grant.holder);
+            json!({"incarnation": it.incarnation, "epoch": it.epoch, "holder": holder})
+        });
+        let json = json!({
+            "scope": scope,
+            "revision": listing.as_ref().map_or(0, |it| it.state.revision),
+            "fence": fence,
+            "objects": Vec::from_iter(objects.iter().map(|(key, object)| described(key, object))),
+        });
+        cli.printer.result(&json, || {
+            table(
+                &objects,
+                &[
+                    ("KEY", &|(key, _)| key.as_str().to_owned()),
+                    ("BYTES", &|(_, object)| object.size.to_string()),
+                    ("REVISION", &|(_, object)| object.revision.to_string()),
+                    ("EPOCH", &|(_, object)| object.epoch().to_string()),
+                ],
+            )
+        })
+    }
+}
+
+fn described(key: &Key, object: &StoredObject) -> Value {
+    json!({
+        "key": key,
+        "size": object.size,
+        "sha256": hex::encode(object.sha256),
+        "epoch": object.epoch(),
+        "revision": object.revision,
+    })
+}
+
+/// Replaces a file only with a whole object, and never widens its mode. A device or pipe is written to.
+async fn save(download: &mut Download, path: &Path) -> CliResult {
+    let failed = |error| crate::files::unwritable(CliError::local, "object", path, &error);
+    let (mut file, draft) = match fs::metadata(path) {
+        Ok(old) if !old.is_file() => (File::create(path).map_err(failed)?, None),
+        old => {
+            let target = fs::canonicalize(path).unwrap_or(path.to_owned());
+            let mode = old.map_or(Permissions::from_mode(0o666), |old| old.permissions());
+            let draft = tempfile::Builder::new()
+                .permissions(mode)
+                .tempfile_in(target.with_file_name("."));
+            let (file, draft) = draft.map_err(failed)?.into_parts();
+            (file, Some((draft, target)))
+        }
+    };
+    while let Some(chunk) = download.next().await? {
+        file.write_all(&chunk).map_err(failed)?;
+    }
+    draft.map_or(Ok(()), |(draft, target)| {
+        draft.persist(target).map_err(|it| failed(it.error))
+    })
+}
+
+impl From<ObjectError> for CliError {
+    /// The message ends with the next step.
+    fn from(error: ObjectError) -> Self {
+        match (&error, error.reason()) {
+            (ObjectError::Invalid(_) | ObjectError::Content(_), _) => Self::usage(error, ""),
+            (_, Some(reason)) => Self::refused(reason, error).with_next_step(""),
+            (_, None) if error.retryable() => Self::unavailable(error, ""),
+            (_, None) => Self::local(error, ""),
+        }
+    }
+}

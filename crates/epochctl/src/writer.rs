@@ -1,0 +1,197 @@
+//! What `git` and `object` share: finding and verifying the caller's own certificate, and the flags
+//! and answers of writes and barriers.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use epoch_core::{Certificate, IntentId, Pin, Reason, Refusal, Scope, Verifier, VerifyError};
+use epoch_guard::document::Denied;
+use serde_json::json;
+
+use crate::args::Globals;
+use crate::chain::SuppliedChain;
+use crate::exit::{CliError, CliResult};
+use crate::output::pairs;
+use crate::{files, times};
+
+/// `run` fetches the bundles while its command starts. After 2 s, the command fetches them itself.
+const BUNDLE_POLLS: u32 = 400;
+const BUNDLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct WriterArgs {
+    /// The scope that is written to. `run` sets the variable.
+    #[arg(long, env = "EPOCH_SCOPE", allow_hyphen_values = true)]
+    scope: Option<Scope>,
+    /// The certificate, or `@FILE`. Default: the one that `run` keeps in EPOCH_CERT_FILE.
+    #[arg(long, value_name = "TEXT|@FILE")]
+    pub(crate) certificate: Option<String>,
+    /// The trust bundles, as `key bundle` printed them. Default: those of `run`, or else fetched from
+    /// the endpoints.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) bundle: Option<String>,
+    /// Accept only certificates of this cluster, as `key pin` prints it, and check their audience.
+    #[arg(long)]
+    pin: Option<Pin>,
+    /// The audience that the certificate must name.
+    #[arg(long, value_name = "NAME")]
+    audience: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FencedWriteArgs {
+    #[command(flatten)]
+    pub(crate) writer: WriterArgs,
+    /// Names this action, so that repeating it changes nothing, also under a later grant.
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    pub(crate) intent: Option<IntentId>,
+    /// Write only if the scope is at this revision; 0 means before its first write. Default: any.
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) expected_revision: Option<u64>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct BarrierArgs {
+    #[command(flatten)]
+    pub(crate) writer: WriterArgs,
+    /// Take the fence over from another cluster, whose workers are then refused.
+    #[arg(long)]
+    pub(crate) replace_cluster: bool,
+}
+
+/// A caller whose certificate has been verified.
+#[derive(Debug)]
+pub(crate) struct VerifiedWriter {
+    pub(crate) scope: Scope,
+    pub(crate) token: String,
+    pub(crate) certificate: Certificate,
+    pub(crate) chain: SuppliedChain,
+}
+
+impl WriterArgs {
+    pub(crate) async fn verify(&self, cli: &Globals) -> CliResult<VerifiedWriter> {
+        let (token, scope) = (self.token()?, required_scope(self.scope.clone())?);
+        let checked = |chain: SuppliedChain| {
+            CliResult::Ok((
+                self.verifier(&chain)?.verify(&token, times::now_ms()),
+                chain,
+            ))
+        };
+        let (certificate, chain) = 'found: {
+            if let Some(file) = &self.bundle {
+                break 'found checked(SuppliedChain::read(file)?)?;
+            }
+            if let Some(file) = run_file("EPOCH_BUNDLE_FILE") {
+                for _ in (0..BUNDLE_POLLS).take_while(|_| file.exists()) {
+                    if let Ok(chain) = SuppliedChain::read(&file.to_string_lossy()) {
+                        let found = checked(chain)?;
+                        if !found.0.as_ref().is_err_and(VerifyError::needs_newer_keys) {
+                            break 'found found;
+                        }
+                    }
+                    tokio::time::sleep(BUNDLE_POLL_INTERVAL).await;
+                }
+            }
+            checked(SuppliedChain::fetch_for_verifying(cli).await?)?
+        };
+        let certificate = certificate.map_err(Refusal::from)?;
+        Ok(VerifiedWriter {
+            scope,
+            token,
+            certificate,
+            chain,
+        })
+    }
+
+    fn token(&self) -> CliResult<String> {
+        match (&self.certificate, run_file("EPOCH_CERT_FILE")) {
+            (Some(given), _) => files::read_certificate(given),
+            (None, Some(file)) if matches!(file.try_exists(), Ok(false)) => {
+                let message = format!(
+                    "EPOCH_CERT_FILE ({}) is gone, so its `run` has ended",
+                    file.display()
+                );
+                Err(CliError::refused(Reason::SessionExpired, message))
+            }
+            (None, Some(file)) => files::read_certificate(&format!("@{}", file.display())),
+            (None, None) => Err(CliError::invalid("there is no certificate").with_next_step(
+                "run this under `epochctl run`, or give --scope and --certificate",
+            )),
+        }
+    }
+
+    /// Without a pin, the cluster that gave the certificate is trusted for its keys as well.
+    fn verifier(&self, chain: &SuppliedChain) -> CliResult<Verifier> {
+        let pin = self.pin.clone().map_or_else(|| chain.own_pin(), Ok)?;
+        let verifier = Verifier::pinned(chain.trust_at(&pin, times::now_ms())?);
+        Ok(match (&self.audience, &self.pin) {
+            (Some(audience), _) => verifier.with_audience(audience),
+            (None, Some(_)) => verifier,
+            (None, None) => verifier.with_any_audience(),
+        })
+    }
+}
+
+fn run_file(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable)
+        .filter(|it| !it.is_empty())
+        .map(PathBuf::from)
+}
+
+pub(crate) fn required_scope(scope: Option<Scope>) -> CliResult<Scope> {
+    scope.ok_or_else(|| {
+        CliError::usage(
+            "there is no scope",
+            "give --scope, or run this under `epochctl run`",
+        )
+    })
+}
+
+impl VerifiedWriter {
+    pub(crate) fn print_receipt(&self, cli: &Globals, raised: bool) -> CliResult {
+        let (incarnation, epoch) = (self.certificate.incarnation(), self.certificate.epoch());
+        let (resource, scope) = (String::new(), self.scope.clone());
+        print_receipt(
+            cli,
+            &epoch_core::Receipt {
+                resource,
+                scope,
+                incarnation,
+                epoch,
+                raised,
+            },
+        )
+    }
+}
+
+pub(crate) fn print_receipt(cli: &Globals, receipt: &epoch_core::Receipt) -> CliResult {
+    let epoch_core::Receipt {
+        scope,
+        incarnation,
+        epoch,
+        raised,
+        ..
+    } = receipt;
+    let json =
+        json!({"scope": scope, "incarnation": incarnation, "epoch": epoch, "raised": raised});
+    let text = pairs(&[
+        ("scope", scope),
+        ("incarnation", incarnation),
+        ("epoch", epoch),
+        ("raised", raised),
+    ]);
+    cli.printer.result(&json, || text)
+}
+
+impl From<Denied> for CliError {
+    fn from(denied: Denied) -> Self {
+        // The message ends with the next step.
+        Self::refused(denied.reason(), denied).with_next_step("")
+    }
+}
+
+impl From<Refusal> for CliError {
+    fn from(refusal: Refusal) -> Self {
+        Denied::from(refusal).into()
+    }
+}
