@@ -25,7 +25,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 18] = [
+pub const TARGETS: [(&str, FuzzTarget); 20] = [
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
@@ -40,6 +40,8 @@ pub const TARGETS: [(&str, FuzzTarget); 18] = [
     }),
     ("key_offer", signed::key_offer),
     ("key_set", stored::key_set),
+    ("pointer", stored::pointer),
+    ("proc_receive", stored::proc_receive),
     ("proof", signed::proof),
     ("quorum_certificate", signed::quorum_certificate),
     ("root_key", stored::root_key),

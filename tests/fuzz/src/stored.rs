@@ -3,7 +3,10 @@
 use std::borrow::Cow;
 
 use epoch_core::{KeySet, RootKey, Trust, to_utf8};
+use epoch_guard::document;
+use epoch_guard::object::Listing;
 use epoch_guard::postgres::split_hosts;
+use epoch_guard::proc_receive::Push;
 use epoch_machine::{Batch, Format};
 use epoch_proto::ClusterName;
 use epoch_store::{BackupFolder, RealFs, readable};
@@ -105,4 +108,30 @@ pub(crate) fn batch(input: &[u8]) -> bool {
     assert_eq!(again.len(), input.len());
     assert!(Batch::decode(&again, readable()).is_ok_and(|again| again == batch));
     true
+}
+
+/// A pointer, and the fence document in it, are stored again as they were read.
+pub(crate) fn pointer(input: &[u8]) -> bool {
+    let Ok(pointer) = document::parse::<Listing>(input) else {
+        return false;
+    };
+    let name = document::stored_name(&pointer.state.scope);
+    let is_plain = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    assert!(name.bytes().all(is_plain) && !name.starts_with('-') && name.len() < 100);
+    let stored = serde_json::to_vec(&pointer).expect("JSON");
+    assert_eq!(document::parse(&stored).ok(), Some(pointer));
+    true
+}
+
+/// What the hook passes on to git has no way to end a word or a line.
+pub(crate) fn proc_receive(mut input: &[u8]) -> bool {
+    let Ok(push) = Push::receive(&mut input, &mut Vec::new()) else {
+        return false;
+    };
+    for update in &push.updates {
+        let mut ids = update.old.iter().chain(&update.new);
+        assert!(ids.all(|id| id.bytes().all(|byte| byte.is_ascii_hexdigit())));
+        assert!(!update.name.contains([' ', '\n', '\0']));
+    }
+    push.answer(&mut Vec::new(), None).is_ok()
 }

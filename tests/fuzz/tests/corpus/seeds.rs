@@ -36,6 +36,7 @@ pub(crate) fn all() -> Vec<Seed> {
     all.extend(statements());
     all.extend(proofs());
     all.extend(files());
+    all.extend(fences());
     let (cluster, incarnation) = (Uuid::from_u128(1), Uuid::from_u128(2));
     let name = epoch_proto::ClusterName {
         cluster: epoch_core::ClusterId(cluster),
@@ -364,5 +365,35 @@ fn commands_of_operators() -> Vec<Command> {
             by: root(),
             node: 2,
         }),
+    ]
+}
+
+fn fences() -> [Seed; 4] {
+    let (id, digest) = (incarnation(), "ab".repeat(32));
+    let position = json!({"group": 0, "index": 1, "leader": 1, "offset": 0, "term": 1});
+    let data = json!({"epoch": 7, "id": id, "incarnation": id});
+    let pointer = json!({
+        "objects": {"k": {"data": data, "revision": 1, "sha256": digest, "size": 3}},
+        "state": {
+            "cluster": id,
+            "fence": {"epoch": 7, "incarnation": id, "position": position},
+            "format": 3,
+            "intents": [{"id": "i", "payload": digest, "revision": 1}],
+            "revision": 1,
+            "scope": "A/..",
+        },
+        "writes": [id],
+    })
+    .to_string();
+    let push = "0014version=1\0atomic0000001000 ab refs/x00000005o0000";
+    [
+        seed("pointer", "valid-object", &pointer),
+        seed(
+            "pointer",
+            "refused-format",
+            pointer.replace(r#"mat":3"#, r#"mat":4"#),
+        ),
+        seed("proc_receive", "valid-push", push),
+        seed("proc_receive", "refused-space", push.replace('/', " ")),
     ]
 }
