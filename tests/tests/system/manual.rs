@@ -42,6 +42,8 @@ pages! {
     the_postgres_reference_runs_as_printed: "postgres-reference.md" in Database;
     the_gateway_page_runs_as_printed: "gateway.md" in Python;
     the_tools_page_runs_as_printed: "tools.md" in Python;
+    the_git_page_runs_as_printed: "git.md" in Checkout;
+    the_objects_page_runs_as_printed: "objects.md" in Checkout;
     the_trust_page_runs_as_printed: "trust.md" in Checkout;
     the_health_page_runs_as_printed: "ui.md" in Checkout;
     the_deployment_page_runs_as_printed: "deploy.md" in Empty;
