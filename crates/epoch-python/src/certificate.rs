@@ -149,16 +149,20 @@ impl NativeCertificate {
 }
 
 impl NativeCertificate {
-    /// A refusal with the fields that the PostgreSQL guard gives it.
     fn detail(&self, refusal: &Refusal, raises_fence: bool) -> String {
+        let failure = self.refused(refusal);
+        failure.with("raises_fence", raises_fence).to_json()
+    }
+
+    /// A refusal with the fields that the PostgreSQL guard gives it.
+    pub(crate) fn refused(&self, refusal: &Refusal) -> ErrorDetail {
         let failure = ErrorDetail::refused(refusal.reason(), refusal)
             // The refusal's message already ends with the next step.
             .with("next_step", "")
             .with("holder", self.0.grant().map(|grant| grant.holder.as_str()))
             .with("incarnation", self.0.incarnation().to_string())
-            .with("epoch", self.0.epoch().get())
-            .with("raises_fence", raises_fence);
-        let failure = match *refusal {
+            .with("epoch", self.0.epoch().get());
+        match *refusal {
             Refusal::Superseded {
                 fence,
                 intent_recorded,
@@ -170,7 +174,6 @@ impl NativeCertificate {
                 .with("expected_revision", expected)
                 .with("revision", actual),
             _ => failure,
-        };
-        failure.to_json()
+        }
     }
 }

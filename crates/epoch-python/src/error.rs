@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use epoch_client::{Error, ErrorKind, GrantLoss};
 use epoch_core::Reason;
+use epoch_guard::object::ObjectError;
 use pyo3::create_exception;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
@@ -83,6 +84,20 @@ impl From<Error> for ErrorDetail {
             _ => error.next_step(),
         };
         Self::new(kind, reason, &error.to_string(), next_step)
+    }
+}
+
+impl From<ObjectError> for ErrorDetail {
+    fn from(error: ObjectError) -> Self {
+        let kind = match error {
+            ObjectError::Denied(_) => Some("refused"),
+            ObjectError::NotFound { .. } => Some("no object"),
+            ObjectError::Unconditional { .. } => Some("not ready"),
+            ObjectError::Unavailable(_) => Some("unavailable"),
+            ObjectError::Unknown(_) => Some("in doubt"),
+            _ => None,
+        };
+        Self::new(kind, error.reason(), &error.to_string(), "")
     }
 }
 

@@ -14,8 +14,10 @@ mod client;
 mod error;
 mod holder;
 mod lease;
+mod objects;
 mod per_process;
 mod runtime;
+mod transfer;
 
 use std::collections::BTreeMap;
 
@@ -56,13 +58,16 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<certificate::NativeCertificate>()?;
     module.add_class::<client::NativeClient>()?;
     module.add_class::<lease::NativeLease>()?;
+    module.add_class::<objects::NativeStore>()?;
     module.add_class::<runtime::NativeRuntime>()?;
     module.add_class::<runtime::Tripwire>()?;
+    module.add_class::<transfer::ObjectTransfer>()?;
     module.add_function(wrap_pyfunction!(parse_duration, module)?)?;
     module.add_function(wrap_pyfunction!(check_scope, module)?)?;
     module.add_function(wrap_pyfunction!(check_intent, module)?)?;
     module.add_function(wrap_pyfunction!(quoted_schema, module)?)?;
     module.add("Failed", module.py().get_type::<error::Failed>())?;
+    module.add("CHUNK_BYTES", transfer::CHUNK_BYTES)?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
 
     let statements: BTreeMap<_, _> = sqlite_format::STATEMENTS.iter().copied().collect();

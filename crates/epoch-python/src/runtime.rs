@@ -3,11 +3,11 @@
 use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::mem;
 use std::os::fd::{AsRawFd as _, RawFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::sleep;
 
 use crate::error::ErrorDetail;
@@ -54,6 +54,32 @@ pub(crate) struct Running {
     pub(crate) runtime: Runtime,
     pub(crate) mailbox: Arc<Mailbox>,
     bell: PipeReader,
+    transfers: OnceLock<Runtime>,
+}
+
+impl Running {
+    /// Object stores get threads of their own, so that no keepalive waits while they hash.
+    pub(crate) fn transfers(&self) -> io::Result<Handle> {
+        if let Some(runtime) = self.transfers.get() {
+            return Ok(runtime.handle().clone());
+        }
+        // One hashes the content while the other signs and sends it.
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(2)
+            .thread_name("epochd-objects")
+            .enable_all()
+            .build()?;
+        Ok(self.transfers.get_or_init(|| runtime).handle().clone())
+    }
+}
+
+impl Drop for Running {
+    /// The interpreter's exit must not wait for a file system that hangs.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.transfers.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 #[pymethods]
@@ -71,6 +97,7 @@ impl NativeRuntime {
             runtime,
             mailbox: Arc::new(Mailbox { results, bell }),
             bell: reader,
+            transfers: OnceLock::new(),
         })))
     }
 
@@ -100,15 +127,20 @@ impl NativeRuntime {
     }
 
     fn tripwire(&self, ticket: Ticket) -> Result<Tripwire, ErrorDetail> {
-        let mailbox = Arc::clone(&self.0.get()?.mailbox);
-        Ok(Tripwire(PerProcess::new((mailbox, ticket))))
+        Ok(Tripwire::new(&self.0.get()?.mailbox, ticket))
     }
 }
 
-/// Answers its ticket when Python frees it. Unlike `__del__`, no signal can interrupt that.
+/// Answers its ticket when it is freed. Unlike `__del__`, no signal can interrupt that.
 #[pyclass(frozen, weakref, module = "epochd._native")]
 #[derive(Debug)]
 pub(crate) struct Tripwire(PerProcess<(Arc<Mailbox>, Ticket)>);
+
+impl Tripwire {
+    pub(crate) fn new(mailbox: &Arc<Mailbox>, ticket: Ticket) -> Self {
+        Self(PerProcess::new((Arc::clone(mailbox), ticket)))
+    }
+}
 
 impl Drop for Tripwire {
     fn drop(&mut self) {

@@ -20,6 +20,7 @@ from ._errors import (
     IntentReused,
     NotForwarded,
     NotReady,
+    ObjectNotFound,
     Refused,
     RevisionMismatch,
     ScopeHeld,
@@ -33,6 +34,8 @@ from ._gateway.tools import fence_tools
 from ._grant import Grant
 from ._hold import Hold
 from ._lease import Lost
+from ._objects.granted import Objects
+from ._objects.store import Listing, ObjectContent, ObjectInfo, ObjectReader, ObjectStore, Swept
 from ._template import scope
 from ._write import Admission
 
@@ -53,13 +56,21 @@ __all__ = [
     "Hold",
     "IncarnationVoid",
     "IntentReused",
+    "Listing",
     "Lost",
     "NotForwarded",
     "NotReady",
+    "ObjectContent",
+    "ObjectInfo",
+    "ObjectNotFound",
+    "ObjectReader",
+    "ObjectStore",
+    "Objects",
     "Refused",
     "RevisionMismatch",
     "ScopeHeld",
     "Superseded",
+    "Swept",
     "Unavailable",
     "UsageError",
     "connect",

@@ -12,6 +12,7 @@ from ._errors import UsageError
 from ._gateway.http import Gateway
 from ._gateway.tools import is_fenced, raise_tool_barrier
 from ._grant import Grant
+from ._objects.store import ObjectStore
 
 #: What lends connections, and the method whose context manager does so.
 _LENDERS = {
@@ -26,10 +27,12 @@ _ASYNC_LENDERS = {
 
 
 def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
-    """Returns when the barrier is committed in each connection, engine, pool or gateway."""
+    """Returns when the barrier is committed in each connection, engine, pool, gateway or store."""
     for target in targets:
         if isinstance(target, Gateway):
             target._raise_barrier(grant._lease)
+        elif isinstance(target, ObjectStore):
+            grant.advance(target)
         elif lend := _lender(target, _LENDERS):
             with lend() as connection:
                 grant.advance(connection)
@@ -47,6 +50,8 @@ async def raise_barriers_async(grant: Grant, targets: Sequence[Any]) -> None:
     for target in targets:
         if is_fenced(target):
             await raise_tool_barrier(target, grant._lease)
+        elif isinstance(target, ObjectStore):
+            await grant.objects(target).aadvance()
         elif lend := _lender(target, _ASYNC_LENDERS):
             async with lend() as connection:
                 await grant.advance(connection)

@@ -96,7 +96,7 @@ class Client:
         for so long after this worker has died. `metadata` is shown with the grant. `audience` and
         `signatures` are for guards that demand them of a certificate. With `proof`, the grant gets
         a key of its own, which signs each call to a gateway. The block is entered only after a
-        barrier has committed in each database or gateway of `barriers`.
+        barrier has committed in each database, gateway or store of `barriers`.
 
         If a transaction that the block admitted is open at its end, the scope stays held until
         that transaction ends. Meanwhile the same thread or task gets the same grant again.

@@ -113,7 +113,18 @@ class NotForwarded(Unavailable):
     """The gateway cannot serve now, and has sent nothing to its upstream."""
 
 
-_BY_KIND: dict[str | None, type[Error]] = {"lost": GrantLost, "unavailable": Unavailable}
+class ObjectNotFound(Error, LookupError):
+    """The scope has no object with this key."""
+
+
+_BY_KIND: dict[str | None, type[Error]] = {
+    "in doubt": CallInDoubt,
+    "lost": GrantLost,
+    "no object": ObjectNotFound,
+    "not ready": NotReady,
+    "refused": Refused,
+    "unavailable": Unavailable,
+}
 _BY_REASON: dict[str | None, type[Error]] = {
     "CALL_IN_DOUBT": CallInDoubt,
     "CALL_IN_FLIGHT": CallInFlight,

@@ -11,6 +11,9 @@ from ._guard import Guard
 from ._guard_postgres import PostgresGuard
 from ._guard_sqlite import SqliteGuard
 from ._lease import Lease, Lost
+from ._objects.granted import Objects
+from ._objects.store import ObjectStore
+from ._settings import Path
 from ._write import Admission, Write, as_bytes, intent_id
 
 
@@ -23,6 +26,7 @@ class Grant:
 
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
+        self._stores: dict[Path, ObjectStore] = {}
         incarnation, epoch = lease.rank()
         #: The name of what is held.
         self.scope: str = lease.arguments.scope
@@ -151,7 +155,7 @@ class Grant:
         return guard.driver.call(guard.finish(intent_id(intent), as_bytes("outcome", outcome)))
 
     @overload
-    def advance(self, connection: Connection) -> bool: ...
+    def advance(self, connection: Connection | ObjectStore) -> bool: ...
 
     @overload
     def advance(self, connection: AsyncConnection) -> Coroutine[Any, Any, bool]: ...
@@ -163,8 +167,16 @@ class Grant:
         commits that first. In any other transaction it raises `UsageError`, and changes nothing.
         Returns whether the fence rose.
         """
+        if isinstance(connection, ObjectStore):
+            return self.objects(connection).advance()
         guard = self._guard(connection)
         return guard.driver.call(guard.advance())
+
+    def objects(self, store: ObjectStore | Path) -> Objects:
+        """This scope's objects in a store, or at its URL. The first read raises the barrier."""
+        if not isinstance(store, ObjectStore):
+            store = self._stores.get(store) or self._stores.setdefault(store, ObjectStore(store))
+        return Objects(store, self._lease)
 
     def _advance_for_read(self, connection: object) -> Any:
         guard = self._guard(connection)

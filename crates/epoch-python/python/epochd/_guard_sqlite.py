@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
 from . import _native
 from ._drivers import Driver, Row
-from ._errors import CertificateInvalid, NotReady, Refused, UsageError, from_json, translated
+from ._errors import NotReady, Refused, UsageError, from_json, translated
 from ._guard import REFUSED, Guard
+from ._verify import now_ms, verified
 from ._write import Admission, Write
 
 SQL = _native.SQLITE_STATEMENTS
@@ -144,7 +144,7 @@ class SqliteGuard(Guard):
 
     async def _record_write(self, write: Write, revision: int, intents: int) -> None:
         """Records the intent and the revision, and forgets intents that are too old or too many."""
-        values = {"scope": write.scope, "revision": revision, "now": _now_ms()}
+        values = {"scope": write.scope, "revision": revision, "now": now_ms()}
         if write.intent is not None:
             intent = {"intent": write.intent, "payload": write.digest, "outcome": b""}
             epoch = self.lease.rank()[1]
@@ -153,7 +153,7 @@ class SqliteGuard(Guard):
         bounds = {
             "limit": _native.PRUNED_PER_WRITE_MAX,
             "excess": max(intents - _native.INTENTS_PER_SCOPE_MAX, 0),
-            "cutoff": _now_ms() - _native.INTENT_AGE_MS_MAX,
+            "cutoff": now_ms() - _native.INTENT_AGE_MS_MAX,
         }
         intents -= await self.driver.run(SQL["PRUNE_INTENTS"], {**values, **bounds})
         await self.driver.run(SQL["NOTE_WRITE"], {**values, "intents": max(intents, 0)})
@@ -194,24 +194,11 @@ class SqliteGuard(Guard):
 
     async def _raise_fence(self, certificate: _native.Certificate) -> None:
         fence = dict(zip(_FENCE_COLUMNS, certificate.fence()))
-        values = {**fence, "scope": self._attempt[0], "now": _now_ms()}
+        values = {**fence, "scope": self._attempt[0], "now": now_ms()}
         await self.driver.run(SQL["RAISE_FENCE"], values)
 
     async def _verify(self) -> _native.Certificate:
-        cluster = self.lease.cluster
-
-        async def fetch_chain() -> None:
-            await self.driver.result(cluster.fetch_chain())
-
-        for remedy in (fetch_chain, self._renew_certificate):
-            try:
-                self._verified = cluster.verify(self.certificate, _now_ms())
-                return self._verified
-            except CertificateInvalid as error:
-                if not error.detail["needs_bundles"]:
-                    raise
-            await remedy()
-        self._verified = cluster.verify(self.certificate, _now_ms())
+        self._verified = await verified(self.lease, self.driver.result)
         return self._verified
 
     async def _roll_back(self) -> None:
@@ -227,7 +214,7 @@ class SqliteGuard(Guard):
         known = ("reason", "message", "holder", "incarnation", "epoch")
         values = {name: refusal.detail.get(name) for name in known}
         scope, operation = self._attempt
-        values.update(at=_now_ms(), operation=operation, scope=scope, intent=refusal.intent)
+        values.update(at=now_ms(), operation=operation, scope=scope, intent=refusal.intent)
         await self.driver.run(SQL["RECORD_REFUSAL"], values)
         await self.driver.run(SQL["PRUNE_REFUSALS"], {"kept": _native.REFUSALS_MAX})
         await self.driver.run("COMMIT")
@@ -247,7 +234,3 @@ class SqliteGuard(Guard):
 
 def _fence(row: Row | None) -> Any:
     return None if row is None else row[:9]
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

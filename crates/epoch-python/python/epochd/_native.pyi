@@ -1,5 +1,6 @@
 """The native module: see the crate's `src`. Tickets are answered through `Runtime.collect`."""
 
+from collections.abc import Sequence
 from typing import final
 
 from typing_extensions import TypeAlias
@@ -9,6 +10,7 @@ from ._settings import GrantArguments, Settings
 _Fence: TypeAlias = tuple[str, int, int, int, int, int, int, str | None, str | None]
 
 VERSION: str
+CHUNK_BYTES: int
 SQLITE_VERSION: int
 SQLITE_STATEMENTS: dict[str, str]
 INTENT_AGE_MS_MAX: int
@@ -56,6 +58,29 @@ class Lease:
     def proof(self, method: str, url: str, certificate: str, now_s: int, id: str) -> str | None: ...
     def holder(self) -> str: ...
     def rank(self) -> tuple[str, int]: ...
+
+@final
+class Store:
+    def __new__(cls, runtime: Runtime, url: str, options: Sequence[tuple[str, str]]) -> Store: ...
+    def write(
+        self,
+        certificate: Certificate,
+        size_hint: int | None,
+        keys: Sequence[str],
+        intent: str | None,
+        expected_revision: int | None,
+        ticket: int,
+    ) -> ObjectTransfer: ...
+    def advance(self, certificate: Certificate, ticket: int) -> ObjectTransfer: ...
+    def get(self, scope: str, key: str, ticket: int) -> ObjectTransfer: ...
+    def list(self, scope: str, prefix: str, ticket: int) -> ObjectTransfer: ...
+    def sweep(self, scope: str | None, grace_ms: int, ticket: int) -> ObjectTransfer: ...
+
+@final
+class ObjectTransfer:
+    def turn(self, chunk: bytes, ticket: int) -> bool: ...
+    def take(self) -> bytes: ...
+    def cancel(self) -> None: ...
 
 @final
 class Certificate:

@@ -71,5 +71,6 @@ def driver_for(connection: object) -> Driver:
     raise UsageError(
         f"{kind.__module__}.{kind.__qualname__} is not a connection that epochd knows; give one of "
         "psycopg 3, psycopg2, asyncpg, sqlite3 or Django, or a SQLAlchemy Connection or Session: "
-        "not a pool, an engine or a cursor"
+        "not a pool, an engine or a cursor. For a barrier in a bucket or a folder, give an "
+        "epochd.ObjectStore"
     )

@@ -1,0 +1,137 @@
+"""A bucket or a folder, and what needs no grant."""
+
+from __future__ import annotations
+
+import io
+import os
+import pathlib
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import IO, Any
+
+from .. import _native, _settings
+from .._calls import Calls, calls
+from .._errors import ObjectNotFound, UsageError, translated
+from .._settings import Duration, Path, text
+from .._write import as_bytes
+from .steps import awaited, blocking
+from .transfer import Start, call, destination
+
+
+@dataclass(frozen=True)
+class ObjectContent:
+    """An object's bytes, and the scope's revision at the read, for `expected_revision`."""
+
+    data: bytes = field(repr=False)
+    revision: int
+
+
+@dataclass(frozen=True)
+class ObjectInfo:
+    """An object's length and digest, and the epoch and revision of the write that stored it."""
+
+    size: int
+    sha256: str
+    epoch: int
+    revision: int
+
+
+@dataclass(frozen=True)
+class Listing:
+    """A scope's objects by key, and its revision, at one moment."""
+
+    objects: dict[str, ObjectInfo]
+    revision: int
+
+
+@dataclass(frozen=True)
+class Swept:
+    """The contents that a sweep removed, and those it kept for a reader or a running write."""
+
+    removed: int
+    removed_bytes: int
+    kept: int
+
+
+class ObjectStore:
+    """`s3://BUCKET/PREFIX`, `file:///FOLDER`, or a folder's `Path`. The folder must exist.
+
+    `options` override the `AWS_*` variables, and have their names, with or without that prefix.
+    """
+
+    def __init__(self, url: Path, options: Mapping[str, str] | None = None) -> None:
+        is_path = isinstance(url, os.PathLike)
+        self.url: str = pathlib.Path(url).absolute().as_uri() if is_path else text("url", url)
+        self._options = dict(options or {})
+        if not all(isinstance(it, str) for pair in self._options.items() for it in pair):
+            raise UsageError('the names and values of options must be str, such as "true"')
+        self._opened: tuple[Calls, _native.Store] | None = None
+        self._open()
+
+    def reader(self, scope: str) -> ObjectReader:
+        """Reads without a grant or a cluster. Read what a write depends on by `Grant.objects`."""
+        return ObjectReader(self, _settings.scope(scope))
+
+    async def _sweep(self, scope: str | None = None, *, grace: Duration = "15m") -> Swept:
+        """Frees space in one scope or in all. Replaced and deleted contents stay for `grace`."""
+        grace_ms = int(_settings.seconds("grace", grace) * 1000)
+        swept = await call(partial(self._open().sweep, scope, grace_ms), None)
+        return Swept(swept["removed"], swept["removed_bytes"], swept["kept"])
+
+    sweep, asweep = blocking(_sweep), awaited(_sweep)
+
+    def __repr__(self) -> str:
+        return f"<epochd.ObjectStore at {self.url}>"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return ObjectStore, (self.url, self._options)
+
+    def _open(self) -> _native.Store:
+        """After a fork, the child gets connections of its own."""
+        if self._opened is None or self._opened[0] is not calls():
+            with translated():
+                native = _native.Store(calls().runtime, self.url, [*self._options.items()])
+            self._opened = calls(), native
+        return self._opened[1]
+
+
+class ObjectReader:
+    """One scope's objects. Each method blocks, and has an async twin whose name begins with `a`."""
+
+    def __init__(self, store: ObjectStore, scope: str) -> None:
+        self._store, self._scope = store, scope
+
+    async def _get(self, key: str, default: bytes | str | None = None) -> ObjectContent:
+        """Reads an object into memory. Without `default`, a missing one raises `ObjectNotFound`."""
+        content = io.BytesIO()
+        try:
+            revision = await self._download(key, content)
+        except ObjectNotFound as missing:
+            if default is None:
+                raise
+            return ObjectContent(as_bytes("default", default), missing.detail["revision"])
+        return ObjectContent(content.getvalue(), revision)
+
+    async def _download(self, key: str, target: Path | IO[bytes]) -> int:
+        """Streams an object, and returns the scope's revision. A path is replaced atomically."""
+        start = partial(self._store._open().get, self._scope, text("key", key))
+        async with destination(target) as file:
+            return int(await self._read(start, file))
+
+    async def _list(self, prefix: str = "") -> Listing:
+        """The objects whose keys begin with `prefix`."""
+        start = partial(self._store._open().list, self._scope, text("prefix", prefix))
+        revision, found = await self._read(start)
+        objects = {
+            key: ObjectInfo(it["size"], it["sha256"], it["data"]["epoch"], it["revision"])
+            for key, it in found.items()
+        }
+        return Listing(objects, revision)
+
+    get, aget = blocking(_get), awaited(_get)
+    download, adownload = blocking(_download), awaited(_download)
+    list, alist = blocking(_list), awaited(_list)
+
+    async def _read(self, start: Start, sink: object = None) -> Any:
+        return await call(start, None, sink=sink)

@@ -1,0 +1,145 @@
+//! The guard for object stores and folders. Each call answers its ticket with JSON.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use epoch_core::{IntentId, Scope};
+use epoch_guard::document::Denied;
+use epoch_guard::object::{Key, ObjectError, ObjectGuard, Write};
+use pyo3::prelude::*;
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+
+use crate::certificate::NativeCertificate;
+use crate::error::ErrorDetail;
+use crate::per_process::PerProcess;
+use crate::runtime::{Mailbox, NativeRuntime, Ticket};
+use crate::transfer::{ObjectTransfer, StoreEnd};
+
+type Started = Result<ObjectTransfer, ErrorDetail>;
+
+#[pyclass(frozen, module = "epochd._native", name = "Store")]
+#[derive(Debug)]
+pub(crate) struct NativeStore(PerProcess<(Arc<ObjectGuard>, Handle, Arc<Mailbox>)>);
+
+#[pymethods]
+impl NativeStore {
+    #[new]
+    fn new(runtime: &NativeRuntime, url: &str, options: Vec<(String, String)>) -> PyResult<Self> {
+        let running = runtime.0.get()?;
+        let guard = Arc::new(ObjectGuard::open(url, options).map_err(ErrorDetail::from)?);
+        let mailbox = Arc::clone(&running.mailbox);
+        Ok(Self(PerProcess::new((
+            guard,
+            running.transfers()?,
+            mailbox,
+        ))))
+    }
+
+    /// With a `size_hint`, which may be 0, it stores the one key. Else it deletes the keys.
+    fn write(
+        &self,
+        certificate: &NativeCertificate,
+        size_hint: Option<u64>,
+        keys: Vec<String>,
+        intent: Option<&str>,
+        expected_revision: Option<u64>,
+        ticket: Ticket,
+    ) -> Started {
+        let keys: Vec<Key> = keys
+            .into_iter()
+            .map(Key::try_from)
+            .collect::<Result<_, _>>()?;
+        let intent = intent.map(IntentId::parse).transpose();
+        let (intent, own) = (intent.map_err(ErrorDetail::usage)?, certificate.0.clone());
+        self.start(ticket, size_hint.is_some(), |guard, end| async move {
+            let write = Write {
+                scope: own.scope(),
+                certificate: &own,
+                intent: intent.as_ref(),
+                expected_revision,
+            };
+            let accepted = match (&keys[..], size_hint) {
+                ([key], Some(size)) => {
+                    let content = end.into_content().with_size_hint(size);
+                    guard.put(&write, key, content).await
+                }
+                (keys, _) => guard.delete(&write, keys).await,
+            };
+            Ok(json!(accepted.map_err(|it| with_claims(own, it))?))
+        })
+    }
+
+    fn advance(&self, certificate: &NativeCertificate, ticket: Ticket) -> Started {
+        let own = certificate.0.clone();
+        self.start(ticket, false, |guard, _| async move {
+            let raised = guard.advance(own.scope(), &own).await;
+            Ok(json!(raised.map_err(|it| with_claims(own, it))?))
+        })
+    }
+
+    /// Answers with the scope's revision. The error for a missing key has one too.
+    fn get(&self, scope: &str, key: &str, ticket: Ticket) -> Started {
+        let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
+        let key: Key = key.parse()?;
+        self.start(ticket, false, |guard, end| async move {
+            // Repeats only if the object was stored between the two reads.
+            let download = loop {
+                let missing = match guard.get(&scope, &key).await {
+                    Err(error @ ObjectError::NotFound { .. }) => ErrorDetail::from(error),
+                    download => break download?,
+                };
+                let now = guard.list(&scope).await?;
+                if now.as_ref().is_none_or(|it| !it.objects.contains_key(&key)) {
+                    return Err(missing.with("revision", now.map_or(0, |it| it.state.revision)));
+                }
+            };
+            let revision = download.revision;
+            end.serve(download).await?;
+            Ok(json!(revision))
+        })
+    }
+
+    fn list(&self, scope: &str, prefix: String, ticket: Ticket) -> Started {
+        let scope = Scope::parse(scope).map_err(ErrorDetail::usage)?;
+        self.start(ticket, false, |guard, _| async move {
+            let listing = guard.list(&scope).await?;
+            let (revision, mut objects) = listing
+                .map(|it| (it.state.revision, it.objects))
+                .unwrap_or_default();
+            objects.retain(|key, _| key.as_str().starts_with(&prefix));
+            Ok(json!([revision, objects]))
+        })
+    }
+
+    fn sweep(&self, scope: Option<&str>, grace_ms: u64, ticket: Ticket) -> Started {
+        let scope = scope.map(Scope::parse).transpose();
+        let scope = scope.map_err(ErrorDetail::usage)?;
+        self.start(ticket, false, |guard, _| async move {
+            let grace = Duration::from_millis(grace_ms);
+            Ok(json!(guard.sweep(scope.as_ref(), grace).await?))
+        })
+    }
+}
+
+impl NativeStore {
+    fn start<F: Future<Output = Result<Value, ErrorDetail>> + Send + 'static>(
+        &self,
+        ticket: Ticket,
+        is_upload: bool,
+        call: impl FnOnce(Arc<ObjectGuard>, StoreEnd) -> F,
+    ) -> Started {
+        let (guard, runtime, mailbox) = self.0.get()?;
+        let call = |end| call(Arc::clone(guard), end);
+        Ok(ObjectTransfer::start(
+            runtime, mailbox, ticket, is_upload, call,
+        ))
+    }
+}
+
+fn with_claims(certificate: epoch_core::Certificate, error: ObjectError) -> ErrorDetail {
+    match error {
+        ObjectError::Denied(Denied::Refused(it)) => NativeCertificate(certificate).refused(&it),
+        error => error.into(),
+    }
+}

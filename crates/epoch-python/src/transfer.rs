@@ -1,0 +1,145 @@
+//! One running call to an object store, whose content Python gives or takes chunk by chunk.
+
+use std::io;
+use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use epoch_guard::object::{Content, Download, ObjectError};
+use futures::stream;
+use pyo3::prelude::*;
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::error::ErrorDetail;
+use crate::per_process::PerProcess;
+use crate::runtime::{Mailbox, Ticket, Tripwire};
+
+/// A download collects this much before it wakes Python.
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+
+/// A chunk, and what wakes Python when it is dropped. Python waits for that, so one is queued at most.
+type Turn = (Vec<u8>, Tripwire);
+
+#[pyclass(frozen, module = "epochd._native")]
+#[derive(Debug)]
+pub(crate) struct ObjectTransfer(PerProcess<PythonEnd>);
+
+#[derive(Debug)]
+struct PythonEnd {
+    turns: mpsc::UnboundedSender<Turn>,
+    received: Arc<Mutex<Vec<u8>>>,
+    mailbox: Arc<Mailbox>,
+    task: AbortHandle,
+    /// Whether this is an upload whose end Python has not sent, and which thus cannot commit.
+    is_partial: AtomicBool,
+    cancelled: DropGuard,
+}
+
+#[derive(Debug)]
+pub(crate) struct StoreEnd {
+    turns: mpsc::UnboundedReceiver<Turn>,
+    received: Arc<Mutex<Vec<u8>>>,
+    cancelled: CancellationToken,
+}
+
+#[pymethods]
+impl ObjectTransfer {
+    /// Gives an upload a chunk, which is empty at its end, or asks a download for one. Returns false
+    /// if the call wants no more.
+    fn turn(&self, chunk: &[u8], ticket: Ticket) -> Result<bool, ErrorDetail> {
+        let own = self.0.get()?;
+        own.is_partial
+            .fetch_and(!chunk.is_empty(), Ordering::SeqCst);
+        let wake = Tripwire::new(&own.mailbox, ticket);
+        Ok(own.turns.send((chunk.to_vec(), wake)).is_ok())
+    }
+
+    /// What a download has read in the last turn.
+    fn take(&self) -> Result<Vec<u8>, ErrorDetail> {
+        let received = self.0.get()?.received.lock();
+        Ok(mem::take(
+            &mut received.unwrap_or_else(PoisonError::into_inner),
+        ))
+    }
+
+    /// A partial upload fails, and removes what it has stored. Any other call stops at once: it
+    /// could otherwise commit after the caller's next write, and undo that.
+    fn cancel(&self) -> Result<(), ErrorDetail> {
+        let own = self.0.get()?;
+        own.cancelled.token().cancel();
+        if !own.is_partial.load(Ordering::SeqCst) {
+            own.task.abort();
+        }
+        Ok(())
+    }
+}
+
+impl ObjectTransfer {
+    /// Answers `ticket` however the call ends.
+    pub(crate) fn start<F: Future<Output = Result<Value, ErrorDetail>> + Send + 'static>(
+        runtime: &Handle,
+        mailbox: &Arc<Mailbox>,
+        ticket: Ticket,
+        is_upload: bool,
+        call: impl FnOnce(StoreEnd) -> F,
+    ) -> Self {
+        let (sender, turns) = mpsc::unbounded_channel();
+        let (received, cancelled) = (Arc::default(), CancellationToken::new());
+        let task = runtime.spawn(call(StoreEnd {
+            turns,
+            received: Arc::clone(&received),
+            cancelled: cancelled.clone(),
+        }));
+        let own = PythonEnd {
+            turns: sender,
+            received,
+            mailbox: Arc::clone(mailbox),
+            task: task.abort_handle(),
+            is_partial: is_upload.into(),
+            cancelled: cancelled.drop_guard(),
+        };
+        let mailbox = Arc::clone(mailbox);
+        runtime.spawn(async move {
+            let result = task
+                .await
+                .unwrap_or_else(|it| Err(ObjectError::Unknown(it.to_string()).into()));
+            mailbox.post(ticket, result.map(|it| it.to_string()));
+        });
+        Self(PerProcess::new(own))
+    }
+}
+
+impl StoreEnd {
+    /// Only an empty chunk ends the content. If Python just stops, that is an error.
+    pub(crate) fn into_content(self) -> Content {
+        let chunks = stream::unfold(self, |mut end| async move {
+            let turn = end.cancelled.run_until_cancelled(end.turns.recv()).await;
+            match turn.flatten() {
+                Some((chunk, _)) if chunk.is_empty() => None,
+                Some((chunk, _)) => Some((Ok(chunk.into()), end)),
+                None => Some((Err(io::Error::other("the call was cancelled")), end)),
+            }
+        });
+        Content::from_stream(chunks)
+    }
+
+    pub(crate) async fn serve(mut self, mut download: Download) -> Result<(), ObjectError> {
+        while let Some(_turn) = self.turns.recv().await {
+            let mut chunk = Vec::new();
+            while chunk.len() < CHUNK_BYTES
+                && let Some(more) = download.next().await?
+            {
+                chunk.extend_from_slice(&more);
+            }
+            if chunk.is_empty() {
+                break;
+            }
+            *self.received.lock().unwrap_or_else(PoisonError::into_inner) = chunk;
+        }
+        Ok(())
+    }
+}
