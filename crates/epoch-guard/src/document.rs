@@ -3,6 +3,11 @@
 //!
 //! A writer reads the document, decides here, and stores the next one on that condition. If the
 //! condition fails, it reads and decides again.
+//!
+//! A replaced worker that keeps writing could win that race forever. So a successor that keeps losing
+//! raises a second document, the *notice*, which writers only read. They stop when it is above them.
+
+use std::time::Duration;
 
 use epoch_core::{
     Advance, Attempt, Certificate, ClusterId, Epoch, Fence, Grant, GrantHash, Holder, Incarnation,
@@ -16,6 +21,10 @@ use serde::{Deserialize, Deserializer, Serialize};
 const FORMAT: u32 = 3;
 /// How many intents a document keeps. Every write stores them all again.
 pub const INTENTS_MAX: usize = 256;
+/// From this attempt on, a caller that would raise the fence raises the notice first.
+pub const NOTICE_ATTEMPT: u64 = 3;
+/// Reading the notice costs a request, so only one in this many writes does.
+const NOTICE_EVERY: u64 = 8;
 /// How much of a scope its stored name shows.
 const LABEL_CHARS_MAX: usize = 48;
 
@@ -29,6 +38,12 @@ pub fn stored_name(scope: &Scope) -> String {
     label.truncate(LABEL_CHARS_MAX);
     let hash = hex::encode(&PayloadDigest::of(scope.as_str().as_bytes()).0[..16]);
     format!("{label}-{hash}").trim_start_matches('-').to_owned()
+}
+
+/// A random pause after a failed attempt. Its bound doubles from 16 ms to a second.
+#[must_use]
+pub fn backoff(attempt: u64) -> Duration {
+    Duration::from_millis(fastrand::u64(..8 << attempt.min(7)))
 }
 
 /// What a guard knows about one scope.
@@ -154,7 +169,25 @@ pub struct Transition {
     pub answer: Result<Accepted, Denied>,
 }
 
+impl Transition {
+    /// Refuses a write below the scope's notice.
+    #[must_use]
+    pub fn heed(self, notice: Option<&FenceDocument>, certificate: &Certificate) -> Self {
+        let noticed = Action::NOTICE.decide(certificate.scope(), notice, certificate);
+        if self.writes && noticed.answer.is_err() {
+            noticed
+        } else {
+            self
+        }
+    }
+}
+
 impl Action {
+    /// Raises a notice. Only the fence says which cluster counts.
+    pub const NOTICE: Self = Self::Barrier {
+        replace_cluster: true,
+    };
+
     /// Decides against the scope's current document, which is `None` before its first certificate.
     #[must_use]
     pub fn decide(
@@ -274,6 +307,18 @@ impl FenceDocument {
             position,
             grant,
         }
+    }
+
+    /// Whether this certificate's grant has set the fence.
+    #[must_use]
+    pub fn is_at(&self, certificate: &Certificate) -> bool {
+        self.fence() == *certificate.fence()
+    }
+
+    /// Whether the next write must read the notice.
+    #[must_use]
+    pub fn is_notice_due(&self) -> bool {
+        self.revision % NOTICE_EVERY == NOTICE_EVERY - 1
     }
 
     /// The record of an intent that took effect. It has no outcome but its revision.

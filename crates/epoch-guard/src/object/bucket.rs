@@ -27,6 +27,33 @@ const PARTS_MAX: u64 = 10_000;
 const PARTS_IN_FLIGHT: usize = 4;
 /// For a request without content, retries included.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Errors that no retry mends, by their text, because the library's types for them are private.
+const FINAL_ERRORS: [(&str, &str); 12] = [
+    (
+        "invalid peer certificate",
+        "check the endpoint's name, and AWS_CA_BUNDLE",
+    ),
+    (
+        "SignatureDoesNotMatch",
+        "check the secret key, and that a proxy keeps the Host header",
+    ),
+    (
+        "AccessDenied",
+        "allow s3:GetObject, s3:PutObject and s3:ListBucket, and for a sweep s3:DeleteObject",
+    ),
+    ("NoSuchBucket", "check the bucket's name, or create it"),
+    ("Object Lock", "set AWS_CHECKSUM_ALGORITHM=sha256"),
+    ("redirect without LOCATION", "set AWS_REGION"),
+    ("status code: 400", "check AWS_REGION and the credentials"),
+    ("status code: 404", "check AWS_ENDPOINT_URL"),
+    ("status code: 405", "check AWS_ENDPOINT_URL"),
+    (
+        "status code: 413",
+        "raise the proxy's limit on bodies to 32 MiB",
+    ),
+    ("status code: 501", "use another store"),
+    ("status code: 507", "free space in the store"),
+];
 
 #[derive(Debug, Clone)]
 pub(super) struct Bucket {
@@ -53,13 +80,13 @@ impl Bucket {
         {
             message = format!("{message}: {cause}");
         }
-        // The library's type for these answers is private.
-        let is_final = ["400 Bad", "405 Method", "413 ", "501 Not", "507 Ins"]
-            .iter()
-            .any(|status| message.contains(&format!("status code: {status}")));
-        match error {
-            Error::Generic { .. } if !is_final => ObjectError::Unavailable(message),
-            _ => ObjectError::Store(message),
+        let is_known = |(text, _): &&(&str, &str)| message.contains(text);
+        match (FINAL_ERRORS.iter().find(is_known), error) {
+            (Some((_, next_step)), _) => ObjectError::Store(format!("{message}; {next_step}")),
+            (None, Error::Generic { .. }) => ObjectError::Unavailable(message),
+            (None, _) => {
+                ObjectError::Store(format!("{message}; check the URL and the AWS_* variables"))
+            }
         }
     }
 

@@ -1,7 +1,5 @@
 //! The loop that reads a pointer, decides, and replaces it if it is unchanged.
 
-use std::time::Duration;
-
 use epoch_core::{Certificate, Scope};
 use futures::{StreamExt as _, stream};
 use uuid::Uuid;
@@ -9,10 +7,10 @@ use uuid::Uuid;
 use super::content::Content;
 use super::error::{ObjectError, ObjectResult};
 use super::pointer::{
-    DATA, DataName, Key, Listing, POINTER, POINTER_BYTES_MAX, REPLACED, StoredObject,
+    DATA, DataName, Key, Listing, NOTICE, POINTER, POINTER_BYTES_MAX, REPLACED, SEED, StoredObject,
 };
 use super::store::{Store, Versioned};
-use crate::document::{Accepted, Action, FenceDocument, stored_name};
+use crate::document::{Accepted, Action, FenceDocument, NOTICE_ATTEMPT, backoff, stored_name};
 
 /// How many later writes a writer whose answer was lost can look back over.
 const WRITES_KEPT: usize = 256;
@@ -20,12 +18,10 @@ const WRITES_KEPT: usize = 256;
 const ATTEMPTS_MAX: u64 = 500;
 /// Attempts that fail although nobody else has written.
 const FAILURES_MAX: u32 = 5;
-/// The random pause between attempts doubles up to 2^10 ms.
-const BACKOFF_DOUBLINGS: u64 = 10;
 /// How many objects are marked or removed at once.
 pub(super) const PARALLEL_REQUESTS: usize = 16;
 
-/// A scope's pointer as it was read. Both parts are `None` before the scope's first certificate.
+/// A scope's pointer as it was read. It has no listing before the scope's first certificate.
 #[derive(Debug)]
 pub(super) struct ReadPointer {
     stored: Option<Versioned>,
@@ -35,12 +31,46 @@ pub(super) struct ReadPointer {
 impl ReadPointer {
     pub(super) async fn of(store: &dyn Store, folder: &str) -> ObjectResult<Self> {
         let path = format!("{folder}/{POINTER}");
-        let stored = twice(|| store.read(&path)).await?;
-        let listing = stored
-            .as_ref()
+        let mut stored = twice(|| store.read(&path)).await?;
+        if stored.is_none()
+            && !store
+                .list(&format!("{folder}/{DATA}"))
+                .await?
+                .files
+                .is_empty()
+        {
+            // The first write may have begun meanwhile.
+            let lost = || ObjectError::damaged(&path, "it is missing, but the scope has contents");
+            stored = Some(store.read(&path).await?.ok_or_else(lost)?);
+        }
+        let listing = stored.as_ref().filter(|it| it.bytes != SEED);
+        let listing = listing
             .map(|it| Listing::parse(folder, &it.bytes))
             .transpose()?;
         Ok(Self { stored, listing })
+    }
+
+    /// A damaged notice counts as none: it only helps a successor along.
+    async fn notice(store: &dyn Store, folder: &str) -> ObjectResult<Self> {
+        let path = format!("{folder}/{NOTICE}");
+        let stored = twice(|| store.read(&path)).await?;
+        let listing = stored
+            .as_ref()
+            .and_then(|it| Listing::parse(folder, &it.bytes).ok());
+        Ok(Self { stored, listing })
+    }
+
+    /// Makes sure that there is a pointer.
+    pub(super) async fn seed(&self, store: &dyn Store, folder: &str) -> ObjectResult<()> {
+        let (path, mut exists) = (format!("{folder}/{POINTER}"), self.stored.is_some());
+        for _ in 0..FAILURES_MAX {
+            exists = exists
+                || twice(|| store.swap(&path, None, SEED.into())).await?
+                || store.read(&path).await?.is_some();
+        }
+        exists
+            .then_some(())
+            .ok_or_else(|| ObjectError::Unavailable(format!("cannot create {path}")))
     }
 
     pub(super) fn state(&self) -> Option<&FenceDocument> {
@@ -87,6 +117,15 @@ impl Commit<'_> {
             let decided = self
                 .action
                 .decide(self.scope, read.state(), self.certificate);
+            // Not while a request of this write may be on its way.
+            let heeds = failures == 0 && read.state().is_some_and(FenceDocument::is_notice_due);
+            let decided = match heeds && decided.writes {
+                true => decided.heed(
+                    ReadPointer::notice(self.store, &folder).await?.state(),
+                    self.certificate,
+                ),
+                false => decided,
+            };
             let Some(next) = decided.next else {
                 self.discard_upload(&read).await;
                 return Ok(decided.answer?);
@@ -97,6 +136,11 @@ impl Commit<'_> {
             let (bytes, replaced) =
                 self.next_pointer(&read, &next, decided.writes.then_some(id))?;
             self.mark(replaced).await;
+            if attempt >= NOTICE_ATTEMPT
+                && read.state().is_some_and(|it| !it.is_at(self.certificate))
+            {
+                drop(self.raise_notice(&folder).await);
+            }
             #[cfg(feature = "planted-bugs")]
             if epoch_lab::planted::Bug::PointerOverwritten.is_planted() {
                 read.stored = self.store.read(&path).await?;
@@ -107,20 +151,22 @@ impl Commit<'_> {
                 .await
             {
                 Err(error @ ObjectError::Unknown(_)) => return Err(error),
-                Err(error) if !error.retryable() && failures == 0 => return Err(error),
                 swapped => swapped,
             };
             if !matches!(swapped, Ok(true)) {
-                let pause_ms = fastrand::u64(..1 << (attempt + 2).min(BACKOFF_DOUBLINGS));
-                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                tokio::time::sleep(backoff(attempt)).await;
                 let before = read.state().cloned();
                 read = ReadPointer::of(self.store, &folder)
                     .await
                     .map_err(|it| unknown(&it))?;
-                failures += u32::from(read.state() == before.as_ref());
-                if failures == FAILURES_MAX {
-                    let refused = || unknown(&"the store keeps refusing the pointer");
-                    return Err(swapped.err().map_or_else(refused, |it| unknown(&it)));
+                if read.state() == before.as_ref() {
+                    failures += 1;
+                    match swapped {
+                        Err(error) if failures == 1 && !error.retryable() => return Err(error),
+                        _ if failures < FAILURES_MAX => {}
+                        Err(error) => return Err(unknown(&error)),
+                        Ok(_) => return Err(unknown(&"the store keeps refusing the pointer")),
+                    }
                 }
                 // A request that is still on its way has the same condition as the next one.
                 let Some(now) = &read.listing else { continue };
@@ -139,6 +185,20 @@ impl Commit<'_> {
         Err(ObjectError::Unavailable(
             "too many writers share the scope".to_owned(),
         ))
+    }
+
+    async fn raise_notice(&self, folder: &str) -> ObjectResult<()> {
+        let read = ReadPointer::notice(self.store, folder).await?;
+        if let Some(next) = Action::NOTICE
+            .decide(self.scope, read.state(), self.certificate)
+            .next
+        {
+            let bytes = self.next_pointer(&read, &next, None)?.0.into();
+            self.store
+                .swap(&format!("{folder}/{NOTICE}"), read.stored.as_ref(), bytes)
+                .await?;
+        }
+        Ok(())
     }
 
     /// The pointer's bytes, and the contents that it stops naming. Only a write has an id.
@@ -164,11 +224,7 @@ impl Commit<'_> {
             Some(Edit::Delete(keys)) => keys.iter().filter_map(|key| objects.remove(key)).collect(),
             Some(Edit::Nothing) | None => Vec::new(),
         };
-        let bytes = serde_json::to_vec(&Listing {
-            state: state.clone(),
-            writes,
-            objects,
-        });
+        let bytes = serde_json::to_vec(&Listing::new(state.clone(), writes, objects));
         let bytes = bytes.map_err(|error| ObjectError::damaged(POINTER, error))?;
         // The reserve is for intents and the fence, so that a barrier or a delete always fits.
         if matches!(edit, Some(Edit::Put(..))) && bytes.len() as u64 + (1 << 20) > POINTER_BYTES_MAX
@@ -178,7 +234,7 @@ impl Commit<'_> {
         Ok((bytes, replaced.iter().map(|it| it.data).collect()))
     }
 
-    /// Before the swap, so that no sweep takes them for abandoned uploads, which get no grace.
+    /// Before the swap, so that no sweep takes them for uploads that were abandoned long ago.
     async fn mark(&self, replaced: Vec<DataName>) {
         let marking =
             stream::iter(replaced).for_each_concurrent(PARALLEL_REQUESTS, |data| async move {

@@ -53,7 +53,7 @@ pub enum ObjectError {
     #[error("cannot read the content: {0}; nothing was changed; check its source")]
     Content(std::io::Error),
     /// The store failed in a way that a retry does not mend.
-    #[error("{0}; check the URL, the permissions and the free space")]
+    #[error("{0}")]
     Store(String),
     /// The store did not answer, or is overloaded.
     #[error("{0}; check the store, and try again")]

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,9 @@ const LOCK_POLLS: u32 = 1_000;
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// An upload flushes in the background after this many chunks, so the disk works while it hashes.
 const FLUSH_CHUNKS: u64 = 32;
+const FILE_MODES: u32 = 0o666;
+const FOLDER_MODES: u32 = 0o2777;
+const STICKY: u32 = 0o1000;
 
 /// The root, which is never created: an unmounted volume must not look like a scope without a fence.
 #[derive(Debug)]
@@ -41,7 +45,10 @@ impl Folder {
         async move {
             let result = task.await.unwrap_or_else(|error| Err(error.into()));
             result.map_err(|error| {
-                ObjectError::Store(format!("{}: {error}", self.0.join(path).display()))
+                ObjectError::Store(format!(
+                    "{}: {error}; check its permissions and the free space",
+                    self.0.join(path).display()
+                ))
             })
         }
     }
@@ -76,7 +83,7 @@ impl Store for Folder {
             let mut file = create(root, &draft)?;
             let written = file.write_all(&new).and_then(|()| file.sync_all());
             let swapped = written.and_then(|()| {
-                let lock = lock(&path.with_file_name(LOCK))?;
+                let lock = lock(root, &path.with_file_name(LOCK))?;
                 let renamed = rename_if_unchanged(&draft, path, old.as_ref());
                 // Closing is not enough if this process has forked meanwhile.
                 drop(lock.unlock());
@@ -175,10 +182,13 @@ fn rename_if_unchanged(draft: &Path, path: &Path, old: Option<&Bytes>) -> io::Re
 }
 
 /// Takes the kernel's lock, which ends with its process. It replaces the file of a paused holder.
-fn lock(path: &Path) -> io::Result<File> {
+fn lock(root: &Path, path: &Path) -> io::Result<File> {
     loop {
         for _ in 0..LOCK_POLLS {
-            let file = File::options().create(true).append(true).open(path)?;
+            let file = match File::create_new(path) {
+                Ok(file) => inherit(root, file, FILE_MODES)?,
+                Err(_) => File::options().create(true).append(true).open(path)?,
+            };
             match file.try_lock() {
                 Ok(()) => return Ok(file),
                 Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_POLL_INTERVAL),
@@ -203,9 +213,41 @@ fn read(path: &Path) -> io::Result<Option<Bytes>> {
 }
 
 fn create(root: &Path, path: &Path) -> io::Result<File> {
-    fs::metadata(root)?;
-    fs::create_dir_all(path.parent().unwrap_or(root))?;
-    File::create(path)
+    let folders = Vec::from_iter(path.ancestors().skip(1).take_while(|it| *it != root));
+    for folder in folders.into_iter().rev() {
+        match fs::create_dir(folder) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
+            created => created?,
+        }
+        // Unless another user has put a link in its place.
+        let (opened, created) = (File::open(folder)?, fs::symlink_metadata(folder)?);
+        if created.is_dir() && opened.metadata()?.ino() == created.ino() {
+            inherit(root, opened, FOLDER_MODES)?;
+        }
+    }
+    // A marker is written again by each attempt.
+    if path.exists() {
+        existing(fs::remove_file(path))?;
+    }
+    inherit(root, File::create_new(path)?, FILE_MODES)
+}
+
+/// Gives a new file the root's owners and mode, as far as this user may, so that one writer's umask
+/// or `sudo` cannot shut out the next. The mode of a folder such as `/tmp` is no model.
+fn inherit(root: &Path, file: File, modes: u32) -> io::Result<File> {
+    let model = fs::metadata(root)?;
+    if model.mode() & STICKY == 0 {
+        let has_group = fchown(&file, None, Some(model.gid())).is_ok();
+        // Another group gets only what everyone gets.
+        let modes = if has_group {
+            modes
+        } else {
+            modes & (0o707 | (model.mode() & 0o7) << 3)
+        };
+        drop(file.set_permissions(fs::Permissions::from_mode((model.mode() | 0o700) & modes)));
+        drop(fchown(&file, Some(model.uid()), None));
+    }
+    Ok(file)
 }
 
 /// Flushes every folder on the way, because the writer that created one may not have done so yet.

@@ -105,6 +105,7 @@ impl ObjectGuard {
             if let (None, Err(denied)) = (decided.next, decided.answer) {
                 return Err(denied.into());
             }
+            read.seed(store, &stored_name(scope)).await?;
             let data = DataName::new(certificate);
             let path = data.path(scope, DATA);
             if let Err(error) = store.upload(&path, &mut content).await {

@@ -34,8 +34,12 @@ pub(super) fn open(url: &str, options: Vec<(String, String)>) -> ObjectResult<Ar
 }
 
 fn folder(rest: &str) -> Result<Arc<dyn Store>, String> {
-    let path =
-        percent_decode_str(rest.strip_prefix("localhost").unwrap_or(rest)).decode_utf8_lossy();
+    let rest = rest.strip_prefix("localhost").unwrap_or(rest);
+    let mut path = percent_decode_str(rest).decode_utf8_lossy();
+    // `file://$PWD` is not encoded.
+    if std::fs::metadata(&*path).is_err() {
+        path = rest.into();
+    }
     if !path.starts_with('/') {
         return Err(format!(
             "{rest:?} is no absolute path; write file:///FOLDER"
@@ -75,7 +79,7 @@ fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Arc<dyn Store>, 
         ));
     }
     let mut client = ClientOptions::new()
-        .with_allow_http(endpoint.is_some_and(|it| it.starts_with("http://")))
+        .with_allow_http(endpoint.is_some_and(|it| it.to_ascii_lowercase().starts_with("http://")))
         .with_timeout_disabled()
         .with_read_timeout(SILENCE_MAX);
     if let Some(file) = settings.get("ca_bundle") {

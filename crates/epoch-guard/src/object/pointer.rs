@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use epoch_core::{Certificate, Epoch, Incarnation, Scope};
+use epoch_core::{Certificate, Epoch, Incarnation, PayloadDigest, Scope};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -13,6 +13,10 @@ use crate::document::{self, FenceDocument, stored_name};
 
 /// The pointer, within a scope's folder.
 pub(super) const POINTER: &str = "pointer.json";
+/// The pointer while a scope's first content is uploaded, so that a missing one means a lost one.
+pub(super) const SEED: &str = "{}";
+/// The scope's [notice](crate::document), as a pointer without objects.
+pub(super) const NOTICE: &str = "notice/fence.json";
 /// Contents, which never change.
 pub(super) const DATA: &str = "data";
 /// An empty marker for each content that a write has replaced, or has tried to. Its date says when.
@@ -130,14 +134,35 @@ pub struct Listing {
     pub(super) writes: Vec<Uuid>,
     /// The objects.
     pub objects: BTreeMap<Key, StoredObject>,
+    /// The digest of the three other fields, as a compact JSON array.
+    #[serde(with = "hex")]
+    sha256: [u8; 32],
 }
 
 impl Listing {
+    pub(super) fn new(
+        state: FenceDocument,
+        writes: Vec<Uuid>,
+        objects: BTreeMap<Key, StoredObject>,
+    ) -> Self {
+        let json = serde_json::to_vec(&(&state, &writes, &objects)).unwrap_or_default();
+        Self {
+            state,
+            writes,
+            objects,
+            sha256: PayloadDigest::of(&json).0,
+        }
+    }
+
     /// Parses the pointer of a scope's folder.
     pub(super) fn parse(folder: &str, bytes: &[u8]) -> ObjectResult<Self> {
         let damaged = |detail| ObjectError::damaged(&format!("{folder}/{POINTER}"), detail);
-        let pointer: Self = document::parse(bytes).map_err(|error| damaged(error.to_string()))?;
+        let stored: Self = document::parse(bytes).map_err(|error| damaged(error.to_string()))?;
+        let pointer = Self::new(stored.state, stored.writes, stored.objects);
         match &pointer.state.scope {
+            _ if pointer.sha256 != stored.sha256 => {
+                Err(damaged("its checksum is wrong".to_owned()))
+            }
             scope if stored_name(scope) == folder => Ok(pointer),
             scope => Err(damaged(format!("it belongs to the scope {scope:?}"))),
         }

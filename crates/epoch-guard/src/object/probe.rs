@@ -47,13 +47,12 @@ async fn fault(bucket: &Bucket, path: &str, missing: &str) -> ObjectResult<Optio
     }
     let is_replaced = bucket.swap(path, Some(&first), "second".into()).await?;
     let refused = || Bytes::from("refused");
-    let (stored, twice, stale, absent) = tokio::try_join!(
-        read(),
+    let is_current = read().await?.bytes == "second";
+    let (twice, stale, absent) = tokio::try_join!(
         bucket.swap(path, None, refused()),
         bucket.swap(path, Some(&first), refused()),
         bucket.swap(missing, Some(&first), refused()),
     )?;
-    let is_current = stored.bytes == "second";
     let faults = [
         (twice, "ignores If-None-Match"),
         (stale, "ignores If-Match"),

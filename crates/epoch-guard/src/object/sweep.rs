@@ -88,7 +88,10 @@ async fn one_scope(
         let is_dead = match markers.get(&data) {
             Some(marker) => once_named.contains(&marker.name) && age(marker) >= grace,
             // Its writer can commit it for as long as the fence admits that epoch.
-            None => (data.incarnation, data.epoch) < (fence.incarnation, fence.epoch),
+            None => {
+                age(file) >= grace
+                    && (data.incarnation, data.epoch) < (fence.incarnation, fence.epoch)
+            }
         };
         if is_dead {
             dead.push(path(DATA, file));
