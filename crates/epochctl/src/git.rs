@@ -2,6 +2,7 @@
 //! `guard git`, is in `install` and `hook`.
 
 mod arguments;
+mod failure;
 mod fence;
 pub(crate) mod hook;
 pub(crate) mod install;
@@ -11,6 +12,7 @@ mod push;
 mod remote;
 mod settings;
 
+use epoch_core::Intent;
 use epoch_guard::document::Action;
 
 use self::arguments::{GitPushArgs, PushPlan};
@@ -51,6 +53,7 @@ pub(crate) enum GitCommand {
 
 impl GitCommand {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        program::end_git_on_termination()?;
         match self {
             Self::Push { write, push, .. } => fenced_push(cli, write, &push).await,
             Self::Advance { remote, barrier } => advance(cli, remote, &barrier).await,
@@ -63,7 +66,10 @@ async fn fenced_push(cli: &Globals, write: FencedWriteArgs, args: &GitPushArgs) 
     let remote = GitRemote::new(&git, args.remote(), &writer.scope)?;
     let plan = args.plan(&git, &remote.name)?;
     let intent = match write.intent {
-        Some(id) => Some(plan.intent(&git, id).await?),
+        Some(id) => Some(Intent {
+            id,
+            payload: plan.payload(&git).await?,
+        }),
         None => None,
     };
     let action = Action::Write {
@@ -87,25 +93,36 @@ async fn fenced_push(cli: &Globals, write: FencedWriteArgs, args: &GitPushArgs) 
 }
 
 async fn advance(cli: &Globals, remote: Option<String>, args: &BarrierArgs) -> CliResult {
-    let writer = args.writer.verify(cli).await?;
-    let scratch;
-    let git = match Git::open(None).await {
-        // The barrier comes before the clone.
-        Err(error) if remote.is_some() && error.message.contains("not a git repository") => {
-            scratch =
+    let raise = async |git: Git| {
+        let writer = args.writer.verify(cli).await?;
+        let mut push = FencedPush {
+            remote: GitRemote::new(&git, remote.as_deref(), &writer.scope)?,
+            writer,
+            action: Action::Barrier {
+                replace_cluster: args.replace_cluster,
+            },
+            plan: PushPlan::default(),
+        };
+        let accepted = push.run(cli, &args.writer).await?;
+        push.writer.print_receipt(cli, !accepted.replayed)
+    };
+    let mut result = async { raise(Git::open(None).await?).await }.await;
+    // The barrier comes before the clone, so there may be no repository here, or one of another kind.
+    for hash in ["sha1", "sha256"] {
+        let causes = [
+            "git failed: fatal: not a git repository",
+            "mismatched algorithms",
+            "hash algorithm",
+        ];
+        if remote.is_some()
+            && result
+                .as_ref()
+                .is_err_and(|error| causes.iter().any(|it| error.message.contains(it)))
+        {
+            let scratch =
                 tempfile::tempdir().map_err(|error| CliError::local(error, "check TMPDIR"))?;
-            Git::create(scratch.path()).await?
+            result = raise(Git::create(scratch.path(), hash).await?).await;
         }
-        git => git?,
-    };
-    let mut push = FencedPush {
-        remote: GitRemote::new(&git, remote.as_deref(), &writer.scope)?,
-        writer,
-        action: Action::Barrier {
-            replace_cluster: args.replace_cluster,
-        },
-        plan: PushPlan::default(),
-    };
-    let accepted = push.run(cli, &args.writer).await?;
-    push.writer.print_receipt(cli, !accepted.replayed)
+    }
+    result
 }

@@ -3,7 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -257,18 +257,25 @@ fn described(key: &Key, object: &StoredObject) -> Value {
     })
 }
 
-/// Replaces a file only with a whole object, and never widens its mode. A device or pipe is written to.
+/// Replaces a file only with a whole object, and keeps its mode and owners. A device or pipe is written to.
 async fn save(download: &mut Download, path: &Path) -> CliResult {
     let failed = |error| crate::files::unwritable(CliError::local, "object", path, &error);
     let (mut file, draft) = match fs::metadata(path) {
         Ok(old) if !old.is_file() => (File::create(path).map_err(failed)?, None),
         old => {
             let target = fs::canonicalize(path).unwrap_or(path.to_owned());
-            let mode = old.map_or(Permissions::from_mode(0o666), |old| old.permissions());
+            let mode = Permissions::from_mode(if old.is_ok() { 0o600 } else { 0o666 });
             let draft = tempfile::Builder::new()
                 .permissions(mode)
                 .tempfile_in(target.with_file_name("."));
             let (file, draft) = draft.map_err(failed)?.into_parts();
+            let partial = draft.to_path_buf();
+            crate::signals::before_termination(|| drop(fs::remove_file(partial)))?;
+            if let Ok(old) = old {
+                drop(fchown(&file, None, Some(old.gid())));
+                drop(file.set_permissions(Permissions::from_mode(old.mode() & 0o777)));
+                drop(fchown(&file, Some(old.uid()), None));
+            }
             (file, Some((draft, target)))
         }
     };

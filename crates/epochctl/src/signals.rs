@@ -120,6 +120,18 @@ pub(crate) fn stop_this_process() {
     let _never_fails = raise(nix::sys::signal::Signal::SIGTTOU);
 }
 
+/// From now on, a terminating signal runs `cleanup` and ends the process, even if it is blocked.
+#[expect(clippy::exit, reason = "stands in for the signal's own action")]
+pub(crate) fn before_termination(cleanup: impl FnOnce() + Send + 'static) -> CliResult {
+    let mut signals = CaughtSignals::terminating()?;
+    tokio::spawn(async move {
+        let number = signals.next_number().await;
+        cleanup();
+        std::process::exit(128 + number)
+    });
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@
 //! Once it has one refspec, git no longer works out its default, so that is done here.
 
 use clap::{Arg, ArgAction, ArgMatches};
-use epoch_core::{Intent, IntentId, PayloadDigest};
+use epoch_core::PayloadDigest;
 
 use super::fence::FENCE_REFS;
 use super::program::Git;
@@ -147,13 +147,13 @@ impl GitPushArgs {
             plan.add_default(git, remote)?;
         }
         for refspec in &mut plan.refspecs {
-            let target = sides(refspec).1;
+            // A negative refspec would take the fence out of the push.
+            let target = sides(refspec).1.trim_start_matches('^');
             let covers_fences = target
                 .split_once('*')
                 .is_some_and(|(start, _)| FENCE_REFS.starts_with(start));
             if covers_fences || target.starts_with(FENCE_REFS) {
-                let message =
-                    format!("the refspec {refspec} would change the fences in {FENCE_REFS}");
+                let message = format!("the refspec {refspec} covers the fences in {FENCE_REFS}");
                 return Err(CliError::usage(message, "name branches or tags"));
             }
             if self.has("force") && !refspec.starts_with(['+', '^']) {
@@ -179,9 +179,19 @@ impl GitPushArgs {
                 "write --delete REMOTE BRANCH",
             ));
         }
+        if is_all && (self.has("REFSPEC") || self.has("tags")) {
+            return Err(CliError::usage(
+                "--all takes no refspecs and no --tags",
+                "give one or the other",
+            ));
+        }
         while let Some(word) = given.next() {
             let refspec = match word {
                 "tag" => format!("refs/tags/{}", given.next().unwrap_or_default()),
+                // By name, because a second attempt may find another branch checked out.
+                "HEAD" | "@" if !deletes && let Some(branch) = &git.branch => {
+                    format!("refs/heads/{branch}:refs/heads/{branch}")
+                }
                 word => word.to_owned(),
             };
             refspecs.push(match refspec.contains(':') {
@@ -221,6 +231,17 @@ fn sides(refspec: &str) -> (&str, &str) {
 impl PushPlan {
     pub(super) fn has(&self, option: &str) -> bool {
         self.options.iter().any(|it| it == option)
+    }
+
+    /// For a push that is not the user's own: the same connection, and no extras.
+    pub(super) fn bare_options(&self) -> impl Iterator<Item = &str> {
+        let connects = |it: &&str| {
+            ["--ipv", "--receive-pack", "--exec", "--signed"]
+                .iter()
+                .any(|name| it.starts_with(name))
+        };
+        let own = self.options.iter().map(String::as_str).filter(connects);
+        own.chain(["--no-verify", "--no-follow-tags", "--recurse-submodules=no"])
     }
 
     /// As `push.default` in git-config(1) describes it.
@@ -272,8 +293,16 @@ impl PushPlan {
         Ok(())
     }
 
+    /// The refs that change, for the fence's history.
+    pub(super) fn targets(&self) -> Vec<String> {
+        Vec::from_iter(self.refspecs.iter().map(|refspec| match sides(refspec) {
+            ("", _) => refspec.clone(),
+            (_, target) => target.trim_start_matches("refs/heads/").to_owned(),
+        }))
+    }
+
     /// The payload is each target with its commit, so a retry may come from another clone.
-    pub(super) async fn intent(&self, git: &Git, id: IntentId) -> CliResult<Intent> {
+    pub(super) async fn payload(&self, git: &Git) -> CliResult<PayloadDigest> {
         let mut payload = String::new();
         for refspec in &self.refspecs {
             let (source, target) = match sides(refspec) {
@@ -294,9 +323,6 @@ impl PushPlan {
             };
             payload += &format!("{commits} {target}\n");
         }
-        Ok(Intent {
-            id,
-            payload: PayloadDigest::of(payload.as_bytes()),
-        })
+        Ok(PayloadDigest::of(payload.as_bytes()))
     }
 }

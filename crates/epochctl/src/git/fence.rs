@@ -8,10 +8,19 @@ use uuid::Uuid;
 use crate::escape;
 use crate::exit::{CliError, CliResult};
 
-pub(super) const FENCE_REFS: &str = "refs/epoch/";
+/// It sorts after `refs/heads` and `refs/tags`. A server commits a push's existing refs in that order, and
+/// unlocks each as it goes, so no barrier can pass a branch that is still to be moved.
+pub(super) const FENCE_REFS: &str = "refs/x-epoch/";
+/// The message of a fence ref's first commit, if that only tests the server.
+pub(super) const SEED: &str = "no fence yet\n";
 
 pub(super) fn fence_ref(scope: &Scope) -> String {
     format!("{FENCE_REFS}{}", stored_name(scope))
+}
+
+/// The scope's [notice](document): a second fence ref, which only barriers move.
+pub(super) fn notice_ref(scope: &Scope) -> String {
+    format!("{}-notice", fence_ref(scope))
 }
 
 /// One commit of a fence ref. It never has the certificate, which any reader could then present.
@@ -19,13 +28,21 @@ pub(super) fn fence_ref(scope: &Scope) -> String {
 #[serde(deny_unknown_fields)]
 pub(super) struct FenceEntry {
     pub(super) state: FenceDocument,
-    /// The refspecs, as the pusher states them. None for a barrier.
+    /// The pushed refs, as the pusher states them. None for a barrier.
     pub(super) refs: Vec<String>,
     /// Makes each commit new. Git checks no lease on a ref that has the pushed value already.
-    pub(super) id: Uuid,
+    id: Uuid,
 }
 
 impl FenceEntry {
+    pub(super) fn new(state: FenceDocument, refs: Vec<String>) -> Self {
+        Self {
+            state,
+            refs,
+            id: Uuid::new_v4(),
+        }
+    }
+
     pub(super) fn message(&self) -> String {
         let fence = self.state.fence();
         let holder = fence
@@ -41,6 +58,14 @@ impl FenceEntry {
             fence.epoch, self.state.revision
         );
         commit_message(&subject, self)
+    }
+
+    /// The fence in a commit of this scope's ref.
+    pub(super) fn state(scope: &Scope, message: &str) -> CliResult<Option<FenceDocument>> {
+        let is_seed = message.trim_end().lines().next_back() == Some(SEED.trim_end());
+        (!is_seed)
+            .then(|| Ok(Self::parse(scope, message)?.state))
+            .transpose()
     }
 
     /// Parses a commit of this scope's ref.

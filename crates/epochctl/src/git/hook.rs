@@ -12,7 +12,7 @@ use epoch_guard::document::Action;
 use epoch_guard::proc_receive::{Push, RefUpdate};
 use epoch_lab::planted::Bug;
 
-use super::fence::{FENCE_REFS, FenceEntry, fence_ref};
+use super::fence::{FENCE_REFS, FenceEntry, fence_ref, notice_ref};
 use super::program::Git;
 use super::settings::{GUARD_REF, HookSettings};
 use crate::exit::{CliError, CliResult};
@@ -31,7 +31,18 @@ pub(super) fn push_options(
     writer: &VerifiedWriter,
     settings: &HookSettings,
 ) -> CliResult<Vec<String>> {
-    let known = settings.trust()?.bundle().map(|it| it.rank());
+    let trust = settings.trust()?;
+    let (pinned, own) = (trust.pin().cluster, writer.certificate.claims().cluster());
+    if pinned != own {
+        let message =
+            format!("the server trusts cluster {pinned}, and the certificate is from {own}");
+        return Err(
+            CliError::refused(Reason::WrongCluster, message).with_next_step(
+                "check the endpoints, or run `epochctl guard git --replace-pin` there",
+            ),
+        );
+    }
+    let known = trust.bundle().map(|it| it.rank());
     let newer = writer
         .chain
         .bundles
@@ -129,14 +140,13 @@ async fn check(push: &Push) -> CliResult {
     if !(push.is_atomic || HAS_PLANTED_BUGS && Bug::HookWithoutAtomic.is_planted()) {
         return Err(unfenced("is not atomic"));
     }
-    let is_own = matches!(fences[..], [only] if only.name == fence_ref(scope));
+    let is_only = |name: String| matches!(fences[..], [only] if only.name == name);
+    let is_own = is_only(fence_ref(scope)) || protected.is_empty() && is_only(notice_ref(scope));
     let after = after
         .filter(|it| is_own && it.parents == old.as_slice() && before.is_some() == old.is_some());
     let after = after.ok_or_else(|| unfenced("does not add one commit to that scope's fence"))?;
 
-    let current = before
-        .map(|it| FenceEntry::parse(scope, &it.message))
-        .transpose()?;
+    let current = before.map_or(Ok(None), |it| FenceEntry::state(scope, &it.message))?;
     let entry = FenceEntry::parse(scope, &after.message)?;
     let action = match protected.is_empty() && entry.refs.is_empty() {
         // The pin has said which cluster counts.
@@ -148,7 +158,7 @@ async fn check(push: &Push) -> CliResult {
             expected_revision: None,
         },
     };
-    let decided = action.decide(scope, current.as_ref().map(|it| &it.state), &certificate);
+    let decided = action.decide(scope, current.as_ref(), &certificate);
     let is_expected = !decided.answer?.replayed
         && decided.writes != entry.refs.is_empty()
         && decided.next.as_ref() == Some(&entry.state);

@@ -11,12 +11,12 @@ use super::settings::{GUARD_REF, HookSettings};
 use crate::args::Globals;
 use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
-use crate::output::table;
+use crate::output::{note, table};
 use crate::{escape, files};
 
 /// The setting that lists the refs which git gives to the hook. Without the hook, it refuses them.
 const ROUTES: &str = "receive.procreceiverefs";
-const ROUTED: [&str; 2] = ["refs/epoch", "refs/heads"];
+const ROUTED: [&str; 2] = ["refs/x-epoch", "refs/heads"];
 const SCRIPT_HEAD: &str = "#!/bin/sh\n# Written by `epochctl guard git`.\n";
 
 #[derive(Debug, clap::Args)]
@@ -178,7 +178,15 @@ impl GitGuardArgs {
             );
             return Err(CliError::local(
                 message,
-                "remove it, or use `epochctl git push` without the hook",
+                "use `epochctl git push` without the hook",
+            ));
+        }
+        let on_current_branch = git.value("receive.denycurrentbranch").unwrap_or_default();
+        if !self.remove && on_current_branch.eq_ignore_ascii_case("updateInstead") {
+            let message = "with receive.denyCurrentBranch=updateInstead, git changes the files before it checks the fence";
+            return Err(CliError::local(
+                message,
+                "check them out in a post-receive hook instead",
             ));
         }
         Ok((git, hook))
@@ -253,6 +261,11 @@ impl GitGuardArgs {
                 "",
             )
             .await?;
+        for (branch, _) in self.branch.iter().filter(|(it, _)| !it.ends_with('*')) {
+            if !aliases.contains(&format!("refs/heads/{branch} ")) {
+                note(format!("there is no branch {branch:?} yet; check its name"));
+            }
+        }
         for (alias, target) in aliases.lines().filter_map(|it| it.split_once(' ')) {
             let scope = settings.scope_of(target)?;
             settings

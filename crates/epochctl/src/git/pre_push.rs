@@ -12,7 +12,11 @@ use crate::files;
 
 const WRAPPER: &str = r#"#!/bin/sh
 # Written by `epochctl git push`: runs your pre-push hook without the fence ref.
-grep -av ' refs/epoch/' | GIT_CONFIG_COUNT=$EPOCH_GIT_CONFIG_COUNT "$EPOCH_PRE_PUSH" "$@"
+while [ "$GIT_CONFIG_COUNT" -gt "$EPOCH_GIT_CONFIG_COUNT" ]; do
+    GIT_CONFIG_COUNT=$((GIT_CONFIG_COUNT - 1))
+    unset "GIT_CONFIG_VALUE_$GIT_CONFIG_COUNT"
+done
+grep -av ' refs/x-epoch/' | "$EPOCH_PRE_PUSH" "$@"
 "#;
 
 /// Sets the options for the server. They go into the environment, because other users can read

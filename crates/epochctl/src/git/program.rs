@@ -3,18 +3,31 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
 use crate::exit::{CliError, CliResult};
+use crate::output::Printer;
 
 /// How much of an output is kept: its end, where git gives its verdict.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
 /// After git has exited, a shared ssh connection or a hook's daemon can keep its pipes open.
 const DRAIN_POLLS: u32 = 25;
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The process id of the git that was started last, or 0 once it has ended.
+static RUNNING: AtomicI32 = AtomicI32::new(0);
+
+/// A signal to this process alone must not leave a push running.
+pub(super) fn end_git_on_termination() -> CliResult {
+    crate::signals::before_termination(|| {
+        Pid::from_raw(RUNNING.load(Ordering::Relaxed)).map(|git| kill_process(git, Signal::TERM));
+    })
+}
 
 /// A repository. The default is the current one, of which nothing has been read.
 #[derive(Debug, Default)]
@@ -39,6 +52,37 @@ impl GitOutput {
     /// Git's message, on one line.
     pub(super) fn message(&self) -> String {
         Vec::from_iter(self.stderr.split_whitespace()).join(" ")
+    }
+
+    /// Whether git has printed one of these texts.
+    pub(super) fn says(&self, texts: &[&str]) -> bool {
+        texts
+            .iter()
+            .any(|it| self.stderr.contains(it) || self.stdout.contains(it))
+    }
+
+    /// Whether the failure is one that the same command would meet again.
+    pub(super) fn is_final(&self) -> bool {
+        let texts = [
+            "rejected]",
+            "returned error: 4",
+            "HTTP 4",
+            "Authentication failed",
+            "could not read Username",
+            "could not read Password",
+            "Permission denied",
+            "Host key verification",
+            "certificate verif",
+            "SSL certificate problem",
+            "' not found",
+            "Repository not found",
+            "not appear to be a git repository",
+            "mismatched algorithms",
+            "dubious ownership",
+            "does not support",
+            "submodule paths contain changes",
+        ];
+        self.says(&texts) && !self.says(&["error: 408", "error: 429", "HTTP 408", "HTTP 429"])
     }
 
     fn text(self) -> CliResult<String> {
@@ -84,13 +128,23 @@ impl Git {
         }
     }
 
-    pub(super) async fn create(folder: &Path) -> CliResult<Self> {
+    pub(super) async fn create(folder: &Path, hash: &str) -> CliResult<Self> {
         let git = Self {
             git_dir: Some(folder.to_owned()),
             ..Self::default()
         };
-        git.text(&["init", "--bare", "--quiet", "--template="], "")
-            .await?;
+        git.text(
+            &[
+                "init",
+                "--bare",
+                "--quiet",
+                "--template=",
+                "--object-format",
+                hash,
+            ],
+            "",
+        )
+        .await?;
         Self::open(Some(folder)).await
     }
 
@@ -127,12 +181,13 @@ impl Git {
 
     /// The output of a command that must succeed.
     pub(super) async fn text(&self, arguments: &[&str], input: &str) -> CliResult<String> {
-        run(self.command(arguments), input, false).await?.text()
+        run(self.command(arguments), input, None).await?.text()
     }
 
-    /// Writes a commit without files. It is by git's user if there is one, because servers check that.
+    /// Writes a commit without files. It has the user's name and signature, because servers check those.
     pub(super) async fn commit(&self, parent: Option<&str>, message: &str) -> CliResult<String> {
         let mut command = self.command(&["-c", "i18n.commitEncoding=UTF-8", "commit-tree"]);
+        command.args(self.is_true("commit.gpgsign").then_some("-S"));
         match parent {
             Some(parent) => command.args(["-p", parent, &format!("{parent}^{{tree}}")]),
             None => command.arg(self.text(&["mktree"], "").await?),
@@ -147,12 +202,16 @@ impl Git {
                 }
             }
         }
-        run(command, message, false).await?.text()
+        run(command, message, None).await?.text()
     }
 }
 
-/// Runs git to its end. If `is_shown`, its output also goes to the user as it comes.
-pub(super) async fn run(mut command: Command, input: &str, is_shown: bool) -> CliResult<GitOutput> {
+/// Runs git to its end. With `shown`, its output also goes to the user as it comes.
+pub(super) async fn run(
+    mut command: Command,
+    input: &str,
+    shown: Option<Printer>,
+) -> CliResult<GitOutput> {
     let failed = |error| {
         CliError::local(
             format!("cannot run git: {error}"),
@@ -164,14 +223,21 @@ pub(super) async fn run(mut command: Command, input: &str, is_shown: bool) -> Cl
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
+    RUNNING.store(child.id().map_or(0, u32::cast_signed), Ordering::Relaxed);
     let (to_git, from_git, messages) =
         (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let results = shown.map(|printer| -> Box<dyn Write> {
+        match printer {
+            Printer::Table => Box::new(io::stdout()),
+            Printer::Json => Box::new(io::stderr()),
+        }
+    });
     let exchange = async {
         tokio::join!(
             async { to_git?.write_all(input.as_bytes()).await.ok() },
-            collect(from_git, &mut stdout, is_shown.then(io::stdout)),
-            collect(messages, &mut stderr, is_shown.then(io::stderr)),
+            collect(from_git, &mut stdout, results),
+            collect(messages, &mut stderr, shown.map(|_| io::stderr())),
         )
     };
     let drained = async {
@@ -185,6 +251,7 @@ pub(super) async fn run(mut command: Command, input: &str, is_shown: bool) -> Cl
         _ = exchange => {}
         () = drained => {}
     }
+    RUNNING.store(0, Ordering::Relaxed);
     let [stdout, stderr] = [stdout, stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
     Ok(GitOutput {
         succeeded: child.wait().await.map_err(failed)?.success(),

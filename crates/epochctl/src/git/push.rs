@@ -1,32 +1,27 @@
 //! The loop that reads the fence, decides, and pushes on the condition that the fence is unchanged.
 
 use std::io::IsTerminal as _;
-use std::time::Duration;
 
 use epoch_core::Reason;
 use epoch_guard::HAS_PLANTED_BUGS;
-use epoch_guard::document::{Accepted, Action, Transition};
+use epoch_guard::document::{Accepted, Action, FenceDocument, NOTICE_ATTEMPT, Transition, backoff};
 use epoch_lab::planted::Bug;
 
 use super::arguments::PushPlan;
-use super::fence::{FenceEntry, fence_ref};
+use super::failure::{failure, incomplete, unknown};
+use super::fence::{FenceEntry, SEED, fence_ref, notice_ref};
 use super::program::{self, GitOutput};
 use super::remote::{GitRemote, RemoteFence};
-use super::settings::GUARD_REF;
 use super::{hook, pre_push};
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
-use crate::output::note;
+use crate::output::{Printer, note};
 use crate::writer::{VerifiedWriter, WriterArgs};
 
 /// Attempts that lose to another push. Each of them is someone's progress.
 const ATTEMPTS_MAX: u64 = 200;
-/// The random pause between attempts doubles up to 2^10 ms.
-const BACKOFF_DOUBLINGS: u64 = 10;
 /// Attempts that find a ref locked on the server.
 const LOCKED_MAX: u32 = 8;
-/// For a push of the fence alone, whatever the user's settings.
-const FENCE_ONLY: [&str; 3] = ["--no-verify", "--no-follow-tags", "--recurse-submodules=no"];
 
 #[derive(Debug)]
 pub(super) struct FencedPush<'a> {
@@ -38,62 +33,55 @@ pub(super) struct FencedPush<'a> {
 
 impl FencedPush<'_> {
     pub(super) async fn run(&mut self, cli: &Globals, args: &WriterArgs) -> CliResult<Accepted> {
-        // A fence that this grant left is probably current, and the lease catches it if not.
-        let mut seen = self.remote.last_seen().await.unwrap_or_default();
-        let is_own = seen
-            .state()
-            .is_some_and(|it| it.fence() == *self.writer.certificate.fence());
-        if !is_own || !self.decide(&seen).writes {
-            seen = self.remote.fetch().await?;
-        }
+        let (git, is_dry) = (self.remote.git, self.plan.has("--dry-run"));
+        let (mut seen, payload) = tokio::try_join!(self.likely_fence(), self.plan.payload(git))?;
+        let fence = fence_ref(&self.writer.scope);
         let (mut locked, mut is_renewed) = (0, false);
         for attempt in 1..=ATTEMPTS_MAX {
-            let Transition {
-                next,
-                writes,
-                answer,
-                ..
-            } = self.decide(&seen);
-            let Some(state) = next.filter(|_| writes || !self.plan.has("--dry-run")) else {
-                return Ok(answer?);
+            let decided = self.decide(&seen);
+            let Some(state) = decided.next.filter(|_| decided.writes || !is_dry) else {
+                return self.confirm(decided.answer?, &seen).await;
             };
+            // A server that hides the fence ref drops it from a push, and still moves the branch.
+            let seeds = decided.writes && !is_dry && seen == RemoteFence::default();
+            let writes = decided.writes && !seeds;
+            if writes && attempt > 1 && self.plan.payload(git).await? != payload {
+                let message = "the local refs have changed during the push; nothing was pushed";
+                return Err(CliError::local(message, "push again"));
+            }
             let refs = if writes {
-                self.plan.refspecs.clone()
+                self.plan.targets()
             } else {
                 Vec::new()
             };
-            let entry = FenceEntry {
-                state,
-                refs,
-                id: uuid::Uuid::new_v4(),
-            };
-            let commit = self
-                .remote
-                .git
-                .commit(seen.commit(), &entry.message())
+            let message = FenceEntry::new(state, refs).message();
+            let commit = git
+                .commit(seen.commit(), if seeds { SEED } else { &message })
                 .await?;
-            let pushed = self.push(&seen, &commit, writes).await?;
-            if pushed.succeeded {
-                if !self.plan.has("--dry-run") {
+            let (old, shown) = ((&*fence, seen.commit()), writes.then_some(cli.printer));
+            let pushed = self.push(&seen, old, &commit, shown).await?;
+            if pushed.succeeded && seeds {
+                seen.tip.commit = Some(commit);
+                continue;
+            } else if pushed.succeeded {
+                if !is_dry {
                     self.remote.remember(&commit).await;
                 }
-                return Ok(answer?);
+                return match writes {
+                    true => Ok(decided.answer?),
+                    false => self.confirm(decided.answer?, &seen).await,
+                };
             }
-            let pause_ms = fastrand::u64(..1 << (attempt + 3).min(BACKOFF_DOUBLINGS));
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            let now = self
-                .remote
-                .fetch()
-                .await
-                .map_err(|error| unknown(&error.message))?;
-            if self.remote.contains(&now, &commit).await? {
-                note(
-                    "the push took effect, but its answer was lost; `git fetch` updates this clone",
-                );
-                return Ok(answer?);
+            let now = self.fetch_again(attempt, &pushed).await?;
+            if !seeds && self.remote.contains(now.commit(), &commit).await? {
+                return self.recover(decided.answer?, &pushed, &now).await;
             }
-            if now != seen {
+            // While the fence stands, a push whose connection broke can still land.
+            if now.tip != seen.tip || now != seen && pushed.is_final() {
                 seen = now;
+                if attempt >= NOTICE_ATTEMPT && !is_dry && self.decide(&seen).next.is_some() {
+                    self.raise_notice(&seen).await?;
+                }
                 if writes && self.decide(&seen).writes {
                     note("the fence has moved, and still admits this grant; pushing again");
                 }
@@ -122,21 +110,128 @@ impl FencedPush<'_> {
         ))
     }
 
-    fn decide(&self, seen: &RemoteFence) -> Transition {
-        self.action
-            .decide(&self.writer.scope, seen.state(), &self.writer.certificate)
+    /// A fence that this grant left is probably current, and the lease catches it if not.
+    async fn likely_fence(&self) -> CliResult<RemoteFence> {
+        let seen = self.remote.last_seen().await.unwrap_or_default();
+        let is_own = |it: &FenceDocument| it.is_at(&self.writer.certificate) && !it.is_notice_due();
+        match seen.state().is_some_and(is_own) && self.decide(&seen).writes {
+            true => Ok(seen),
+            false => self.remote.fetch().await,
+        }
     }
 
-    async fn push(&self, seen: &RemoteFence, commit: &str, writes: bool) -> CliResult<GitOutput> {
-        let (fence, plan) = (fence_ref(&self.writer.scope), &self.plan);
+    async fn fetch_again(&self, attempt: u64, pushed: &GitOutput) -> CliResult<RemoteFence> {
+        tokio::time::sleep(backoff(attempt)).await;
+        self.remote
+            .fetch()
+            .await
+            .map_err(|error| match pushed.is_final() {
+                true => error,
+                false => unknown(&error.message),
+            })
+    }
+
+    /// For a push that git reports as failed, although its commit is in the fence.
+    async fn recover(
+        &self,
+        accepted: Accepted,
+        pushed: &GitOutput,
+        now: &RemoteFence,
+    ) -> CliResult<Accepted> {
+        // A proxy that repeats the request gets all refs rejected, the fence too.
+        if pushed.says(&["[remote rejected]"]) && !pushed.says(&["cannot lock"]) {
+            return Err(incomplete());
+        }
+        self.confirm(accepted, now).await?;
+        note("the push took effect, but its answer was lost; run `git fetch`");
+        Ok(accepted)
+    }
+
+    /// Checks a push that only the fence vouches for. If it is the latest, its targets must show it.
+    async fn confirm(&self, accepted: Accepted, seen: &RemoteFence) -> CliResult<Accepted> {
+        if self.plan.refspecs.is_empty()
+            || seen
+                .state()
+                .is_some_and(|it| it.revision != accepted.revision)
+        {
+            return Ok(accepted);
+        }
+        let mut command = self
+            .remote
+            .git
+            .command(&["push", "--dry-run", "--porcelain"]);
+        command
+            .args(self.plan.bare_options())
+            .args(["--", &self.remote.name])
+            .args(&self.plan.refspecs);
+        let tried = program::run(command, "", None).await?;
+        if tried.stdout.is_empty() && !tried.says(&["remote ref does not exist"]) {
+            return Err(unknown(&tried.message()));
+        }
+        let changes = tried.stdout.lines().filter(|line| !line.starts_with('='));
+        for (source, target) in changes.filter_map(|it| it.split('\t').nth(1)?.rsplit_once(':')) {
+            let tip = self
+                .remote
+                .fetch_one(target)
+                .await
+                .map_err(|it| unknown(&it.message))?;
+            // Someone may have pushed on top of it.
+            let has_landed = match source {
+                "" | "(delete)" => tip.is_none(),
+                source => self.remote.contains(tip.as_deref(), source).await?,
+            };
+            if !has_landed {
+                return Err(incomplete());
+            }
+        }
+        Ok(accepted)
+    }
+
+    fn decide(&self, seen: &RemoteFence) -> Transition {
+        let VerifiedWriter {
+            scope, certificate, ..
+        } = &self.writer;
+        let decided = self.action.decide(scope, seen.state(), certificate);
+        decided.heed(seen.notice.state.as_ref(), certificate)
+    }
+
+    /// If this fails, the next attempt repeats it.
+    async fn raise_notice(&self, seen: &RemoteFence) -> CliResult {
+        let VerifiedWriter {
+            scope, certificate, ..
+        } = &self.writer;
+        let next = Action::NOTICE
+            .decide(scope, seen.notice.state.as_ref(), certificate)
+            .next;
+        if let Some(state) = next
+            && seen.state().is_some_and(|it| !it.is_at(certificate))
+        {
+            note("an earlier holder keeps pushing; telling it to stop");
+            let (parent, message) = (
+                seen.notice.commit.as_deref(),
+                FenceEntry::new(state, Vec::new()).message(),
+            );
+            let commit = self.remote.git.commit(parent, &message).await?;
+            self.push(seen, (&notice_ref(scope), parent), &commit, None)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Moves a fence ref from its old commit. With `shown`, the user's refs go with it.
+    async fn push(
+        &self,
+        seen: &RemoteFence,
+        (fence, old): (&str, Option<&str>),
+        commit: &str,
+        shown: Option<Printer>,
+    ) -> CliResult<GitOutput> {
+        let plan = &self.plan;
         // Of several leases on one ref, git takes the first.
-        let lease = format!(
-            "--force-with-lease={fence}:{}",
-            seen.commit().unwrap_or_default()
-        );
+        let lease = format!("--force-with-lease={fence}:{}", old.unwrap_or_default());
         let mut command = self.remote.git.command(&["push", "--atomic", &lease]);
         let mut for_server = Vec::new();
-        if writes {
+        if shown.is_some() {
             let shows_progress = std::io::stderr().is_terminal() && !plan.has("--quiet");
             command
                 .args(shows_progress.then_some("--progress"))
@@ -145,7 +240,9 @@ impl FencedPush<'_> {
             for_server.extend(plan.for_server.first().map(|_| String::new()));
             for_server.extend_from_slice(&plan.for_server);
         } else {
-            command.args(FENCE_ONLY).args(["--", &self.remote.name]);
+            command
+                .args(self.plan.bare_options())
+                .args(["--", &self.remote.name]);
         }
         let force = if HAS_PLANTED_BUGS && Bug::FenceForced.is_planted() {
             "+"
@@ -158,77 +255,6 @@ impl FencedPush<'_> {
             for_server.extend(hook::push_options(&self.writer, settings)?);
         }
         pre_push::configure(self.remote.git, &mut command, for_server)?;
-        program::run(command, "", writes).await
+        program::run(command, "", shown).await
     }
-}
-
-/// Why a push failed that no other push has overtaken.
-fn failure(pushed: &GitOutput, seen: &RemoteFence, was_shown: bool) -> CliError {
-    let says = |texts: &[&str]| {
-        texts
-            .iter()
-            .any(|it| pushed.stderr.contains(it) || pushed.stdout.contains(it))
-    };
-    let detail = if was_shown {
-        String::new()
-    } else {
-        format!(" ({})", pushed.message())
-    };
-    if let Some(refusal) = hook::refusal(&pushed.stderr) {
-        refusal
-    } else if says(&["does not support --atomic"]) {
-        let message = "the server does not support atomic pushes, so it cannot refuse a late one; nothing was pushed";
-        CliError::refused(Reason::Unimplemented, message)
-            .with_next_step("set receive.advertiseAtomic there, or use another server")
-    } else if seen.hook.is_some() && says(&["does not support push options"]) {
-        let next_step = "run `epochctl guard git` there; if it is only a copy, delete that ref";
-        CliError::local(
-            format!("the server has {GUARD_REF}, but not the hook's settings"),
-            next_step,
-        )
-    } else if says(&[".lock': File exists", "cannot lock references"]) {
-        CliError::refused(
-            Reason::Overloaded,
-            format!("a ref is locked on the server{detail}"),
-        )
-        .with_next_step(
-            "try again; if the server's git has died, remove the lock file that it names",
-        )
-    } else if pushed
-        .stderr
-        .lines()
-        .any(|it| it.contains("refs/epoch/") && it.contains("(stale info)"))
-    {
-        CliError::refused(
-            Reason::Overloaded,
-            "the server shows one fence to a fetch, and another to a push",
-        )
-        .with_next_step(
-            "check it for a lagging replica, and for hideRefs settings that cover refs/epoch",
-        )
-    } else if !says(&["rejected]"])
-        && says(&[
-            "hung up",
-            "RPC failed",
-            "[remote failure]",
-            "unexpected disconnect",
-            "unable to access",
-        ])
-    {
-        unknown(&format!(
-            "the connection failed, and the fence does not show the push yet{detail}"
-        ))
-    } else {
-        CliError::local(
-            format!("git push failed{detail}"),
-            "correct what git reports, and push again",
-        )
-    }
-}
-
-fn unknown(why: &str) -> CliError {
-    CliError::unavailable(
-        format!("the outcome is unknown: {why}"),
-        "run the same command again",
-    )
 }

@@ -1,9 +1,9 @@
 //! Which remote a push goes to, and what its fence is.
 
 use epoch_core::{PayloadDigest, Scope};
-use epoch_guard::document::{FenceDocument, stored_name};
+use epoch_guard::document::FenceDocument;
 
-use super::fence::{FENCE_REFS, FenceEntry, fence_ref};
+use super::fence::{FENCE_REFS, FenceEntry, fence_ref, notice_ref};
 use super::program::{self, Git};
 use super::settings::{GUARD_REF, HookSettings};
 use crate::exit::{CliError, CliResult};
@@ -27,19 +27,26 @@ pub(super) struct GitRemote<'a> {
 /// A remote's refs at one moment.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RemoteFence {
-    /// The fence ref's commit, and what it says.
-    pub(super) tip: Option<(String, FenceDocument)>,
+    pub(super) tip: FenceTip,
+    pub(super) notice: FenceTip,
     /// Set if the server has the hook.
     pub(super) hook: Option<HookSettings>,
 }
 
+/// A ref's commit, and what it says.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct FenceTip {
+    pub(super) commit: Option<String>,
+    pub(super) state: Option<FenceDocument>,
+}
+
 impl RemoteFence {
     pub(super) fn commit(&self) -> Option<&str> {
-        self.tip.as_ref().map(|(commit, _)| &**commit)
+        self.tip.commit.as_deref()
     }
 
     pub(super) fn state(&self) -> Option<&FenceDocument> {
-        self.tip.as_ref().map(|(_, state)| state)
+        self.tip.state.as_ref()
     }
 }
 
@@ -85,20 +92,25 @@ impl<'a> GitRemote<'a> {
         })
     }
 
+    fn names(&self) -> [String; 3] {
+        [
+            fence_ref(&self.scope),
+            notice_ref(&self.scope),
+            GUARD_REF.to_owned(),
+        ]
+    }
+
     fn copy_of(&self, name: &str) -> String {
         name.replacen(FENCE_REFS, &self.copies, 1)
     }
 
     /// What this clone saw last.
     pub(super) async fn last_seen(&self) -> CliResult<RemoteFence> {
-        let (fence, guard) = (
-            self.copy_of(&fence_ref(&self.scope)),
-            self.copy_of(GUARD_REF),
-        );
+        let [fence, notice, guard] = self.names().map(|name| self.copy_of(&name));
         let format = "--format=%(refname)%00%(objectname)%00%(contents)%00";
         let found = self
             .git
-            .text(&["for-each-ref", format, &fence, &guard], "")
+            .text(&["for-each-ref", format, &fence, &notice, &guard], "")
             .await?;
         let mut seen = RemoteFence::default();
         for [name, commit, message] in Vec::from_iter(found.split('\0')).as_chunks().0 {
@@ -116,65 +128,67 @@ impl<'a> GitRemote<'a> {
     pub(super) async fn fetch(&self) -> CliResult<RemoteFence> {
         let fence = fence_ref(&self.scope);
         let mut command = self.git.command(&Vec::from_iter(FETCH.split(' ')));
-        // As patterns, because a missing ref is otherwise an error.
+        // As patterns, because a missing ref is otherwise an error. The first covers the notice.
         let refspecs = [&*fence, GUARD_REF].map(|name| format!("+{name}*:{}*", self.copy_of(name)));
         command.arg(&self.source).args(refspecs);
-        let fetched = program::run(command, "", false).await?;
+        let fetched = program::run(command, "", None).await?;
         if fetched.succeeded {
             return self.last_seen().await;
         }
         if !fetched.stderr.contains(&self.copies) && !fetched.stderr.contains("cannot lock") {
             let message = format!("cannot read the fence: {}", fetched.message());
-            return Err(CliError::unavailable(
-                message,
-                "check the remote and your credentials",
-            ));
+            return Err(match fetched.is_final() {
+                true => CliError::local(message, "check the remote's name and your credentials"),
+                false => CliError::unavailable(message, "check the server, and try again"),
+            });
         }
         // Another git in this clone has locked the copy, and may be paused or dead. Do without it.
         let mut seen = RemoteFence::default();
-        let listed = self
-            .git
-            .text(&["ls-remote", "--", &self.source, &fence, GUARD_REF], "")
-            .await?;
-        let listed = listed.lines().filter_map(|line| line.split_once('\t'));
-        for (commit, name) in listed.filter(|(_, name)| [&*fence, GUARD_REF].contains(name)) {
-            self.git
-                .text(
-                    &Vec::from_iter(FETCH.split(' ').chain([&*self.source, name])),
-                    "",
-                )
-                .await?;
-            self.add(
-                &mut seen,
-                name,
-                commit,
-                &self.git.text(&["cat-file", "commit", commit], "").await?,
-            )?;
+        for name in self.names() {
+            if let Some(commit) = self.fetch_one(&name).await? {
+                let message = self.git.text(&["cat-file", "commit", &commit], "").await?;
+                self.add(&mut seen, &name, &commit, &message)?;
+            }
         }
         Ok(seen)
     }
 
-    fn add(&self, seen: &mut RemoteFence, name: &str, commit: &str, message: &str) -> CliResult {
-        if name.ends_with(&stored_name(&self.scope)) {
-            seen.tip = Some((
-                commit.to_owned(),
-                FenceEntry::parse(&self.scope, message)?.state,
-            ));
-        } else {
-            seen.hook = Some(HookSettings::parse(message)?);
+    /// Fetches a ref's commit without storing the ref.
+    pub(super) async fn fetch_one(&self, name: &str) -> CliResult<Option<String>> {
+        let listed = self
+            .git
+            .text(&["ls-remote", "--", &self.source, name], "")
+            .await?;
+        let commit = listed
+            .lines()
+            .find_map(|it| it.strip_suffix(name)?.strip_suffix('\t'));
+        if commit.is_some() {
+            let fetch = Vec::from_iter(FETCH.split(' ').chain([&*self.source, name]));
+            self.git.text(&fetch, "").await?;
         }
+        Ok(commit.map(str::to_owned))
+    }
+
+    fn add(&self, seen: &mut RemoteFence, name: &str, commit: &str, message: &str) -> CliResult {
+        let tip = match name.rsplit(['/', '-']).next() {
+            Some("guard") => return HookSettings::parse(message).map(|it| seen.hook = Some(it)),
+            Some("notice") => &mut seen.notice,
+            _ => &mut seen.tip,
+        };
+        tip.commit = Some(commit.to_owned());
+        tip.state = FenceEntry::state(&self.scope, message)?;
         Ok(())
     }
 
-    /// Whether the fence's history has this commit.
-    pub(super) async fn contains(&self, seen: &RemoteFence, commit: &str) -> CliResult<bool> {
-        let Some(tip) = seen.commit() else {
+    /// Whether the history of `tip` has this commit.
+    pub(super) async fn contains(&self, tip: Option<&str>, commit: &str) -> CliResult<bool> {
+        let Some(tip) = tip else {
             return Ok(false);
         };
         let asked = self
             .git
-            .command(&["merge-base", "--is-ancestor", commit, tip]);
-        Ok(program::run(asked, "", false).await?.succeeded)
+            .command(&["merge-base", "--is-ancestor", "--", commit, tip]);
+        Ok(program::run(asked, "", None).await?.succeeded)
     }
 }
 

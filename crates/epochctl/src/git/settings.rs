@@ -10,7 +10,7 @@ use super::fence::{commit_message, parse_message};
 use super::program::Git;
 use crate::exit::{CliError, CliResult};
 
-pub(super) const GUARD_REF: &str = "refs/epoch/guard";
+pub(super) const GUARD_REF: &str = "refs/x-epoch/guard";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
