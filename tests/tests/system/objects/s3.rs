@@ -1,0 +1,92 @@
+//! SeaweedFS, which honours conditional writes, and rclone, which ignores them.
+
+use anyhow::Result;
+use epoch_tests::command_line::{Subprocess, run};
+use epoch_tests::s3::S3Server;
+use epoch_tests::shell::Shell;
+use serde_json::json;
+
+use super::site::{ObjectPoint, ObjectSite};
+use super::sweep;
+use crate::writers::{Site as _, Writer, checks, story, succeeds};
+
+async fn seaweedfs() -> Result<(Shell, ObjectSite)> {
+    let (shell, server) = tokio::try_join!(Shell::with_nodes(1), S3Server::seaweedfs())?;
+    Ok((shell, ObjectSite::bucket(server)?))
+}
+
+#[tokio::test]
+#[ignore = "needs SeaweedFS: scripts/test-long"]
+async fn a_late_write_is_refused_whatever_the_scope() -> Result<()> {
+    let (mut shell, site) = seaweedfs().await?;
+    story::play_with_expiry(&shell, &site).await?;
+    story::play(&shell, &site, &[ObjectPoint::Decided], &[], 0).await?;
+    checks::awkward_scopes_get_distinct_fences(&shell, &site).await?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs SeaweedFS: scripts/test-long"]
+async fn a_sweep_spares_running_writes() -> Result<()> {
+    let (mut shell, site) = seaweedfs().await?;
+    sweep::spares_running_writes(&shell, &site).await?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs SeaweedFS: scripts/test-long"]
+async fn a_write_whose_answer_was_lost_is_found_and_not_made_twice() -> Result<()> {
+    let (mut shell, site) = seaweedfs().await?;
+    for error in [None, Some((500, "InternalError"))] {
+        for is_overtaken in [false, true] {
+            let (a, b) = (
+                Writer::next(&shell, "a").await?,
+                Writer::next(&shell, "b").await?,
+            );
+            let revision = site.writes(&a, "before").await? + 1;
+            let mut write = site.write(&a, "unanswered").await?;
+            let mut proxy = site.intercept(&mut write).await?;
+            let write = Subprocess::spawn(&mut write)?;
+            let mut exchange = proxy.held().await?;
+            exchange.forward().await?;
+            if is_overtaken {
+                site.writes(&b, "next").await?;
+            }
+            match error {
+                Some((status, code)) => exchange.fail(status, code).await?,
+                None => drop(exchange),
+            }
+            assert_eq!(
+                write.output().await?.json()?,
+                json!({"revision": revision, "replayed": false})
+            );
+            let expected = if is_overtaken { "next" } else { "unanswered" };
+            assert_eq!(site.read().await?, expected);
+        }
+    }
+    checks::an_intent_takes_effect_once(&shell, &site).await?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+#[ignore = "needs rclone: scripts/test-long"]
+async fn a_store_that_ignores_conditions_is_refused_by_name() -> Result<()> {
+    let (mut shell, server) = (Shell::with_nodes(1).await?, S3Server::rclone().await?);
+    let (endpoint, site) = (server.endpoint(), ObjectSite::bucket(server)?);
+    let a = Writer::next(&shell, "a").await?;
+    for mut command in [
+        site.write(&a, "text").await?,
+        site.advance(&a)?,
+        site.command(&a, "delete k")?,
+    ] {
+        run(&mut command)
+            .await?
+            .exits(1, &["UNIMPLEMENTED", &endpoint, "ignores If-"])?;
+    }
+    let listed = succeeds(&mut site.command(&a, "list")?).await?.json()?;
+    assert_eq!(
+        (&listed["fence"], &listed["objects"]),
+        (&json!(null), &json!([]))
+    );
+    shell.cluster.unharmed()
+}
