@@ -332,6 +332,16 @@ impl FenceDocument {
         })
     }
 
+    /// The document without the latest write's intent, if it had one and the fence is this grant's.
+    /// This is for a resource that stored the document and dropped the write.
+    #[must_use]
+    pub fn retracted(&self, certificate: &Certificate) -> Option<Self> {
+        self.latest_intent().filter(|_| self.is_at(certificate))?;
+        let mut next = self.clone();
+        next.intents.pop();
+        Some(next)
+    }
+
     /// The intent of the latest write, if it had one.
     #[must_use]
     pub fn latest_intent(&self) -> Option<Intent> {

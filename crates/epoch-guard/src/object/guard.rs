@@ -7,7 +7,7 @@ use bytes::Bytes;
 use epoch_core::{Certificate, Intent, IntentId, PayloadDigest, Scope};
 use object_store::ObjectStore;
 use object_store::path::Path;
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex, OnceCell};
 
 use super::bucket::Bucket;
 use super::commit::{Commit, Edit, ReadPointer, twice};
@@ -28,6 +28,8 @@ use crate::document::{Accepted, Action, stored_name};
 pub struct ObjectGuard {
     store: Arc<dyn Store>,
     probed: OnceCell<()>,
+    /// By the hash of the scope. Puts of one process queue here, which is cheaper than racing.
+    turns: Vec<Mutex<()>>,
 }
 
 /// One guarded write.
@@ -61,24 +63,26 @@ impl ObjectGuard {
         url: &str,
         options: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ObjectError> {
-        let store = location::open(url, options.into_iter().collect())?;
-        Ok(Self {
-            store,
-            probed: OnceCell::new(),
-        })
+        location::open(url, options.into_iter().collect()).map(Self::over)
     }
 
     /// Guards a prefix in any store that has conditional writes.
     #[must_use]
     pub fn new(store: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         let name = format!("{store}/{prefix}");
+        Self::over(Arc::new(Bucket {
+            store,
+            prefix,
+            name,
+        }))
+    }
+
+    fn over(store: Arc<dyn Store>) -> Self {
+        let turns = (0..=u8::MAX).map(|_| Mutex::default()).collect();
         Self {
-            store: Arc::new(Bucket {
-                store,
-                prefix,
-                name,
-            }),
+            store,
             probed: OnceCell::new(),
+            turns,
         }
     }
 
@@ -125,6 +129,8 @@ impl ObjectGuard {
         }
         let sha256 = hex::encode(content.measured().1);
         let action = write.action(&format!("put\n{}\n{sha256}", key.as_str()));
+        let turn = usize::from(PayloadDigest::of(scope.as_str().as_bytes()).0[0]);
+        let _turn = self.turns[turn].lock().await;
         // The upload may have taken hours.
         let read = ReadPointer::of(store, &stored_name(scope)).await?;
         Commit {

@@ -81,12 +81,3 @@ pub(super) fn unknown(why: &str) -> CliError {
         "run the same command again",
     )
 }
-
-/// A server drops a hidden ref, or one from a shallow clone, and commits the rest of an atomic push.
-pub(super) fn incomplete() -> CliError {
-    CliError::local(
-        "the fence records this push, but the remote's refs do not have it: the server has rejected \
-         them, or they were changed since",
-        "check the remote; to push again, use a new intent id or none",
-    )
-}

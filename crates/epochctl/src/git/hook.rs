@@ -148,7 +148,10 @@ async fn check(push: &Push) -> CliResult {
 
     let current = before.map_or(Ok(None), |it| FenceEntry::state(scope, &it.message))?;
     let entry = FenceEntry::parse(scope, &after.message)?;
-    let action = match protected.is_empty() && entry.refs.is_empty() {
+    let is_fence_only = protected.is_empty() && entry.refs.is_empty();
+    let retracted = current.as_ref().and_then(|it| it.retracted(&certificate));
+    let is_retraction = is_fence_only && retracted.as_ref() == Some(&entry.state);
+    let action = match is_fence_only {
         // The pin has said which cluster counts.
         true => Action::Barrier {
             replace_cluster: true,
@@ -166,7 +169,7 @@ async fn check(push: &Push) -> CliResult {
     let is_honest = after
         .message
         .starts_with(&format!("epoch {},", certificate.epoch()));
-    match is_expected && is_honest {
+    match (is_expected || is_retraction) && is_honest {
         true => Ok(()),
         false => Err(unfenced(
             "has a fence commit that does not follow from its certificate",

@@ -6,7 +6,7 @@
 use rustix::fs::{Access, access};
 use tokio::process::Command;
 
-use super::program::Git;
+use super::remote::GitRemote;
 use crate::exit::CliResult;
 use crate::files;
 
@@ -21,12 +21,19 @@ grep -av ' refs/x-epoch/' | "$EPOCH_PRE_PUSH" "$@"
 
 /// Sets the options for the server. They go into the environment, because other users can read
 /// arguments. An empty one drops those before it.
-pub(super) fn configure(git: &Git, push: &mut Command, for_server: Vec<String>) -> CliResult {
+pub(super) fn configure(
+    remote: &GitRemote<'_>,
+    push: &mut Command,
+    for_server: Vec<String>,
+) -> CliResult {
     let before = std::env::var("GIT_CONFIG_COUNT")
         .ok()
         .and_then(|it| it.parse::<u16>().ok());
     let before = usize::from(before.unwrap_or(0));
     let mut settings = Vec::from_iter(for_server.into_iter().map(|it| ("push.pushOption", it)));
+    // A barrier can be raised from a mirror too.
+    let (git, mirror) = (remote.git, format!("remote.{}.mirror", remote.name));
+    settings.extend(git.is_true(&mirror).then(|| (&*mirror, "false".to_owned())));
     let hook = git.hooks.join("pre-push");
     if access(&hook, Access::EXEC_OK).is_ok() {
         let folder = git.common.join("epoch-hooks");

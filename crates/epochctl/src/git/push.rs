@@ -1,5 +1,7 @@
 //! The loop that reads the fence, decides, and pushes on the condition that the fence is unchanged.
 
+mod recovery;
+
 use std::io::IsTerminal as _;
 
 use epoch_core::Reason;
@@ -8,7 +10,7 @@ use epoch_guard::document::{Accepted, Action, FenceDocument, NOTICE_ATTEMPT, Tra
 use epoch_lab::planted::Bug;
 
 use super::arguments::PushPlan;
-use super::failure::{failure, incomplete, unknown};
+use super::failure::{failure, unknown};
 use super::fence::{FenceEntry, SEED, fence_ref, notice_ref};
 use super::program::{self, GitOutput};
 use super::remote::{GitRemote, RemoteFence};
@@ -40,7 +42,7 @@ impl FencedPush<'_> {
         for attempt in 1..=ATTEMPTS_MAX {
             let decided = self.decide(&seen);
             let Some(state) = decided.next.filter(|_| decided.writes || !is_dry) else {
-                return self.confirm(decided.answer?, &seen).await;
+                return Ok(self.replayed(decided.answer?, &seen).await);
             };
             // A server that hides the fence ref drops it from a push, and still moves the branch.
             let seeds = decided.writes && !is_dry && seen == RemoteFence::default();
@@ -69,12 +71,15 @@ impl FencedPush<'_> {
                 }
                 return match writes {
                     true => Ok(decided.answer?),
-                    false => self.confirm(decided.answer?, &seen).await,
+                    false => Ok(self.replayed(decided.answer?, &seen).await),
                 };
             }
             let now = self.fetch_again(attempt, &pushed).await?;
             if !seeds && self.remote.contains(now.commit(), &commit).await? {
-                return self.recover(decided.answer?, &pushed, &now).await;
+                if writes {
+                    self.recover(&commit, &pushed, &now).await?;
+                }
+                return Ok(decided.answer?);
             }
             // While the fence stands, a push whose connection broke can still land.
             if now.tip != seen.tip || now != seen && pushed.is_final() {
@@ -129,62 +134,6 @@ impl FencedPush<'_> {
                 true => error,
                 false => unknown(&error.message),
             })
-    }
-
-    /// For a push that git reports as failed, although its commit is in the fence.
-    async fn recover(
-        &self,
-        accepted: Accepted,
-        pushed: &GitOutput,
-        now: &RemoteFence,
-    ) -> CliResult<Accepted> {
-        // A proxy that repeats the request gets all refs rejected, the fence too.
-        if pushed.says(&["[remote rejected]"]) && !pushed.says(&["cannot lock"]) {
-            return Err(incomplete());
-        }
-        self.confirm(accepted, now).await?;
-        note("the push took effect, but its answer was lost; run `git fetch`");
-        Ok(accepted)
-    }
-
-    /// Checks a push that only the fence vouches for. If it is the latest, its targets must show it.
-    async fn confirm(&self, accepted: Accepted, seen: &RemoteFence) -> CliResult<Accepted> {
-        if self.plan.refspecs.is_empty()
-            || seen
-                .state()
-                .is_some_and(|it| it.revision != accepted.revision)
-        {
-            return Ok(accepted);
-        }
-        let mut command = self
-            .remote
-            .git
-            .command(&["push", "--dry-run", "--porcelain"]);
-        command
-            .args(self.plan.bare_options())
-            .args(["--", &self.remote.name])
-            .args(&self.plan.refspecs);
-        let tried = program::run(command, "", None).await?;
-        if tried.stdout.is_empty() && !tried.says(&["remote ref does not exist"]) {
-            return Err(unknown(&tried.message()));
-        }
-        let changes = tried.stdout.lines().filter(|line| !line.starts_with('='));
-        for (source, target) in changes.filter_map(|it| it.split('\t').nth(1)?.rsplit_once(':')) {
-            let tip = self
-                .remote
-                .fetch_one(target)
-                .await
-                .map_err(|it| unknown(&it.message))?;
-            // Someone may have pushed on top of it.
-            let has_landed = match source {
-                "" | "(delete)" => tip.is_none(),
-                source => self.remote.contains(tip.as_deref(), source).await?,
-            };
-            if !has_landed {
-                return Err(incomplete());
-            }
-        }
-        Ok(accepted)
     }
 
     fn decide(&self, seen: &RemoteFence) -> Transition {
@@ -254,7 +203,7 @@ impl FencedPush<'_> {
         if let Some(settings) = &seen.hook {
             for_server.extend(hook::push_options(&self.writer, settings)?);
         }
-        pre_push::configure(self.remote.git, &mut command, for_server)?;
+        pre_push::configure(&self.remote, &mut command, for_server)?;
         program::run(command, "", shown).await
     }
 }

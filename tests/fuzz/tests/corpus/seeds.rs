@@ -374,6 +374,7 @@ fn fences() -> [Seed; 4] {
     let data = json!({"epoch": 7, "id": id, "incarnation": id});
     let pointer = json!({
         "objects": {"k": {"data": data, "revision": 1, "sha256": digest, "size": 3}},
+        "sha256": digest,
         "state": {
             "cluster": id,
             "fence": {"epoch": 7, "incarnation": id, "position": position},
