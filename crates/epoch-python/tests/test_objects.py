@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import array
 import asyncio
 import hashlib
 import io
@@ -55,6 +56,16 @@ def test_the_example_loses_no_update_between_threads(
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda _: exec(example, {}), range(4)))
     assert store.reader("jobs/count").get("runs") == ObjectContent(b"4", 4)
+
+
+def test_any_buffer_is_stored_and_an_open_file_is_flushed(
+    client: Client, scope: str, store: ObjectStore, tmp_path: Path
+) -> None:
+    buffer: Any = array.array("B", b"small")
+    with client.grant(scope) as g, open(tmp_path / "copy", "wb") as file:
+        g.objects(store).put("k", buffer)
+        g.objects(store).download("k", file)
+        assert (tmp_path / "copy").read_bytes() == b"small"
 
 
 def test_each_kind_of_content_is_read_back(

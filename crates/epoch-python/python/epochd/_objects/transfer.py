@@ -93,6 +93,8 @@ def chunks_of(content: Any) -> Chunks:
             yield from chunks_of(file)
         return
     if not hasattr(content, "read"):
+        with suppress(TypeError):
+            content = content if isinstance(content, bytes) else memoryview(content)
         content = io.BytesIO(as_bytes("content that is no Path or file", content))
     with suppress(AttributeError):
         # A retry with the same file would otherwise store only its rest.
@@ -130,6 +132,8 @@ async def destination(target: Any) -> AsyncIterator[Any]:
         if isinstance(target, io.TextIOBase) or not hasattr(target, "write"):
             raise UsageError('the target must be a path, or a file that is opened with "wb"')
         yield target
+        if hasattr(target, "flush"):
+            await file_io(target.flush)
         return
     path, exists = os.path.realpath(target), os.path.exists(target)
     if exists and not os.path.isfile(path):
