@@ -6,6 +6,7 @@ mod dropped;
 mod example;
 mod ledger;
 mod library;
+mod outside;
 mod paused;
 mod planted;
 mod postgres;

@@ -1,0 +1,190 @@
+//! Pushes with plain git and a hand-made fence commit, which only the server's hook can refuse.
+
+use anyhow::{Context as _, Result, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use epoch_guard::conformance::Request;
+use epoch_tests::command_line::{ProcessOutput, run};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::adapter::Epochctl;
+use super::git::{ScopeRemote, commit};
+
+const GUARD_REF: &str = "refs/x-epoch/guard";
+const NO_CERTIFICATE: &str = "has no certificate";
+const NO_NEXT_COMMIT: &str = "does not add one commit";
+const WRONG_COMMIT: &str = "does not follow from its certificate";
+const OTHER_SCOPE: &str = "the certificate is for scope";
+
+/// Spoils a valid push of the current holder. It also gets a valid push to another scope.
+type Spoil = fn(&mut HandMadePush<'_>, HandMadePush<'_>);
+
+/// Each way around the hook: its name, part of the hook's refusal, and how it is made.
+pub(super) const WAYS: &[(&str, &str, Spoil)] = &[
+    ("a plain push", NO_CERTIFICATE, |push, _| {
+        push.plain(format!("{}:{}", push.commit, push.remote.branch("plain")));
+    }),
+    ("a forced push", NO_CERTIFICATE, |push, _| {
+        push.plain(format!("+{}:{}", push.commit, push.existing_branch));
+    }),
+    ("deleting a branch", NO_CERTIFICATE, |push, _| {
+        push.plain(format!(":{}", push.existing_branch));
+    }),
+    ("deleting the fence", NO_CERTIFICATE, |push, _| {
+        push.plain(format!(":{}", push.remote.fence_ref()));
+    }),
+    ("replacing the settings", NO_CERTIFICATE, |push, _| {
+        push.plain(format!("+{}:{GUARD_REF}", push.commit));
+    }),
+    ("a non-atomic push", "is not atomic", |push, _| {
+        push.is_atomic = false;
+    }),
+    ("no fence commit", NO_NEXT_COMMIT, |push, _| {
+        push.fence_ref = None;
+    }),
+    ("the notice as the fence", NO_NEXT_COMMIT, |push, _| {
+        push.fence_ref = Some(format!("{}-notice", push.remote.fence_ref()));
+        (push.parent, push.state["revision"]) = (None, 1.into());
+        push.state["intents"] = json!([]);
+    }),
+    ("a new fence history", NO_NEXT_COMMIT, |push, _| {
+        push.parent = None;
+    }),
+    ("a holder deletes the fence", NO_NEXT_COMMIT, |push, _| {
+        push.refspecs = Vec::from_iter(push.fence_ref.take().map(|name| format!(":{name}")));
+    }),
+    ("a holder replaces settings", NO_NEXT_COMMIT, |push, _| {
+        push.refspecs.push(format!("+{}:{GUARD_REF}", push.commit));
+    }),
+    ("a holder deletes settings", NO_NEXT_COMMIT, |push, _| {
+        push.refspecs.push(format!(":{GUARD_REF}"));
+    }),
+    ("a lower fence", WRONG_COMMIT, |push, _| {
+        push.state["fence"]["epoch"] = 41.into();
+    }),
+    ("forgotten intents", WRONG_COMMIT, |push, _| {
+        push.state["intents"] = json!([]);
+    }),
+    ("another scope's certificate", OTHER_SCOPE, |push, other| {
+        push.certificate = other.certificate;
+    }),
+    ("a push of another scope", OTHER_SCOPE, |push, other| {
+        (push.certificate, push.fence_ref) = (other.certificate, other.fence_ref);
+        (push.parent, push.state, push.subject) = (other.parent, other.state, other.subject);
+    }),
+    (
+        "a barrier of another scope",
+        NO_NEXT_COMMIT,
+        |push, other| {
+            (push.certificate, push.refspecs) = (other.certificate, Vec::new());
+        },
+    ),
+];
+
+pub(super) struct HandMadePush<'a> {
+    epochctl: &'a Epochctl,
+    remote: ScopeRemote,
+    /// A commit that no branch has.
+    commit: String,
+    existing_branch: String,
+    certificate: Option<String>,
+    is_atomic: bool,
+    refspecs: Vec<String>,
+    /// Where the fence commit goes, which consists of the remaining fields.
+    fence_ref: Option<String>,
+    parent: Option<String>,
+    subject: String,
+    state: Value,
+}
+
+fn unverified_claims(certificate: &str) -> Option<Value> {
+    let payload = certificate.split('.').nth(1)?;
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
+}
+
+impl<'a> HandMadePush<'a> {
+    /// The write or barrier that would be right if the request's certificate were admitted.
+    pub(super) async fn new(
+        epochctl: &'a Epochctl,
+        remote: ScopeRemote,
+        request: &Request,
+    ) -> Result<Self> {
+        let commit = commit(remote.server.bare(), None, "by hand");
+        let (mut history, mut branches, commit) =
+            tokio::try_join!(remote.history(), remote.branches(), commit)?;
+        let (parent, latest) = history.pop().unzip();
+        let before = latest.map_or(json!({"revision": 0, "intents": []}), |it| {
+            it["state"].clone()
+        });
+        // No argument can have a NUL.
+        let certificate = request.certificate.as_ref().map(|it| it.replace('\0', " "));
+        let claims = certificate
+            .as_deref()
+            .and_then(unverified_claims)
+            .unwrap_or_default();
+        let fence = &claims["fence"];
+        let position = ["group", "term", "leader", "index", "offset"];
+        let writes = request.write.is_some();
+        let state = json!({
+            "format": 3,
+            "scope": remote.scope,
+            "cluster": claims["iss"].as_str().and_then(|it| it.rsplit([':', '/']).next()),
+            "fence": {
+                "incarnation": fence["incarnation"],
+                "epoch": fence["epoch"],
+                "position": Value::from_iter(position.map(|part| (part, fence[part].clone()))),
+                "holder": claims["sub"],
+                "grant": fence["grant"],
+            },
+            "revision": before["revision"].as_u64().context("no revision")? + u64::from(writes),
+            "intents": before["intents"],
+        });
+        let refspec = writes.then(|| format!("{commit}:{}", remote.branch("by-hand")));
+        Ok(Self {
+            epochctl,
+            commit,
+            existing_branch: branches.pop().unwrap_or_default().0,
+            certificate,
+            is_atomic: true,
+            refspecs: Vec::from_iter(refspec),
+            fence_ref: Some(remote.fence_ref()),
+            parent,
+            subject: format!("epoch {}, by hand", fence["epoch"]),
+            state,
+            remote,
+        })
+    }
+
+    fn plain(&mut self, refspec: String) {
+        (self.certificate, self.fence_ref) = (None, None);
+        (self.is_atomic, self.refspecs) = (false, vec![refspec]);
+    }
+
+    /// Pushes from the server's repository to its own URL, which saves fetching the parent.
+    pub(super) async fn send(&self) -> Result<ProcessOutput> {
+        let server = &self.remote.server;
+        let mut push = server.bare().command("push");
+        push.envs(self.epochctl.planted());
+        push.args(self.is_atomic.then_some("--atomic"));
+        if let Some(certificate) = &self.certificate {
+            push.args(["-o", &format!("epoch-certificate={certificate}")]);
+            push.args(["-o", &format!("epoch-bundle={}", self.epochctl.bundle()?)]);
+        }
+        push.arg(server.url()).args(&self.refspecs);
+        if let Some(name) = &self.fence_ref {
+            let json = json!({"state": self.state, "refs": self.refspecs, "id": Uuid::new_v4()});
+            let message = format!("{}\n\n{json}", self.subject);
+            let id = commit(server.bare(), self.parent.as_deref(), &message).await?;
+            push.arg(format!("+{id}:{name}"));
+        }
+        run(&mut push).await
+    }
+
+    /// The hook must refuse the push, with these words.
+    pub(super) async fn is_refused(&self, words: &str) -> Result<()> {
+        let output = self.send().await?;
+        ensure!(output.code != Some(0), "the server accepted: {output:?}");
+        output.exits(1, &["remote: epoch guard", words])
+    }
+}
