@@ -94,7 +94,8 @@ async fn fence_not_raised_in_a_gateway() -> Result<()> {
 /// These show only when a gateway is killed, which the tests in `gateway` do and no drill does.
 const TESTED_WITH_THE_GATEWAY: &[&str] = &["forward_before_begin", "doubt_forgotten"];
 /// No drill writes to git or to an object store.
-const TESTED_FOR_CONFORMANCE: &[&str] = &["fence_forced", "hook_without_atomic", "pointer_overwritten"];
+const TESTED_FOR_CONFORMANCE: &[&str] =
+    &["fence_forced", "hook_without_atomic", "pointer_overwritten"];
 
 #[test]
 fn every_bug_has_a_test_and_a_row_on_the_page() -> Result<()> {
@@ -102,7 +103,10 @@ fn every_bug_has_a_test_and_a_row_on_the_page() -> Result<()> {
         .iter()
         .map(|(_, name)| name.replace('-', "_"))
         .collect();
-    assert_eq!(names, [TESTED, TESTED_WITH_THE_GATEWAY, TESTED_FOR_CONFORMANCE].concat());
+    assert_eq!(
+        names,
+        [TESTED, TESTED_WITH_THE_GATEWAY, TESTED_FOR_CONFORMANCE].concat()
+    );
     Bug::NAMED
         .iter()
         .try_for_each(|(_, name)| row(name).map(drop))
