@@ -40,9 +40,6 @@ pub(crate) enum GuardCommand {
     /// On a git server: make a repository verify certificates, and refuse plain pushes to protected
     /// branches. Safe to run again; prints the rules.
     Git(Box<git::install::GitGuardArgs>),
-    /// The hook that `guard git` installs.
-    #[command(hide = true)]
-    GitHook,
 }
 
 impl GuardCommand {
@@ -55,7 +52,6 @@ impl GuardCommand {
             Self::Overrides(args) => args.run(cli).await?,
             Self::Advance(args) => args.run(cli).await?,
             Self::Git(args) => Box::pin(args.run(cli)).await?,
-            Self::GitHook => Box::pin(git::hook::run()).await?,
             Self::Reseed(args) => args.run(cli).await?,
         }
         Ok(ExitCode::SUCCESS)

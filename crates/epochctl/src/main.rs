@@ -52,7 +52,7 @@ use crate::args::{CtlArgs, CtlCommand, Globals};
 use crate::exit::{CliError, CliResult};
 
 fn main() -> ExitCode {
-    if let Some(code) = run::watchdog::main() {
+    if let Some(code) = run::watchdog::main().or_else(git::hook::main) {
         return code;
     }
     signals::unblock();

@@ -5,6 +5,7 @@
 //! hook is told whether a push is atomic.
 
 use std::io::{self, Write as _};
+use std::process::ExitCode;
 
 use epoch_core::{Certificate, Reason, Refusal, SignedBundle};
 use epoch_guard::HAS_PLANTED_BUGS;
@@ -72,7 +73,21 @@ pub(super) fn refusal(stderr: &str) -> Option<CliError> {
     Some(CliError::refused(reason, format!("the server refused: {message}")).with_next_step(""))
 }
 
-pub(crate) async fn run() -> CliResult {
+/// Runs the hook if this process is one. Every push waits for it, so it skips the general start-up.
+pub(crate) fn main() -> Option<ExitCode> {
+    std::env::args_os()
+        .skip(1)
+        .eq(["guard", "git-hook"])
+        .then(|| {
+            crate::signals::unblock();
+            let code =
+                run().map_or_else(|error| Printer::Table.error(&error), |()| ExitCode::SUCCESS);
+            crate::stderr::flush();
+            code
+        })
+}
+
+fn run() -> CliResult {
     let broken = |error| {
         CliError::local(
             format!("cannot talk to git: {error}"),
@@ -80,7 +95,10 @@ pub(crate) async fn run() -> CliResult {
         )
     };
     let push = Push::receive(&mut io::stdin(), &mut io::stdout()).map_err(broken)?;
-    let refusal = check(&push).await.err();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let refusal = runtime.map_err(broken)?.block_on(check(&push)).err();
     if let Some(error) = &refusal {
         // Before the answer, after which git stops listening.
         drop(writeln!(

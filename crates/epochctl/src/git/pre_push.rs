@@ -34,6 +34,8 @@ pub(super) fn configure(
     // A barrier can be raised from a mirror too.
     let (git, mirror) = (remote.git, format!("remote.{}.mirror", remote.name));
     settings.extend(git.is_true(&mirror).then(|| (&*mirror, "false".to_owned())));
+    let fetch = format!("remote.{}.fetch", remote.name);
+    settings.extend(remote.tracking().map(|refspec| (&*fetch, refspec)));
     let hook = git.hooks.join("pre-push");
     if access(&hook, Access::EXEC_OK).is_ok() {
         let folder = git.common.join("epoch-hooks");

@@ -119,8 +119,18 @@ impl<'a> GitRemote<'a> {
         Ok(seen)
     }
 
+    /// A refspec with which `git push` updates the copies itself. Git uses only the first that matches.
+    pub(super) fn tracking(&self) -> Option<String> {
+        let own = self.git.values(&format!("remote.{}.fetch", self.name));
+        let is_ordinary = !own.is_empty() && own.iter().all(|it| it.starts_with("+refs/heads/"));
+        is_ordinary.then(|| format!("+{FENCE_REFS}*:{}*", self.copies))
+    }
+
     /// Saves the next push a fetch.
     pub(super) async fn remember(&self, commit: &str) {
+        if self.tracking().is_some() {
+            return;
+        }
         let copy = self.copy_of(&fence_ref(&self.scope));
         drop(self.git.text(&["update-ref", &copy, commit], "").await);
     }
