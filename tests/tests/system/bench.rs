@@ -51,12 +51,8 @@ impl Folders {
 
     fn check_clean(&self) -> Result<()> {
         ensure!(self.servers("")? == 0, "a server is left");
-        for entry in fs::read_dir(&self.data)? {
-            let name = entry?.file_name();
-            // All runs share the locks of their ports.
-            let is_shared = name.to_string_lossy().starts_with("epochd-ports-");
-            ensure!(is_shared, "{} is left", name.display());
-        }
+        let left = fs::read_dir(&self.data)?.next();
+        ensure!(left.is_none(), "{left:?} is left");
         Ok(())
     }
 

@@ -1,10 +1,8 @@
 //! Free loopback ports, claimed for as long as a cluster lives.
 
-use std::env;
-use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 
 /// The lowest port tried: above the ports of well-known services, and above the defaults of
 /// epochd, where a developer's own cluster may run.
@@ -21,30 +19,23 @@ const ATTEMPTS: u16 = 200;
 #[derive(Debug)]
 pub struct Ports {
     first: u16,
-    _lock: File,
+    /// The block's last port in UDP. Unlike a lock file, it is the same for every user and `TMPDIR`.
+    _claim: UdpSocket,
 }
 
 impl Ports {
     /// Claims a block in which every port is free.
     pub fn claim() -> Result<Self> {
-        let user = rustix::process::geteuid().as_raw();
-        let folder = env::temp_dir().join(format!("epochd-ports-{user}"));
-        fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
         let blocks = (LAST - FIRST) / BLOCK;
         let start = fastrand::u16(0..blocks);
-        for attempt in 0..ATTEMPTS {
-            let first = FIRST + (start + attempt) % blocks * BLOCK;
-            let path = folder.join(first.to_string());
-            let _lock = File::options()
-                .create(true)
-                .append(true)
-                .open(&path)
-                .with_context(|| format!("opening {path:?}"))?;
-            if _lock.try_lock().is_ok() && all_free(first) {
-                return Ok(Self { first, _lock });
-            }
-        }
-        bail!("no block of {BLOCK} free ports between {FIRST} and {LAST}")
+        (0..ATTEMPTS)
+            .find_map(|attempt| Self::claim_at(FIRST + (start + attempt) % blocks * BLOCK))
+            .with_context(|| format!("no block of {BLOCK} free ports between {FIRST} and {LAST}"))
+    }
+
+    fn claim_at(first: u16) -> Option<Self> {
+        let _claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, first + BLOCK - 1)).ok()?;
+        all_free(first).then_some(Self { first, _claim })
     }
 
     /// The first node's client port; node n has this plus n - 1.
@@ -74,4 +65,15 @@ impl Ports {
 
 fn all_free(first: u16) -> bool {
     (first..first + BLOCK).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_stays_claimed_while_nothing_listens() {
+        let ports = Ports::claim().unwrap();
+        assert!(Ports::claim_at(ports.first).is_none());
+    }
 }
