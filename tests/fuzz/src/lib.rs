@@ -13,6 +13,7 @@
     reason = "a target reports a broken invariant by a panic"
 )]
 
+pub mod history;
 mod mutate;
 mod requests;
 mod signed;
@@ -25,7 +26,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 20] = [
+pub const TARGETS: [(&str, FuzzTarget); 24] = [
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
@@ -34,6 +35,10 @@ pub const TARGETS: [(&str, FuzzTarget); 20] = [
     ("database_url", stored::database_url),
     ("gateway", epoch_gateway::fuzz::parse),
     ("grpc", requests::grpc),
+    ("history_archive", history::archive),
+    ("history_block", history::block),
+    ("history_note", history::note),
+    ("history_segment", history::segment),
     ("http", requests::http),
     ("identity", |input| {
         str::from_utf8(input).is_ok_and(epochd::fuzz_identity)

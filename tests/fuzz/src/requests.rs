@@ -8,7 +8,7 @@ use axum::http::{Request, Response, StatusCode, header};
 use bytes::{BufMut as _, BytesMut};
 use epochd::offline::init::{FirstPorts, InitOptions, on_one_host, write_seeds};
 use epochd::server::{ClientService, Server};
-use epochd::settings::{Settings, Storage, Timing};
+use epochd::settings::{NodeArgs, Settings, Storage, Timing};
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::runtime::{Builder, Runtime};
 
@@ -28,6 +28,7 @@ impl LoneNode {
         let nodes = on_one_host("127.0.0.1", 3, FirstPorts::default())?;
         let mut folders = write_seeds(folder.path(), &nodes, &InitOptions::default())?;
         let free = Some("127.0.0.1:0".to_owned());
+        let defaults: NodeArgs = serde_json::from_str(r#"{"data_dir": "."}"#)?;
         let settings = Settings {
             data_dir: folders.swap_remove(0),
             client_listen: free.clone(),
@@ -47,6 +48,7 @@ impl LoneNode {
             allow_plaintext: false,
             collector: None,
             backups: None,
+            history: defaults.settings()?.history,
             issuer_credentials: Vec::new(),
         };
         let (server, service) = runtime.block_on(async {

@@ -1,5 +1,6 @@
 //! Valid inputs of each kind, and a few that are nearly so.
 
+mod history;
 mod requests;
 
 use std::num::NonZeroU64;
@@ -83,6 +84,7 @@ pub(crate) fn all() -> Vec<Seed> {
         seed("gateway", "valid-answer", "http1 201\nlocation:/a\n\nbody"),
     ]);
     all.extend(batches());
+    all.extend(history::all());
     all.extend(requests::all());
     all
 }
@@ -323,8 +325,12 @@ fn commands_of_sessions() -> Vec<Command> {
             scope: scope(),
             session: session(),
             epoch,
+            unclaimed: false,
         }),
-        Command::Close(Close { session: session() }),
+        Command::Close(Close {
+            session: session(),
+            stalled: false,
+        }),
     ]
 }
 

@@ -101,6 +101,10 @@ fn of_grants() -> Vec<Seed> {
         "EpochService/List" "GET scopes?prefix=reports/&limit=5" ListRequest
             {"prefix": "reports/", "limit": 5};
         "EpochService/Watch" "GET watch?prefix=reports/" WatchRequest {"prefix": "reports/"};
+        "HistoryService/List" "GET history?prefix=reports/&holder=a&since_ms=7" ListHistoryRequest
+            {"prefix": "reports/", "holder": "a", "since_ms": 7};
+        "HistoryService/Checkpoint" "GET history/checkpoint" HistoryCheckpointRequest {};
+        "HistoryService/Entries" "GET history/entries?first=7" HistoryEntriesRequest {"first": 7};
         "RecordService/Put" "PUT record?scope={SCOPE}" PutRecordRequest {
             "scope": SCOPE, "epoch": 42, "session_id": id, "value": "ZHJhZnQ",
             "expected_revision": 0, "intent_id": "intent"

@@ -1,0 +1,174 @@
+//! An archive is JSON lines: a [`Head`], then one [`Entry`] a line, up to the checkpoint's size.
+
+use std::io::{self, BufRead, Read as _};
+
+use epoch_core::{Bundle, Pin, SignedBundle, Trust, TrustError, without_bom};
+use serde::de::Error as _;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::{ArchiveError, Edge, Entry, Hash, Note, origin};
+
+/// The format that this version writes and reads.
+pub const ARCHIVE_FORMAT: &str = "epochd-history-1";
+/// A head with the longest chain of bundles fits.
+const LINE_BYTES_MAX: u64 = 64 << 20;
+
+/// The first line of an archive. Nothing in it is verified yet.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Head {
+    /// [`ARCHIVE_FORMAT`].
+    pub format: String,
+    /// The log.
+    pub origin: String,
+    /// The number of the first entry.
+    pub first: u64,
+    /// The [`Edge`] before it, in base64.
+    pub edge: Vec<String>,
+    /// From a bundle that the root key signed to the one whose nodes signed the checkpoint.
+    pub bundles: Vec<String>,
+    /// The signed note of the log's end.
+    pub checkpoint: String,
+    /// The same checkpoint, as each witness has cosigned it.
+    pub witnessed: Vec<String>,
+}
+
+/// A head whose checkpoint a majority has signed.
+#[derive(Debug, Clone)]
+pub struct SignedHead {
+    /// The edge before the first entry. Only [`check_end`](Self::check_end) proves it.
+    pub start: Edge,
+    /// The checkpoint.
+    pub note: Note,
+    /// The bundle of its signers.
+    pub bundle: Bundle,
+    /// Witnesses' notes of that checkpoint.
+    pub witnessed: Vec<Note>,
+    pub(crate) chain: Vec<SignedBundle>,
+}
+
+fn malformed(why: impl ToString) -> ArchiveError {
+    ArchiveError::Head(why.to_string())
+}
+
+impl Head {
+    /// Reads the start of an archive.
+    ///
+    /// # Errors
+    /// It is unreadable, malformed or of another format.
+    pub fn read(source: impl BufRead) -> Result<Self, ArchiveError> {
+        Lines::new(source).head()
+    }
+
+    /// Verifies the chain and the checkpoint. The bundles may have expired since.
+    ///
+    /// # Errors
+    /// A part is malformed, or lacks signatures.
+    pub fn verify(&self, pin: &Pin) -> Result<SignedHead, ArchiveError> {
+        let chain = self.bundles.iter().map(|text| SignedBundle::parse(text));
+        let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(malformed)?;
+        let mut trust = Trust::new(pin.clone());
+        let adopted = trust.adopt(&chain);
+        let bundle = adopted.and(trust.bundle().cloned().ok_or(TrustError::EmptyChain));
+        let bundle = bundle.map_err(ArchiveError::Untrusted)?;
+        let note = Note::parse(&self.checkpoint);
+        let note = note.ok_or_else(|| malformed("the checkpoint is not a signed note"))?;
+        // Otherwise the keys from before a restore could sign for the log after it.
+        let own = origin(pin.cluster, bundle.terms().incarnation);
+        if own != self.origin || own != note.checkpoint.origin {
+            return Err(malformed(format!("its bundles are for the origin {own}")));
+        }
+        note.check_majority(&bundle)?;
+        let hashes: Option<_> = self.edge.iter().map(|it| Hash::parse(it)).collect();
+        let start = hashes.and_then(|hashes| Edge::new(self.first, hashes));
+        // A witness's nonsense must not spoil an archive.
+        let witnessed = self.witnessed.iter().filter_map(|it| Note::parse(it));
+        Ok(SignedHead {
+            start: start.ok_or_else(|| malformed("`edge` does not fit `first`"))?,
+            witnessed: Vec::from_iter(witnessed.filter(|it| it.checkpoint == note.checkpoint)),
+            note,
+            bundle,
+            chain,
+        })
+    }
+}
+
+impl SignedHead {
+    /// Checks the edge after the last entry.
+    ///
+    /// # Errors
+    /// It is not the checkpoint's.
+    pub fn check_end(&self, end: &Edge) -> Result<(), ArchiveError> {
+        let (found, signed) = (end.size(), self.note.checkpoint.size);
+        if found != signed {
+            return Err(ArchiveError::Count { found, signed });
+        }
+        let is_signed = end.root() == self.note.checkpoint.root;
+        is_signed.then_some(()).ok_or(ArchiveError::Root)
+    }
+}
+
+/// Parses an entry's line, and appends its leaf to a tree.
+///
+/// # Errors
+/// The line is not an entry.
+pub fn append_line<'a>(edge: &mut Edge, line: &'a [u8]) -> serde_json::Result<Entry<'a>> {
+    let entry: Entry<'_> = serde_json::from_slice(line)?;
+    // serde also reads a struct from an array. That would hide a signed entry from `jq`.
+    let mut bytes = serde_json::to_vec(&entry)?;
+    if bytes != line && serde_json::to_value(&entry)? != serde_json::from_slice::<Value>(line)? {
+        return Err(serde_json::Error::custom("its members are not an entry's"));
+    }
+    bytes.clear();
+    entry.encode(&mut bytes);
+    edge.push(&bytes);
+    Ok(entry)
+}
+
+/// The lines that are not blank, trimmed and numbered from 1.
+pub(crate) struct Lines<R> {
+    source: R,
+    number: u64,
+    line: Vec<u8>,
+}
+
+impl<R: BufRead> Lines<R> {
+    pub(crate) fn new(source: R) -> Self {
+        let (number, line) = (0, Vec::new());
+        Self {
+            source,
+            number,
+            line,
+        }
+    }
+
+    pub(crate) fn next(&mut self) -> io::Result<Option<(u64, &[u8])>> {
+        self.line.clear();
+        while without_bom(&self.line).trim_ascii().is_empty() {
+            self.line.clear();
+            self.number += 1;
+            let mut bounded = self.source.by_ref().take(LINE_BYTES_MAX);
+            if bounded.read_until(b'\n', &mut self.line)? == 0 {
+                return Ok(None);
+            }
+        }
+        Ok(Some((self.number, without_bom(&self.line).trim_ascii())))
+    }
+
+    pub(crate) fn head(&mut self) -> Result<Head, ArchiveError> {
+        #[derive(Deserialize)]
+        struct AnyHead {
+            format: String,
+        }
+        let (_, line) = self.next()?.ok_or_else(|| malformed("it is empty"))?;
+        if line.contains(&0) || str::from_utf8(line).is_err() {
+            return Err(malformed("it is compressed, or not in UTF-8"));
+        }
+        let AnyHead { format } = serde_json::from_slice(line).map_err(malformed)?;
+        match format == ARCHIVE_FORMAT {
+            true => serde_json::from_slice(line).map_err(malformed),
+            false => Err(ArchiveError::Format(format)),
+        }
+    }
+}

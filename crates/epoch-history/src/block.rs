@@ -1,0 +1,164 @@
+//! Runs of leaves, as the state machine makes them and nodes store and exchange them.
+
+use crate::{Edge, Entry, Hash};
+
+/// No block crosses a multiple of this many entries.
+pub const BLOCK_ENTRIES: u64 = 256;
+
+/// Consecutive leaves, and the edge before them. So any root within a block follows from it alone.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Block {
+    start: Edge,
+    count: u64,
+    /// Each leaf after its length: two bytes, big-endian.
+    bytes: Vec<u8>,
+}
+
+impl Block {
+    /// An empty block after `start`.
+    #[must_use]
+    pub fn new(start: Edge) -> Self {
+        Self {
+            start,
+            ..Self::default()
+        }
+    }
+
+    /// The edge before its first leaf.
+    #[must_use]
+    pub fn start(&self) -> &Edge {
+        &self.start
+    }
+
+    /// The numbers of its leaves.
+    #[must_use]
+    pub fn numbers(&self) -> std::ops::Range<u64> {
+        self.start.size()..self.start.size() + self.count
+    }
+
+    /// The size of its leaves.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Its leaves, in order.
+    pub fn leaves(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = self.bytes.as_slice();
+        std::iter::from_fn(move || {
+            let (length, after) = rest.split_first_chunk()?;
+            let leaf;
+            (leaf, rest) = after.split_at_checked(u16::from_be_bytes(*length).into())?;
+            Some(leaf)
+        })
+    }
+
+    /// Its entries, with their numbers.
+    pub fn entries(&self) -> impl Iterator<Item = (u64, Entry<'_>)> {
+        self.numbers().zip(self.leaves().map_while(Entry::decode))
+    }
+
+    /// The edge of the tree with `size` leaves, which must end within this block.
+    #[must_use]
+    pub fn edge_at(&self, size: u64) -> Edge {
+        let mut edge = self.start.clone();
+        for (_, leaf) in (edge.size()..size).zip(self.leaves()) {
+            edge.push(leaf);
+        }
+        edge
+    }
+
+    /// The part of it with these numbers.
+    #[must_use]
+    pub fn part(&self, numbers: &std::ops::Range<u64>) -> Self {
+        let mut part = Self::new(self.edge_at(numbers.start));
+        for (number, leaf) in self.numbers().zip(self.leaves()) {
+            if numbers.contains(&number) {
+                part.push(leaf);
+            }
+        }
+        part
+    }
+
+    fn push(&mut self, leaf: &[u8]) {
+        // Names and metadata are bounded, to under 3 KiB together.
+        let length = u16::try_from(leaf.len()).unwrap_or(u16::MAX);
+        self.bytes.extend(length.to_be_bytes());
+        self.bytes.extend(leaf);
+        self.count += 1;
+    }
+
+    fn is_full(&self) -> bool {
+        self.count > 0 && self.numbers().end.is_multiple_of(BLOCK_ENTRIES)
+    }
+
+    /// Appends `next` if it follows directly and this block has room. Returns whether it did.
+    pub fn absorb(&mut self, next: &Self) -> bool {
+        let fits = !self.is_full() && self.numbers().end == next.start.size();
+        if fits {
+            self.bytes.extend(&next.bytes);
+            self.count += next.count;
+        }
+        fits
+    }
+
+    /// The stored form: the edge's size (eight bytes, big-endian), its hashes, and the leaves.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = self.start.size().to_be_bytes().to_vec();
+        bytes.extend(self.start.hashes().iter().flat_map(|hash| hash.0));
+        bytes.extend(&self.bytes);
+        bytes
+    }
+
+    /// Reads the stored form. Returns `None` if it is malformed.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (size, rest) = bytes.split_first_chunk()?;
+        let size = u64::from_be_bytes(*size);
+        let (hashes, leaves) = rest.split_at_checked(32 * size.count_ones() as usize)?;
+        let hashes = hashes.as_chunks().0.iter().copied().map(Hash).collect();
+        let mut block = Self::new(Edge::new(size, hashes)?);
+        block.bytes = leaves.to_vec();
+        block.count = block.leaves().count() as u64;
+        let is_whole = block.leaves().map(|leaf| leaf.len() + 2).sum::<usize>() == leaves.len();
+        (is_whole && size % BLOCK_ENTRIES + block.count <= BLOCK_ENTRIES).then_some(block)
+    }
+}
+
+/// Adds entries to a tree, and collects them in blocks.
+#[derive(Debug, Default)]
+pub struct Appender {
+    edge: Edge,
+    blocks: Vec<Block>,
+    leaf: Vec<u8>,
+}
+
+impl Appender {
+    /// Continues the tree that has this edge.
+    #[must_use]
+    pub fn new(edge: Edge) -> Self {
+        Self {
+            edge,
+            ..Self::default()
+        }
+    }
+
+    /// Adds an entry.
+    pub fn push(&mut self, entry: &Entry<'_>) {
+        self.leaf.clear();
+        entry.encode(&mut self.leaf);
+        let block = match self.blocks.last_mut() {
+            Some(block) if !block.is_full() => block,
+            _ => self.blocks.push_mut(Block::new(self.edge.clone())),
+        };
+        block.push(&self.leaf);
+        self.edge.push(&self.leaf);
+    }
+
+    /// The new edge, and what was added.
+    #[must_use]
+    pub fn finish(self) -> (Edge, Vec<Block>) {
+        (self.edge, self.blocks)
+    }
+}

@@ -1,0 +1,39 @@
+//! Checkpoints, as c2sp.org/tlog-checkpoint defines them.
+
+use std::fmt;
+
+use epoch_core::{ClusterId, Incarnation, VerifyingKey};
+
+use crate::{Hash, NoteKey};
+
+/// The name of an incarnation's log, and of every node's key in its checkpoints. No JWS begins
+/// like it, so a checkpoint's signature cannot pass for a certificate's.
+#[must_use]
+pub fn origin(cluster: ClusterId, incarnation: Incarnation) -> String {
+    format!("epochd/{cluster}/{incarnation}")
+}
+
+/// A log's size and root. It displays as the text that is signed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The log.
+    pub origin: String,
+    /// How many entries it has.
+    pub size: u64,
+    /// Their root.
+    pub root: Hash,
+}
+
+impl fmt::Display for Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}\n{}\n{}", self.origin, self.size, self.root)
+    }
+}
+
+impl Checkpoint {
+    /// The note's line for a node's signature, if that is valid.
+    #[must_use]
+    pub fn signature_line(&self, key: &VerifyingKey, signature: &[u8]) -> Option<String> {
+        NoteKey::of_node(&self.origin, key).line(self, signature)
+    }
+}

@@ -1,0 +1,171 @@
+//! The leaves of the log.
+//!
+//! A leaf is its entry in postcard's wire format, which is positional. So never reorder or change
+//! fields or variants: a new format may only append variants.
+
+use std::borrow::Cow;
+
+use epoch_core::Position;
+use serde::{Deserialize, Serialize};
+
+/// One leaf. Times are the cluster's, in milliseconds since 1970, and never go back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Entry<'a> {
+    /// The first entry of every log. Grants that are held at this point have no `Granted` entry.
+    Begun {
+        /// When.
+        time_ms: u64,
+        /// Set after a restore.
+        backup: Option<BackupEnd>,
+    },
+    /// A grant began.
+    Granted {
+        /// When.
+        time_ms: u64,
+        /// The grant.
+        #[serde(borrow)]
+        grant: LoggedGrant<'a>,
+    },
+    /// A grant ended.
+    #[serde(borrow)]
+    Ended(EndedGrant<'a>),
+}
+
+/// Where the log of a restored backup ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupEnd {
+    /// That log's origin.
+    pub origin: String,
+    /// How many entries it had.
+    pub size: u64,
+    /// Its root, in base64.
+    pub root: String,
+    /// The backup's time.
+    pub time_ms: u64,
+}
+
+/// A grant as the log has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LoggedGrant<'a> {
+    /// The scope.
+    #[serde(borrow)]
+    pub scope: Cow<'a, str>,
+    /// The epoch.
+    pub epoch: u64,
+    /// Empty for the epoch that a revoke issues. That one ends at once, and has no `Granted` entry.
+    #[serde(borrow)]
+    pub holder: Cow<'a, str>,
+    /// Who opened the session; empty if unknown.
+    #[serde(borrow)]
+    pub principal: Cow<'a, str>,
+    /// The acquire's metadata.
+    #[serde(borrow)]
+    pub metadata: Cow<'a, str>,
+    /// Where the Raft log granted it, as its certificates say.
+    #[serde(with = "Place")]
+    pub position: Position,
+}
+
+/// Fixes the stored form of a position.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Position", deny_unknown_fields)]
+struct Place {
+    group: u32,
+    term: u64,
+    leader: u64,
+    index: u64,
+    offset: u32,
+}
+
+/// The end of a grant. It repeats the grant, whose start may have been pruned long ago.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EndedGrant<'a> {
+    /// When.
+    pub time_ms: u64,
+    /// The grant.
+    #[serde(borrow)]
+    pub grant: LoggedGrant<'a>,
+    /// Why.
+    pub cause: Cause,
+    /// The principal that revoked it; otherwise, or if unknown, empty.
+    #[serde(borrow)]
+    pub by: Cow<'a, str>,
+}
+
+/// Why a grant ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// Its holder released it.
+    Released,
+    /// Its holder closed the session.
+    Closed,
+    /// No keepalive arrived within the TTL.
+    Ttl,
+    /// Keepalives arrived, but reported no progress within the stall limit.
+    StallLimit,
+    /// Its holder gave it to another session.
+    Transferred,
+    /// An operator revoked it.
+    Revoked,
+    /// It was held in a backup that was restored.
+    Restore,
+    /// Its holder took the next epoch.
+    Reissued,
+    /// It was granted to a waiter whose caller never came back.
+    Unclaimed,
+}
+
+impl Cause {
+    /// Its public name.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Released => "released",
+            Self::Closed => "closed",
+            Self::Ttl => "ttl",
+            Self::StallLimit => "stall_limit",
+            Self::Transferred => "transferred",
+            Self::Revoked => "revoked",
+            Self::Restore => "restore",
+            Self::Reissued => "reissued",
+            Self::Unclaimed => "unclaimed",
+        }
+    }
+}
+
+/// When an epoch was granted, given a time by which it had been. The epoch rule puts the time into
+/// the epoch, and runs ahead only after 1,024 handovers of one scope in a millisecond.
+#[must_use]
+pub fn start_ms(epoch: u64, granted_by_ms: u64) -> u64 {
+    (epoch.saturating_sub(1) >> 10).min(granted_by_ms)
+}
+
+impl<'a> Entry<'a> {
+    /// When it happened.
+    #[must_use]
+    pub fn time_ms(&self) -> u64 {
+        match self {
+            Self::Begun { time_ms, .. }
+            | Self::Granted { time_ms, .. }
+            | Self::Ended(EndedGrant { time_ms, .. }) => *time_ms,
+        }
+    }
+
+    /// Appends the leaf to `bytes`.
+    pub fn encode(&self, bytes: &mut Vec<u8>) {
+        // Neither these types nor a vector can fail.
+        drop(postcard::to_io(self, bytes));
+    }
+
+    /// Reads a leaf. Returns `None` if it is malformed.
+    #[must_use]
+    pub fn decode(leaf: &'a [u8]) -> Option<Self> {
+        let (entry, rest) = postcard::take_from_bytes(leaf).ok()?;
+        rest.is_empty().then_some(entry)
+    }
+}

@@ -1,0 +1,148 @@
+//! Signed checkpoints and their keys (c2sp.org/signed-note, c2sp.org/tlog-cosignature).
+
+use std::fmt;
+
+use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use epoch_core::{Bundle, VerifyingKey};
+
+use crate::{ArchiveError, Checkpoint, Hash};
+
+/// The signature type of plain Ed25519.
+const NODE_TYPE: u8 = 1;
+/// The signature type of Ed25519 with a timestamp.
+const WITNESS_TYPE: u8 = 4;
+/// Bounds the work for one note. The standard asks for at least 16.
+const SIGNATURES_MAX: usize = 100;
+
+/// A named Ed25519 key. It displays as a verifier key: `NAME+ID+KEY`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NoteKey {
+    name: String,
+    kind: u8,
+    public: [u8; 32],
+}
+
+impl NoteKey {
+    /// A node's key for the log `origin`.
+    #[must_use]
+    pub fn of_node(origin: &str, key: &VerifyingKey) -> Self {
+        let (name, kind, public) = (origin.to_owned(), NODE_TYPE, *key.as_bytes());
+        Self { name, kind, public }
+    }
+
+    /// Reads a witness's verifier key. Some witnesses publish theirs with the plain type.
+    #[must_use]
+    pub fn of_witness(text: &str) -> Option<Self> {
+        let (name, rest) = text.split_once('+')?;
+        let bytes = STANDARD.decode(rest.split_once('+')?.1).ok()?;
+        let (&kind, public) = bytes.split_first()?;
+        let (name, public) = (name.to_owned(), public.try_into().ok()?);
+        let mut key = Self { name, kind, public };
+        let is_valid = [NODE_TYPE, WITNESS_TYPE].contains(&kind) && key.to_string() == text;
+        key.kind = WITNESS_TYPE;
+        is_valid.then_some(key)
+    }
+
+    /// Its name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn id(&self) -> [u8; 4] {
+        let named = [self.name.as_bytes(), &[b'\n', self.kind], &self.public];
+        Hash::of(&named.concat()).0.as_chunks().0[0]
+    }
+
+    fn has_signed(&self, message: &impl ToString, signature: &[u8]) -> bool {
+        let (public, message) = (
+            UnparsedPublicKey::new(&ED25519, self.public),
+            message.to_string(),
+        );
+        public.verify(message.as_bytes(), signature).is_ok()
+    }
+
+    pub(crate) fn line(&self, checkpoint: &Checkpoint, signature: &[u8]) -> Option<String> {
+        let encoded = STANDARD.encode([&self.id(), signature].concat());
+        self.has_signed(checkpoint, signature)
+            .then(|| format!("— {} {encoded}\n", self.name))
+    }
+}
+
+impl fmt::Display for NoteKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let id = u32::from_be_bytes(self.id());
+        let key = STANDARD.encode([&[self.kind][..], &self.public].concat());
+        write!(f, "{}+{id:08x}+{key}", self.name)
+    }
+}
+
+/// A checkpoint with signatures that have not been verified.
+#[derive(Debug, Clone)]
+pub struct Note {
+    /// What is signed.
+    pub checkpoint: Checkpoint,
+    /// A key's name; and its id, followed by the signature.
+    signatures: Vec<(String, Vec<u8>)>,
+}
+
+impl Note {
+    /// Returns `None` if the text is malformed, or has extension lines, which no node writes.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.split('\n');
+        let checkpoint = Checkpoint {
+            origin: lines.next()?.to_owned(),
+            size: lines.next()?.parse().ok()?,
+            root: Hash::parse(lines.next()?)?,
+        };
+        let rest = text.strip_prefix(&format!("{checkpoint}\n"))?;
+        let signatures = rest.strip_suffix('\n')?.split('\n').map(|line| {
+            let (name, bytes) = line.strip_prefix("— ")?.split_once(' ')?;
+            Some((name.to_owned(), STANDARD.decode(bytes).ok()?))
+        });
+        let signatures: Vec<_> = signatures.collect::<Option<_>>()?;
+        (signatures.len() <= SIGNATURES_MAX).then_some(Self {
+            checkpoint,
+            signatures,
+        })
+    }
+
+    fn signatures_of(&self, key: &NoteKey) -> impl Iterator<Item = &[u8]> {
+        let named = self.signatures.iter().filter(|(name, _)| *name == key.name);
+        named.filter_map(|(_, bytes)| bytes.strip_prefix(&key.id()))
+    }
+
+    /// Checks that a majority of the bundle's nodes has signed. Several keys of a node count once.
+    ///
+    /// # Errors
+    /// Too few have.
+    pub fn check_majority(&self, bundle: &Bundle) -> Result<(), ArchiveError> {
+        let signers = bundle.keys().iter().filter(|it| {
+            let key = NoteKey::of_node(&self.checkpoint.origin, &it.key);
+            let mut signatures = self.signatures_of(&key);
+            signatures.any(|signature| key.has_signed(&self.checkpoint, signature))
+        });
+        let found = bundle.nodes_among(signers.map(|it| it.key.id()));
+        let (needed, bundle) = (bundle.majority(), bundle.terms().sequence);
+        let error = ArchiveError::TooFewNodes {
+            found,
+            needed,
+            bundle,
+        };
+        (found >= needed).then_some(()).ok_or(error)
+    }
+
+    /// When this witness has cosigned it, in seconds since 1970, if it has.
+    #[must_use]
+    pub fn cosigned_s(&self, witness: &NoteKey) -> Option<u64> {
+        self.signatures_of(witness).find_map(|bytes| {
+            let (time, signature) = bytes.split_first_chunk()?;
+            let time_s = u64::from_be_bytes(*time);
+            let message = format!("cosignature/v1\ntime {time_s}\n{}", self.checkpoint);
+            witness.has_signed(&message, signature).then_some(time_s)
+        })
+    }
+}

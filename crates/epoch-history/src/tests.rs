@@ -1,0 +1,162 @@
+//! Entries, keys and archives that the tests share.
+
+mod archives;
+mod leaves;
+mod rules;
+mod series;
+mod tree;
+
+use epoch_core::{BundleKey, FirstTerms, Position, RootKey, SignedBundle, SigningKey};
+
+use crate::*;
+
+type Entries = Vec<Entry<'static>>;
+
+/// The `count`th grant of a scope in one millisecond.
+fn grant(scope: &str, time_ms: u64, count: u32) -> LoggedGrant<'static> {
+    LoggedGrant {
+        scope: scope.to_owned().into(),
+        epoch: (time_ms << 10) + u64::from(count),
+        holder: "h".into(),
+        principal: "p".into(),
+        metadata: "é\n".into(),
+        position: Position {
+            group: 0,
+            term: 2,
+            leader: 3,
+            index: time_ms,
+            offset: count,
+        },
+    }
+}
+
+fn begun(backup: Option<BackupEnd>) -> Entry<'static> {
+    Entry::Begun { time_ms: 1, backup }
+}
+
+fn granted(time_ms: u64, grant: &LoggedGrant<'static>) -> Entry<'static> {
+    let grant = grant.clone();
+    Entry::Granted { time_ms, grant }
+}
+
+fn end(time_ms: u64, grant: &LoggedGrant<'static>, cause: Cause) -> EndedGrant<'static> {
+    let (grant, by) = (grant.clone(), "o".into());
+    EndedGrant {
+        time_ms,
+        grant,
+        cause,
+        by,
+    }
+}
+
+fn ended(time_ms: u64, grant: &LoggedGrant<'static>) -> Entry<'static> {
+    Entry::Ended(end(time_ms, grant, Cause::Revoked))
+}
+
+/// A valid log in which a scope is granted and ended in turn.
+fn log(scope: &str, size: usize) -> Entries {
+    let pair = |at| [granted, ended].map(|entry| entry(at, &grant(scope, at, 1)));
+    let all = [begun(None)].into_iter().chain((1..).flat_map(pair));
+    all.take(size).collect()
+}
+
+fn appended(entries: &[Entry<'_>]) -> (Edge, Vec<Block>) {
+    let mut appender = Appender::default();
+    entries.iter().for_each(|entry| appender.push(entry));
+    appender.finish()
+}
+
+fn key(seed: u8) -> SigningKey {
+    SigningKey::from_seed(&[seed; 32]).unwrap()
+}
+
+/// The last digit of a key's seed is its node.
+fn keys(seeds: &[u8]) -> Vec<BundleKey> {
+    Vec::from_iter(seeds.iter().map(|seed| BundleKey {
+        node: (seed % 10).into(),
+        key: key(*seed).verifying_key().clone(),
+        since_s: 0,
+    }))
+}
+
+fn root(incarnation: u8) -> RootKey {
+    let id = |last| format!("018f4d1c-0000-7000-8000-00000000000{last}");
+    let (cluster, incarnation) = (id(0).parse().unwrap(), id(incarnation).parse().unwrap());
+    RootKey::from_seed(cluster, incarnation, &[100; 32]).unwrap()
+}
+
+/// Signs any entries. Its bundles expired in 1970.
+#[derive(Clone)]
+struct Signers {
+    origin: String,
+    chain: Vec<SignedBundle>,
+    seeds: Vec<u8>,
+}
+
+impl Signers {
+    fn of(incarnation: u8) -> Self {
+        let root = root(incarnation);
+        let terms = FirstTerms {
+            issued_at_s: 0,
+            lifetime_s: 60,
+            max_age_s: 1,
+        };
+        Self {
+            origin: origin(root.pin().cluster, root.incarnation()),
+            chain: vec![root.sign_first(terms, keys(&[1, 11, 2, 3])).unwrap()],
+            seeds: vec![1, 2],
+        }
+    }
+
+    fn with(&self, seeds: &[u8]) -> Self {
+        Self {
+            seeds: seeds.to_vec(),
+            ..self.clone()
+        }
+    }
+
+    fn head(&self, log: &[Entry<'_>], first: usize) -> Head {
+        let (start, end) = (appended(&log[..first]).0, appended(log).0);
+        let (origin, size, root) = (self.origin.clone(), end.size(), end.root());
+        let checkpoint = Checkpoint { origin, size, root };
+        let lines = String::from_iter(self.seeds.iter().map(|seed| {
+            let signature = key(*seed).sign_bytes(checkpoint.to_string().as_bytes());
+            checkpoint
+                .signature_line(key(*seed).verifying_key(), &signature)
+                .unwrap()
+        }));
+        Head {
+            format: ARCHIVE_FORMAT.to_owned(),
+            origin: self.origin.clone(),
+            first: start.size(),
+            edge: start.hashes().iter().map(Hash::to_string).collect(),
+            bundles: self.chain.iter().map(SignedBundle::to_text).collect(),
+            checkpoint: format!("{checkpoint}\n{lines}"),
+            witnessed: Vec::new(),
+        }
+    }
+
+    fn archive(&self, log: &[Entry<'_>], first: usize) -> String {
+        let mut lines = vec![serde_json::to_string(&self.head(log, first)).unwrap()];
+        lines.extend(
+            log[first..]
+                .iter()
+                .map(|it| serde_json::to_string(it).unwrap()),
+        );
+        lines.join("\n") + "\n"
+    }
+}
+
+fn archive(log: &[Entry<'_>], first: usize) -> String {
+    Signers::of(1).archive(log, first)
+}
+
+fn verify(archives: &[&str]) -> Result<Vec<AuditedLog>, String> {
+    audit(&root(1).pin(), archives, |it| Ok(it.as_bytes())).map_err(|(_, why)| why.to_string())
+}
+
+#[track_caller]
+fn fails(archives: &[&str], part: &str) {
+    let why = verify(archives).map(drop).unwrap_err();
+    assert!(why.contains(part), "{why}");
+}

@@ -1,0 +1,83 @@
+//! The auditor's commands: `history export`, `history verify` and `history keys`.
+
+mod export;
+mod verify;
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+
+use epoch_history::{ArchiveError, NoteKey, origin};
+use serde_json::json;
+
+use crate::args::Globals;
+use crate::chain::SuppliedChain;
+use crate::exit::{CliError, CliResult};
+use crate::files;
+use crate::output::aligned;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ArchiveCommand {
+    /// Write an archive of the history, signed by a majority of the nodes. Needs `read` on all scopes.
+    Export(export::ExportArgs),
+    /// Check archives offline: signatures, consistency, rising epochs and one holder at a time.
+    Verify(Box<verify::VerifyArgs>),
+    /// Print the log's origin and the nodes' verifier keys, for a witness.
+    Keys,
+}
+
+impl ArchiveCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        match self {
+            Self::Export(args) => Box::pin(args.run(cli)).await,
+            Self::Verify(args) => args.run(cli),
+            Self::Keys => keys(cli).await,
+        }
+    }
+}
+
+async fn keys(cli: &Globals) -> CliResult {
+    let chain = SuppliedChain::fetch(&cli.client()?, 0).await?;
+    let none = || CliError::unavailable("the cluster has no trust bundle yet", "try again");
+    let bundle = chain.bundles.last().ok_or_else(none)?.bundle();
+    let origin = origin(bundle.terms().cluster, bundle.terms().incarnation);
+    let (mut rows, mut keys) = (vec![["origin".to_owned(), origin.clone()]], Vec::new());
+    for it in bundle.keys() {
+        let key = NoteKey::of_node(&origin, &it.key).to_string();
+        keys.push(json!({"node": it.node, "kid": it.key.id().to_string(), "key": key}));
+        rows.push([format!("node {}", it.node), key]);
+    }
+    let json = json!({"origin": origin, "keys": keys});
+    cli.printer.result(&json, || aligned(rows))
+}
+
+/// Opens an archive, or stdin for `-`.
+fn open(path: &Path) -> CliResult<File> {
+    let opened = match path == Path::new("-") {
+        true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+        false => File::open(path),
+    };
+    opened.map_err(|error| files::unreadable("archive", path.display(), &error))
+}
+
+fn failed(path: &Path, error: &ArchiveError) -> CliError {
+    use ArchiveError as E;
+    let next_step = match error {
+        E::Unreadable(error) => return files::unreadable("archive", path.display(), error),
+        E::Head(_) | E::Line { .. } => "give it as `epochctl history export` wrote it",
+        E::Format(_) => "use a newer epochctl",
+        E::Shortened { .. } | E::OtherChain(_) => {
+            "give the archives oldest first. If you did, keep them as evidence of a rollback or forgery"
+        }
+        E::Forked(_) | E::OtherBackup(_) => {
+            "keep the archives as evidence: the cluster's disks were rolled back, or keys were stolen"
+        }
+        E::Hole { .. } | E::Unrelated => {
+            "add the missing archive, or verify the archives before this one separately"
+        }
+        E::Rule { .. } => "keep it as evidence, and report it",
+        _ => "do not rely on it",
+    };
+    CliError::local(format!("{}: {error}", path.display()), next_step)
+}

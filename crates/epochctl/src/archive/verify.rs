@@ -1,0 +1,171 @@
+//! `history verify`.
+
+use std::fs::File;
+use std::io::{self, BufReader, Seek as _};
+use std::path::{Path, PathBuf};
+
+use epoch_core::{Pin, trimmed};
+use epoch_history::{AuditedLog, BackupEnd, NoteKey, audit};
+use serde::Serialize;
+use serde_json::json;
+
+use super::{failed, open};
+use crate::args::Globals;
+use crate::chain::SuppliedChain;
+use crate::exit::{CliError, CliResult};
+use crate::output::{aligned, joined};
+use crate::times::rfc3339;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct VerifyArgs {
+    /// The archives, oldest first. `-` is stdin.
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// The cluster and its root key, as `key pin` prints them.
+    #[arg(long)]
+    pin: Pin,
+    /// Demand that this witness has cosigned each log's last archive. Repeatable.
+    #[arg(long, value_name = "VKEY", value_parser = witness_key)]
+    witness: Vec<NoteKey>,
+    /// Demand that current keys have signed the last archive. The file is from `key bundle`.
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<String>,
+}
+
+fn witness_key(text: &str) -> Result<NoteKey, &'static str> {
+    NoteKey::of_witness(trimmed(text)).ok_or("give the witness's Ed25519 verifier key, NAME+ID+KEY")
+}
+
+impl VerifyArgs {
+    pub(super) fn run(self, cli: &Globals) -> CliResult {
+        let current = self
+            .bundle
+            .as_deref()
+            .map(SuppliedChain::read)
+            .transpose()?;
+        let current = current.map(|chain| chain.trust(&self.pin)).transpose()?;
+        let sources = self.files.iter().map(|path| Source::new(path));
+        let sources: Vec<_> = sources.collect::<CliResult<_>>()?;
+        let logs = audit(&self.pin, &sources, Source::open);
+        let logs = logs.map_err(|(source, error)| failed(source.path, &error))?;
+        if let Some((bundle, last)) = current.as_ref().and_then(|it| it.bundle()).zip(logs.last()) {
+            last.head.note.check_majority(bundle).map_err(|error| {
+                let message = format!("the last archive's keys are not current: {error}");
+                CliError::local(message, "export a new archive, and give it last")
+            })?;
+        }
+        let logs = logs.iter().map(|log| LogReport::of(log, &self.witness));
+        let logs: Vec<_> = logs.collect::<CliResult<_>>()?;
+        let text = || joined(logs.iter().map(LogReport::text), "\n\n");
+        cli.printer.result(&json!({"logs": logs}), text)
+    }
+}
+
+/// An archive that can be read twice. A file is not kept open: there may be thousands.
+struct Source<'a> {
+    path: &'a Path,
+    /// What a pipe has delivered.
+    copy: Option<File>,
+}
+
+impl<'a> Source<'a> {
+    fn new(path: &'a Path) -> CliResult<Self> {
+        let mut given = open(path)?;
+        let is_pipe = path == Path::new("-") || given.stream_position().is_err();
+        let copy = is_pipe.then(|| {
+            let mut copy = tempfile::tempfile()?;
+            io::copy(&mut given, &mut copy).map(|_| copy)
+        });
+        let copy = copy.transpose().map_err(|error| {
+            let message = format!(
+                "cannot make a temporary copy of {}: {error}",
+                path.display()
+            );
+            CliError::local(message, "give a file, or set TMPDIR to a folder with room")
+        })?;
+        Ok(Self { path, copy })
+    }
+
+    fn open(&self) -> io::Result<BufReader<File>> {
+        let copy = self.copy.as_ref();
+        let mut file = copy.map_or_else(|| File::open(self.path), File::try_clone)?;
+        file.rewind().map(|()| BufReader::new(file))
+    }
+}
+
+/// What was proved of one log. The names are stable.
+#[derive(Serialize)]
+struct LogReport<'a> {
+    origin: &'a str,
+    first: u64,
+    size: u64,
+    root: String,
+    since_ms: Option<u64>,
+    until_ms: Option<u64>,
+    bundle_sequence: u64,
+    backup: Option<&'a BackupEnd>,
+    lost_entries: Option<u64>,
+    cosignatures: Vec<Cosignature<'a>>,
+}
+
+#[derive(Serialize)]
+struct Cosignature<'a> {
+    witness: &'a str,
+    time_ms: u64,
+}
+
+impl<'a> LogReport<'a> {
+    fn of(log: &'a AuditedLog, witnesses: &'a [NoteKey]) -> CliResult<Self> {
+        let (origin, (since_ms, until_ms)) = (&log.end().origin, log.period_ms.unzip());
+        let cosignatures = witnesses.iter().map(|key| {
+            let (witness, mut notes) = (key.name(), log.head.witnessed.iter());
+            let time_s = notes.find_map(|it| it.cosigned_s(key)).ok_or_else(|| {
+                CliError::local(
+                    format!("{witness} has not cosigned the last archive of {origin}"),
+                    "check its key, see in `epochctl status` whether it refuses, and add a newer archive",
+                )
+            })?;
+            let time_ms = time_s.saturating_mul(1_000);
+            Ok(Cosignature { witness, time_ms })
+        });
+        Ok(Self {
+            origin,
+            first: log.first,
+            size: log.end().size,
+            root: log.end().root.to_string(),
+            since_ms,
+            until_ms,
+            bundle_sequence: log.head.bundle.terms().sequence,
+            backup: log.backup.as_ref(),
+            lost_entries: log.lost,
+            cosignatures: cosignatures.collect::<CliResult<_>>()?,
+        })
+    }
+
+    fn text(&self) -> String {
+        let (first, count, bundle) = (self.first, self.size - self.first, self.bundle_sequence);
+        let mut rows = vec![
+            ("verified", self.origin.to_owned()),
+            ("entries", format!("{count}, from number {first}")),
+            ("root", self.root.clone()),
+            ("signed", format!("by a majority of bundle {bundle}")),
+        ];
+        rows.extend(self.since_ms.map(|ms| ("first entry", rfc3339(ms))));
+        rows.extend(self.until_ms.map(|ms| ("last entry", rfc3339(ms))));
+        for Cosignature { witness, time_ms } in &self.cosignatures {
+            rows.push(("cosigned", format!("by {witness} at {}", rfc3339(*time_ms))));
+        }
+        if let Some(backup) = self.backup {
+            let (origin, time) = (&backup.origin, rfc3339(backup.time_ms));
+            let lost = match self.lost_entries {
+                Some(count) => format!("{count} of that log's archived entries"),
+                None => "unknown without that log's archives".to_owned(),
+            };
+            rows.extend([
+                ("restored", format!("from {origin} as of {time}")),
+                ("lost", lost),
+            ]);
+        }
+        aligned(rows.into_iter().map(|(name, it)| [name.to_owned(), it]))
+    }
+}
