@@ -50,7 +50,8 @@ pub struct Watch {
     watched: Watched,
     /// Everything up to here has been received.
     after: Option<Cursor>,
-    received: VecDeque<Event>,
+    /// Each with its cause.
+    received: VecDeque<(Event, Option<String>)>,
     stream: Option<(Arc<RemoteNode>, OpenWatchStream)>,
     opening: Option<(Arc<RemoteNode>, OpeningStream)>,
     /// When the wait for the stream's next answer began.
@@ -89,6 +90,12 @@ impl Watch {
     /// after that list's cursor. Unavailable if no node answered within a call's deadline: calling
     /// again resumes the watch. Any other refusal.
     pub async fn next(&mut self) -> Result<Event, Error> {
+        Ok(self.next_with_cause().await?.0)
+    }
+
+    /// As [`next`](Self::next), with the cause for which the epoch [`Event::ended`] has ended, such
+    /// as `ttl` or `stall_limit`. A cluster below format 3 gives none.
+    pub async fn next_with_cause(&mut self) -> Result<(Event, Option<String>), Error> {
         loop {
             if let Some(event) = self.received.pop_front() {
                 return Ok(event);
@@ -201,14 +208,17 @@ impl Watch {
 
     /// Queues an answer's new events. A lagging node never moves the cursor back.
     fn accept(&mut self, answer: v1::WatchResponse) -> Result<(), String> {
-        let events = answer.events.into_iter().map(Event::from_wire);
+        let events = answer.events.into_iter().map(|mut event| {
+            let cause = event.cause.take();
+            Event::from_wire(event).map(|event| (event, cause))
+        });
         let events = events.collect::<Result<Vec<_>, _>>()?;
         let cursor: Cursor = wire::parse(&answer.cursor)?;
         let before = self.after;
-        for event in events {
+        for (event, cause) in events {
             if self.after < Some(event.cursor) {
                 self.after = Some(event.cursor);
-                self.received.push_back(event);
+                self.received.push_back((event, cause));
             }
         }
         self.after = self.after.max(Some(cursor));

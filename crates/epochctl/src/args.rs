@@ -17,8 +17,9 @@ pub(crate) use self::globals::Globals;
 pub(crate) use self::session_id::{Redacted, SessionFlag, SessionPositional};
 pub(crate) use self::usage_error::usage_error;
 use crate::{
-    acquire, audit, backup, bench, cluster, drill, git, grant, guard, held, identity, key, member,
-    object, permission, proof, record, run, scope, session, statement, verify, watch,
+    acquire, audit, backup, bench, cluster, drill, explain, git, grant, guard, held, history,
+    identity, key, member, object, permission, proof, record, run, scope, session, statement,
+    verify, watch,
 };
 
 /// The longest TTL, stall limit, wait or lock delay.
@@ -69,6 +70,10 @@ pub(crate) enum CtlCommand {
     List(scope::ListArgs),
     /// Print grant events, one a line, until interrupted.
     Watch(watch::WatchArgs),
+    /// Show who held a scope, and why each grant ended.
+    History(Box<history::HistoryArgs>),
+    /// Say where a certificate came from, and what became of its grant.
+    Explain(Box<explain::ExplainArgs>),
     /// Write, read and delete a scope's record.
     #[command(subcommand)]
     Record(record::RecordCommand),

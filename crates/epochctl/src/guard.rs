@@ -13,7 +13,7 @@ use epoch_core::Scope;
 use epoch_guard::postgres::{STEPS, Schema, VERSION};
 use serde_json::{Value, json};
 
-use self::database::DatabaseArgs;
+pub(crate) use self::database::DatabaseArgs;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{or_dash, table};

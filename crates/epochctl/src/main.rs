@@ -4,6 +4,7 @@
 //! The exit codes are in [`exit`].
 
 mod acquire;
+mod archive;
 mod args;
 mod audit;
 mod backup;
@@ -13,11 +14,13 @@ mod cluster;
 mod drill;
 mod escape;
 mod exit;
+mod explain;
 mod files;
 mod git;
 mod grant;
 mod guard;
 mod held;
+mod history;
 mod identity;
 mod key;
 mod local_run;
@@ -97,6 +100,8 @@ async fn dispatch(cli: &Globals, command: CtlCommand) -> CliResult<ExitCode> {
         CtlCommand::Get(args) => args.run(cli).await?,
         CtlCommand::List(args) => args.run(cli).await?,
         CtlCommand::Watch(args) => args.run(cli).await?,
+        CtlCommand::History(args) => Box::pin(args.run(cli)).await?,
+        CtlCommand::Explain(args) => Box::pin(args.run(cli)).await?,
         CtlCommand::Record(command) => command.run(cli).await?,
         CtlCommand::Permission(command) => command.run(cli).await?,
         CtlCommand::Identity(command) => command.run(cli).await?,

@@ -1,10 +1,13 @@
 //! Parsing and printing times and durations.
 
+mod typed;
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use chrono::{DateTime, FixedOffset};
 use epoch_core::Epoch;
 use epoch_proto::duration;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
 
 use crate::output::or_dash;
 
@@ -52,12 +55,27 @@ pub(crate) fn seconds(seconds: u64) -> String {
 /// Parses RFC 3339, also with a space for the `T`, into milliseconds since 1970. A time without an
 /// offset is UTC.
 pub(crate) fn parse_ms(text: &str) -> Result<u64, String> {
-    let text = text.trim();
-    let time = text.parse::<DateTime<FixedOffset>>();
-    let time = time.or_else(|error| format!("{text}Z").parse().map_err(|_also| error));
-    time.map(|time| ms_of(time.into())).map_err(|error| {
-        format!("{error}; write a time as in 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00")
+    let is_dated = jiff::fmt::strtime::BrokenDownTime::parse_prefix("%F", text.trim()).is_ok();
+    let time = typed::parse(text, &Timestamp::now().to_zoned_datetime(TimeZone::UTC));
+    time.ok().filter(|_| is_dated).ok_or_else(|| {
+        "write a time as in 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00".to_owned()
     })
+}
+
+/// Parses a past time as people type it, into milliseconds since 1970. Without a zone, it is local.
+pub(crate) fn typed_ms(text: &str) -> Result<u64, String> {
+    typed::parse(text, &ZonedDateTime::now())
+}
+
+/// RFC 3339 in this machine's zone.
+pub(crate) fn local(ms: u64) -> String {
+    let time = Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(i64::MAX));
+    match time.map(|time| (time, TimeZone::system().to_offset(time))) {
+        Ok((time, offset)) if offset.seconds() != 0 => {
+            format!("{:.3}", time.display_with_offset(offset))
+        }
+        _ => rfc3339(ms),
+    }
 }
 
 pub(crate) fn rfc3339(ms: u64) -> String {
@@ -71,7 +89,16 @@ pub(crate) fn rfc3339(ms: u64) -> String {
 
 /// A time, and its distance from `now_ms`.
 pub(crate) fn moment(ms: u64, now_ms: u64) -> String {
-    let (time, distance) = (rfc3339(ms), seconds(ms.abs_diff(now_ms) / 1_000));
+    with_distance(&rfc3339(ms), ms, now_ms)
+}
+
+/// As [`moment`], in this machine's zone.
+pub(crate) fn local_moment(ms: u64, now_ms: u64) -> String {
+    with_distance(&local(ms), ms, now_ms)
+}
+
+fn with_distance(time: &str, ms: u64, now_ms: u64) -> String {
+    let distance = seconds(ms.abs_diff(now_ms) / 1_000);
     match ms <= now_ms {
         true => format!("{time} ({distance} ago)"),
         false => format!("{time} (in {distance})"),

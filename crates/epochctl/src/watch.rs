@@ -48,10 +48,15 @@ impl WatchArgs {
         let opened = client.watch(watched, self.after).await;
         let mut watch = opened.map_err(|error| watch_error(error, &prefix, None))?;
         loop {
-            let event = watch.next().await;
-            let event = event.map_err(|error| watch_error(error, &prefix, watch.cursor()))?;
-            let text = event_text(&event);
-            if !cli.printer.line(&v1::Event::from(event), text).await? {
+            let event = watch.next_with_cause().await;
+            let (event, cause) =
+                event.map_err(|error| watch_error(error, &prefix, watch.cursor()))?;
+            let text = event_text(&event, cause.as_deref());
+            let json = v1::Event {
+                cause,
+                ..event.into()
+            };
+            if !cli.printer.line(&json, text).await? {
                 return Ok(());
             }
         }
@@ -76,7 +81,7 @@ fn watch_error(error: Error, prefix: &str, cursor: Option<Cursor>) -> CliError {
     ))
 }
 
-fn event_text(event: &Event) -> String {
+fn event_text(event: &Event, cause: Option<&str>) -> String {
     let (time, epoch) = (times::rfc3339(event.time_ms), event.epoch);
     let mut line = format!("{time}  {:<11}  {epoch}  {}", event.kind, event.scope);
     if let Some(holder) = &event.holder {
@@ -84,6 +89,9 @@ fn event_text(event: &Event) -> String {
     }
     if let Some(ended) = event.ended.filter(|ended| *ended != epoch) {
         line += &format!("  (ended {ended})");
+    }
+    if let Some(cause) = cause {
+        line += &format!("  (cause {cause})");
     }
     line
 }

@@ -1,5 +1,6 @@
 //! `epochctl` against a running cluster: each command's flags, result and exit codes.
 
+mod history;
 mod records;
 mod sessions;
 mod usage;

@@ -18,7 +18,11 @@ pub(crate) fn usage_error(mut error: clap::Error) -> ExitCode {
     }
     let args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());
     let line = args.collect::<Vec<_>>().join(" ");
-    let is_harmless = session_ids(&line).next().is_none() && !line.contains(escape::is_unsafe);
+    let is_harmless = session_ids(&line)
+        .chain(database_urls(&line))
+        .next()
+        .is_none()
+        && !line.contains(escape::is_unsafe);
     if is_harmless || !error.use_stderr() {
         error.exit()
     }
@@ -44,9 +48,16 @@ fn session_ids(line: &str) -> impl Iterator<Item = &str> {
     parts.filter(|part| part.parse::<SessionId>().is_ok())
 }
 
-/// The error's text without the session ids of the command `line`.
+/// They may hold a password.
+fn database_urls(line: &str) -> impl Iterator<Item = &str> {
+    line.split(' ')
+        .filter(|word| word.starts_with("postgres") && word.contains("://"))
+}
+
+/// The error's text without the session ids and database URLs of the command `line`.
 fn redacted(error: &clap::Error, line: &str) -> String {
     let text = error.render().to_string();
+    let text = database_urls(line).fold(text, |text, url| text.replace(url, "<a database URL>"));
     session_ids(line).fold(text, |text, id| text.replace(id, "<a session id>"))
 }
 

@@ -1,16 +1,19 @@
 //! `status`: whether the cluster is healthy, and what to do, on one screen.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_client::{Client, Error};
 use epoch_core::Reason;
 use epoch_proto::health::{self, ClockSummary};
 use epoch_proto::v1;
+use indicatif::BinaryBytes;
 
 use super::removal::Removal;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{aligned, joined, or_dash, table};
+use crate::times;
 
 const SCREEN_COLUMNS: usize = 80;
 /// How long the leader has to give its own view. Followers still name one that has just failed.
@@ -131,8 +134,36 @@ fn facts(status: &v1::StatusResponse) -> String {
     rows.extend([
         ("round trips", of_nodes(|node| node.round_trip_us)),
         ("flushes", of_nodes(|node| node.flush_us)),
+        ("versions", versions(&status.nodes)),
+        ("history", history(status.history.as_ref())),
     ]);
+    if let Some(history) = &status.history {
+        rows.push((
+            "history since",
+            times::moment(history.since_ms, times::now_ms()),
+        ));
+    }
     aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
+}
+
+fn versions(nodes: &[v1::Node]) -> String {
+    let mut by_version = BTreeMap::<_, Vec<_>>::new();
+    for node in nodes {
+        let version = node.version.as_deref().unwrap_or("unknown");
+        by_version.entry(version).or_default().push(node.id);
+    }
+    let group = |(version, ids)| format!("node {}: {version}", joined(ids, ", "));
+    joined(by_version.into_iter().map(group), "; ")
+}
+
+fn history(history: Option<&v1::HistoryStatus>) -> String {
+    let Some(it) = history else {
+        return "none; it needs `epochctl version raise --to 3`".to_owned();
+    };
+    let (entries, size, max) = (it.entries, BinaryBytes(it.bytes), BinaryBytes(it.bytes_max));
+    let full = if it.full { ", full" } else { "" };
+    let fetching = if it.fetching { ", fetching" } else { "" };
+    format!("{entries} entries, {size} of {max}{full}{fetching}")
 }
 
 /// If the table is too wide, a host that repeats the client address's is left out.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use epoch_core::{Reason, error_chain};
 use epoch_guard::postgres::{
-    GuardError, PostgresGuard, Schema, SqlRefusal, VERSION, connect_options,
+    GuardError, PostgresGuard, RefusalRecord, Schema, SqlRefusal, VERSION, connect_options,
 };
 use serde_json::Value;
 use sqlx::postgres::{PgConnectOptions, PgRow};
@@ -36,6 +36,31 @@ pub(super) struct GuardConnection {
 }
 
 impl DatabaseArgs {
+    pub(crate) fn new(url: &str, schema: &Schema) -> Self {
+        let (database, schema) = (url.to_owned(), schema.clone());
+        Self { database, schema }
+    }
+
+    /// The database's name and its latest refusals, newest first.
+    pub(crate) async fn refusals(
+        &self,
+        cli: &Globals,
+        limit: u64,
+    ) -> CliResult<(String, Vec<RefusalRecord>)> {
+        let mut connection = self.open(cli).await?;
+        let reading = async {
+            let guard = connection.guard();
+            let found = guard.refusals(&mut connection.driver, None, limit).await?;
+            let name = connection.json("SELECT to_jsonb(current_database())", &[]);
+            Ok((super::cell(&name.await?), found))
+        };
+        let read = tokio::time::timeout(cli.deadline, reading).await;
+        read.map_err(|_elapsed| {
+            let message = "PostgreSQL has not listed its refusals within --deadline";
+            CliError::unavailable(message, "look for a lock in pg_stat_activity")
+        })?
+    }
+
     /// Of several hosts, it takes the first that accepts writes. They share the deadline.
     pub(super) async fn open(&self, cli: &Globals) -> CliResult<GuardConnection> {
         let hosts = connect_options(&self.database).map_err(|why| {

@@ -46,14 +46,18 @@ async fn a_watch_prints_a_line_for_each_event_until_a_signal_or_its_reader_ends_
     // As under `nohup`, a hangup stays ignored.
     watch.signal(Signal::HUP)?;
     shell.json("revoke w/1").await?;
-    ensure!(next_line(&mut lines).await?.contains(r#""revoked""#));
+    ensure!(
+        next_line(&mut lines)
+            .await?
+            .contains(r#""cause":"revoked""#)
+    );
     watch.signal(Signal::INT)?;
     watch.output().await?.exits(0, &[])?;
 
     let mut watch = shell.spawn(format!("watch w/1 --after {}", text(&granted, "cursor")?))?;
     let line = next_line(&mut watch.lines()?).await?;
     ensure!(
-        line.contains("  revoked ") && line.contains("w/1"),
+        line.contains("  revoked ") && line.contains("w/1") && line.ends_with("(cause revoked)"),
         "{line}"
     );
     // The reader is gone, so the next event ends the watch.
