@@ -11,9 +11,9 @@ function element(id) {
   return found;
 }
 
-const overview = element('overview');
+const content = element('content');
 const pause = element('pause');
-const url = overview.dataset.events ?? '';
+const url = content.dataset.events ?? '';
 const title = document.title;
 
 /** @type {EventSource | undefined} */
@@ -99,7 +99,7 @@ function connect() {
   opened.addEventListener('overview', (event) => {
     const wanted = document.createElement('template');
     wanted.innerHTML = String(event.data);
-    patch(overview, wanted.content);
+    patch(content, wanted.content);
     updated = new Date();
     showState('');
     expectEvent();

@@ -7,7 +7,8 @@ import type { Cluster } from './cluster.js';
 export const SCOPES = 10_000;
 export const EVENTS_PER_SECOND = 100;
 /** Markup, and nothing to break a line at. */
-export const HOSTILE_SCOPE = `x/<img src=x onerror=alert(1)><script>alert(2)</script>${'w'.repeat(400)}`;
+export const HOSTILE_SCOPE = `x/<img src=x onerror=alert(1)><script>alert(2)</script>${'w'.repeat(457)}`;
+export const ODD_SCOPES = ['..', 'x/../ a+b?c=%2F&page=#d ', 'שלום/עולם-1', HOSTILE_SCOPE];
 
 const WORKERS = 50;
 
@@ -21,7 +22,7 @@ function invoice(number: number): string {
 }
 
 export async function fill(cluster: Cluster): Promise<void> {
-  cluster.epochctl('permission', 'grant', 'ops', '--all', '--verbs=operate,read,acquire');
+  cluster.epochctl('permission', 'grant', 'ops', '--all', '--verbs=operate,read,acquire,revoke');
   const sessions: string[] = [];
   for (let n = 1; n <= 8; n++) sessions.push(await open(cluster, `biller-${n}`));
   // Interleaved, so that neighbours have different holders.
@@ -31,8 +32,9 @@ export async function fill(cluster: Cluster): Promise<void> {
     const session_id = sessions[call % sessions.length];
     await cluster.call('/v1/acquire-many', { scopes, session_id, request_id: 1 + call * 64 });
   }
-  const [session_id] = sessions;
-  await cluster.call('/v1/acquire', { scope: HOSTILE_SCOPE, session_id, request_id: 100_000 });
+  const session_id = await open(cluster, HOSTILE_SCOPE.slice(0, 252));
+  const metadata = `\u202e\r\n${HOSTILE_SCOPE}`;
+  await cluster.call('/v1/acquire-many', { scopes: ODD_SCOPES, session_id, request_id: 1, metadata });
   for (const [n, number] of [3, 3, 3, 3, 7, 7, 420].entries()) {
     const session_id = await open(cluster, `audit-${n}`);
     const request = { scope: invoice(number), session_id, request_id: 1 };

@@ -7,7 +7,9 @@ import { type BrowserContextOptions, type Page, chromium } from 'playwright-core
 
 import { flaws, pageBytes, tasksDuring, updates } from './checks.js';
 import { Cluster, setting } from './cluster.js';
-import { Churn, EVENTS_PER_SECOND, HOSTILE_SCOPE, SCOPES, fill } from './load.js';
+import { Churn, EVENTS_PER_SECOND, HOSTILE_SCOPE, ODD_SCOPES, SCOPES, fill } from './load.js';
+import { proxyFor } from './proxy.js';
+import { LONG_HOLDER, STORY, STORY_SCOPE, playStory } from './story.js';
 
 const TASK_MS_MAX = 50;
 const PAGE_BYTES_MAX = 200_000;
@@ -33,13 +35,13 @@ async function step(name: string, work: () => Promise<void>): Promise<void> {
   }
 }
 
-/** Opens node 2's page, which is a follower's, in a new browser profile. */
-async function visit(options: BrowserContextOptions = {}): Promise<Page> {
+/** Opens a page in a new browser profile. Node 2 is a follower. */
+async function visit(options: BrowserContextOptions = {}, url = cluster.pageUrl(2)): Promise<Page> {
   const page = await browser.newPage({ viewport: DESKTOP, ...options });
   page.on('pageerror', (error) => incidents.push(error.message));
   page.on('dialog', (dialog) => incidents.push(`dialog ${dialog.message()}`));
   page.on('console', (line) => line.text().includes('Content Security Policy') && incidents.push(line.text()));
-  await page.goto(cluster.pageUrl(2));
+  await page.goto(url);
   return page;
 }
 
@@ -56,10 +58,24 @@ async function filter(page: Page, prefix: string): Promise<void> {
   await page.waitForURL((url) => url.searchParams.get('prefix') === prefix);
 }
 
-/** Saves screenshots, and looks for flaws: on a desktop in both colour schemes, and on a phone. */
+async function lookUp(page: Page, scope: string): Promise<void> {
+  await page.getByLabel('Scope name').fill(scope);
+  await page.getByRole('button', { name: 'Look up' }).click();
+  await page.waitForURL((url) => url.searchParams.get('scope') === scope);
+}
+
+/** The ids of the sections on a phone, from the top. */
+async function orderOnPhone(page: Page): Promise<string> {
+  await page.setViewportSize(PHONE);
+  const tops = await page.locator('section').evaluateAll((all) => all.map((it) => ({ id: it.id, y: it.getBoundingClientRect().y })));
+  return tops.sort((a, b) => a.y - b.y).map(({ id }) => id).join(' ');
+}
+
+/** Saves screenshots, and looks for flaws: on a phone and a desktop, in both colour schemes. */
 async function inspect(page: Page, name: string): Promise<void> {
   for (const [view, viewport, colorScheme] of [
     ['phone', PHONE, 'light'],
+    ['phone-dark', PHONE, 'dark'],
     ['dark', DESKTOP, 'dark'],
     ['desktop', DESKTOP, 'light'],
   ] as const) {
@@ -124,24 +140,82 @@ await step('it can be paused and resumed', async () => {
 await step('a hostile name stays text, and fits', async () => {
   await filter(page, 'x/<img');
   await updates(page, 1);
-  await page.locator('#scopes').getByText(HOSTILE_SCOPE.slice(0, 60)).waitFor();
+  await page.locator('#scopes a').getByText(HOSTILE_SCOPE.slice(0, 60)).waitFor();
   await inspect(page, 'hostile');
   await page.goto(cluster.pageUrl(2));
+});
+
+await step("a free scope's page follows its holders, and says why each lost it", async () => {
+  const ofLeader = await signIn(await visit({}, `${cluster.pageUrl(1)}?scope=${STORY_SCOPE}`));
+  await lookUp(page, STORY_SCOPE);
+  await inspect(page, 'scope-free');
+  await playStory(cluster, () => ofLeader.locator('#verdict.stalled').waitFor());
+  await ofLeader.close();
+  await page.locator('#queue').getByText('2 waiting').waitFor();
+  await page.locator('#holder').getByText(LONG_HOLDER).waitFor();
+  await page.getByText('revoked by ops').waitFor();
+  assert.deepEqual(await page.locator('#timeline .tag').allInnerTexts(), STORY);
+  await inspect(page, 'scope');
+  await page.getByRole('link', { name: 'Overview' }).click();
+});
+
+await step("behind a path prefix, signing in and every name's link and look-up work", async () => {
+  const { url, strays } = await proxyFor(cluster.pageUrl(2));
+  const proxied = await visit({}, url);
+  await proxied.getByLabel('Token').fill('wrong');
+  await proxied.keyboard.press('Enter');
+  await proxied.getByText('the token is unknown').waitFor();
+  await signIn(proxied);
+  const shows = async (scope: string) => {
+    await proxied.locator('#verdict.held').waitFor();
+    await proxied.getByText('Live', { exact: true }).waitFor();
+    assert.equal(await proxied.locator('#verdict .title').textContent(), scope);
+  };
+  for (const scope of ODD_SCOPES) {
+    await proxied.goto(url);
+    await lookUp(proxied, scope);
+    await shows(scope);
+    await proxied.getByRole('link', { name: 'Overview' }).click();
+    await filter(proxied, scope);
+    await proxied.locator('#scopes a.scope').click();
+    await shows(scope);
+    await proxied.context().clearCookies();
+    await proxied.reload();
+    await signIn(proxied);
+    await shows(scope);
+  }
+  await inspect(proxied, 'scope-hostile');
+  for (const scope of ODD_SCOPES) await cluster.call('/v1/revoke', { scope });
+  await proxied.locator('#verdict.free').waitFor();
+  const cookies = await proxied.context().cookies();
+  assert.deepEqual(cookies.map(({ path }) => path), [new URL('ui', url).pathname]);
+  await proxied.getByRole('button', { name: 'Sign out' }).click();
+  await proxied.getByLabel('Token').waitFor();
+  assert.deepEqual(strays, []);
+  await proxied.close();
 });
 
 await step('without JavaScript, signing in, filtering and paging work', async () => {
   const plain = await signIn(await visit({ javaScriptEnabled: false }));
   await filter(plain, 'billing/invoice-09');
   await plain.getByRole('link', { name: 'Next page' }).click();
-  await plain.locator('#scopes').getByText('billing/invoice-09025').waitFor();
+  await plain.locator('#scopes').getByText('billing/invoice-09025').click();
+  await plain.locator('#timeline .tag.held').waitFor();
   await plain.close();
 });
 
-await step("removing a tenant's token brings back the sign-in form", async () => {
+await step("a tenant is refused another's scope, and removing its token brings back the sign-in form", async () => {
   cluster.epochctl('permission', 'grant', 'team', '--prefix=billing/invoice-004', '--verbs=read');
   cluster.epochctl('permission', 'token', 'add', 'team', '--label=ui', '--out=team.token');
   const tenant = await signIn(await visit(), readFileSync('team.token', 'utf8'));
   await inspect(tenant, 'tenant');
+  await lookUp(tenant, STORY_SCOPE);
+  await tenant.getByText('team has no permission to read here').waitFor();
+  assert.doesNotMatch(await tenant.content(), /settle/);
+  await inspect(tenant, 'tenant-refused');
+  await tenant.getByRole('link', { name: 'Overview' }).click();
+  await tenant.locator('#queues a').click();
+  await tenant.locator('#verdict.held').waitFor();
   cluster.epochctl('permission', 'token', 'remove', 'team', 'ui');
   await tenant.getByText('the token is unknown').waitFor();
   await tenant.close();
@@ -156,13 +230,18 @@ await step('a frozen node is noticed, and the page recovers', async () => {
   await page.getByText('Live', { exact: true }).waitFor();
 });
 
-await step('the verdict follows the loss of nodes', async () => {
+await step('the verdict and the order on a phone follow the loss of nodes', async () => {
+  await page.locator('#verdict.healthy').waitFor();
+  assert.equal(await orderOnPhone(page), 'verdict queues handovers scopes refusals nodes clock');
   cluster.signal(3, 'SIGKILL');
   await page.locator('#verdict.degraded').waitFor();
+  assert.match(await orderOnPhone(page), /^verdict nodes queues/);
   await inspect(page, 'degraded');
   cluster.signal(1, 'SIGKILL');
   await page.locator('#verdict.unavailable').getByText('a majority of the voters').waitFor();
   await inspect(page, 'unavailable');
+  await lookUp(page, STORY_SCOPE);
+  await inspect(page, 'scope-unavailable');
 });
 
 await step('nothing was blocked or thrown, and each check catches a planted bug', async () => {

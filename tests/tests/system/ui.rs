@@ -1,6 +1,7 @@
 //! The page `/ui` and `epochctl status`, without a browser. `scripts/test-ui` uses one.
 
 mod permissions;
+mod scope;
 mod viewer;
 
 use anyhow::{Context as _, Result, ensure};
@@ -130,9 +131,9 @@ async fn paged_scopes(viewer: &Viewer, query: &str) -> Result<Vec<String>> {
     let (mut query, mut scopes) = (query.to_owned(), Vec::new());
     loop {
         let page = viewer.page(&query).await?;
-        let rows = between(&page, r#"<th scope="row"><span class="name">"#, "<");
-        scopes.extend(rows.map(str::to_owned));
-        match between(&page, r#"rel="next" href="/ui"#, "#scopes").next() {
+        let rows = between(&page, r#"<th scope="row"><a class="#, "<");
+        scopes.extend(rows.filter_map(|link| Some(link.split_once('>')?.1.to_owned())));
+        match between(&page, r#"rel="next" href="ui"#, "#scopes").next() {
             Some(next) => query = viewer::unescaped(next),
             None => return Ok(scopes),
         }
@@ -152,7 +153,7 @@ async fn pages_stay_small_with_the_longest_names_and_streams_are_limited() -> Re
     let many = acquire_many(&session, 1, &longest);
     client.post("/v1/acquire-many", &many).await?.ok()?;
     let bytes = viewer.page("").await?.len();
-    ensure!(bytes < 100_000, "{bytes} bytes");
+    ensure!(bytes < 150_000, "{bytes} bytes");
     assert_eq!(paged_scopes(&viewer, "").await?.len(), 64);
 
     let mut streams = Vec::new();

@@ -11,6 +11,7 @@ use std::time::Duration;
 use epoch_core::NodeId;
 use epoch_machine::{Leadership, SessionKey, StateEvent};
 
+use super::Node;
 use super::note_sequence::{CompleteSpan, NoteSequence, ReceivedNotes};
 
 /// A serving leader sends a note at least this often.
@@ -212,6 +213,16 @@ impl RenewalTable {
             complete,
             renewed: self.whole(),
         })
+    }
+}
+
+impl Node {
+    /// How long ago a session was renewed, for display. `None` unless the leader's notes are arriving.
+    pub(crate) fn renewed_ago(&self, session: SessionKey) -> Option<Duration> {
+        let (table, now) = (self.renewals(), crate::clock::boot());
+        let is_current = table.source.is_some() && now < table.source_alive + 2 * SILENCE_MAX;
+        let renewed = table.renewed.get(&session).filter(|_| is_current)?;
+        Some(now.saturating_sub(*renewed))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Who may see what on the page.
 
 use anyhow::{Result, ensure};
-use epoch_tests::cluster::Cluster;
+use epoch_tests::cluster::{Cluster, number};
 use epoch_tests::{folder, token_hash};
 use serde_json::json;
 
@@ -42,7 +42,7 @@ async fn signed_in(cluster: &Cluster, principal: &str) -> Result<Viewer> {
     let form = format!("token=+{}%0D%0A", token(principal));
     let reply = viewer.submit("/ui/sign-in?prefix=a%2F", form).await?;
     ensure!(reply.status() == 303, "{reply:?}");
-    assert_eq!(reply.headers()["location"], "/ui?prefix=a%2F");
+    assert_eq!(reply.headers()["location"], "../ui?prefix=a%2F");
     Ok(viewer)
 }
 
@@ -134,6 +134,45 @@ async fn a_tenant_sees_only_what_it_may_read_and_only_while_it_may() -> Result<(
     }
     assert_eq!(last, "denied");
     assert_eq!(team.get("/ui").await?.status(), 401);
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_cannot_tell_whether_anothers_scope_is_held_was_held_or_never_was() -> Result<()> {
+    let mut cluster = tenants().await?;
+    let (client, team) = (cluster.client(1)?, signed_in(&cluster, "team").await?);
+    let replies = async || {
+        let mut replies = Vec::new();
+        for path in [
+            "/ui?scope=b/1",
+            "/ui/events?scope=b/1",
+            "/ui?scope=b/1&prefix=a/&page=x",
+        ] {
+            let reply = team.get(path).await?;
+            assert_eq!(reply.status(), 403, "{path}");
+            replies.push(reply.text().await?);
+        }
+        anyhow::Ok(replies)
+    };
+    let never_held = replies().await?;
+    let session = client.open("ops/hidden", "1h").await?;
+    let epoch = number(&client.acquire("b/1", &session, 1).await?.ok()?, "epoch")?;
+    assert_eq!(replies().await?, never_held);
+    client.release("b/1", &session, epoch).await?.ok()?;
+    assert_eq!(replies().await?, never_held);
+
+    // The stream keeps its timeline, but not the right to see it.
+    let mut events = team.events("?scope=c/1").await?;
+    events.until("timeline", "No grant is known").await?;
+    let revoke = json!({"principal": "team", "prefix": "c/"});
+    client.post("/v1/permissions/revoke", &revoke).await?.ok()?;
+    client.acquire("c/1", &session, 2).await?.ok()?;
+    let mut last = String::new();
+    while let Some((name, html)) = events.next().await? {
+        ensure!(!html.contains("hidden"), "{html}");
+        last = name;
+    }
+    assert_eq!(last, "denied");
     cluster.unharmed()
 }
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use epoch_core::Scope;
+use epoch_history::Cause;
 use epoch_machine::GrantEvent;
 use epoch_machine::GrantEventKind::{Expired, Granted, Released, Revoked, Transferred};
 
@@ -11,7 +13,7 @@ use super::text;
 #[derive(Debug)]
 pub(super) struct Handover {
     pub(super) age: String,
-    pub(super) scope: String,
+    pub(super) scope: Scope,
     /// How the previous grant ended; `granted` if none is known.
     pub(super) cause: &'static str,
     pub(super) from: Option<String>,
@@ -21,6 +23,7 @@ pub(super) struct Handover {
 /// Joins each grant with the end of the one before it. Both lists are newest first.
 pub(super) fn of(events: &[Arc<GrantEvent>], now_ms: u64) -> Vec<Handover> {
     let holder = |event: &GrantEvent| event.who.as_ref().map(|(it, _)| text::name(it.as_str()));
+    let cause = |event: &GrantEvent| event.cause.map_or(event.kind.as_str(), Cause::as_str);
     let mut older: Vec<&GrantEvent> = events.iter().rev().map(Arc::as_ref).collect();
     let mut handovers = Vec::new();
     while let Some(event) = older.pop() {
@@ -30,17 +33,17 @@ pub(super) fn of(events: &[Arc<GrantEvent>], now_ms: u64) -> Vec<Handover> {
             (Granted, _) if event.ended.is_some() => ("reissued", None, holder(event)),
             (Granted, Some((at, end))) if matches!(end.kind, Released | Expired | Revoked) => {
                 older.remove(at);
-                (end.kind.as_str(), holder(end), holder(event))
+                (cause(end), holder(end), holder(event))
             }
             (Granted | Transferred, previous) => {
                 let from = previous.and_then(|(_, grant)| holder(grant));
-                (event.kind.as_str(), from, holder(event))
+                (cause(event), from, holder(event))
             }
-            (Released | Expired | Revoked, _) => (event.kind.as_str(), holder(event), None),
+            (Released | Expired | Revoked, _) => (cause(event), holder(event), None),
         };
         handovers.push(Handover {
             age: text::age(event.time_ms, now_ms),
-            scope: text::name(event.scope.as_str()),
+            scope: event.scope.clone(),
             cause,
             from,
             to,

@@ -1,5 +1,5 @@
 //! What the page shows: one viewer's part of this node's own state. No peer is asked, so it works
-//! without a leader. The rows hold finished texts, and so no session id can reach a template.
+//! without a leader. The rows hold only texts, and so no session id can reach a template.
 
 use std::cmp::Reverse;
 
@@ -10,7 +10,7 @@ use epoch_proto::health::{self, ClockSummary};
 use epoch_proto::v1;
 
 use super::handovers::{self, Handover};
-use super::selection::{Selection, VisibleScopes};
+use super::selection::{Selection, VisibleScopes, scope_query};
 use super::{PAGE, text};
 use crate::api::access::AccessTarget;
 use crate::api::{Api, Result};
@@ -48,7 +48,7 @@ pub(super) struct Overview {
 
 #[derive(Debug)]
 struct ScopeRow {
-    scope: String,
+    scope: Scope,
     holder: String,
     epoch: u64,
     age: String,
@@ -57,7 +57,7 @@ struct ScopeRow {
 
 #[derive(Debug)]
 struct QueueRow {
-    scope: String,
+    scope: Scope,
     /// `None` during a lock delay.
     holder: Option<String>,
     waiting: usize,
@@ -181,10 +181,9 @@ fn totals(state: &State, viewer: Option<&Principal>) -> Vec<(&'static str, Strin
 impl ScopeRow {
     fn of(scope: &ScopeState, now_ms: u64) -> Option<Self> {
         let grant = scope.held.as_ref()?;
-        // An epoch's high bits are the time of its grant.
-        let granted_ms = grant.epoch.get() >> 10;
+        let granted_ms = epoch_history::start_ms(grant.epoch.get(), now_ms);
         Some(Self {
-            scope: text::name(scope.scope.as_str()),
+            scope: scope.scope.clone(),
             holder: text::name(grant.holder.as_str()),
             epoch: grant.epoch.get(),
             age: text::age(granted_ms, now_ms),
@@ -197,7 +196,7 @@ impl QueueRow {
     fn of(scope: &ScopeState) -> Self {
         let next = scope.queue.iter().map(|it| text::name(it.holder.as_str()));
         Self {
-            scope: text::name(scope.scope.as_str()),
+            scope: scope.scope.clone(),
             holder: scope.held.as_ref().map(|it| text::name(it.holder.as_str())),
             waiting: scope.waiting,
             next: next.collect(),

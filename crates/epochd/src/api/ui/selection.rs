@@ -8,12 +8,16 @@ use serde::Deserialize;
 
 use crate::api::{Result, http, parse};
 
-/// The page's query: `?prefix=…&after=…`.
+/// The page's query: `?prefix=…&after=…` for the overview, or `?scope=…&page=…`. A scope is not in the
+/// path, where browsers and proxies would resolve a name such as `..`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Selection {
     pub(super) prefix: String,
     /// The last scope of the previous page.
     pub(super) after: Option<Scope>,
+    pub(super) scope: Option<Scope>,
+    /// Where that scope's timeline continues.
+    pub(super) page: Option<String>,
 }
 
 impl Selection {
@@ -24,32 +28,54 @@ impl Selection {
         struct Given {
             prefix: String,
             after: String,
+            scope: String,
+            page: String,
         }
-        let Given { prefix, after } = http::query(uri)?;
+        let Given {
+            prefix,
+            after,
+            scope,
+            page,
+        } = http::query(uri)?;
+        let scope = scope.trim_end_matches(['\r', '\n']);
         Ok(Self {
             prefix: parse::prefix(prefix.trim_end_matches(['\r', '\n']))?.to_owned(),
             after: parse::optional("after", Some(&*after).filter(|it| !it.is_empty()))?,
+            scope: parse::optional("scope", Some(scope).filter(|it| !it.is_empty()))?,
+            page: Some(page).filter(|it| !it.is_empty()),
         })
     }
 
     /// With its question mark, or empty.
     pub(super) fn query(&self) -> String {
-        self.query_after(self.after.as_ref())
+        match &self.scope {
+            Some(scope) => scope_query(scope.as_str(), self.page.as_deref().unwrap_or_default()),
+            None => self.query_after(self.after.as_ref()),
+        }
     }
 
     /// The query of another page of the same scopes.
     pub(super) fn query_after(&self, after: Option<&Scope>) -> String {
-        let mut query = String::new();
-        let after = after.map_or("", Scope::as_str);
-        for (name, value) in [("prefix", &*self.prefix), ("after", after)] {
-            if !value.is_empty() {
-                let separator = if query.is_empty() { '?' } else { '&' };
-                let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
-                query += &format!("{separator}{name}={value}");
-            }
-        }
-        query
+        query([
+            ("prefix", &self.prefix),
+            ("after", after.map_or("", Scope::as_str)),
+        ])
     }
+}
+
+/// The query of a scope's page. An empty `page` means the latest grants.
+pub(super) fn scope_query(scope: &str, page: &str) -> String {
+    query([("scope", scope), ("page", page)])
+}
+
+fn query(parameters: [(&str, &str); 2]) -> String {
+    let mut query = String::new();
+    for (name, value) in parameters.into_iter().filter(|(_, it)| !it.is_empty()) {
+        let separator = if query.is_empty() { '?' } else { '&' };
+        let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
+        query += &format!("{separator}{name}={value}");
+    }
+    query
 }
 
 /// The selected scopes that a viewer may read, as prefixes. They are sorted and none begins with
@@ -93,6 +119,7 @@ mod tests {
         let selection = Selection {
             prefix: "a b+c&d=é%".to_owned(),
             after: Some(Scope::parse("a b+c&d=é%#\"").unwrap()),
+            ..Selection::default()
         };
         let of = |query: &str| Selection::of(&format!("/ui{query}").parse().unwrap());
         assert_eq!(of(&selection.query()), Ok(selection));

@@ -54,10 +54,11 @@ impl SignInCookie {
     }
 
     /// A `Set-Cookie` value. `Lax` lets a link from an alert open the page, which changes nothing.
+    /// Without `Path`, the browser takes the form's folder: `/ui`, behind any proxy's prefix.
     fn header(&self, value: &str) -> String {
         let secure = if self.is_tls { "; Secure" } else { "" };
         let name = &self.name;
-        format!("{name}={value}; Path=/ui; HttpOnly; SameSite=Lax{secure}")
+        format!("{name}={value}; HttpOnly; SameSite=Lax{secure}")
     }
 
     fn seal(&self, hash: &TokenHash) -> Option<String> {
@@ -146,7 +147,7 @@ pub(super) async fn sign_out(
 }
 
 fn to_page(cookie: String, selection: &Selection) -> Response {
-    let page = Redirect::to(&format!("{}{}", PAGE.name, selection.query()));
+    let page = Redirect::to(&format!("../ui{}", selection.query()));
     ([(header::SET_COOKIE, cookie)], page).into_response()
 }
 

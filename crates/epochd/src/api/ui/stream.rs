@@ -14,11 +14,9 @@ use epoch_core::Reason;
 use futures::StreamExt as _;
 use tokio::time::Interval;
 
-use super::overview::Overview;
 use super::selection::Selection;
 use super::sign_in::Viewer;
-use super::{PAGE, Ui, render};
-use crate::api::access::AccessTarget;
+use super::{Content, Ui};
 use crate::api::http::UNBUFFERED;
 use crate::api::{Api, ApiError, Result};
 use crate::quotas::QuotaPermit;
@@ -31,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Renders only when the connection takes more, so nothing piles up for a slow viewer.
 struct PageStream {
     api: Api,
-    selection: Selection,
+    content: Content,
     ticks: Interval,
     _permit: QuotaPermit,
 }
@@ -44,7 +42,7 @@ pub(super) async fn events(
     let stream = api.count_refusal(PageStream::start(&api, &ui, &uri).await)?;
     let events = futures::stream::unfold(Some(stream), async |stream| {
         let mut stream = stream?;
-        let (event, rest) = match stream.next_overview().await {
+        let (event, rest) = match stream.next_html().await {
             Ok(html) => (Event::default().event("overview").data(html), Some(stream)),
             Err(error) => (Event::default().event("denied").data(error.message), None),
         };
@@ -56,8 +54,7 @@ pub(super) async fn events(
 
 impl PageStream {
     async fn start(api: &Api, ui: &Ui, uri: &Uri) -> Result<Self> {
-        let selection = Selection::of(uri)?;
-        let caller = api.admit_locally(PAGE, AccessTarget::Nothing).await?;
+        let (caller, content) = Content::admit(api, Selection::of(uri)?).await?;
         let permit = ui.streams.try_acquire(caller.as_ref()).ok_or_else(|| {
             let why = format!(
                 "this node updates {STREAMS_MAX} pages at most, and half of them for one \
@@ -67,15 +64,15 @@ impl PageStream {
         })?;
         Ok(Self {
             api: api.clone(),
-            selection,
+            content,
             ticks: ticks(INTERVAL),
             _permit: permit,
         })
     }
 
-    async fn next_overview(&mut self) -> Result<String> {
+    async fn next_html(&mut self) -> Result<String> {
         self.ticks.tick().await;
-        let overview = Overview::read(&self.api, &self.selection).await;
-        render(&self.api.count_refusal(overview)?)
+        let html = self.content.render(&self.api).await;
+        self.api.count_refusal(html)
     }
 }
