@@ -54,6 +54,17 @@ pub(crate) fn refusal(error: &anyhow::Error) -> Option<Reason> {
     }
 }
 
+pub(crate) fn position(position: Option<v1::Position>) -> Result<epoch_core::Position> {
+    let it = position.context("a grant has no position")?;
+    Ok(epoch_core::Position {
+        group: it.group,
+        term: it.term,
+        leader: it.leader,
+        index: it.index,
+        offset: it.offset,
+    })
+}
+
 fn answer_of(error: &Error) -> Answer {
     match error.kind() {
         ErrorKind::Refused(reason) => Answer::Refused {
@@ -248,6 +259,8 @@ impl RecordedSession {
             request_id,
             wait: wait.map(|wait| duration::from_ms(duration::ceil_ms(wait))),
             seen,
+            // All sessions share one holder. This tells them apart in the history of grants.
+            metadata: self.id.hash().to_string(),
             ..v1::AcquireRequest::default()
         };
         let request_id = RequestId::new(request_id)?;
@@ -265,20 +278,7 @@ impl RecordedSession {
             .trust
             .verify(&grant.certificate, clock::unix_ms())
             .await;
-        let v1::Position {
-            group,
-            term,
-            leader,
-            index,
-            offset,
-        } = grant.position.context("a grant has no position")?;
-        let answered = epoch_core::Position {
-            group,
-            term,
-            leader,
-            index,
-            offset,
-        };
+        let answered = position(grant.position)?;
         let position = verified
             .as_ref()
             .map_or(answered, |it| it.claims().position());

@@ -7,6 +7,7 @@
 mod caller;
 pub mod clock;
 mod drills;
+mod listings;
 mod load;
 pub mod local;
 mod lock;

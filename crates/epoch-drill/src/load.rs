@@ -132,7 +132,7 @@ impl Load {
     }
 }
 
-async fn held(caller: &Caller, prefix: &str) -> Result<BTreeMap<String, Epoch>> {
+pub(crate) async fn held(caller: &Caller, prefix: &str) -> Result<BTreeMap<String, Epoch>> {
     let (mut held, prefix) = (BTreeMap::new(), prefix.to_owned());
     let mut request = v1::ListRequest {
         prefix,

@@ -32,7 +32,7 @@ struct Follower {
     end: watch::Receiver<u64>,
 }
 
-async fn cursor_now(client: &Client, prefix: &str) -> Result<Cursor> {
+pub(crate) async fn cursor_now(client: &Client, prefix: &str) -> Result<Cursor> {
     let (prefix, limit) = (prefix.to_owned(), 1);
     let listed = client.list(v1::ListRequest {
         prefix,

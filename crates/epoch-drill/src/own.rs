@@ -15,7 +15,8 @@ use tonic::transport::Channel;
 use crate::local::LocalCluster;
 use crate::local::proxy::Proxies;
 use crate::recorder::Recorder;
-use crate::wait;
+use crate::run::Run;
+use crate::{listings, wait};
 
 /// The resolution of the nodes' states in the timeline.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(50);
@@ -267,7 +268,7 @@ impl OwnCluster {
     }
 
     /// The checks that end a drill. They stop the nodes.
-    pub(crate) async fn finish(&mut self) -> Result<()> {
+    pub(crate) async fn finish(&mut self, run: &Run) -> Result<()> {
         let alive = self.caught_up().await;
         self.log.expect("no node has stopped or panicked", alive)?;
         if !self.was_rolled_back {
@@ -277,6 +278,7 @@ impl OwnCluster {
             )?;
         }
         self.observers.shutdown().await;
+        listings::record(run, true).await?;
         let compared = self.stop_and_compare_states().await;
         self.log
             .expect("all nodes have the same state on disk", compared)

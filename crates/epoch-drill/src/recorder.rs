@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use epoch_core::Epoch;
 use epoch_lab::{Entry, Event, History};
 use tokio::sync::watch;
 
@@ -111,6 +112,11 @@ impl Recorder {
             .and_then(|why| why.clone());
         let what = "the clients work throughout, and keep their sessions";
         anyhow!(why.unwrap_or_default()).context(Unexpected(what.to_owned()))
+    }
+
+    pub(crate) fn first_epoch(&self) -> Option<Epoch> {
+        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        history.grants().next().map(|(_, epoch)| epoch)
     }
 
     /// The entries so far. Later ones are lost.

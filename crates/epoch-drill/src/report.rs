@@ -5,7 +5,7 @@ mod timeline;
 use std::collections::BTreeMap;
 
 use askama::Template;
-use epoch_lab::{Answer, Event, History, Latency, Verdict, seconds};
+use epoch_lab::{Answer, Compared, Event, History, Latency, Verdict, seconds};
 
 use self::timeline::Timeline;
 
@@ -14,6 +14,8 @@ use self::timeline::Timeline;
 pub struct Section {
     /// The judgement.
     pub verdict: Verdict,
+    /// How much of the nodes' history of grants it covers.
+    pub compared: Compared,
     timeline: Timeline,
     steps: Vec<Step>,
     /// How often each reason was given.
@@ -55,6 +57,7 @@ impl Section {
         Self {
             timeline: Timeline::of(history, &verdict.figures),
             verdict,
+            compared: Compared::of(history),
             steps: steps.collect(),
             refusals,
         }

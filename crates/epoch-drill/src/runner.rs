@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::drills::{Drill, Needs};
+use crate::listings;
 use crate::local::stdout_of;
 use crate::lock::{self, Lock};
 use crate::own::OwnCluster;
@@ -159,7 +160,7 @@ impl Drill {
                 run.calm().await?;
             }
             run.finish_load().await?;
-            own.finish().await
+            own.finish(&run).await
         };
         let ended = until_stopped(drill, settings, &log).await;
         // After an interruption a node may be paused, and nothing here needs cleaning up.
@@ -253,7 +254,8 @@ impl Drill {
                 scenario(&mut run, cluster).await?;
                 run.calm().await?;
             }
-            run.finish_load().await
+            run.finish_load().await?;
+            listings::record(&run, false).await
         };
         let drill = async {
             tokio::select! {

@@ -7,6 +7,7 @@ use std::fmt;
 use epoch_core::{Epoch, Incarnation, NodeId, Position, Reason, RequestId, Scope, SessionHash};
 use serde::{Deserialize, Serialize};
 
+use crate::listing::{ListedGrant, RestoredBackup};
 use crate::record::AdmissionKind;
 
 /// An event and its time.
@@ -73,6 +74,24 @@ pub enum Event {
     },
     /// The last entry.
     End,
+    /// All disks were copied, while no call was under way. The next rollback returns to here.
+    Copied,
+    /// The cluster was replaced by a restore of this backup.
+    Restored(RestoredBackup),
+    /// These nodes have this grant in their history of grants.
+    Listed {
+        nodes: Vec<NodeId>,
+        #[serde(flatten)]
+        grant: ListedGrant,
+    },
+    /// All that these nodes have of the drill's scopes is `Listed`. The drill's holder is `holder`.
+    HistoryRead {
+        incarnation: Incarnation,
+        nodes: Vec<NodeId>,
+        holder: String,
+    },
+    /// The history of grants cannot be checked on this node, or with `None` on any.
+    HistoryUnread { node: Option<NodeId>, why: String },
 }
 
 /// What was run.
@@ -96,8 +115,8 @@ pub struct Start {
 }
 
 impl Start {
-    /// The format that this version writes and reads.
-    pub const FORMAT: u32 = 1;
+    /// The format that this version writes. It also reads the earlier ones.
+    pub const FORMAT: u32 = 2;
 }
 
 /// One call.
@@ -275,6 +294,14 @@ impl fmt::Display for Event {
             } => write!(f, "as expected, {what}"),
             Self::Expected { what, .. } => write!(f, "not seen: {what}"),
             Self::End => f.write_str("the drill ends"),
+            Self::Copied => f.write_str("all disks are copied"),
+            Self::Restored(_) => f.write_str("a backup is restored"),
+            Self::Listed { nodes, grant } => write!(f, "the nodes {nodes:?} list {grant}"),
+            Self::HistoryRead { nodes, .. } => write!(f, "the nodes {nodes:?} list nothing else"),
+            Self::HistoryUnread { node, why } => {
+                let of = node.map_or("grants".to_owned(), |node| format!("node {node}"));
+                write!(f, "the history of {of} was not checked: {why}")
+            }
         }
     }
 }

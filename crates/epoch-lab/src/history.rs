@@ -53,7 +53,7 @@ impl History {
     ///
     /// # Errors
     /// A line is no entry or follows the `end`. The first one is not the only `start`, or is of
-    /// another format.
+    /// an unknown format.
     pub fn read(mut from: impl BufRead) -> Result<Self, HistoryError> {
         let (mut entries, mut cut_line) = (Vec::<Entry>::new(), None);
         let mut bytes = Vec::new();
@@ -242,10 +242,10 @@ fn parse(text: &[u8], before: Option<&Event>) -> Result<Option<Entry>, String> {
         Err(error) => return Err(error.to_string().replace(" at line 1 column", " at column")),
     };
     let why = match (&entry.event, before) {
-        (Event::Start(Start { format, .. }), None) if *format != Start::FORMAT => {
+        (Event::Start(Start { format, .. }), None) if !(1..=Start::FORMAT).contains(format) => {
             let own = Start::FORMAT;
             return Err(format!(
-                "the format is {format}, and this version reads format {own}"
+                "the format is {format}, and this version reads formats 1 to {own}"
             ));
         }
         (Event::Start(_), None) => return Ok(Some(entry)),

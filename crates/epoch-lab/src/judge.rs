@@ -7,6 +7,7 @@
 mod commits;
 mod leases;
 mod life;
+pub(crate) mod listings;
 mod positions;
 mod requests;
 mod writes;

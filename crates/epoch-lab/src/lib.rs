@@ -18,6 +18,7 @@ mod entry;
 mod figures;
 mod history;
 mod judge;
+mod listing;
 pub mod planted;
 mod promise;
 mod record;
@@ -27,6 +28,7 @@ mod verdict;
 pub use entry::{Answer, Call, Entry, Event, LoggedKind, NodeState, Request, Start, seconds};
 pub use figures::{Figures, Latency};
 pub use history::{CallSpan, History, HistoryError};
+pub use listing::{Compared, ListedGrant, RestoredBackup};
 pub use promise::{
     Suspect, Violation, committed_before_seen, exactly_one, no_early_loss, no_late_write,
     provenance, unique_and_rising,

@@ -84,6 +84,10 @@ bugs! {
     ForgetfulLeader,
     /// A leader acknowledges renewals without replicating them.
     RenewalsUnnoted,
+    /// A node saves its state without flushing its history of grants.
+    HistoryNotFlushed = "history-not-flushed",
+    /// Every expiry is put down to the stall limit.
+    ExpiryAsStall = "expiry-as-stall",
 }
 
 thread_local! {

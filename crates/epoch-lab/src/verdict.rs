@@ -28,7 +28,7 @@ pub struct Verdict {
     pub passed: bool,
     /// Whether the history has no end, and nothing else is wrong with it.
     pub incomplete: bool,
-    /// P1 to P6, the share of failed calls, and the drill's own expectations.
+    /// P1 to P6, the share of failed calls, the drill's own expectations, and the history of grants.
     pub checks: Vec<Check>,
     /// Counts and times.
     pub figures: Figures,
@@ -65,10 +65,11 @@ impl Verdict {
             evidence: failure.map(|it| evidence(history, it)).unwrap_or_default(),
         };
         let lives = judge::lives(history);
-        let promises = judge::promises(history, &lives).map(|judged| {
+        let judged = |judged: judge::Judged| {
             let failure = judged.result.err().map(|found| violated(history, found));
             check(judged.name, judged.checked, judged.unit, failure)
-        });
+        };
+        let promises = judge::promises(history, &lives).map(judged);
         let expected = indexes(history, |event| matches!(event, Event::Expected { .. }));
         let surprise = unexpected(history);
         let incomplete = !history.has_end() && surprise.is_none();
@@ -89,6 +90,7 @@ impl Verdict {
                 "expectations",
                 surprise,
             ),
+            judged(judge::listings::check(history)),
         ]);
         let start = match history.entries.first().map(|entry| &entry.event) {
             Some(Event::Start(start)) => start.clone(),
@@ -200,6 +202,7 @@ fn concerns(event: &Event, suspect: &Suspect) -> bool {
         Event::Logged { scope, epoch, .. }
         | Event::Kept { scope, epoch, .. }
         | Event::Admitted { scope, epoch, .. } => (scope, epoch),
+        Event::Listed { grant, .. } => (&grant.scope, &grant.epoch),
         Event::Call(call) => match (&call.request, &call.answer) {
             (Request::Acquire { scope, .. }, Answer::Granted { epoch, .. })
             | (Request::Release { scope, epoch } | Request::Write { scope, epoch }, _) => {

@@ -8,9 +8,11 @@
 //! - `process`, `network`, `cluster`: a process with its own runtime; connections; nodes and disks.
 //! - `restore`: a new incarnation from a backup.
 //! - `workers`: the clients. `history`: what happened, and the checks of the promises.
+//! - `grant_history`: the check of each node's history of grants.
 //! - `planted`: for each planted bug, a scenario that finds it.
 
 mod cluster;
+mod grant_history;
 mod history;
 mod network;
 #[cfg(feature = "planted-bugs")]

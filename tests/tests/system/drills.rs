@@ -64,6 +64,7 @@ async fn passes(drill: &str) -> Result<()> {
     // The history and the nodes' logs are the way to the cause.
     out.disable_cleanup(ran.code != Some(0));
     ran.exits(0, &[])?;
+    assert_eq!(ran.json()?["drills"][0]["history"]["nodes"], 3);
     for check in checks(&ran)? {
         // Only some drills write to a resource.
         let is_optional = check["name"] == "P5 no late write" && !drill.starts_with("late-writer");

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
-use epoch_core::Reason;
-use epoch_lab::{Event, NodeState};
+use epoch_core::{Cursor, Reason};
+use epoch_lab::{Event, NodeState, RestoredBackup};
 
 use super::maintenance::replace;
 use crate::caller::{HeldGrant, RecordedSession, refusal};
 use crate::load::TTL;
 use crate::local::folder;
+use crate::log_watch::cursor_now;
 use crate::own::OwnCluster;
 use crate::resource::Resource;
 use crate::run::Run;
-use crate::{clock, eventually, wait};
+use crate::{clock, eventually, listings, wait};
 
 /// Longer than any election takes. That none happens cannot be awaited.
 const NO_ELECTION_FOR: Duration = Duration::from_secs(2);
@@ -113,6 +114,7 @@ pub(super) async fn cluster(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     own.ids()
         .into_iter()
         .try_for_each(|id| copy_aside(own, id))?;
+    run.log.record(Event::Copied);
     own.recover("all nodes are back").await?;
     run.start_load().await?;
     witness.release(&copied).await?;
@@ -160,13 +162,23 @@ pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Res
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("backup");
     let (scope, mut resource) = (run.new_scope("report")?, Resource::sqlite(run)?);
+    let sent_us = run.log.now_us();
     save(run.client(), &backup).await?;
+    let Cursor { index, .. } = cursor_now(run.client(), &run.prefix).await?;
+    let restored = RestoredBackup {
+        incarnation: run.client().status().await?.incarnation.parse()?,
+        index,
+        sent_us,
+        returned_us: run.log.now_us(),
+    };
     let saved_ms = clock::unix_ms();
     let mut holders: Vec<(RecordedSession, HeldGrant)> = Vec::new();
     // The second restore has clocks that are behind the first, so only the root key orders them.
     for skew_ms in [None, Some(0), Some(-2_000)] {
         if let Some(skew_ms) = skew_ms {
             run.finish_load().await?;
+            // A restore begins a new history.
+            listings::record(run, true).await?;
             // A restore refuses a clock that is behind the backup.
             wait::until("the backup is old", async || {
                 ensure!(clock::unix_ms().saturating_add_signed(skew_ms) > saved_ms);
@@ -178,6 +190,7 @@ pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Res
             ));
             own.kill_all()?;
             own.replace_by(own.restored(&backup, skew_ms)?)?;
+            run.log.record(Event::Restored(restored));
             own.recover("the restored cluster serves").await?;
             run.move_to(own.endpoints()?).await?;
             resource.trust(run);

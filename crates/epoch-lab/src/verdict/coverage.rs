@@ -1,5 +1,7 @@
 //! Whether a whole history shows enough to pass. Promises hold trivially where nothing happened.
 
+use std::collections::BTreeSet;
+
 use crate::entry::{Answer, Event, Request};
 use crate::history::History;
 use crate::judge::Life;
@@ -41,7 +43,26 @@ pub(super) fn lack(history: &History, lives: &[Life<'_>]) -> Option<&'static str
             !has(|it| matches!(it, Event::Expected { .. })),
             "the drill checked no effect of its faults",
         ),
+        (
+            is_unread(history),
+            "the nodes' history of grants was not read",
+        ),
     ]
     .into_iter()
     .find_map(|(lacks, sentence)| lacks.then_some(sentence))
+}
+
+/// Whether an incarnation's history of grants was left out without a reason. Format 1 has none.
+fn is_unread(history: &History) -> bool {
+    let mut unread = BTreeSet::new();
+    for entry in &history.entries {
+        match &entry.event {
+            Event::Start(start) if start.format < 2 => return false,
+            Event::HistoryUnread { .. } => unread.clear(),
+            Event::Watched { incarnation, .. } => _ = unread.insert(incarnation),
+            Event::HistoryRead { incarnation, .. } => _ = unread.remove(incarnation),
+            _ => {}
+        }
+    }
+    !unread.is_empty()
 }

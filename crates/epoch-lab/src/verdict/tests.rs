@@ -1,5 +1,7 @@
 //! Whole histories, written as the lines of a file.
 
+mod listings;
+
 use epoch_core::SessionHash;
 use serde_json::{Value, json};
 
@@ -324,8 +326,8 @@ fn a_file_that_is_no_history_is_refused_with_the_line() {
         (" \n".to_owned(), "it is empty"),
         ("<html>".to_owned(), "line 1: expected value at column 1"),
         (
-            good.replace("\"format\":1", "\"format\":2"),
-            "line 1: the format is 2",
+            good.replace("\"format\":1", "\"format\":3"),
+            "line 1: the format is 3",
         ),
         (
             good[good.find('\n').unwrap()..].to_owned(),

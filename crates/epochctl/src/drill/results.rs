@@ -39,9 +39,14 @@ impl Results {
             .not_run
             .iter()
             .map(|(drill, why)| json!({ "drill": drill, "why": why }));
+        let drills = self.sections.iter().map(|section| {
+            let mut drill = json!(section.verdict);
+            drill["history"] = json!(section.compared);
+            drill
+        });
         let document = json!({
             "passed": passed,
-            "drills": verdicts,
+            "drills": drills.collect::<Vec<_>>(),
             "not_run": not_run.collect::<Vec<_>>(),
             "report": self.report.as_ref().map(|path| path.to_string_lossy()),
         });
@@ -55,16 +60,19 @@ impl Results {
 
     fn text(&self, verdicts: &[&Verdict]) -> String {
         let summary = table(
-            verdicts,
+            &self.sections,
             &[
-                ("DRILL", &|it| it.start.drill.clone()),
-                ("VERDICT", &|it| it.outcome().to_owned()),
-                ("CALLS", &|it| it.figures.calls.to_string()),
-                ("UNANSWERED", &|it| it.figures.failed.to_string()),
-                ("LONGEST GAP", &|it| duration(it.figures.longest_gap_us)),
-                ("TIME", &|it| {
-                    format!("{} s", it.figures.duration_us / 1_000_000)
+                ("DRILL", &|it| it.verdict.start.drill.clone()),
+                ("VERDICT", &|it| it.verdict.outcome().to_owned()),
+                ("CALLS", &|it| it.verdict.figures.calls.to_string()),
+                ("UNANSWERED", &|it| it.verdict.figures.failed.to_string()),
+                ("LONGEST GAP", &|it| {
+                    duration(it.verdict.figures.longest_gap_us)
                 }),
+                ("TIME", &|it| {
+                    format!("{} s", it.verdict.figures.duration_us / 1_000_000)
+                }),
+                ("HISTORY", &|it| it.compared.to_string()),
             ],
         );
         let mut lines = Vec::new();
@@ -84,6 +92,10 @@ impl Results {
                 lines.extend(check.evidence.iter().map(|line| format!("  {line}")));
                 lines.push(String::new());
             }
+        }
+        for section in &self.sections {
+            let (drill, unchecked) = (&section.verdict.start.drill, &section.compared.unchecked);
+            lines.extend(unchecked.iter().map(|why| format!("{drill}: {why}")));
         }
         lines.extend(
             self.not_run

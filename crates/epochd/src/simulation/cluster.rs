@@ -10,6 +10,7 @@ use epoch_core::{
     BundleKey, ClusterId, FirstTerms, Incarnation, NodeId, RootKey, SigningKey, Verifier,
     VerifyingKey,
 };
+use epoch_machine::Format;
 use epoch_store::recovery::StorePaths;
 use epoch_store::{FileSystem as _, FolderLock, SimFs};
 use tempfile::TempDir;
@@ -76,7 +77,11 @@ pub(super) fn seeds(size: NodeId) -> impl Iterator<Item = Seed> {
         operator: None,
     };
     let nodes: BTreeMap<_, _> = (1..=size).map(|node| (node, addresses(node))).collect();
-    (1..=size).map(move |node| Seed::new(node, nodes.clone(), &trust))
+    (1..=size).map(move |node| {
+        let mut seed = Seed::new(node, nodes.clone(), &trust);
+        seed.raise_to = Some(Format::NEWEST.0);
+        seed
+    })
 }
 
 /// A resource's verifier, with the keys of the first nodes, of one that joins, and of `restored` ones.

@@ -1,14 +1,14 @@
 //! What the nodes applied and what the clients saw, and the checks of the promises.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use epoch_client::Session;
 use epoch_consensus::StateRead;
 use epoch_core::{
-    Advance, Fence, Incarnation, NodeId, Scope, SessionHash, Verifier, decide_advance,
+    Advance, Fence, Holder, Incarnation, NodeId, Scope, SessionHash, Verifier, decide_advance,
 };
 use epoch_lab::{
     AnsweredGrant, KeepaliveAck, LoggedGrant, ObservedExpiry, committed_before_seen, no_early_loss,
@@ -18,6 +18,7 @@ use epoch_machine::{GrantEventKind, Leadership, SessionKey, StateEvent, StateHas
 
 use super::Millis;
 use super::cluster::{FIRST_WALL, INCARNATION};
+use super::grant_history::Receipt;
 use crate::clock;
 
 thread_local! {
@@ -28,6 +29,13 @@ thread_local! {
 pub(super) struct History {
     /// Acquires that returned a grant. Workers do not know their request ids.
     pub(super) answered: Vec<AnsweredGrant>,
+    /// The grants that workers have acquired or adopted.
+    pub(super) receipts: BTreeMap<LoggedGrant, Receipt>,
+    pub(super) holders: BTreeMap<SessionHash, Holder>,
+    /// Sessions that have expired with a grant.
+    pub(super) timed_out: BTreeSet<SessionHash>,
+    /// How many grants were compared in each node's history.
+    pub(super) compared: BTreeMap<NodeId, usize>,
     /// How often each session has called acquire for a scope.
     pub(super) acquires: BTreeMap<(SessionHash, Scope), usize>,
     /// Calls that gave up.
@@ -52,7 +60,7 @@ pub(super) struct History {
     /// The state at each log index.
     hashes: BTreeMap<u64, StateHash>,
     /// The grants that any node has applied, with their log indexes.
-    logged: BTreeMap<LoggedGrant, u64>,
+    pub(super) logged: BTreeMap<LoggedGrant, u64>,
     /// A grant that the same session got at two indexes.
     repeated: Option<LoggedGrant>,
     /// Expiries that a node has applied in this step.
@@ -82,6 +90,9 @@ impl History {
             } => {
                 self.expired.push(*session);
                 self.expiries += 1;
+            }
+            StateEvent::Grant(event) if event.kind == GrantEventKind::Expired => {
+                self.timed_out.insert(event.who.as_ref().unwrap().1.hash());
             }
             StateEvent::Grant(event) if event.kind == GrantEventKind::Granted => {
                 let grant = LoggedGrant {

@@ -71,6 +71,17 @@ bugs! {
         scenario
     };
 
+    history_not_flushed: HistoryNotFlushed, "lacks entries", {
+        let mut scenario = on_one_scope(4_300, [PowerCut.of(All, 4_100..4_200)]);
+        scenario.work.until = 4_000;
+        scenario
+    };
+    expiry_as_stall: ExpiryAsStall, "the cause Some(StallLimit)", {
+        let mut scenario = scenario(4_000, [Isolate.of(Worker(0), 1_600..NEVER)]);
+        (scenario.work.ttl, scenario.work.until) = (2_000, 1_600);
+        scenario
+    };
+
     applied_before_flush: AppliedBeforeFlush, "differs", scenario(4_000, [
         Isolate.of(Node(3), 1_900..2_300),
         SlowDisk(5_000).of(Node(1), 2_000..2_300),

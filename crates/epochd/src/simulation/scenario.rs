@@ -178,6 +178,12 @@ impl Scenario {
         last.round_trip + last.jitter * 2 + last.flush
     }
 
+    /// Whether acknowledged entries can be lost within one incarnation.
+    pub(super) fn may_forget(&self) -> bool {
+        let mut faults = self.faults.iter();
+        faults.any(|fault| matches!(fault.kind, FaultKind::Rollback))
+    }
+
     pub(super) fn has_rollback(&self) -> bool {
         let mut faults = self.faults.iter();
         faults.any(|fault| matches!(fault.kind, FaultKind::Rollback | FaultKind::Restore))

@@ -29,6 +29,21 @@ fn a_seed_repeats_exactly() {
     assert!(history() == history(), "two runs of one seed differ");
 }
 
+#[test]
+fn a_node_that_lagged_and_one_that_joined_have_the_whole_history() {
+    let mut scenario = Scenario::steady(Pace::default(), 7_500);
+    (scenario.work.scopes, scenario.work.hold) = (2, 40);
+    scenario.work.until = 6_000;
+    scenario.faults = vec![
+        FaultKind::PowerCut.of(Target::Node(3), 2_000..7_000),
+        FaultKind::Replace.of(Target::Node(2), 7_000..7_001),
+    ];
+    let history = run(&scenario, None).unwrap();
+    assert!(history.answered.len() > 100);
+    let compared = [1, 3, 4].map(|node| history.compared[&node]);
+    assert_eq!(compared, [history.answered.len(); 3]);
+}
+
 /// Runs `faults` on three nodes that have a leader by `begun`, and expects no ill effect. The workers are
 /// idle for the last 2 s.
 fn is_undisturbed(pace: Pace, begun: Millis, faults: Vec<Fault>) {

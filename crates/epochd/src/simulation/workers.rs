@@ -3,14 +3,15 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use epoch_client::{Client, Clock, Connector, Error, OpenOptions, Options, Session};
-use epoch_core::{NodeId, OpenId, Scope};
+use epoch_client::{Client, Clock, Connector, Error, Grant, OpenOptions, Options, Session};
+use epoch_core::{Holder, NodeId, OpenId, Scope};
 use epoch_lab::{AnsweredGrant, LoggedGrant};
 use epoch_proto::v1;
 use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::cluster::addresses;
+use super::grant_history::{Receipt, Release};
 use super::network::Network;
 use super::{MachineId, Millis, history};
 use crate::seed::{JoinToken, Seed};
@@ -52,7 +53,8 @@ fn connect(network: &Network, machine: MachineId, nodes: NodeId) -> Client {
 
 /// Works in one session after another, forever.
 pub(super) async fn work(network: Network, machine: MachineId, nodes: NodeId, work: Work) {
-    let (client, holder) = (connect(&network, machine, nodes), "worker".parse().unwrap());
+    let client = connect(&network, machine, nodes);
+    let holder: Holder = format!("wk-{machine}").parse().unwrap();
     // A session that the cluster has not ended yet is taken over, as by a restarted worker.
     let open_id = OpenId(Uuid::from_u64_pair(machine, 1));
     loop {
@@ -62,6 +64,7 @@ pub(super) async fn work(network: Network, machine: MachineId, nodes: NodeId, wo
             continue;
         };
         history::with(|it| it.sessions.insert((&session.id()).into(), session.clone()));
+        history::with(|it| it.holders.insert(session.hash(), holder.clone()));
         let working = async {
             sleep(Duration::from_millis(
                 work.from.saturating_sub(network.now()),
@@ -72,7 +75,9 @@ pub(super) async fn work(network: Network, machine: MachineId, nodes: NodeId, wo
                     history::with(|it| it.failed_calls += 1);
                     // A rollback brings back grants that this worker has released.
                     for holding in session.unclaimed() {
-                        drop(session.adopt(&holding.scope).await);
+                        if let Ok(Some(dropped)) = session.adopt(&holding.scope).await {
+                            note(&dropped, Release::Sent);
+                        }
                     }
                     sleep(RETRY_AFTER).await;
                 }
@@ -98,13 +103,7 @@ async fn take_a_scope(network: &Network, session: &Session, work: Work) -> Resul
     let request = session.request(&scope).wait(Duration::from_millis(wait));
     let grant = request.send().await?;
     let answered = AnsweredGrant {
-        grant: LoggedGrant {
-            scope,
-            incarnation: grant.incarnation(),
-            epoch: grant.epoch(),
-            session: hash,
-            request_id: None,
-        },
+        grant: note(&grant, Release::NotSent),
         sent,
         returned: network.now(),
     };
@@ -115,9 +114,31 @@ async fn take_a_scope(network: &Network, session: &Session, work: Work) -> Resul
     sleep(Duration::from_millis(work.hold)).await;
     match work.scopes {
         0 => grant.keep(),
-        _ => drop(grant.release().await?),
+        _ => {
+            note(&grant, Release::Sent);
+            if grant.release().await? {
+                note(&grant, Release::Confirmed);
+            }
+        }
     }
     Ok(())
+}
+
+/// Records that the worker has a grant, and how far its release has come.
+fn note(grant: &Grant, release: Release) -> LoggedGrant {
+    let logged = LoggedGrant {
+        scope: grant.scope().clone(),
+        incarnation: grant.incarnation(),
+        epoch: grant.epoch(),
+        session: grant.session().hash(),
+        request_id: None,
+    };
+    history::with(|it| {
+        let (known, position) = (it.receipts.entry(logged.clone()), grant.position());
+        let known = known.or_insert(Receipt { position, release });
+        known.release = release.max(known.release);
+    });
+    logged
 }
 
 /// Asks the leader to hand over. It may refuse.

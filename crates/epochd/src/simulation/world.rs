@@ -13,12 +13,14 @@ use super::network::Network;
 use super::process::Process;
 use super::restore::restore;
 use super::scenario::{Fault, FaultKind, Pace, Scenario, Target};
-use super::{MachineId, Millis, workers};
+use super::{MachineId, Millis, grant_history, workers};
 use crate::seed::Seed;
 
 /// After the last fault, a new acquire must be granted within this time, so many commits, and two
 /// TTLs. Those are for a lost session, which may still hold the scope.
 const RESUMES_WITHIN: (Millis, u64) = (10_000, 20);
+/// Once grants have resumed, every node must have the whole history within this time and so many commits.
+const FETCHES_WITHIN: (Millis, u64) = (10_000, 20);
 /// What a node says when it stops because a majority has lost what it has applied.
 const CONTRADICTED: &str = "the disks of a majority were rolled back";
 
@@ -33,6 +35,7 @@ pub(super) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<History, Stri
         let mut world = World::new(scenario);
         let _log = log(&world.network);
         let ended = world.run();
+        let fetched = ended.clone().and_then(|()| world.fetch_histories());
         let mut history = history::with(std::mem::take);
         history.sessions.clear();
         ended.map_err(|why| format!("at {} ms: {why}", world.network.now()))?;
@@ -42,6 +45,14 @@ pub(super) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<History, Stri
         }
         let verifier = cluster::verifier(scenario.nodes, &world.restored_keys);
         history.check_certificates(&verifier, scenario.has_rollback())?;
+        fetched?;
+        for (id, machine) in &world.nodes {
+            if let Some(node) = machine.node() {
+                let compared = grant_history::check(node, &history, scenario.may_forget());
+                let compared = compared.map_err(|why| format!("the history of node {id} {why}"))?;
+                history.compared.insert(*id, compared);
+            }
+        }
         history.forget_what_varies();
         Ok(history)
     };
@@ -83,6 +94,7 @@ struct World<'a> {
     joining: Arc<Mutex<Option<Seed>>>,
     /// Nodes that have stopped themselves, and stay down.
     stopped: Vec<NodeId>,
+    replaced: Option<NodeId>,
     restored_keys: Vec<VerifyingKey>,
 }
 
@@ -98,6 +110,7 @@ impl<'a> World<'a> {
             active: Vec::new(),
             joining: Arc::default(),
             stopped: Vec::new(),
+            replaced: None,
             restored_keys: Vec::new(),
         };
         cluster::seeds(scenario.nodes).for_each(|seed| world.add_node(seed));
@@ -138,6 +151,31 @@ impl<'a> World<'a> {
             }
         }
         Err(format!("nothing was granted within {within} ms"))
+    }
+
+    /// Goes on until every member has the history so far, without a gap. A lasting fault may prevent
+    /// that, and a rollback may take the last copy of an entry.
+    fn fetch_histories(&mut self) -> Result<(), String> {
+        if !self.active.is_empty() || self.scenario.may_forget() {
+            return Ok(());
+        }
+        let nodes = self.nodes.values().filter_map(NodeMachine::node);
+        let size = nodes.map(|it| grant_history::size(it)).fold(1, u64::max);
+        let within = FETCHES_WITHIN.0 + FETCHES_WITHIN.1 * self.scenario.commit_time();
+        let until = self.network.now() + within;
+        loop {
+            let lacking = self.nodes.iter().find(|(id, machine)| {
+                let is_whole = machine.node().map(|it| grant_history::is_whole(it, size));
+                is_whole != Some(true) && self.replaced != Some(**id)
+            });
+            match (lacking, self.network.now()) {
+                (None, _) => return Ok(()),
+                (Some((id, _)), now) if now >= until => {
+                    return Err(format!("the history of node {id} lacks entries"));
+                }
+                (_, now) => (now + 1..=now + 50).try_for_each(|now| self.step(now))?,
+            }
+        }
     }
 
     fn step(&mut self, now: Millis) -> Result<(), String> {
@@ -253,6 +291,7 @@ impl<'a> World<'a> {
                 });
             }
             FaultKind::Replace => {
+                self.replaced = Some(machines[0]);
                 let (nodes, joining) = ((size, machines[0]), Arc::clone(&self.joining));
                 self.add_client(|network, machine| {
                     workers::replace(network, machine, nodes, joining)

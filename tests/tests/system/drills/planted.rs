@@ -1,6 +1,8 @@
 //! Each planted bug fails its drill, at the check that the assurance page names. These need the
 //! binaries of the test build. The ignored ones run in `scripts/soak`.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, Result, ensure};
 use epoch_lab::planted::{Bug, VARIABLE};
 use epoch_tests::cluster::{array, text};
@@ -79,6 +81,8 @@ bugs! {
     #[ignore = "soak"] woken_leader_expires,
     fence_outside_transaction,
     #[ignore = "soak"] snapshot_without_queue,
+    #[ignore = "soak"] history_not_flushed,
+    #[ignore = "soak"] expiry_as_stall,
 }
 
 #[tokio::test]
@@ -99,14 +103,12 @@ const TESTED_FOR_CONFORMANCE: &[&str] =
 
 #[test]
 fn every_bug_has_a_test_and_a_row_on_the_page() -> Result<()> {
-    let names: Vec<_> = Bug::NAMED
+    let names: BTreeSet<_> = Bug::NAMED
         .iter()
         .map(|(_, name)| name.replace('-', "_"))
         .collect();
-    assert_eq!(
-        names,
-        [TESTED, TESTED_WITH_THE_GATEWAY, TESTED_FOR_CONFORMANCE].concat()
-    );
+    let tested = [TESTED, TESTED_WITH_THE_GATEWAY, TESTED_FOR_CONFORMANCE].concat();
+    assert_eq!(names, tested.into_iter().map(str::to_owned).collect());
     Bug::NAMED
         .iter()
         .try_for_each(|(_, name)| row(name).map(drop))

@@ -92,6 +92,7 @@ async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> 
     let ran = running.await??;
     ran.exits(0, &[])?;
     ensure!(number(&ran.json()?["drills"][0]["figures"], "grants")? > 0);
+    assert_eq!(ran.json()?["drills"][0]["history"]["nodes"], 3);
     restarted.sort_unstable();
     assert_eq!(restarted, cluster.ids());
     assert_eq!(
@@ -168,5 +169,32 @@ async fn the_drills_gateway_gets_its_credentials_and_not_the_hosts_ledger() -> R
     command.env("EPOCH_GATEWAY_BIN", cluster.path().join("missing"));
     let ran = finished(&mut command).await?;
     ran.exits(2, &["epoch-gateway was not found"])?;
+    cluster.unharmed()
+}
+
+/// What a short drill prints. It must pass.
+async fn printed(cluster: &Cluster, more: &[&str]) -> Result<String> {
+    let (mut command, out) = drill(cluster, &["late-writer-sqlite", "--clients=2"])?;
+    let ran = finished(command.args(more)).await?;
+    ran.exits(0, &[])?;
+    ensure!(fs::read_to_string(out.join("report.html"))?.contains("was not checked"));
+    Ok(ran.stdout)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak"]
+async fn a_drill_says_whose_history_it_could_not_check() -> Result<()> {
+    let mut cluster = Cluster::init_as(&["--format", "2"])?.started().await?;
+    let text = printed(&cluster, &[]).await?;
+    ensure!(text.contains("not checked: it needs format 3"), text);
+
+    cluster
+        .epochctl_ok(&["version", "raise", "--to", "3"])
+        .await?;
+    let [leader, follower, _] = cluster.roles().await?;
+    let endpoint = &cluster.addresses(follower)?[0];
+    let text = printed(&cluster, &["--endpoints", endpoint]).await?;
+    let unread = format!("node {leader} was not checked: no endpoint");
+    ensure!(text.contains("on 1 node") && text.contains(&unread), text);
     cluster.unharmed()
 }

@@ -1,0 +1,97 @@
+//! What a drill records of the nodes' history of grants.
+
+use std::fmt;
+
+use epoch_core::{Epoch, Incarnation, Position, Scope};
+use serde::{Deserialize, Serialize};
+
+use crate::entry::Event;
+use crate::history::History;
+
+/// A grant as a node lists it. A drill's acquires carry their session's hash as metadata.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the fields are those of the API")]
+pub struct ListedGrant {
+    pub scope: Scope,
+    pub epoch: Epoch,
+    pub holder: String,
+    pub principal: Option<String>,
+    pub metadata: String,
+    pub position: Position,
+    pub end_ms: Option<u64>,
+    pub cause: Option<String>,
+}
+
+impl ListedGrant {
+    /// Its cause, or `held`.
+    pub(crate) fn state(&self) -> &str {
+        self.cause.as_deref().unwrap_or("held")
+    }
+}
+
+impl fmt::Display for ListedGrant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "epoch {} of {} ", self.epoch, self.scope)?;
+        write!(
+            f,
+            "for {} at {}: {}",
+            self.holder,
+            self.position,
+            self.state()
+        )
+    }
+}
+
+/// A backup that a drill has restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredBackup {
+    /// The incarnation that made it.
+    pub incarnation: Incarnation,
+    /// It has no log entry after this one.
+    pub index: u64,
+    /// When it was asked for.
+    pub sent_us: u64,
+    /// When it had arrived.
+    pub returned_us: u64,
+}
+
+/// How much of the nodes' history a drill has compared. The JSON names are stable.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Compared {
+    /// How many grants.
+    pub grants: usize,
+    /// On how many nodes.
+    pub nodes: usize,
+    /// What was left out, and why.
+    pub unchecked: Vec<String>,
+}
+
+impl Compared {
+    /// Counts the listings that are complete.
+    #[must_use]
+    pub fn of(history: &History) -> Self {
+        let (mut compared, mut listed) = (Self::default(), 0);
+        for entry in &history.entries {
+            match &entry.event {
+                Event::Listed { .. } => listed += 1,
+                Event::HistoryRead { nodes, .. } => {
+                    (compared.grants, compared.nodes) = (listed, nodes.len());
+                }
+                event @ Event::HistoryUnread { .. } => compared.unchecked.push(event.to_string()),
+                _ => {}
+            }
+        }
+        compared
+    }
+}
+
+impl fmt::Display for Compared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.nodes {
+            0 => f.write_str("not checked"),
+            1 => write!(f, "{} grants on 1 node", self.grants),
+            nodes => write!(f, "{} grants on {nodes} nodes", self.grants),
+        }
+    }
+}
