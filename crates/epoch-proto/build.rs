@@ -70,6 +70,21 @@ const OPTIONALS: &[&str] = &[
     "WhoAmIResponse.subject",
     "WhoAmIResponse.label",
     "WhoAmIResponse.expires_ms",
+    "Event.cause",
+    "Node.version",
+    "StatusResponse.history",
+    "ListHistoryResponse.next_page",
+    "ListHistoryRequest.epoch",
+    "ListHistoryRequest.at_ms",
+    "ListHistoryRequest.since_ms",
+    "ListHistoryRequest.until_ms",
+    "ListHistoryRequest.page",
+    "HistoryGrant.holder",
+    "HistoryGrant.principal",
+    "HistoryGrant.metadata",
+    "HistoryGrant.end_ms",
+    "HistoryGrant.cause",
+    "HistoryGrant.revoked_by",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -99,6 +99,9 @@ requests! {
     "IdentityService.RemoveRule" => RemoveIdentityRuleRequest;
     "IdentityService.ListRules" => ListIdentityRulesRequest;
     "IdentityService.WhoAmI" => WhoAmIRequest;
+    "HistoryService.List" => ListHistoryRequest;
+    "HistoryService.Checkpoint" => HistoryCheckpointRequest;
+    "HistoryService.Entries" => HistoryEntriesRequest;
     "ClusterService.Status" => StatusRequest;
     "ClusterService.Audit" => AuditRequest;
     "ClusterService.Backup" => BackupRequest;

@@ -101,6 +101,8 @@ impl From<Event> for v1::Event {
             session: event.session.map(|session| session.to_string()),
             cursor: event.cursor.to_string(),
             time_ms: event.time_ms,
+            // A new field of `Event` would break programs that build or destructure one.
+            cause: None,
         }
     }
 }

@@ -4,18 +4,22 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use epoch_core::NodeId;
-use epoch_machine::StateEvent;
+use epoch_machine::{State, StateEvent};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-/// Learns what consensus does. No method may block.
+/// Learns what consensus does. Only `saving` may block.
 pub trait Host: Debug + Send + Sync {
     /// The entry at `index` was applied. `is_replay` if the log had it when this process started.
     /// The state is locked meanwhile.
     fn applied(&self, index: u64, events: Vec<StateEvent>, is_replay: bool);
 
     /// The state now continues from a snapshot at `index`: the events up to there are not known.
-    fn skipped_to(&self, index: u64);
+    fn skipped_to(&self, index: u64, state: &State);
+
+    /// A state is about to be stored, on a background thread. After that, a restart no longer brings
+    /// the events up to it.
+    fn saving(&self);
 
     /// Entries were flushed to the log.
     fn flushed(&self, took: Duration);

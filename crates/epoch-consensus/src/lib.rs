@@ -44,6 +44,7 @@ pub use members::{Addresses, ChangeError, ReplicationProgress};
 pub use openraft_09::leader_transfer::{HandOverError, NoSuccessor};
 #[cfg(feature = "test-util")]
 pub use os::Simulated;
+pub use os::{Worker, blocking};
 pub use peers::identity::Sender;
 pub use peers::network::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES, Traffic};
 pub use peers::service::PeerServer;

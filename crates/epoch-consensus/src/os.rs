@@ -54,9 +54,7 @@ pub(crate) fn random() -> u64 {
 }
 
 /// Runs work that blocks, but does not flush.
-pub(crate) fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> JoinHandle<T> {
+pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     match simulated() {
         Some(_) => tokio::spawn(async { work() }),
         None => spawn_blocking(work),
@@ -101,14 +99,16 @@ type Job<T> = Box<dyn FnOnce(&mut T) + Send>;
 
 /// A thread that owns a `T`, and runs jobs on it in order. It ends with its last handle.
 #[derive(Debug)]
-pub(crate) enum Worker<T> {
+pub enum Worker<T> {
+    /// A real one.
     Thread(mpsc::Sender<Job<T>>),
+    /// A task in its place.
     Simulated(UnboundedSender<Job<T>>),
 }
 
 impl<T: Send + 'static> Worker<T> {
     /// `prepare` runs first on a real thread.
-    pub(crate) fn start(mut owned: T, prepare: fn()) -> Self {
+    pub fn start(mut owned: T, prepare: fn()) -> Self {
         if simulated().is_some() {
             let (jobs, mut queue) = unbounded_channel::<Job<T>>();
             tokio::spawn(async move {
@@ -128,7 +128,7 @@ impl<T: Send + 'static> Worker<T> {
     }
 
     /// Queues a job. It is dropped if the thread has ended.
-    pub(crate) fn send(&self, job: impl FnOnce(&mut T) + Send + 'static) {
+    pub fn send(&self, job: impl FnOnce(&mut T) + Send + 'static) {
         match self {
             Self::Thread(jobs) => drop(jobs.send(Box::new(job))),
             Self::Simulated(jobs) => drop(jobs.send(Box::new(job))),

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_machine::{Format, Leadership, Readable};
-use epoch_proto::raft::{Disk, TlsValidity};
+use epoch_proto::raft::{Disk, HistoryFinding, TlsValidity};
 
 use crate::{CannotLead, Consensus, TimeEstimate, clock};
+
+/// All crates of the workspace have one version.
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// What the metrics show of consensus.
 #[derive(Debug, Clone, Copy)]
@@ -131,6 +134,30 @@ impl Consensus {
             _ if node == self.identity.me => reports.tls_certificates.clone(),
             Some(answer) => answer.tls_certificates.clone(),
             None => Vec::new(),
+        }
+    }
+
+    /// Tells the peers what is wrong with this node's history.
+    pub fn set_history_findings(&self, findings: Vec<HistoryFinding>) {
+        self.peers.reports.lock().history_findings = findings;
+    }
+
+    /// What is wrong with the history of this node, or of a reachable peer.
+    pub fn history_findings(&self, node: NodeId) -> Vec<HistoryFinding> {
+        let is_reachable = self.is_reachable(node);
+        let reports = self.peers.reports.lock();
+        match reports.last_answer(node) {
+            _ if node == self.identity.me => reports.history_findings.clone(),
+            Some(answer) if is_reachable => answer.history_findings.clone(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The version of this node's binary, or of a peer's by its last answer.
+    pub fn version_of(&self, node: NodeId) -> Option<String> {
+        match node == self.identity.me {
+            true => Some(VERSION.to_owned()),
+            false => self.peers.reports.lock().last_answer(node)?.version.clone(),
         }
     }
 

@@ -88,7 +88,9 @@ pub(crate) struct TestHost;
 impl Host for TestHost {
     fn applied(&self, _: u64, _: Vec<StateEvent>, _: bool) {}
 
-    fn skipped_to(&self, _: u64) {}
+    fn skipped_to(&self, _: u64, _: &State) {}
+
+    fn saving(&self) {}
 
     fn flushed(&self, _: Duration) {}
 

@@ -2,9 +2,11 @@
 
 mod checks;
 mod grants;
+mod history;
 
 pub use self::checks::RequestStatus;
 use epoch_core::{Epoch, Principal, Scope};
+use epoch_history::Appender;
 
 use crate::map::PREFETCH_KEYS;
 use crate::{
@@ -30,13 +32,14 @@ pub fn apply(state: &mut State, entry: Entry, batch: &Batch) -> Result<Applied, 
     forget_old_rows(state);
 
     let mut cx = Applying {
+        history: state.history().cloned().map(Appender::new),
         state,
         wall_ms: batch.wall_ms,
         is_poisoned: false,
         index: entry.index,
         offset: 0,
         grant_events: 0,
-        events: Vec::with_capacity(batch.commands.len()),
+        events: Vec::with_capacity(batch.commands.len() + 1),
     };
     cx.check_clock();
     let mut outcomes = Vec::with_capacity(batch.commands.len());
@@ -48,7 +51,9 @@ pub fn apply(state: &mut State, entry: Entry, batch: &Batch) -> Result<Applied, 
             cx.offset += 1;
         }
     }
-    let events = cx.events;
+    let mut events = cx.events;
+    let logged = cx.history.map(|added| state.extend_history(added));
+    events.extend(logged.filter(|it| !it.is_empty()).map(StateEvent::Logged));
     Ok(Applied { outcomes, events })
 }
 
@@ -85,6 +90,8 @@ pub(crate) struct Applying<'a> {
     /// How many of the events so far are about grants.
     grant_events: u32,
     pub(crate) events: Vec<StateEvent>,
+    /// `None` before the history has begun.
+    pub(crate) history: Option<Appender>,
 }
 
 impl Applying<'_> {

@@ -151,7 +151,10 @@ mod tests {
     use crate::tests::golden::{READABLE, batch_of, hex, session};
 
     fn close() -> Batch {
-        batch_of(Close { session: session() })
+        batch_of(Close {
+            session: session(),
+            stalled: false,
+        })
     }
 
     #[test]

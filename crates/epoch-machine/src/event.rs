@@ -1,6 +1,7 @@
 //! The events of applying an entry, for the leader's leases and timers, for watches and for metrics.
 
 use epoch_core::{Cursor, Epoch, Holder, RequestId, Scope, SessionId};
+use epoch_history::{Block, Cause};
 
 use crate::{LockDelay, SessionKey, Ttl, Wait};
 
@@ -26,6 +27,8 @@ pub enum StateEvent {
     },
     /// A grant began or ended.
     Grant(GrantEvent),
+    /// The history's entries for all of a batch's grant events.
+    Logged(Vec<Block>),
     /// An acquire waits in its scope's queue.
     WaitBegun {
         /// The scope.
@@ -92,6 +95,8 @@ pub struct GrantEvent {
     pub epoch: Epoch,
     /// The epoch that ended by it.
     pub ended: Option<Epoch>,
+    /// Why it ended, once the history has begun.
+    pub cause: Option<Cause>,
     /// The request id that a new grant answers.
     pub request_id: Option<RequestId>,
     /// The new holder, or the one that lost it.

@@ -21,13 +21,19 @@ impl Format {
     pub const FIRST: Self = Self(1);
     /// It allows more grants: see [`grants_max`](crate::grants_max).
     pub const SECOND: Self = Self(2);
-    /// It adds [`Verb::Metrics`](crate::Verb::Metrics), and [identity rules](crate::IdentityRule).
+    /// It adds [`Verb::Metrics`](crate::Verb::Metrics), [identity rules](crate::IdentityRule) and the
+    /// [history](crate::State::history).
     pub const THIRD: Self = Self(3);
     /// The highest format that this version reads.
     pub const NEWEST: Self = Self::THIRD;
     /// The next one, for drills only, to show that a cluster can be raised. It adds
     /// [`Limits::drill`](crate::Limits::drill), in commands and in rows.
     pub const DRILL: Self = Self(Self::NEWEST.0 + 1);
+
+    /// This format for a value that `uses` a part of it; otherwise the first.
+    pub(crate) fn if_used(self, uses: bool) -> Self {
+        if uses { self } else { Self::FIRST }
+    }
 
     /// The one that follows.
     #[must_use]

@@ -46,6 +46,7 @@ mod rows {
     pub(crate) mod audit;
     pub(crate) mod bundle;
     pub(crate) mod format;
+    pub(crate) mod history;
     pub(crate) mod identity_rule;
     pub(crate) mod issuer;
     pub(crate) mod issuer_key;
@@ -85,6 +86,7 @@ table::tables! {
     issuers: Issuer(issuer::TokenIssuer),
     issuer_keys: IssuerKey(issuer_key::IssuerKeyRow),
     identity_rules: IdentityRule(identity_rule::IdentityRule),
+    history: History(history::HistoryRow),
 }
 
 /// The commands. Each value is already checked for form; [`apply`] checks it against the state.
@@ -92,6 +94,7 @@ pub mod commands {
     mod acquire;
     mod acquire_many;
     mod add_token;
+    mod begin_history;
     mod cancel_wait;
     mod change_node;
     mod close;
@@ -127,7 +130,7 @@ pub mod commands {
         revoke_permission::RevokePermission, rotate_keys::RotateKeys, set_limits::SetLimits,
         transfer::Transfer, transfer_leader::TransferLeader, write_record::WriteRecord,
         put_identity_rule::PutIdentityRule, put_issuer_keys::PutIssuerKeys,
-        remove_identity_rule::RemoveIdentityRule,
+        remove_identity_rule::RemoveIdentityRule, begin_history::BeginHistory,
     }
 }
 

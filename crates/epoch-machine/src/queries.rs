@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use epoch_core::{Epoch, Holder, Position, Principal, RequestId, Scope, SessionHash, SessionId};
+use epoch_history::{LoggedGrant, Query, Scopes};
 
 use crate::{
     AuditRecord, IssuedGrant, Leadership, Metadata, Permission, Prefix, ScopeRow, SessionKey,
@@ -193,6 +194,25 @@ impl State {
             )
         });
         Page::of(rows, limit)
+    }
+
+    /// The current grants that a query of the history selects, by scope.
+    #[must_use]
+    pub fn held_grants(
+        &self,
+        query: &Query,
+        after: Option<&Scope>,
+        limit: usize,
+    ) -> Page<LoggedGrant<'_>, &Scope> {
+        let (Scopes::One(first) | Scopes::Prefix(first)) = &query.scopes;
+        let is_reached = |scope: &Scope| scope.as_str() >= first.as_str() && Some(scope) > after;
+        let rows = self.rows.scopes.iter_from(is_reached);
+        let rows = rows.take_while(|(scope, _)| query.scopes.contain(scope.as_str()));
+        let is_selected = |grant: &LoggedGrant<'_>| query.selects_held(grant, self.now_ms);
+        Page::of(
+            rows.map(|(scope, row)| (scope, self.logged(scope, row).filter(is_selected))),
+            limit,
+        )
     }
 
     /// The live sessions that are `wanted`.

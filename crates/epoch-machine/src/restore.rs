@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use epoch_core::{Incarnation, SignedBundle, TrustError};
+use epoch_history::{Appender, BackupEnd, Block, Cause, EndedGrant, Entry, origin};
 
 use crate::{AuditAction, ScopeRow, ScopeStatus, State};
 
@@ -39,11 +40,11 @@ pub enum RestoreError {
 impl State {
     /// This state as a new incarnation starts with it. All sessions end, and the new bundle replaces
     /// all keys. Last epochs stay, and lock delays start again. For the other tables, see
-    /// `SURVIVES_RESTORE` in `rows/`.
+    /// `SURVIVES_RESTORE` in `rows/`. Also returns the first entries of the new history.
     ///
     /// # Errors
     /// The bundle is not the first of a higher incarnation under the same root key.
-    pub fn restored(&self, start: &NewIncarnation) -> Result<Self, RestoreError> {
+    pub fn restored(&self, start: &NewIncarnation) -> Result<(Self, Vec<Block>), RestoreError> {
         let before = self.bundle().ok_or(RestoreError::Empty)?.bundle();
         let root = &before.terms().root;
         start.bundle.check_first(root)?;
@@ -72,6 +73,33 @@ impl State {
         state.add_bundle(&start.bundle);
         let target = format!("incarnation {old} as of {} ms", self.now_ms);
         state.add_audit(start.index, None, AuditAction::Restore, &target, None);
-        Ok(state)
+        let logged = state.extend_history(self.next_history(state.now_ms));
+        Ok((state, logged))
+    }
+
+    /// A new log that names where this state's log ended, and ends its grants. Empty if it has none.
+    fn next_history(&self, time_ms: u64) -> Appender {
+        let mut history = Appender::default();
+        let Some(edge) = self.history() else {
+            return history;
+        };
+        let backup = Some(BackupEnd {
+            origin: origin(self.cluster_id, self.incarnation),
+            size: edge.size(),
+            root: edge.root().to_string(),
+            time_ms: self.now_ms,
+        });
+        history.push(&Entry::Begun { time_ms, backup });
+        let rows = self.rows.scopes.iter();
+        for grant in rows.filter_map(|(scope, row)| self.logged(scope, row)) {
+            let (cause, by) = (Cause::Restore, "".into());
+            history.push(&Entry::Ended(EndedGrant {
+                time_ms,
+                grant,
+                cause,
+                by,
+            }));
+        }
+        history
     }
 }

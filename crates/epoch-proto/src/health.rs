@@ -40,6 +40,12 @@ pub fn assess(status: &StatusResponse) -> Health {
     findings.extend(clocks::findings(status));
     findings.extend(bundle(status));
     findings.extend(tls::findings(status));
+    findings.extend(
+        status
+            .nodes
+            .iter()
+            .flat_map(|it| it.history_findings.clone()),
+    );
     let VoterCount { reachable, all } = VoterCount::of(status);
     let (verdict, summary) = match status.leader.filter(|_| grants) {
         Some(leader) => (

@@ -7,9 +7,11 @@ mod codec;
 pub mod duration;
 pub mod health;
 mod json;
+mod size;
 mod status;
 
 pub use cluster_name::{CLUSTER_HEADER, ClusterName};
+pub use size::parse_size;
 pub use status::{ERROR_DOMAIN, grpc_code, http_status, is_refusal, reason_of, refusal};
 
 /// The public API.

@@ -87,7 +87,7 @@ fn seal(text: &str) -> String {
     format!("\"sha256:{hex}\"")
 }
 
-fn temp_path(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn temp_path(path: &Path) -> io::Result<PathBuf> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let mut name = name.to_os_string();
     name.push(TEMP_SUFFIX);

@@ -10,6 +10,7 @@
 //! - [`snapshot`]: the whole state as a file, for starts, lagging peers and purging the log.
 //! - [`BackupFolder`]: copies of snapshots, of which the newest are kept.
 //! - [`checkpoint`]: what has changed since a snapshot, in a table, for fast starts.
+//! - [`history`]: the history of grants, in compressed segments with an index.
 //! - [`recovery`]: finds the newest state at start, and checks that the log continues it.
 //! - [`readable`]: the formats of all this that can be read.
 //! - [`write_durably`] and [`read_bounded`]: small files that are replaced atomically;
@@ -24,6 +25,7 @@ mod durable_file;
 mod folder_lock;
 mod format;
 mod fs;
+pub mod history;
 mod log;
 mod real_fs;
 pub mod recovery;

@@ -18,7 +18,7 @@ use crate::connections::FileBudget;
 use crate::offline::ROOT_KEY_FILE;
 use crate::offline::init::FirstPorts;
 use crate::server::{BoundSockets, Server};
-use crate::settings::{NodeArgs, TraceArgs, Tuning};
+use crate::settings::{HistoryArgs, NodeArgs, TraceArgs, Tuning};
 
 const READY_POLL: Duration = Duration::from_millis(50);
 
@@ -59,6 +59,8 @@ pub struct DevArgs {
     tuning: Tuning,
     #[command(flatten)]
     traces: TraceArgs,
+    #[command(flatten)]
+    history: HistoryArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -116,8 +118,9 @@ async fn serve(args: &DevArgs, servers: &mut Vec<Server>) -> anyhow::Result<()> 
     let files = FileBudget::of_process(folders.len());
     let mut endpoints = Vec::new();
     for data_dir in folders {
-        let settings =
+        let mut settings =
             NodeArgs::new(data_dir, args.tuning.clone(), args.traces.clone()).settings()?;
+        settings.history = args.history.settings()?;
         let server = Server::start_within(files, &mut bound, &settings, None).await?;
         endpoints.push(server.client_address().to_string());
         servers.push(server);

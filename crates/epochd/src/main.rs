@@ -47,7 +47,7 @@ enum EpochdCommand {
     /// Run three nodes in this process, on loopback.
     Dev(DevArgs),
     /// Run one node.
-    Serve(ServeArgs),
+    Serve(Box<ServeArgs>),
     /// Create a cluster: one data folder for each of its first nodes.
     Init(init::InitArgs),
     /// Create the data folder of a node that is to join a running cluster.
@@ -150,7 +150,7 @@ async fn run_command(cli: EpochdCli) -> anyhow::Result<ExitCode> {
         }
         EpochdCommand::Serve(args) => {
             prepare_to_serve();
-            serve(args).await?;
+            serve(*args).await?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -88,6 +88,9 @@ metrics_table! {
             "Age of the newest backup in this node's backup folder; 0 without a schedule";
         backup_interval "epochd_backup_interval_seconds"
             "Time between scheduled backups; 0 without a schedule";
+        history_bytes "epochd_history_bytes" "Size of this node's history of grants";
+        history_findings "epochd_history_findings"
+            "Findings about this node's history: damage, its disk, checkpoints or witnesses";
         followers_stalled "epochd_followers_stalled"
             "On the leader: followers that are behind and have made no progress for 10 s";
         disk_lost "epochd_disk_lost"

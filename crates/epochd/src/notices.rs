@@ -68,6 +68,7 @@ impl Notices {
                 StateEvent::SessionOpened { .. }
                 | StateEvent::WaitBegun { .. }
                 | StateEvent::WaitEnded { .. }
+                | StateEvent::Logged(_)
                 | StateEvent::DelayBegun { .. }
                 | StateEvent::DelayEnded { .. } => {}
             }

@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_consensus::Addresses;
 use epoch_core::{BundleError, ClusterId, Incarnation, NodeId, Principal, SignedBundle};
-use epoch_machine::commands::{AddToken, GrantPermission, PutBundle, RaiseFormat};
+use epoch_machine::commands::{AddToken, BeginHistory, GrantPermission, PutBundle, RaiseFormat};
 use epoch_machine::{Command, Format, Permission, Prefix, TokenHash, TokenLabel, Verb, Verbs};
 use epoch_store::{RealFs, read_bounded};
 use serde::{Deserialize, Serialize};
@@ -151,6 +151,9 @@ impl Seed {
         })];
         let formats = (Format::SECOND.0..=self.raise_to.unwrap_or(0)).map(Format);
         commands.extend(formats.map(|to| Command::RaiseFormat(RaiseFormat { by: None, to })));
+        if self.raise_to >= Some(Format::THIRD.0) {
+            commands.push(BeginHistory.into());
+        }
         if let Some(operator) = &self.operator {
             let principal = || operator.principal.clone();
             let verbs = Verbs::new([Verb::Operate, Verb::Read, Verb::Revoke]).ok();

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use axum::http::{Request, Response};
 use epoch_consensus::PEER_MESSAGE_BYTES_MAX;
 use epoch_proto::raft::lease_service_server::LeaseServiceServer;
+use epoch_proto::raft::peer_history_service_server::PeerHistoryServiceServer;
 use epoch_proto::raft::vouch_service_server::VouchServiceServer;
 use tokio::net::TcpListener;
 use tokio::signal::unix::Signal;
@@ -22,7 +23,7 @@ use tonic::service::Routes;
 pub use crate::api::ClientService;
 use crate::api::{AdminService, PeerService};
 use crate::connections::{self, Connections, FileBudget, Http2Limits};
-use crate::node::{Cosigner, Foundation, Node, RenewalServer};
+use crate::node::{Cosigner, Foundation, HistoryServer, Node, RenewalServer};
 use crate::seed::Seed;
 use crate::settings::{Settings, SettingsError};
 use crate::tls::{self, ClientTls, ListenerTls, PeerTls};
@@ -268,7 +269,11 @@ pub(crate) fn peer_service(node: &Arc<Node>) -> PeerService {
     let voucher = VouchServiceServer::new(Cosigner(Arc::clone(node)));
     let notes = LeaseServiceServer::new(RenewalServer(Arc::clone(node)))
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
-    PeerService::new(node, Routes::new(voucher).add_service(notes))
+    let history = PeerHistoryServiceServer::new(HistoryServer(Arc::clone(node)));
+    PeerService::new(
+        node,
+        Routes::new(voucher).add_service(notes).add_service(history),
+    )
 }
 
 /// Allows plaintext on a loopback address, or if the operator asked for it.

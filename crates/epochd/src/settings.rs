@@ -1,6 +1,7 @@
 //! Settings. A flag overrides the environment (`EPOCHD_*`), which overrides the file.
 
 mod backups;
+mod history;
 
 use std::path::{Path, PathBuf};
 
@@ -11,6 +12,8 @@ use serde::Deserialize;
 
 use self::backups::BackupArgs;
 pub use self::backups::BackupSettings;
+pub(crate) use self::history::HistoryArgs;
+pub use self::history::HistorySettings;
 use crate::identity::IssuerCredentials;
 use crate::tls::TlsFiles;
 use crate::traces::Collector;
@@ -68,6 +71,9 @@ pub struct NodeArgs {
     #[command(flatten)]
     #[serde(default)]
     backup: BackupArgs,
+    #[command(flatten)]
+    #[serde(default)]
+    history: HistoryArgs,
 }
 
 /// Where traces go.
@@ -142,6 +148,8 @@ pub struct Settings {
     pub collector: Option<Collector>,
     /// The schedule of backups, if there is one.
     pub backups: Option<BackupSettings>,
+    /// The history of grants.
+    pub history: HistorySettings,
     /// What this node presents to token issuers.
     pub issuer_credentials: Vec<IssuerCredentials>,
 }
@@ -189,6 +197,7 @@ impl NodeArgs {
                 otlp_endpoint: self.traces.otlp_endpoint.or(file.traces.otlp_endpoint),
             },
             backup: self.backup.or(file.backup),
+            history: self.history.or(file.history),
         }
     }
 
@@ -223,6 +232,7 @@ impl NodeArgs {
             allow_plaintext: self.allow_plaintext.unwrap_or(false),
             collector: self.traces.collector()?,
             backups: self.backup.settings()?,
+            history: self.history.settings()?,
             issuer_credentials: self.issuer_credentials.unwrap_or_default(),
         })
     }

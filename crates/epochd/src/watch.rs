@@ -232,6 +232,7 @@ pub(crate) mod tests {
             scope: Scope::parse(scope).unwrap(),
             epoch: Epoch::new(index).unwrap(),
             ended: None,
+            cause: None,
             request_id: None,
             who: None,
             from: None,

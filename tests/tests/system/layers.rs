@@ -8,21 +8,22 @@ use cargo_metadata::{DependencyKind, MetadataCommand};
 /// Each crate's level: it may depend on lower ones only.
 const LEVELS: &[(&str, u32)] = &[
     ("epoch-core", 0),
-    ("epoch-lab", 1),
-    ("epoch-machine", 1),
-    ("epoch-proto", 1),
-    ("epoch-store", 2),
-    ("epoch-guard", 2),
-    ("epoch-client", 2),
-    ("epoch-consensus", 3),
-    ("epoch-python", 3),
-    ("epoch-gateway", 3),
-    ("epoch-drill", 3),
-    ("epochd", 4),
-    ("epoch-bench", 4),
-    ("epochctl", 5),
-    ("epoch-tests", 6),
-    ("epoch-fuzz", 6),
+    ("epoch-history", 1),
+    ("epoch-lab", 2),
+    ("epoch-machine", 2),
+    ("epoch-proto", 2),
+    ("epoch-store", 3),
+    ("epoch-guard", 3),
+    ("epoch-client", 3),
+    ("epoch-consensus", 4),
+    ("epoch-python", 4),
+    ("epoch-gateway", 4),
+    ("epoch-drill", 4),
+    ("epochd", 5),
+    ("epoch-bench", 5),
+    ("epochctl", 6),
+    ("epoch-tests", 7),
+    ("epoch-fuzz", 7),
 ];
 
 /// The one exception: the state machine's tests, but not its library, use the promise checkers.
@@ -47,7 +48,7 @@ const WALLS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that are a function of their arguments.
-const PURE: &[&str] = &["epoch-core", "epoch-machine"];
+const PURE: &[&str] = &["epoch-core", "epoch-history", "epoch-machine"];
 
 /// What a pure crate may not reach, not even through others.
 const IMPURE: &[&str] = &[

@@ -3,6 +3,7 @@
 mod access;
 mod alive;
 mod api_table;
+mod audit;
 mod bad_input;
 mod bench;
 mod cli;
@@ -18,6 +19,7 @@ mod failover;
 mod gateway;
 mod git;
 mod handover;
+mod history;
 mod host;
 mod identity;
 mod inspect;

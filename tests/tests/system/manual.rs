@@ -35,6 +35,7 @@ pages! {
     the_readme_runs_as_printed: "README.md" in Checkout;
     the_http_page_runs_as_printed: "http.md" in Checkout;
     the_run_page_runs_as_printed: "run.md" in Checkout;
+    the_history_page_runs_as_printed: "history.md" in Checkout;
     the_patterns_run_as_printed: "patterns.md" in Checkout;
     the_certificates_page_runs_as_printed: "certificates.md" in Checkout;
     the_fencing_page_runs_as_printed: "fencing.md" in Checkout;
@@ -45,6 +46,7 @@ pages! {
     the_git_page_runs_as_printed: "git.md" in Checkout;
     the_objects_page_runs_as_printed: "objects.md" in Checkout;
     the_trust_page_runs_as_printed: "trust.md" in Checkout;
+    the_audit_page_runs_as_printed: "audit.md" in Checkout;
     the_health_page_runs_as_printed: "ui.md" in Checkout;
     the_deployment_page_runs_as_printed: "deploy.md" in Empty;
     the_tls_page_runs_as_printed: "tls.md" in Empty;

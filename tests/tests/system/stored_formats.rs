@@ -5,8 +5,9 @@
 //! backup, the root key, an operator's token, a guard's SQLite file, and the cluster's answers then.
 //! The nodes have their own loopback addresses (127.0.19.N), since a cluster keeps its addresses.
 //! Each later sample is the previous one's cluster, raised and written to.
-//! From format 3 on, it has an identity rule, and a JWT for it.
+//! From format 3 on, it has an identity rule with a JWT for it, and a history.
 
+use std::cell::Cell;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
@@ -14,8 +15,11 @@ use epoch_core::Scope;
 use epoch_guard::sqlite::SqliteGuard;
 use epoch_machine::Format;
 use epoch_tests::cluster::{Cluster, number, text};
+use epoch_tests::eventually;
 use epoch_tests::report::{Byline, Reports, pinned_guard};
 use serde_json::{Value, json};
+
+use crate::history::grants;
 
 const SCOPE: &str = "reports/note";
 
@@ -69,6 +73,19 @@ async fn open_sample(format: u8) -> Result<()> {
     );
     client.release(SCOPE, session, epoch).await?.ok()?;
     ensure!(number(&client.acquire(SCOPE, session, 100).await?.ok()?, "epoch")? > epoch);
+    match Format(format) < Format::THIRD {
+        true => raise_under_load(&cluster, session).await?,
+        false => {
+            for client in cluster.clients() {
+                let stored = grants(
+                    &client,
+                    &[("scope", "past/job"), ("holder", "operator/past")],
+                )
+                .await?;
+                assert_eq!(Value::from(stored), read("history.json")?["grants"]);
+            }
+        }
+    }
 
     let (client, scope) = (restored.client(1)?, Scope::parse("reports/research-note")?);
     let session = client.open("operator/c", "10m").await?;
@@ -100,5 +117,57 @@ async fn check_identity(clusters: [&Cluster; 2], format: u8) -> Result<()> {
             assert_eq!(caller.ok()?["principal"], "ci:acme/reports");
         }
     }
+    Ok(())
+}
+
+/// The history begins at the raise, and knows the stored grants that end afterwards.
+async fn raise_under_load(cluster: &Cluster, session: &str) -> Result<()> {
+    let (client, is_raised) = (cluster.client(1)?, Cell::new(false));
+    let refused = client.get("/v1/history", &[]).await?.text;
+    ensure!(refused.contains("version raise --to 3"), "{refused}");
+    let raise = async {
+        for format in [json!({"format": 2}), json!({"format": 3})] {
+            eventually!(client.post("/v1/format/raise", &format).await?.status == 200);
+        }
+        is_raised.set(true);
+        anyhow::Ok(())
+    };
+    let work = async |worker| {
+        let (scope, mut after) = (format!("load/{worker}"), Vec::new());
+        let session = client.open("operator/load", "10m").await?;
+        for request_id in 1.. {
+            let epoch = number(
+                &client.acquire(&scope, &session, request_id).await?.ok()?,
+                "epoch",
+            )?;
+            after.extend(is_raised.get().then_some(epoch));
+            client.release(&scope, &session, epoch).await?.ok()?;
+            if after.len() == 5 {
+                break;
+            }
+        }
+        for client in cluster.clients() {
+            let logged = grants(&client, &[("scope", &scope)]).await?;
+            ensure!(
+                logged
+                    .iter()
+                    .take(5)
+                    .rev()
+                    .map(|it| &it["epoch"])
+                    .eq(&after),
+                "{logged:?}"
+            );
+        }
+        anyhow::Ok(())
+    };
+    tokio::try_join!(futures::future::try_join_all((0..4).map(work)), raise)?;
+    client
+        .raw("DELETE", &format!("/v1/sessions/{session}"), "")
+        .await?
+        .ok()?;
+    assert_eq!(
+        grants(client, &[("scope", "jobs/10")]).await?[0]["cause"],
+        "closed"
+    );
     Ok(())
 }

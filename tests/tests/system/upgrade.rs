@@ -65,7 +65,7 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
     let mut cluster = Cluster::init_as(&["--format", "1"])?;
     cluster.arguments = ["--snapshot-log-bytes", "4096"].map(str::to_owned).into();
     cluster.start_all().await?;
-    let load = Load::start(&cluster, 8, 200).await?;
+    let mut load = Load::start(&cluster, 8, 200).await?;
     eventually!(
         cluster
             .epochctl(&["version"])
@@ -103,7 +103,8 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
             .iter()
             .any(|it| it["action"] == "format-raise")
     );
-    load.finish(&cluster).await?;
+    load.wait_for_grants(40).await?;
+    crate::history::agrees(&cluster, &load.finish(&cluster).await?).await?;
     cluster.stop_and_compare().await?;
 
     // The old version refuses each folder, and leaves it intact for the newer one.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use epoch_core::{OpenId, Reason};
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient as Cluster;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient as Epochs;
+use epoch_proto::v1::history_service_client::HistoryServiceClient as History;
 use epoch_proto::v1::identity_service_client::IdentityServiceClient as Identity;
 use epoch_proto::v1::permission_service_client::PermissionServiceClient as Permissions;
 use epoch_proto::v1::record_service_client::RecordServiceClient as Records;
@@ -103,6 +104,17 @@ unary_rpcs! {
     get(GetRequest) -> ScopeState = Read Epochs.get;
     /// Lists one page of the held scopes, in byte order.
     list(ListRequest) -> ListResponse = Read Epochs.list;
+
+    /// Lists one page of the history of grants: those that are held, then the others, latest first.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the cluster has not been raised to format 3.
+    history(ListHistoryRequest) -> ListHistoryResponse = Read History.list;
+    /// Reads a current checkpoint of the history, signed by a majority of the nodes.
+    history_checkpoint(HistoryCheckpointRequest) -> HistoryCheckpointResponse
+        = Read History.checkpoint;
+    /// Reads consecutive entries of the history's log.
+    history_entries(HistoryEntriesRequest) -> HistoryEntriesResponse = Read History.entries;
 
     /// Reads who the cluster takes this client for, and its permissions.
     ///

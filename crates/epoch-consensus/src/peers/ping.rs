@@ -144,6 +144,8 @@ impl Consensus {
             usual_flush_us: flushes.usual_time(now).map(clock::us),
             flush_without_you_us: protocol.flush_without(from).map(clock::us),
             slow_disk: protocol.has_slow_disk(),
+            version: Some(crate::status::VERSION.to_owned()),
+            history_findings: reports.history_findings.clone(),
             last_log_id: last_log_id.map_err(internal)?,
         })
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_machine::Readable;
-use epoch_proto::raft::{PingResponse, TlsValidity};
+use epoch_proto::raft::{HistoryFinding, PingResponse, TlsValidity};
 
 use crate::clock;
 use crate::timing::ANSWER_VALID_FOR;
@@ -20,6 +20,8 @@ pub(crate) struct KnownReports {
     pub(crate) signs: bool,
     /// What this node's listeners present.
     pub(crate) tls_certificates: Vec<TlsValidity>,
+    /// What is wrong with this node's history.
+    pub(crate) history_findings: Vec<HistoryFinding>,
     /// Whether this node is writing a snapshot or checkpoint. Its peers postpone theirs.
     pub(crate) saving: bool,
     /// The followers that this node, as leader, finds stalled.

@@ -130,10 +130,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state =
             plant!(SnapshotWithoutQueue, state => crate::planted::without_queues(state, index));
         self.hashes.clear();
-        let replaced = self.state.install(state, applied);
+        let replaced = self
+            .state
+            .install(state, applied, |new| self.host.skipped_to(index, new));
         // Dropping a large state is slow, and nothing has to wait for it.
         crate::os::blocking(move || drop(replaced));
-        self.host.skipped_to(index);
         tracing::info!(index, "snapshot installed");
         Ok(())
     }

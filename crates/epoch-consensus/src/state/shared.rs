@@ -55,10 +55,18 @@ impl SharedState {
         self.read().replicated.applied.last_log_id
     }
 
-    /// Replaces the state with a snapshot's, and returns the old one.
-    pub(crate) fn install(&self, mut state: State, applied: AppliedMeta) -> State {
+    /// Replaces the state with a snapshot's, and returns the old one. No reader sees the new one before
+    /// `announce` has.
+    pub(crate) fn install(
+        &self,
+        mut state: State,
+        applied: AppliedMeta,
+        announce: impl FnOnce(&State),
+    ) -> State {
         state.track_changes();
-        std::mem::replace(&mut *self.write(), Replicated::new(state, applied)).state
+        let mut replicated = self.write();
+        announce(&state);
+        std::mem::replace(&mut *replicated, Replicated::new(state, applied)).state
     }
 
     /// A cheap copy of the state, with the changes since the last call or the last installed

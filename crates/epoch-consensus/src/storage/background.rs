@@ -67,9 +67,10 @@ impl BackgroundWriter {
         // Held while freezing, to keep that order.
         let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         let frozen = state.freeze();
-        let reports = self.reports.clone();
+        let (reports, host) = (self.reports.clone(), Arc::clone(&self.host));
         jobs.send(move |checkpoint| {
             reports.lock().saving = true;
+            host.saving();
             let mut begun = clock::boot();
             let outcome = work(frozen, checkpoint, &mut || {
                 let worked = clock::boot().saturating_sub(begun);

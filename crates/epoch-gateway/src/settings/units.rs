@@ -45,7 +45,7 @@ impl FromStr for Span {
     }
 }
 
-/// A number of bytes. As in nginx, every unit is a power of 1,024.
+/// A number of bytes.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) struct Size(pub(crate) usize);
 
@@ -53,11 +53,7 @@ impl FromStr for Size {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let plain = text.trim().to_lowercase().replace(['_', ' '], "");
-        let number = plain.trim_end_matches(char::is_alphabetic);
-        let unit = plain[number.len()..].trim_end_matches(['i', 'b']);
-        let power = ["", "k", "m", "g"].iter().position(|it| *it == unit);
-        let bytes = power.and_then(|it| number.parse::<usize>().ok()?.checked_mul(1 << (10 * it)));
+        let bytes = epoch_proto::parse_size(text).and_then(|it| usize::try_from(it).ok());
         let bytes = bytes.filter(|it| (1..=1 << 30).contains(it)).map(Self);
         bytes.with_context(|| {
             format!("{text:?} is not a size of up to 1GiB, such as 512KiB or 32MiB")

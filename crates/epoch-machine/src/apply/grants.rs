@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use epoch_core::{Cursor, Epoch, Holder, Principal, RequestId, Scope, SessionId};
+use epoch_history::Cause;
 
 use crate::{
     Applying, CommandError, CurrentGrant, GrantEvent, GrantEventKind, GrantOrigin, GrantTerms,
@@ -48,10 +49,14 @@ impl Applying<'_> {
             .state
             .grant_of(scope, &row)
             .ok_or(CommandError::SessionExpired)?;
+        let cause = before.map_or(Cause::Reissued, |_| Cause::Transferred);
+        let cause = replaced.and_then(|_| self.log_end(scope, cause, None));
+        self.log_grant(scope, &row);
         self.put_scope(scope, row);
         let kind = before.map_or(GrantEventKind::Granted, |_| GrantEventKind::Transferred);
         let event = GrantEvent {
             ended: replaced.map(|(_, epoch)| epoch),
+            cause,
             request_id,
             who: Some((grant.holder.clone(), grant.session)),
             from: before.map(|(from, _)| from),
@@ -71,15 +76,19 @@ impl Applying<'_> {
         }
     }
 
-    /// Reports that a scope is free at `epoch`, and which grant ended by that, if any.
+    /// Reports that a scope is free at `epoch`, and which grant ended by that, if any. The caller
+    /// replaces the row afterwards.
     pub(crate) fn grant_ended(
         &mut self,
         kind: GrantEventKind,
         scope: &Scope,
         epoch: Epoch,
         grant: Option<(Epoch, (Holder, SessionId))>,
+        cause: Cause,
+        by: Option<&Principal>,
     ) {
         let mut event = self.grant_event(kind, scope, epoch);
+        event.cause = self.log_end(scope, cause, by);
         (event.ended, event.who) = grant.unzip();
         self.events.push(StateEvent::Grant(event));
     }
@@ -95,6 +104,7 @@ impl Applying<'_> {
             scope: scope.clone(),
             epoch,
             ended: None,
+            cause: None,
             request_id: None,
             who: None,
             from: None,
@@ -184,16 +194,22 @@ impl Applying<'_> {
     }
 
     /// Ends a session with all that it owns. Returns how many grants ended, if the session was live.
-    pub(crate) fn end_session(&mut self, session: SessionKey, expired: bool) -> Option<usize> {
+    pub(crate) fn end_session(
+        &mut self,
+        session: SessionKey,
+        expired: bool,
+        stalled: bool,
+    ) -> Option<usize> {
         let who = self.state.holder_of(session)?;
         // Waits first, so that nothing is handed over to this session.
         for request_id in Vec::from_iter(self.state.waits_of(session, None).map(|(id, _)| id)) {
             self.end_wait(session, request_id, WaitEnd::SessionEnded);
         }
-        let kind = match expired {
-            true => GrantEventKind::Expired,
-            false => GrantEventKind::Released,
+        let (kind, cause) = match expired {
+            true => (GrantEventKind::Expired, Cause::Ttl),
+            false => (GrantEventKind::Released, Cause::Closed),
         };
+        let cause = if stalled { Cause::StallLimit } else { cause };
         let scopes = self.state.grants_of(session, None);
         let grants = Vec::from_iter(scopes.filter_map(|scope| self.state.held(scope)));
         let count = grants.len();
@@ -204,7 +220,7 @@ impl Applying<'_> {
             ..
         } in grants
         {
-            self.grant_ended(kind, &scope, epoch, Some((epoch, who.clone())));
+            self.grant_ended(kind, &scope, epoch, Some((epoch, who.clone())), cause, None);
             match expired && !terms.lock_delay.is_zero() {
                 true => self.begin_delay(&scope, epoch, terms.lock_delay),
                 false => self.hand_over(&scope, epoch),

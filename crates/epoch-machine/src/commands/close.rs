@@ -2,22 +2,28 @@
 
 use epoch_core::SessionId;
 
-use crate::{Applying, CommandKind, CommandResult, Outcome, stored_struct};
+use crate::{Applying, CommandKind, CommandResult, Format, Outcome, stored_struct};
 
 /// Closes a session, and ends its grants and waits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Close {
     /// The caller's session.
     pub session: SessionId,
+    /// As in [`Expire`](super::Expire). A supervisor closes a stalled session before it expires.
+    pub stalled: bool,
 }
 
-stored_struct!(Close as Close { session });
+stored_struct!(Close as Close { session, stalled });
 
 impl CommandKind for Close {
+    fn format(&self) -> Format {
+        Format::THIRD.if_used(self.stalled)
+    }
+
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
         let is_live = cx.state.session(&self.session).is_some();
         let ended = is_live
-            .then(|| cx.end_session((&self.session).into(), false))
+            .then(|| cx.end_session((&self.session).into(), false, self.stalled))
             .flatten();
         Ok(Outcome::Closed {
             closed: ended.is_some(),
@@ -33,7 +39,10 @@ mod tests {
 
     #[test]
     fn the_stored_form_never_changes() {
-        let command = Close { session: session() };
+        let command = Close {
+            session: session(),
+            stalled: false,
+        };
         assert_command(
             command,
             "221d121b0a190a1000000000000000000000000000000007120508ac021002",

@@ -1,19 +1,25 @@
 //! Expiring a session.
 
-use crate::{Applying, CommandKind, CommandResult, Outcome, SessionKey, stored_struct};
+use crate::{Applying, CommandKind, CommandResult, Format, Outcome, SessionKey, stored_struct};
 
 /// Ends a session whose lease has run out. The leader proposes it, by its own clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expire {
     /// The session.
     pub session: SessionKey,
+    /// Whether the leader refused its last keepalive for lack of progress.
+    pub stalled: bool,
 }
 
-stored_struct!(Expire as Expire { session });
+stored_struct!(Expire as Expire { session, stalled });
 
 impl CommandKind for Expire {
+    fn format(&self) -> Format {
+        Format::THIRD.if_used(self.stalled)
+    }
+
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let ended = cx.end_session(self.session, true);
+        let ended = cx.end_session(self.session, true, self.stalled);
         Ok(Outcome::Expired {
             expired: ended.is_some(),
             ended: ended.unwrap_or(0),
@@ -30,7 +36,17 @@ mod tests {
     fn the_stored_form_never_changes() {
         let command = Expire {
             session: key(300, 2),
+            stalled: false,
         };
+        let stalled = Expire {
+            stalled: true,
+            ..command
+        };
+        assert_eq!(
+            (command.format(), stalled.format()),
+            (Format::FIRST, Format::THIRD)
+        );
         assert_command(command, "22091a070a0508ac021002");
+        assert_command(stalled, "220b1a090a0508ac0210021001");
     }
 }

@@ -1,9 +1,11 @@
 //! Releasing a grant.
 
 use epoch_core::{Epoch, Scope, SessionId};
+use epoch_history::Cause;
 
 use crate::{
-    Applying, CommandError, CommandKind, CommandResult, GrantEventKind, Outcome, stored_struct,
+    Applying, CommandError, CommandKind, CommandResult, Format, GrantEventKind, Outcome,
+    stored_struct,
 };
 
 /// Gives a grant back. The first waiter gets the scope in the same step.
@@ -15,11 +17,17 @@ pub struct Release {
     pub session: SessionId,
     /// The epoch of the grant.
     pub epoch: Epoch,
+    /// Whether the leader releases it, because its waiter never claimed it.
+    pub unclaimed: bool,
 }
 
-stored_struct!(Release as Release { scope, session, epoch });
+stored_struct!(Release as Release { scope, session, epoch, unclaimed });
 
 impl CommandKind for Release {
+    fn format(&self) -> Format {
+        Format::THIRD.if_used(self.unclaimed)
+    }
+
     fn scopes(&self) -> &[Scope] {
         std::slice::from_ref(&self.scope)
     }
@@ -37,7 +45,18 @@ impl CommandKind for Release {
         };
         let (scope, epoch, who) = (grant.scope, self.epoch, (grant.holder, grant.session));
         cx.spend_grant(&scope);
-        cx.grant_ended(GrantEventKind::Released, &scope, epoch, Some((epoch, who)));
+        let cause = match self.unclaimed {
+            true => Cause::Unclaimed,
+            false => Cause::Released,
+        };
+        cx.grant_ended(
+            GrantEventKind::Released,
+            &scope,
+            epoch,
+            Some((epoch, who)),
+            cause,
+            None,
+        );
         cx.hand_over(&scope, epoch);
         Ok(Outcome::Released { released: true })
     }
@@ -54,6 +73,7 @@ mod tests {
             scope: scope("a"),
             session: session(),
             epoch: epoch(1),
+            unclaimed: false,
         };
         assert_command(
             command,

@@ -1,6 +1,7 @@
 //! Revoking a scope.
 
 use epoch_core::{Epoch, Principal, Scope};
+use epoch_history::Cause;
 
 use crate::{
     Applying, AuditAction, CommandError, CommandKind, CommandResult, GrantEventKind, Outcome, Verb,
@@ -42,11 +43,20 @@ impl Revoke {
         }
         let (epoch, ended) = (cx.next_epoch(row.map(|row| row.epoch))?, held.is_some());
         cx.spend_grant(&scope);
-        cx.grant_ended(GrantEventKind::Revoked, &scope, epoch, held);
-        cx.hand_over(&scope, epoch);
+        let by = self.by.as_ref();
+        cx.grant_ended(
+            GrantEventKind::Revoked,
+            &scope,
+            epoch,
+            held,
+            Cause::Revoked,
+            by,
+        );
         let position = cx
             .state
             .position(cx.state.origin.leadership, cx.index, cx.offset);
+        cx.log_holderless(&scope, epoch, position, by);
+        cx.hand_over(&scope, epoch);
         Ok(Outcome::Revoked {
             scope,
             epoch,

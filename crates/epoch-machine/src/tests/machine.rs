@@ -117,10 +117,14 @@ impl TestMachine {
             scope: scope(name),
             session,
             epoch,
+            unclaimed: false,
         }))
     }
 
     pub(super) fn close(&mut self, session: SessionId) -> Outcome {
-        self.one(Command::Close(Close { session }))
+        self.one(Command::Close(Close {
+            session,
+            stalled: false,
+        }))
     }
 }

@@ -170,9 +170,11 @@ impl CommandSource {
             0..20 => self.open(random),
             20..23 => Command::Close(Close {
                 session: self.session(random),
+                stalled: false,
             }),
             23..28 => Command::Expire(Expire {
                 session: SessionKey::from(&self.session(random)),
+                stalled: false,
             }),
             28..102 => self.acquire(random),
             102..106 => self.acquire_many(random),
@@ -314,6 +316,7 @@ impl CommandSource {
             scope,
             session,
             epoch,
+            unclaimed: false,
         })
     }
 

@@ -18,11 +18,12 @@ fn restored(state: &State, number: u128, signer: u8, now_ms: u64) -> Result<Stat
         ..terms(state, 1, NOW_S)
     };
     let bundle = Bundle::new(terms, old_keys(&[(1, 250), (2, 251)])).unwrap();
-    state.restored(&NewIncarnation {
+    let restored = state.restored(&NewIncarnation {
         bundle: signed(&bundle, &[signer]),
         now_ms,
         index: 1 << 40,
-    })
+    });
+    Ok(restored?.0)
 }
 
 fn next_epoch(state: &State, scope: &Scope) -> Option<Epoch> {

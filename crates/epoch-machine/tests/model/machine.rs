@@ -83,7 +83,10 @@ fn last_epoch(walls: &[u64]) -> u64 {
             commands: vec![
                 open(session.open_id),
                 acquire,
-                Command::Close(Close { session }),
+                Command::Close(Close {
+                    session,
+                    stalled: false,
+                }),
             ],
         };
         let applied = apply(&mut state, Entry { leadership, index }, &batch).unwrap();

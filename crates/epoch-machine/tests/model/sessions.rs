@@ -94,7 +94,15 @@ fn takes_effect(made: Leadership, written: Leadership) -> bool {
         index: 1,
         offset: 0,
     };
-    let expired = applied(2, made, written, Command::Expire(Expire { session }));
+    let expired = applied(
+        2,
+        made,
+        written,
+        Command::Expire(Expire {
+            session,
+            stalled: false,
+        }),
+    );
     expired.is_ok_and(|applied| {
         matches!(
             applied.outcomes[..],

@@ -62,11 +62,13 @@ impl RandomBatches {
             }),
             (4, _) => Command::Close(Close {
                 session: sessions.swap_remove(index_below(random, sessions.len())),
+                stalled: false,
             }),
             (5..30, Some((session, epoch))) => Release {
                 scope,
                 session,
                 epoch,
+                unclaimed: false,
             }
             .into(),
             (draw @ 30..60, Some((session, epoch))) => Command::WriteRecord(WriteRecord {

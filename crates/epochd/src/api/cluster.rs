@@ -85,6 +85,7 @@ impl Api {
         }
         self.check_readable_by_all(to)?;
         let raised = self.operate(RaiseFormat { by, to }).await?;
+        self.node.begin_history().await;
         Ok(v1::RaiseFormatResponse { raised })
     }
 

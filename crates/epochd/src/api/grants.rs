@@ -21,6 +21,7 @@ impl Api {
             scope,
             session,
             epoch,
+            unclaimed: false,
         };
         match self.propose(release).await? {
             Outcome::Released { released } => Ok(v1::ReleaseResponse { released }),

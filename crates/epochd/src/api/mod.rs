@@ -29,6 +29,7 @@ mod dispatch;
 mod error;
 mod forward;
 mod grants;
+mod history;
 mod http;
 mod identity;
 mod keepalives;

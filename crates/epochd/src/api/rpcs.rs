@@ -187,6 +187,18 @@ rpcs! {
             => delete_record, Verb(Acquire), delete "/v1/record" delete_record;
     }
 
+    HistoryService in history_service_server::HistoryServiceServer,
+        history_service_client::HistoryServiceClient<_>
+    {
+        LIST_HISTORY "List" list(ListHistoryRequest) -> ListHistoryResponse
+            => list_history, Verb(Read), get "/v1/history" query;
+        HISTORY_CHECKPOINT "Checkpoint" checkpoint(HistoryCheckpointRequest)
+            -> HistoryCheckpointResponse
+            => history_checkpoint, Verb(Read), get "/v1/history/checkpoint" query;
+        HISTORY_ENTRIES "Entries" entries(HistoryEntriesRequest) -> HistoryEntriesResponse
+            => history_entries, Verb(Read), get "/v1/history/entries" query;
+    }
+
     TrustService in trust_service_server::TrustServiceServer,
         trust_service_client::TrustServiceClient<_>
     {

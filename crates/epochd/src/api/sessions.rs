@@ -82,7 +82,8 @@ impl Api {
         if check_session_owner(&self.node.state.read(), principal.as_ref(), &session).is_err() {
             return Ok(v1::CloseResponse { closed: false });
         }
-        match self.propose(Close { session }).await? {
+        let stalled = self.node.has_stalled((&session).into());
+        match self.propose(Close { session, stalled }).await? {
             Outcome::Closed { closed, .. } => Ok(v1::CloseResponse { closed }),
             other => Err(unexpected(&other)),
         }

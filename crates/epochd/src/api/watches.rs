@@ -43,16 +43,7 @@ impl Api {
         &self,
         request: v1::WatchRequest,
     ) -> Result<impl Stream<Item = Result<v1::WatchResponse>> + Send + use<>> {
-        let filter = match (request.scope.as_str(), request.prefix.as_str()) {
-            ("", prefix) => WatchFilter::Prefix(parse::prefix(prefix)?.to_owned()),
-            (scope, "") => WatchFilter::Scope(parse::scope(scope)?),
-            _ => {
-                return Err(ApiError::field(
-                    "prefix",
-                    "give a scope or a prefix, not both",
-                ));
-            }
-        };
+        let filter = filter(&request.scope, &request.prefix)?;
         let after = parse::optional("after", request.after.as_deref())?;
         let caller = self.admit_locally(rpcs::WATCH, target(&filter)).await?;
         self.node.leader()?;
@@ -90,7 +81,18 @@ impl Api {
     }
 }
 
-fn target(filter: &WatchFilter) -> AccessTarget<'_> {
+pub(super) fn filter(scope: &str, prefix: &str) -> Result<WatchFilter> {
+    match (scope, prefix) {
+        ("", prefix) => Ok(WatchFilter::Prefix(parse::prefix(prefix)?.to_owned())),
+        (scope, "") => Ok(WatchFilter::Scope(parse::scope(scope)?)),
+        _ => Err(ApiError::field(
+            "prefix",
+            "give a scope or a prefix, not both",
+        )),
+    }
+}
+
+pub(super) fn target(filter: &WatchFilter) -> AccessTarget<'_> {
     match filter {
         WatchFilter::Scope(scope) => AccessTarget::Scope(scope),
         WatchFilter::Prefix(prefix) => AccessTarget::Prefix(prefix),
@@ -151,5 +153,6 @@ fn message(event: &GrantEvent) -> v1::Event {
         session: who.map(|(_, session)| session.hash().to_string()),
         cursor: event.cursor.to_string(),
         time_ms: event.time_ms,
+        cause: event.cause.map(|cause| cause.as_str().to_owned()),
     }
 }

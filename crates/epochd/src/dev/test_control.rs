@@ -66,7 +66,14 @@ impl TestControl {
                 let grant = leader.state.read().held(&scope);
                 let grant = grant.filter(|grant| grant.epoch.get() == epoch);
                 let session = (&grant.context("the grant has ended already")?.session).into();
-                apply(leader, Command::Expire(Expire { session })).await?;
+                apply(
+                    leader,
+                    Command::Expire(Expire {
+                        session,
+                        stalled: false,
+                    }),
+                )
+                .await?;
                 Ok(json!({}))
             }
             Request::Reset {} => Ok(json!({"was_used": self.reset(leader).await?})),
@@ -78,7 +85,14 @@ impl TestControl {
         let sessions = Vec::from_iter(leader.state.read().sessions().map(|(key, _)| key));
         // The newest first, so that a waiter is rarely granted what its holder loses here.
         for session in sessions.into_iter().rev() {
-            apply(leader, Command::Expire(Expire { session })).await?;
+            apply(
+                leader,
+                Command::Expire(Expire {
+                    session,
+                    stalled: false,
+                }),
+            )
+            .await?;
         }
         let delays = Vec::from_iter(leader.state.read().delays());
         for (scope, epoch, _) in delays {
@@ -138,7 +152,14 @@ async fn erase_record(leader: &Node, scope: &Scope) -> Result<Epoch> {
         })
     };
     try_join_all((0..INTENTS_KEPT).map(|_| apply(leader, delete()))).await?;
-    apply(leader, Command::Close(Close { session })).await?;
+    apply(
+        leader,
+        Command::Close(Close {
+            session,
+            stalled: false,
+        }),
+    )
+    .await?;
     Ok(grant.epoch)
 }
 

@@ -28,7 +28,11 @@ pub(crate) struct Cosigner(pub(crate) Arc<Node>);
 
 impl Cosigner {
     /// Checks the sender, which it returns, and that this node's state can be trusted.
-    fn open<T>(&self, request: &Request<T>, envelope: &Option<Envelope>) -> Result<NodeId, Status> {
+    pub(super) fn open<T>(
+        &self,
+        request: &Request<T>,
+        envelope: &Option<Envelope>,
+    ) -> Result<NodeId, Status> {
         let from = self.0.consensus.check_from(request, envelope)?;
         if self.0.consensus.own_loss().is_some() {
             return Err(Status::failed_precondition("this node has lost its state"));

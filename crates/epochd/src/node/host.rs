@@ -1,12 +1,15 @@
 //! The node as consensus sees it. The events of applied entries go to the leader's timers, the
-//! watches and the keepalive streams.
+//! watches, the history and the keepalive streams.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_consensus::Host;
-use epoch_machine::{GrantEventKind, StateEvent};
+use epoch_history::Block;
+use epoch_machine::{GrantEventKind, State, StateEvent};
 use tokio::sync::mpsc;
 
+use super::history::NodeHistory;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
 use crate::watch::Watches;
@@ -17,6 +20,7 @@ pub(super) struct NodeHost {
     /// follower.
     pub(super) timers: mpsc::UnboundedSender<(u64, StateEvent)>,
     pub(super) watches: Watches,
+    pub(super) history: Arc<NodeHistory>,
     pub(super) notices: Notices,
     pub(super) metrics: Metrics,
 }
@@ -48,6 +52,7 @@ impl Host for NodeHost {
             }
             match event {
                 StateEvent::Grant(grant) => grants.push(grant),
+                StateEvent::Logged(blocks) => self.history.append(blocks),
                 // The timer task is gone only when the node stops.
                 other => drop(self.timers.send((index, other))),
             }
@@ -55,9 +60,16 @@ impl Host for NodeHost {
         self.watches.publish(index, grants);
     }
 
-    fn skipped_to(&self, index: u64) {
+    fn skipped_to(&self, index: u64, state: &State) {
+        let edge = state.history().cloned().unwrap_or_default();
+        self.history.append(vec![Block::new(edge)]);
         self.watches.skip_to(index);
         self.notices.end_all();
+    }
+
+    fn saving(&self) {
+        epoch_consensus::plant!(HistoryNotFlushed => return);
+        self.history.flush();
     }
 
     fn flushed(&self, took: Duration) {

@@ -39,6 +39,8 @@ pub(crate) struct Renewal {
 struct ProgressMark {
     mark: Option<u64>,
     moved: Duration,
+    /// Whether the last keepalive was refused for that.
+    is_stalled: bool,
 }
 
 /// Leases under one leadership.
@@ -135,6 +137,7 @@ impl Leases {
     pub(crate) fn opened(&mut self, session: SessionKey, arrived: Duration) {
         if let Some(progress) = self.progress.get_mut(&session) {
             progress.moved = progress.moved.max(arrived);
+            progress.is_stalled = false;
         }
     }
 
@@ -145,13 +148,20 @@ impl Leases {
         let begun = ProgressMark {
             mark: renewal.progress,
             moved: renewal.arrived,
+            is_stalled: false,
         };
         let progress = self.progress.entry(session).or_insert(begun);
         // A keepalive without a mark reports no progress.
         if renewal.progress.is_some() && progress.mark != renewal.progress {
             *progress = begun;
         }
-        renewal.arrived.saturating_sub(progress.moved) > ttl_of(limit)
+        progress.is_stalled = renewal.arrived.saturating_sub(progress.moved) > ttl_of(limit);
+        progress.is_stalled
+    }
+
+    /// Whether the session's last keepalive was refused as stalled.
+    pub(crate) fn has_stalled(&self, session: SessionKey) -> bool {
+        self.progress.get(&session).is_some_and(|it| it.is_stalled)
     }
 
     /// Returns the sessions that have run out at `now`, and marks them as expiring. A pause of this

@@ -3,6 +3,7 @@
 mod deadlines;
 mod denials;
 mod foundation;
+mod history;
 mod host;
 mod keepalives;
 mod keys;
@@ -31,7 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use anyhow::Context as _;
 use epoch_consensus::{CommitError, Config, Consensus, SharedState, Traffic};
 use epoch_core::NodeId;
-use epoch_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome};
+use epoch_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome, SessionKey};
 use epoch_proto::raft::vouch_service_client::VouchServiceClient;
 use epoch_store::FolderLock;
 use futures::FutureExt as _;
@@ -53,6 +54,8 @@ use crate::watch::Watches;
 
 pub(crate) use denials::Denials;
 pub(crate) use foundation::Foundation;
+pub(crate) use history::HistoryServer;
+use history::NodeHistory;
 use host::NodeHost;
 pub(crate) use leadership_checks::{CheckError, LeadershipChecks};
 use lock_delays::LockDelays;
@@ -93,6 +96,7 @@ pub(crate) struct Node {
     /// Leadership checks for keepalives, which also replicate the renewals.
     pub(crate) keepalives: LeadershipChecks<RenewalTimes>,
     pub(crate) watches: Watches,
+    pub(crate) history: Arc<NodeHistory>,
     /// Notifies keepalive streams of lost grants.
     pub(crate) notices: Notices,
     pub(crate) watch_quota: Quota,
@@ -133,12 +137,13 @@ impl Node {
         } = foundation;
         let metrics = Metrics::new(seed.node);
         let traces = Traces::start(settings.collector.as_ref(), &seed, &metrics).await?;
-        let watches = Watches::default();
-        let notices = Notices::default();
+        let (watches, notices) = (Watches::default(), Notices::default());
+        let history = Arc::new(NodeHistory::new(&paths, &seed, &settings.history));
         let (timers, events) = mpsc::unbounded_channel();
         let host = NodeHost {
             timers,
             watches: watches.clone(),
+            history: Arc::clone(&history),
             notices: notices.clone(),
             metrics: metrics.clone(),
         };
@@ -173,6 +178,7 @@ impl Node {
             reads,
             keepalives,
             watches,
+            history,
             notices,
             watch_quota: Quota::new(WATCHES_MAX),
             backup_quota: Quota::new(BACKUPS_MAX),
@@ -197,6 +203,7 @@ impl Node {
             ("leader", leader::run(Arc::clone(&node)).boxed()),
             ("clock status", clock_status::run(Arc::clone(&node)).boxed()),
             ("trust", trust::run(Arc::clone(&node)).boxed()),
+            ("history", history::run(Arc::clone(&node)).boxed()),
             ("timers", timers::run(Arc::clone(&node), events).boxed()),
             ("proposer", proposing.boxed()),
             ("read checks", checking.boxed()),
@@ -247,6 +254,12 @@ impl Node {
     /// This node's own leadership, once it serves.
     pub(crate) fn serving(&self) -> Option<Leadership> {
         *self.serving.borrow()
+    }
+
+    /// Whether the end of this session is to be logged as a stall.
+    pub(crate) fn has_stalled(&self, session: SessionKey) -> bool {
+        let is_logged = self.state.read().history().is_some();
+        is_logged && self.leases().has_stalled(session)
     }
 
     pub(crate) fn leases(&self) -> MutexGuard<'_, Leases> {

@@ -1,7 +1,7 @@
 //! This node's view of the cluster, for the Status call, the page and the metrics.
 
 use epoch_core::{NodeId, Principal};
-use epoch_proto::raft::TlsValidity;
+use epoch_proto::raft::{HistoryFinding, TlsValidity};
 use epoch_proto::{health, v1};
 
 use super::Node;
@@ -27,6 +27,12 @@ impl Node {
             tls_certificates: self.tls_certificates(*id),
             round_trip_us: consensus.round_trip_to(*id).map(clock::us),
             flush_us: consensus.usual_flush_of(*id).map(clock::us),
+            version: consensus.version_of(*id),
+            history_findings: consensus
+                .history_findings(*id)
+                .into_iter()
+                .map(finding)
+                .collect(),
         });
         // Release the state's lock before `readiness` takes it again: with an apply queued between
         // two read locks, the node would deadlock.
@@ -52,6 +58,7 @@ impl Node {
             not_ready: self.readiness().err().map(|why| why.to_string()),
             bundle: self.bundle_status(),
             health: None,
+            history: self.history_status(),
         };
         status.health = Some(health::assess(&status));
         status
@@ -78,6 +85,14 @@ impl Node {
             lifetime_s: terms.expires_at_s.saturating_sub(terms.issued_at_s),
             needs_root: !state.can_renew_bundle(),
         })
+    }
+}
+
+fn finding(reported: HistoryFinding) -> v1::Finding {
+    v1::Finding {
+        kind: reported.kind,
+        problem: reported.problem,
+        action: reported.action,
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_consensus::clock::ticks;
+use epoch_consensus::plant;
 use epoch_machine::commands::{EndDelay, EndWait, Expire, Release};
 use epoch_machine::{Command, Leadership, SessionKey, StateEvent};
 use tokio::sync::mpsc;
@@ -87,21 +88,27 @@ impl DueTimers {
                 request_id: *request_id,
             })
         };
-        let state = node.state.read();
+        let is_logged = node.state.read().history().is_some();
         match self {
             Self::Sessions(sessions) => sessions
                 .iter()
-                .map(|session| Command::Expire(Expire { session: *session }))
+                .map(|session| {
+                    Command::Expire(Expire {
+                        session: *session,
+                        stalled: plant!(ExpiryAsStall, node.has_stalled(*session) => true),
+                    })
+                })
                 .collect(),
             Self::Waits(waits) => waits.iter().map(end_wait).collect(),
             // An unclaimed grant is released.
             Self::Abandoned(waits) => waits
                 .iter()
-                .map(|wait| match state.granted(wait.0, wait.1) {
+                .map(|wait| match node.state.read().granted(wait.0, wait.1) {
                     Some(grant) => Command::Release(Release {
                         scope: grant.scope,
                         session: grant.session,
                         epoch: grant.epoch,
+                        unclaimed: is_logged,
                     }),
                     None => end_wait(wait),
                 })
@@ -109,7 +116,7 @@ impl DueTimers {
             Self::LockDelays(scopes) => scopes
                 .iter()
                 .filter_map(|scope| {
-                    let (scope, epoch) = (scope.clone(), state.delay(scope)?);
+                    let (scope, epoch) = (scope.clone(), node.state.read().delay(scope)?);
                     Some(Command::EndDelay(EndDelay { scope, epoch }))
                 })
                 .collect(),

@@ -12,7 +12,9 @@ use clap::Args;
 use epoch_consensus::Addresses;
 use epoch_consensus::offline::{voters_of, write_restored_folder};
 use epoch_core::{Epoch, FirstTerms, Incarnation, NodeId, ROOT_KEY_BYTES_MAX, RootKey};
+use epoch_history::Block;
 use epoch_machine::{AHEAD_MS_MAX, NewIncarnation, State};
+use epoch_store::history::History;
 use epoch_store::snapshot::Backup;
 use epoch_store::{RealFs, read_bounded};
 
@@ -21,6 +23,7 @@ use super::first_trust::{first_trust, random};
 use super::folders::{self, NewFolders};
 use super::rewrite::rewrite;
 use crate::clock;
+use crate::settings::HistoryArgs;
 use crate::tls::PeerCa;
 
 /// The command line of `epochd restore`.
@@ -115,14 +118,10 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         // No earlier position repeats, because no incarnation wrote an entry every millisecond.
         index: meta.index.saturating_add(1).max(begun_ms),
     };
-    let restored = state.restored(&start)?;
+    let (restored, logged) = state.restored(&start)?;
     let folders = folders.write_seeds(&trust, |folder, seed| {
-        Ok(write_restored_folder(
-            folder,
-            &seed.bootstrap(),
-            &restored,
-            start.index,
-        )?)
+        write_restored_folder(folder, &seed.bootstrap(), &restored, start.index)?;
+        write_history(folder, incarnation, &logged)
     })?;
 
     let as_of =
@@ -142,6 +141,17 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<CreatedFolders> {
         ));
     }
     Ok(CreatedFolders { folders, advice })
+}
+
+fn write_history(folder: &Path, incarnation: Incarnation, blocks: &[Block]) -> anyhow::Result<()> {
+    let bounds = HistoryArgs::default().settings()?.bounds;
+    let history = History::new(RealFs::shared(), folder, incarnation, bounds);
+    history.append(blocks.to_vec());
+    history.flush();
+    history
+        .report()
+        .failure
+        .map_or(Ok(()), |why| Err(anyhow!(why)))
 }
 
 fn read_root_key(path: &Path) -> anyhow::Result<RootKey> {

@@ -27,7 +27,11 @@ fn expected_reason(principal: Option<&str>, call: &str) -> Option<&'static str> 
         (Some("scraper"), ..) => Some("PERMISSION_DENIED"),
         // To close a session that does not exist succeeds.
         (_, "Session", "List" | "Close") | (_, "Trust", "Keys") | (_, "Cluster", "Status") => None,
-        (Some("reader" | "colleague"), "Epoch" | "Record", "Get" | "List" | "Watch") => None,
+        (
+            Some("reader" | "colleague"),
+            "Epoch" | "Record" | "History",
+            "Get" | "List" | "Watch",
+        ) => None,
         (_, "Session", "KeepAlive" | "Get")
         | (_, "Epoch", "CancelWait" | "Release" | "Transfer")
         | (Some("colleague"), "Epoch", "Acquire" | "AcquireMany" | "Certify")

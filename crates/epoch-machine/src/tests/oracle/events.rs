@@ -76,6 +76,9 @@ impl EventModel {
                 let waits = self.queues.values().flatten().any(|id| id.0 == *session);
                 ensure!(!holds && !waits, "it still holds or waits");
             }
+            StateEvent::Logged(_) => {
+                ensure!(next.is_none(), "it is not the last event");
+            }
             StateEvent::Grant(grant) => named("grant", self.grant(grant))?,
             StateEvent::WaitBegun {
                 scope,

@@ -87,10 +87,10 @@ impl PermissionModel {
                 let opened = (*session, principal.clone());
                 self.sessions.insert(session.into(), opened);
             }
-            (Command::Close(Close { session }), Outcome::Closed { closed: true, .. }) => {
+            (Command::Close(Close { session, .. }), Outcome::Closed { closed: true, .. }) => {
                 self.sessions.remove(&session.into());
             }
-            (Command::Expire(Expire { session }), Outcome::Expired { .. }) => {
+            (Command::Expire(Expire { session, .. }), Outcome::Expired { .. }) => {
                 self.sessions.remove(session);
             }
             _ => {}

@@ -152,9 +152,11 @@ impl SessionNames {
             "open" => self.open(&mut line)?,
             "close" => Command::Close(Close {
                 session: self.of(&mut line)?,
+                stalled: line.flag("stalled"),
             }),
             "expire" => Command::Expire(Expire {
                 session: SessionKey::from(&self.of(&mut line)?),
+                stalled: line.flag("stalled"),
             }),
             "acquire" => Command::Acquire(Acquire {
                 session: self.of(&mut line)?,
@@ -201,6 +203,7 @@ impl SessionNames {
                 session: self.of(&mut line)?,
                 scope: line.scope()?,
                 epoch: line.epoch()?,
+                unclaimed: line.flag("unclaimed"),
             }),
             "revoke" => Command::Revoke(Revoke {
                 scope: line.scope()?,
@@ -214,6 +217,7 @@ impl SessionNames {
             "permit" | "forbid" | "add-token" | "remove-token" | "set-limits" => {
                 operator_command(&mut line)?
             }
+            "begin-history" => crate::commands::BeginHistory.into(),
             "raise-format" => Command::RaiseFormat(RaiseFormat {
                 to: Format(byte(line.word("a format")?)?),
                 by: line.by()?,

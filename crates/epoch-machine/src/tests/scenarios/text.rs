@@ -118,6 +118,11 @@ impl SessionNames {
                 format!("{} {how}", self.name(*session))
             }
             StateEvent::Grant(event) => self.grant_event(event),
+            StateEvent::Logged(blocks) => {
+                let entries = blocks.iter().flat_map(|block| block.entries());
+                Vec::from_iter(entries.map(|(number, it)| format!("#{number} {}", logged(&it))))
+                    .join("; ")
+            }
             StateEvent::WaitBegun {
                 scope,
                 session,
@@ -255,4 +260,31 @@ pub(super) fn stall(limit: Option<Ttl>) -> String {
     limit.map_or(String::new(), |it| {
         format!(", may stall {}", seconds(it.ms()))
     })
+}
+
+fn logged(entry: &epoch_history::Entry<'_>) -> String {
+    use epoch_history::Entry::{Begun, Ended, Granted};
+    let (what, by, grant) = match entry {
+        Begun { time_ms, .. } => return format!("begun at {time_ms}"),
+        Granted { grant, .. } => ("granted", "", grant),
+        Ended(ended) => (ended.cause.as_str(), &*ended.by, &ended.grant),
+    };
+    let (ms, count, at) = (grant.epoch >> 10, grant.epoch & 1_023, grant.position);
+    let mut text = format!(
+        "{what} at {}: {} {ms}+{count} of {}.{}",
+        entry.time_ms(),
+        grant.scope,
+        at.index,
+        at.offset
+    );
+    let names = ["holder", "principal", "metadata", "by"];
+    for (name, value) in names
+        .iter()
+        .zip([&*grant.holder, &grant.principal, &grant.metadata, by])
+    {
+        if !value.is_empty() {
+            text += &format!(" {name}={value}");
+        }
+    }
+    text
 }

@@ -81,7 +81,10 @@ pub(super) fn cause(cause: &str) -> (&str, &'static str) {
         "ttl" => ("TTL ran out", "because no keepalive arrived in time"),
         "stall_limit" => ("stalled", "with no progress within its stall limit"),
         "transferred" => (cause, "by its holder to another session"),
-        "restore" => ("ended", "because the cluster was restored from a backup"),
+        "restore" => (
+            "ended",
+            "by a restore at the latest; who held it since the backup is unknown",
+        ),
         "reissued" => (cause, "to the same holder, under a new epoch"),
         "unclaimed" => (cause, "because the waiting caller did not come back"),
         _ => (cause, ""),

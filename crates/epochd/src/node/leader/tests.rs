@@ -68,6 +68,7 @@ impl Cluster {
             allow_plaintext: false,
             collector: None,
             backups: None,
+            history: crate::settings::HistoryArgs::default().settings().unwrap(),
             issuer_credentials: Vec::new(),
         };
         let (foundation, tls) = Foundation::open(&settings.data_dir).unwrap();

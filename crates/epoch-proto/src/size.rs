@@ -1,0 +1,11 @@
+//! Sizes in settings.
+
+/// Reads a number of bytes, such as `512KiB` or `4 GB`. As in nginx, every unit is a power of 1,024.
+#[must_use]
+pub fn parse_size(text: &str) -> Option<u64> {
+    let plain = text.trim().to_lowercase().replace(['_', ' '], "");
+    let number = plain.trim_end_matches(char::is_alphabetic);
+    let unit = plain[number.len()..].trim_end_matches(['i', 'b']);
+    let power = ["", "k", "m", "g", "t"].iter().position(|it| *it == unit)?;
+    number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
+}

@@ -1,0 +1,66 @@
+//! Entries from peers. A gap is filled from its end, so each block must hash to an edge that this
+//! node already trusts. A peer cannot change an entry.
+
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::History;
+use super::packed::{Packed, compress, decompress};
+
+/// A reply is complete at this size.
+const REPLY_BYTES: usize = 512 << 10;
+
+impl History {
+    /// The last of these entries as compressed blocks, latest first, for a peer.
+    ///
+    /// # Errors
+    /// What the disk reports.
+    pub fn last_blocks(&self, numbers: &Range<u64>) -> io::Result<Vec<Bytes>> {
+        self.read(|view| {
+            let (mut left, mut blocks, mut bytes) = (numbers.clone(), Vec::new(), 0);
+            while !left.is_empty()
+                && bytes < REPLY_BYTES
+                && let Some(block) = view.block(left.end - 1)?
+            {
+                bytes += blocks.push_mut(compress(&block.part(&left))).len();
+                left.end = block.numbers().start;
+            }
+            Ok(blocks)
+        })
+    }
+
+    /// Stores a peer's [`last_blocks`](Self::last_blocks) of a range that is lacking.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidData`] if they are not this log's entries; otherwise what the disk reports.
+    pub fn fill(&self, lacking: &Range<u64>, blocks: &[Bytes]) -> io::Result<()> {
+        let foreign = || io::Error::new(io::ErrorKind::InvalidData, "they are of another tree");
+        // Without that edge the gap has changed meanwhile.
+        let Some(mut edge) = self.read(|view| view.edge_at(lacking.end))? else {
+            return Ok(());
+        };
+        let mut packed = Vec::new();
+        for data in blocks {
+            let block = decompress(data).ok_or_else(foreign)?;
+            if block.edge_at(block.numbers().end) != edge || block.numbers().start < lacking.start {
+                return Err(foreign());
+            }
+            packed.push(Packed::new(&block).ok_or_else(foreign)?);
+            edge = block.start().clone();
+        }
+        packed.reverse();
+        self.with_folder(|folder| folder.insert(&packed))?;
+        // Older files may be of a fork, if they were not rolled back with the rest of the disk.
+        self.read(|view| {
+            let last = edge.size().saturating_sub(1);
+            match view.block(last)?.zip(view.segment_from(last)) {
+                Some((block, segment)) if block.edge_at(edge.size()) != edge => {
+                    Err(segment.name.damaged("it is of another log"))
+                }
+                _ => Ok(()),
+            }
+        })
+    }
+}

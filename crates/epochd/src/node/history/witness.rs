@@ -1,0 +1,139 @@
+//! Submits the leader's checkpoints to a witness (c2sp.org/tlog-witness). Auditors verify the
+//! cosignatures, so a node needs no witness's key.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use reqwest::{Client, StatusCode, Url, redirect};
+use tokio::time::timeout;
+
+use super::checkpoints::Signed;
+use crate::node::Node;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+/// A single failure may be a race with another leader's checkpoint.
+const REPORT_AFTER_FAILURES: u32 = 3;
+/// Holds several post-quantum cosignatures.
+const ANSWER_BYTES_MAX: usize = 32 << 10;
+const FORKED: &str = "it has cosigned a log that this one does not continue, so the cluster's disks \
+                      were rolled back or a node's key was stolen";
+
+struct Witness<'a> {
+    node: &'a Node,
+    url: &'a Url,
+    client: Option<Client>,
+    /// The size that it has cosigned, as far as this node knows.
+    size: u64,
+}
+
+/// Never returns.
+pub(super) async fn run(node: &Node, number: usize, url: &Url) {
+    let checkpoints = &node.history.checkpoints;
+    let mut witness = Witness {
+        node,
+        url,
+        client: None,
+        size: 0,
+    };
+    let (mut latest, mut done, mut failures) =
+        (checkpoints.latest.subscribe(), String::new(), 0_u32);
+    loop {
+        let _ = timeout(RETRY_AFTER, latest.changed()).await;
+        let (mut signed, mut failure) = (latest.borrow_and_update().clone(), None);
+        if node.serving().is_some() && signed.note != done {
+            match witness.cosign(&signed).await {
+                Ok(lines) => {
+                    done.clone_from(&signed.note);
+                    signed.note += &lines;
+                    checkpoints
+                        .witnessed
+                        .send_modify(|all| drop(all.insert(number, signed)));
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+        failures = failure.as_ref().map_or(0, |_| failures.saturating_add(1));
+        // Every tenant sees findings, and the rest of the URL may hold a password.
+        let host = url.origin().ascii_serialization();
+        let lasting = failure.filter(|_| failures >= REPORT_AFTER_FAILURES);
+        node.report_history(
+            ("history_witness", number),
+            lasting.map(|why| format!("is not cosigned by the witness {host}: {why:#}")),
+            "grants go on; `epochctl history keys` prints the origin and keys that a witness needs. \
+             After a fork, or without a proof, export an archive, and reset the log at the witness",
+        );
+    }
+}
+
+impl Witness<'_> {
+    /// Returns the lines of the cosignatures.
+    async fn cosign(&mut self, signed: &Signed) -> Result<String> {
+        let (mut status, mut answer) = self.submit(signed).await?;
+        if status == StatusCode::CONFLICT {
+            self.size = answer.trim().parse().context("its 409 names no size")?;
+            (status, answer) = self.submit(signed).await?;
+        }
+        match status {
+            StatusCode::OK => {}
+            StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY => bail!(FORKED),
+            StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => {
+                bail!("it does not know this log's origin or keys ({status})")
+            }
+            _ => bail!("it answers {status}"),
+        }
+        let is_signature = |line: &str| line.starts_with("— ") && !line.contains(char::is_control);
+        ensure!(
+            answer.ends_with('\n') && answer.split_terminator('\n').all(is_signature),
+            "its answer is not a cosignature"
+        );
+        self.size = signed.size;
+        Ok(answer)
+    }
+
+    /// Forgets the witness's size, so that the next attempt after a failure asks for it again.
+    async fn submit(&mut self, signed: &Signed) -> Result<(StatusCode, String)> {
+        let (old, size) = (std::mem::take(&mut self.size), signed.size);
+        ensure!(old <= size, FORKED);
+        let history = &self.node.history;
+        let proof = history.with_store(move |store| store.read(|it| it.consistency(old, size)));
+        let proof = proof.await?.with_context(|| {
+            format!("it is at entry {old}, and this node lacks the entries for a proof from there")
+        })?;
+        let proof = String::from_iter(proof.iter().map(|hash| format!("{hash}\n")));
+        let request = self.client().await?.post(self.url.clone());
+        let sending = request
+            .body(format!("old {old}\n{proof}\n{}", signed.note))
+            .send();
+        let mut response = sending.await.map_err(reqwest::Error::without_url)?;
+        let mut answer = Vec::new();
+        while let Some(chunk) = response
+            .chunk()
+            .await
+            .map_err(reqwest::Error::without_url)?
+        {
+            answer.extend(chunk);
+            ensure!(answer.len() <= ANSWER_BYTES_MAX, "its answer is too long");
+        }
+        Ok((
+            response.status(),
+            String::from_utf8_lossy(&answer).into_owned(),
+        ))
+    }
+
+    async fn client(&mut self) -> Result<Client> {
+        if let Some(client) = &self.client {
+            return Ok(client.clone());
+        }
+        let mut builder = Client::builder()
+            .timeout(ANSWER_WITHIN)
+            .redirect(redirect::Policy::none());
+        if self.url.scheme() == "http" {
+            // Without this, it fails on a system that has no CAs.
+            builder = builder.tls_certs_only([]);
+        }
+        // It reads the system's CAs.
+        let client = tokio::task::spawn_blocking(|| builder.build()).await??;
+        Ok(self.client.insert(client).clone())
+    }
+}
