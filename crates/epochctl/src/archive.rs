@@ -4,11 +4,12 @@ mod export;
 mod verify;
 
 use std::fs::File;
-use std::io;
+use std::io::{self, BufRead, BufReader};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use epoch_history::{ArchiveError, NoteKey, origin};
+use flate2::bufread::MultiGzDecoder;
 use serde_json::json;
 
 use crate::args::Globals;
@@ -61,11 +62,24 @@ fn open(path: &Path) -> CliResult<File> {
     opened.map_err(|error| files::unreadable("archive", path.display(), &error))
 }
 
+/// An archive's text, whether or not gzip has compressed it.
+fn text_of(file: File) -> io::Result<Box<dyn BufRead>> {
+    // The first byte of its magic, which no JSON text begins with.
+    const GZIP: u8 = 0x1f;
+    let mut file = BufReader::new(file);
+    Ok(match file.fill_buf()?.first() {
+        Some(&GZIP) => Box::new(BufReader::new(MultiGzDecoder::new(file))),
+        _ => Box::new(file),
+    })
+}
+
 fn failed(path: &Path, error: &ArchiveError) -> CliError {
     use ArchiveError as E;
     let next_step = match error {
         E::Unreadable(error) => return files::unreadable("archive", path.display(), error),
-        E::Head(_) | E::Line { .. } => "give it as `epochctl history export` wrote it",
+        E::Head(_) | E::Line { .. } => {
+            "give each archive by itself, as `epochctl history export` wrote it"
+        }
         E::Format(_) => "use a newer epochctl",
         E::Shortened { .. } | E::OtherChain(_) => {
             "give the archives oldest first. If you did, keep them as evidence of a rollback or forgery"

@@ -202,7 +202,9 @@ impl Fate {
             Finding::Differs => "The history DIFFERS from the certificate:",
             Finding::Missing => "The history LACKS this epoch, although it covers that time.",
             Finding::OutOfReach => "The history does not cover that time. An archive may.",
-            Finding::OtherIncarnation => "The history is of another incarnation. Try an archive.",
+            Finding::OtherIncarnation => {
+                "The history is of another incarnation. Grep its archives for the epoch."
+            }
         };
         let Some(grant) = &self.grant else {
             return heading.to_owned();

@@ -4,6 +4,8 @@ mod refusals;
 pub(crate) mod search;
 pub(crate) mod timeline;
 
+use std::ops::RangeInclusive;
+
 use epoch_client::Client;
 use epoch_core::{Epoch, Holder, Scope};
 use epoch_proto::v1;
@@ -17,6 +19,8 @@ use crate::output::note;
 use crate::times;
 
 const LIMIT_DEFAULT: u32 = 100;
+/// More than clocks that are kept in time ever differ.
+const AHEAD_MS_MAX: u64 = 5_000;
 
 #[derive(Debug, clap::Args)]
 #[command(disable_help_subcommand = true)]
@@ -36,16 +40,16 @@ struct HistoryQuery {
     #[arg(long)]
     prefix: Option<String>,
     /// Only grants that were held at this time: 03:12, 'yesterday 3:12pm', '2h ago', RFC 3339 or
-    /// Unix time. Without a zone, it is local.
+    /// Unix time. Without a zone, it is local. 03:12 covers that whole minute.
     #[arg(long, value_name = "TIME", value_parser = times::typed_ms, allow_hyphen_values = true)]
     #[arg(conflicts_with_all = ["since", "until"])]
-    at: Option<u64>,
+    at: Option<RangeInclusive<u64>>,
     /// Leave out grants that ended before this time.
     #[arg(long, value_name = "TIME", value_parser = times::typed_ms, allow_hyphen_values = true)]
-    since: Option<u64>,
+    since: Option<RangeInclusive<u64>>,
     /// Leave out grants that began after this time.
     #[arg(long, value_name = "TIME", value_parser = times::typed_ms, allow_hyphen_values = true)]
-    until: Option<u64>,
+    until: Option<RangeInclusive<u64>>,
     /// Only this holder's grants.
     #[arg(long)]
     holder: Option<Holder>,
@@ -96,18 +100,25 @@ impl HistoryArgs {
 }
 
 impl HistoryQuery {
+    fn since_ms(&self) -> Option<u64> {
+        Some(*self.at.as_ref().or(self.since.as_ref())?.start())
+    }
+
+    fn until_ms(&self) -> Option<u64> {
+        Some(*self.at.as_ref().or(self.until.as_ref())?.end())
+    }
+
     async fn run(self, cli: &Globals) -> CliResult {
         let now_ms = times::now_ms();
-        for (flag, ms) in [
-            ("at", self.at),
-            ("since", self.since),
-            ("until", self.until),
-        ] {
+        for (bound, ms) in [("from", self.since_ms()), ("until", self.until_ms())] {
             if let Some(ms) = ms {
-                note(format!("--{flag} is {}", times::local_moment(ms, now_ms)));
+                note(format!(
+                    "searching {bound} {}",
+                    times::local_moment(ms, now_ms)
+                ));
             }
         }
-        if self.until.is_some() && self.until < self.since {
+        if self.until.is_some() && self.until_ms() < self.since_ms() {
             let next_step = "swap them, or name the day, as in 'today 03:12'";
             return Err(CliError::usage("--until is before --since", next_step));
         }
@@ -124,6 +135,10 @@ impl HistoryQuery {
                 "earlier refusals left out: {left_out}; raise --limit"
             ));
         }
+        let looks_like_prefix = |it: &Scope| it.as_str().ends_with(['/', '*', '%']);
+        if answer.grants().next().is_none() && self.scope.as_ref().is_some_and(looks_like_prefix) {
+            note("SCOPE is one exact name; for all that begin with a text, give --prefix TEXT");
+        }
         if self.stale {
             note("this node may be behind: grants may be missing, and held ones may have ended");
         }
@@ -136,21 +151,28 @@ impl HistoryQuery {
             prefix: self.prefix.clone().unwrap_or_default(),
             holder: self.holder.as_ref().map_or("", Holder::as_str).to_owned(),
             epoch: self.epoch.map(Epoch::get),
-            at_ms: self.at,
-            since_ms: self.since,
-            until_ms: self.until,
+            since_ms: self.since_ms(),
+            until_ms: self.until_ms(),
             stale: self.stale,
             ..v1::ListHistoryRequest::default()
         };
         let found = search::grants(client, request, limit).await?;
-        let (from_ms, now_ms) = (self.at.or(self.since).unwrap_or(0), found.list.now_ms);
+        let (from_ms, now_ms) = (self.since_ms().unwrap_or(0), found.list.now_ms);
         // `--at now` is no mistake on a machine whose clock is ahead.
         if from_ms > now_ms.max(times::now_ms()) {
             let now = times::local(now_ms);
             let message = format!("that time is in the future: the cluster's time is {now}");
             return Err(CliError::usage(message, "check the date and the zone"));
         }
-        let complete = found.covers(from_ms) && !found.truncated && !self.stale;
+        let is_ahead = now_ms > times::now_ms() + AHEAD_MS_MAX;
+        if is_ahead {
+            note(format!(
+                "the cluster's time is {}. Unless this machine's clock is slow, it stands still \
+                 until then, and recent grants all carry that time: use --since",
+                times::local_moment(now_ms, times::now_ms())
+            ));
+        }
+        let complete = found.covers(from_ms) && !found.truncated && !self.stale && !is_ahead;
         let previous = match self.instant() {
             Some((scope, at_ms)) if complete && found.list.grants.is_empty() => {
                 search::previous(client, scope, at_ms).await?
@@ -168,21 +190,24 @@ impl HistoryQuery {
     /// Set if the question is who held one scope at one time.
     fn instant(&self) -> Option<(&Scope, u64)> {
         let is_unfiltered = self.holder.is_none() && self.epoch.is_none();
-        self.scope.as_ref().zip(self.at).filter(|_| is_unfiltered)
+        self.scope
+            .as_ref()
+            .zip(self.since_ms())
+            .filter(|_| is_unfiltered && self.at.is_some())
     }
 
-    /// With `--at`, it selects the refusals of the shown grants, and those during them.
+    /// With `--at`, it also selects the refusals of the shown grants, and those during them.
     fn selects(&self, refusal: &RecordedRefusal, answer: &HistoryAnswer) -> bool {
         let (scope, holder) = (refusal.scope.as_str(), refusal.holder.as_deref());
-        let is_in_time = || match self.at {
-            None => {
-                (self.since.unwrap_or(0)..=self.until.unwrap_or(u64::MAX)).contains(&refusal.at_ms)
-            }
-            Some(at_ms) => answer.grants().filter(|it| it.scope == scope).any(|grant| {
-                let period_ms = grant.start_ms..=grant.end_ms.unwrap_or(u64::MAX).max(at_ms);
+        let since_ms = self.since_ms().unwrap_or(0);
+        let is_of_shown = || {
+            answer.grants().filter(|it| it.scope == scope).any(|grant| {
+                let period_ms = grant.start_ms..=grant.end_ms.unwrap_or(u64::MAX).max(since_ms);
                 refusal.epoch == Some(grant.epoch) || period_ms.contains(&refusal.at_ms)
-            }),
+            })
         };
+        let is_in_period =
+            (since_ms..=self.until_ms().unwrap_or(u64::MAX)).contains(&refusal.at_ms);
         self.scope.as_ref().is_none_or(|it| it.as_str() == scope)
             && self.prefix.as_ref().is_none_or(|it| scope.starts_with(it))
             && self
@@ -190,12 +215,18 @@ impl HistoryQuery {
                 .as_ref()
                 .is_none_or(|it| Some(it.as_str()) == holder)
             && self.epoch.is_none_or(|it| Some(it.get()) == refusal.epoch)
-            && is_in_time()
+            && (is_in_period || (self.at.is_some() && is_of_shown()))
     }
 
     fn text(&self, answer: &HistoryAnswer) -> String {
         let table = timeline::text(answer.grants(), &answer.refusals, self.scope.is_none());
+        let is_restored = answer
+            .grants()
+            .any(|it| it.cause.as_deref() == Some("restore"));
         let verdict = match (self.instant(), answer.complete) {
+            (_, false) if is_restored && self.at.is_some() => {
+                "The history cannot tell who held it between the backup and its restore. It has:"
+            }
             _ if !answer.found.list.grants.is_empty() => "",
             _ if answer.previous.is_some() => "Nobody held it then. The grant before:",
             (Some(_), true) => "Nobody held it then.",

@@ -2,6 +2,7 @@
 
 mod typed;
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use epoch_core::Epoch;
@@ -9,7 +10,7 @@ use epoch_proto::duration;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
-use crate::output::or_dash;
+use crate::output::{note, or_dash};
 
 /// Milliseconds since 1970, by this machine's clock.
 pub(crate) fn now_ms() -> u64 {
@@ -57,13 +58,22 @@ pub(crate) fn seconds(seconds: u64) -> String {
 pub(crate) fn parse_ms(text: &str) -> Result<u64, String> {
     let is_dated = jiff::fmt::strtime::BrokenDownTime::parse_prefix("%F", text.trim()).is_ok();
     let time = typed::parse(text, &Timestamp::now().to_zoned_datetime(TimeZone::UTC));
+    let time = time.map(|ms| *ms.start());
     time.ok().filter(|_| is_dated).ok_or_else(|| {
         "write a time as in 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00".to_owned()
     })
 }
 
-/// Parses a past time as people type it, into milliseconds since 1970. Without a zone, it is local.
-pub(crate) fn typed_ms(text: &str) -> Result<u64, String> {
+/// Parses a past time as people type it, into the milliseconds that it covers. Without a zone, it is local.
+pub(crate) fn typed_ms(text: &str) -> Result<RangeInclusive<u64>, String> {
+    if let Some(name) = std::env::var("TZ")
+        .ok()
+        .filter(|_| TimeZone::try_system().is_err())
+    {
+        note(format!(
+            "TZ is {name:?}, which this machine does not know: times are in UTC"
+        ));
+    }
     typed::parse(text, &ZonedDateTime::now())
 }
 

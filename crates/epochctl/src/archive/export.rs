@@ -2,7 +2,7 @@
 //! them is evidence.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Seek as _, Write as _};
+use std::io::{self, Seek as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,9 +10,11 @@ use std::time::Duration;
 use epoch_client::Client;
 use epoch_history::{ARCHIVE_FORMAT, ArchiveError, Head, Note, SignedHead, append_line};
 use epoch_proto::v1;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use serde_json::json;
 
-use super::{failed, open};
+use super::{failed, open, text_of};
 use crate::args::Globals;
 use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
@@ -26,7 +28,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExportArgs {
-    /// A new file, or `-` for stdout. An existing file is never overwritten.
+    /// A new file, or `-` for stdout. An existing file is never overwritten. A name that ends in
+    /// .gz gets gzip.
     file: PathBuf,
     /// Begin where this earlier archive ends. Only its first line is read.
     #[arg(long, value_name = "FILE")]
@@ -36,7 +39,9 @@ pub(crate) struct ExportArgs {
 impl ExportArgs {
     pub(super) async fn run(self, cli: &Globals) -> CliResult {
         let earlier = self.after.as_deref().map(|path| {
-            let head = Head::read(BufReader::new(open(path)?));
+            let head = text_of(open(path)?)
+                .map_err(Into::into)
+                .and_then(Head::read);
             CliResult::Ok((path, head.map_err(|error| failed(path, &error))?))
         });
         let (earlier, path) = (earlier.transpose()?, self.file.as_path());
@@ -164,6 +169,10 @@ impl Export<'_> {
             note(format!(
                 "{lost} entries since the earlier archive are pruned; export more often"
             ));
+        } else if first > before {
+            note(format!(
+                "the first {first} entries are left out: the node has pruned them, or has a gap after them"
+            ));
         } else if continued.is_some_and(|it| it.root != signed.start.root()) {
             return Err(not_continued(&ArchiveError::Forked(before)));
         }
@@ -175,7 +184,7 @@ impl Export<'_> {
     }
 
     /// `None` if pruning overtakes it.
-    async fn copy(&self, start: Start, mut out: &File) -> CliResult<Option<SignedHead>> {
+    async fn copy(&self, start: Start, out: &File) -> CliResult<Option<SignedHead>> {
         let Start {
             head,
             signed,
@@ -191,7 +200,7 @@ impl Export<'_> {
                 append_line(&mut edge, line.as_bytes()).map_err(wrong)?;
                 text.extend([&line, "\n"]);
             }
-            let written = out.write_all(std::mem::take(&mut text).as_bytes());
+            let written = self.put(out, &std::mem::take(&mut text));
             written.map_err(|error| self.unwritable(&error))?;
             bar.set_position(edge.size() - head.first);
             if edge.size() == size || entries.is_empty() {
@@ -204,6 +213,16 @@ impl Export<'_> {
             }
             entries = page.entries;
         }
+    }
+
+    /// A gzip file may have any number of members (RFC 1952, section 2.2).
+    fn put(&self, mut out: &File, text: &str) -> io::Result<()> {
+        if self.path.extension().is_none_or(|it| it != "gz") {
+            return out.write_all(text.as_bytes());
+        }
+        let mut member = GzEncoder::new(out, Compression::fast());
+        member.write_all(text.as_bytes())?;
+        member.try_finish()
     }
 
     async fn page(&self, first: u64) -> CliResult<v1::HistoryEntriesResponse> {

@@ -1,7 +1,7 @@
 //! `history verify`.
 
 use std::fs::File;
-use std::io::{self, BufReader, Seek as _};
+use std::io::{self, BufRead, Seek as _};
 use std::path::{Path, PathBuf};
 
 use epoch_core::{Pin, trimmed};
@@ -9,7 +9,7 @@ use epoch_history::{AuditedLog, BackupEnd, NoteKey, audit};
 use serde::Serialize;
 use serde_json::json;
 
-use super::{failed, open};
+use super::{failed, open, text_of};
 use crate::args::Globals;
 use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
@@ -18,7 +18,7 @@ use crate::times::rfc3339;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct VerifyArgs {
-    /// The archives, oldest first. `-` is stdin.
+    /// The archives, oldest first, plain or in gzip. `-` is stdin.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// The cluster and its root key, as `key pin` prints them.
@@ -86,10 +86,10 @@ impl<'a> Source<'a> {
         Ok(Self { path, copy })
     }
 
-    fn open(&self) -> io::Result<BufReader<File>> {
+    fn open(&self) -> io::Result<Box<dyn BufRead>> {
         let copy = self.copy.as_ref();
         let mut file = copy.map_or_else(|| File::open(self.path), File::try_clone)?;
-        file.rewind().map(|()| BufReader::new(file))
+        file.rewind().and_then(|()| text_of(file))
     }
 }
 

@@ -134,10 +134,13 @@ fn facts(status: &v1::StatusResponse) -> String {
     rows.extend([
         ("round trips", of_nodes(|node| node.round_trip_us)),
         ("flushes", of_nodes(|node| node.flush_us)),
-        ("versions", versions(&status.nodes)),
-        ("history", history(status.history.as_ref())),
     ]);
-    if let Some(history) = &status.history {
+    // Without a leader, the findings need the screen.
+    if status.leader.is_some() {
+        rows.push(("versions", versions(&status.nodes)));
+        rows.push(("history", history(status.history.as_ref())));
+    }
+    if let Some(history) = status.leader.and(status.history) {
         rows.push((
             "history since",
             times::moment(history.since_ms, times::now_ms()),
@@ -158,7 +161,7 @@ fn versions(nodes: &[v1::Node]) -> String {
 
 fn history(history: Option<&v1::HistoryStatus>) -> String {
     let Some(it) = history else {
-        return "none; it needs `epochctl version raise --to 3`".to_owned();
+        return "none: upgrade all nodes, `epochctl version raise --to 3`".to_owned();
     };
     let (entries, size, max) = (it.entries, BinaryBytes(it.bytes), BinaryBytes(it.bytes_max));
     let full = if it.full { ", full" } else { "" };

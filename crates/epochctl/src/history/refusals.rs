@@ -95,9 +95,9 @@ fn reach(found: &[RecordedRefusal]) -> String {
         return "has no refusals".to_owned();
     };
     match found.iter().filter(|it| it.scope.is_empty()).count() {
-        0 => format!("has refusals back to {oldest}"),
+        0 => format!("has its oldest refusal at {oldest}"),
         count => format!(
-            "has refusals back to {oldest}, {count} of them without a scope, as for an expired \
+            "has its oldest refusal at {oldest}, and {count} without a scope, as for an expired \
              certificate; `epoch-gateway refusals` lists those"
         ),
     }

@@ -1,5 +1,7 @@
 //! Times as people type them, or paste them from a log. What a text leaves open lies in the past.
 
+use std::ops::RangeInclusive;
+
 use epoch_proto::duration;
 use jiff::civil::{Date, Time};
 use jiff::fmt::strtime::{self, BrokenDownTime};
@@ -12,30 +14,38 @@ const HELP: &str = "write a time as in 03:12, 'yesterday 3:12pm', '2026-01-31 03
 const CLOCKS: [&str; 5] = ["%T%.f", "%R", "%I:%M:%S%.f%p", "%I:%M%p", "%I%p"];
 /// Not 01/02/2026, which has two readings.
 const DATES: &str = "|%F|%Y/%m/%d|%b %d|%B %d|%d %b|%d %B|%b %d %Y|%B %d %Y|%d %b %Y|%d %B %Y";
+/// Of nginx and HAProxy, and the basic form of ISO 8601.
+const COMPACT: [&str; 2] = ["%d/%b/%Y:%T", "%Y%m%dT%H%M%S"];
 
-/// Milliseconds since 1970. A text without a zone is in that of `now`.
-pub(super) fn parse(text: &str, now: &ZonedDateTime) -> Result<u64, String> {
+/// The milliseconds since 1970 that a text covers: 03:12 is a whole minute.
+/// A text without a zone is in that of `now`.
+pub(super) fn parse(text: &str, now: &ZonedDateTime) -> Result<RangeInclusive<u64>, String> {
     // `moment` prints the distance in brackets.
     let text = epoch_core::trimmed(match text.split_once('(') {
         Some((time, rest)) if rest.contains("ago)") || rest.starts_with("in ") => time,
         _ => text,
     });
-    let time = unix(text).or_else(|| ago(text, now.timestamp()));
-    let time = time.map_or_else(|| on_calendar(text, now), Ok)?;
-    Ok(u64::try_from(time.as_millisecond()).unwrap_or(0))
+    let time = unix(text).or_else(|| Some((ago(text, now.timestamp())?, 1)));
+    let (time, length_ms) = time.map_or_else(|| on_calendar(text, now), Ok)?;
+    let ms = |later: i64| u64::try_from(time.as_millisecond() + later).unwrap_or(0);
+    Ok(ms(0)..=ms(length_ms - 1))
 }
 
+/// A start, and a length in milliseconds.
+type Period = (Timestamp, i64);
+
 /// Numbers of other lengths are more likely a date, a time of day or an epoch.
-fn unix(text: &str) -> Option<Timestamp> {
+fn unix(text: &str) -> Option<Period> {
     let text = text.trim_start_matches('@');
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let (number, _) = (whole.parse::<u64>().ok()?, fraction.parse::<u64>().ok()?);
     let ms = match whole.len() {
         10 => format!("{number}{fraction:0<3.3}"),
-        13 => number.to_string(),
+        13 | 19 => format!("{whole:.13}"),
         _ => return None,
     };
-    Timestamp::from_millisecond(ms.parse().ok()?).ok()
+    let time = Timestamp::from_millisecond(ms.parse().ok()?).ok()?;
+    Some((time, if text.len() == 10 { 1_000 } else { 1 }))
 }
 
 fn ago(text: &str, now: Timestamp) -> Option<Timestamp> {
@@ -48,23 +58,45 @@ fn ago(text: &str, now: Timestamp) -> Option<Timestamp> {
     now.checked_sub(duration::parse(text).ok()?).ok()
 }
 
-fn on_calendar(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
-    let mut words = words(text);
+fn on_calendar(text: &str, now: &ZonedDateTime) -> Result<Period, String> {
+    let compact = COMPACT.iter().find_map(|format| {
+        let (time, length) = BrokenDownTime::parse_prefix(format, text).ok()?;
+        Some(format!(
+            "{}{}",
+            time.to_datetime().ok()?,
+            text.get(length..)?
+        ))
+    });
+    let mut words = words(compact.as_deref().unwrap_or(text));
+    // Go prints the zone's abbreviation after its offset.
+    if matches!(&words[..], [_date, _time, offset, name] if offset.starts_with(['+', '-'])
+        && name.len() <= 4 && name.ends_with(['t', 'c']))
+    {
+        words.pop();
+    }
     let zone = take(&mut words, |word| zone(word, now));
     let zone = zone.unwrap_or_else(|| now.time_zone().clone());
-    let clock = take(&mut words, clock);
+    let (clock, length_ms) = take(&mut words, clock).unzip();
     if clock.is_none() && words.is_empty() {
         return Err(HELP.to_owned());
     }
     let today = zone.to_datetime(now.timestamp()).date();
     let days = days(&words.join(" "), today).ok_or(HELP)?;
     let on = |day: &Date| zone.to_ambiguous_timestamp(day.to_datetime(clock.unwrap_or_default()));
+    let period = |start: Timestamp| {
+        // A day has 23 to 25 hours.
+        let next = start.to_zoned_datetime(zone.clone()).tomorrow();
+        let day_ms = next.map_or(1, |it| {
+            it.timestamp().as_millisecond() - start.as_millisecond()
+        });
+        (start, length_ms.unwrap_or(day_ms))
+    };
     if let [day] = &days[..] {
         if clock.is_some() && on(day).is_ambiguous() {
             return Err("a change of the clocks skips or repeats it: add its offset".to_owned());
         }
         // Only the last hours of the year 9999 are out of range.
-        return Ok(on(day).compatible().unwrap_or(Timestamp::MAX));
+        return Ok(period(on(day).compatible().unwrap_or(Timestamp::MAX)));
     }
     days.iter()
         .map(on)
@@ -72,6 +104,7 @@ fn on_calendar(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
         .flat_map(|it| [it.later(), it.earlier()])
         .flatten()
         .find(|time| *time <= now.timestamp())
+        .map(period)
         .ok_or_else(|| HELP.to_owned())
 }
 
@@ -92,7 +125,9 @@ fn words(text: &str) -> Vec<String> {
         }
     }
     let spaced = (spaced + " ").replace(" am ", "am ").replace(" pm ", "pm ");
-    let words = spaced.split_whitespace().filter(|word| *word != "at");
+    let words = spaced
+        .split_whitespace()
+        .filter(|word| !["at", "@"].contains(word));
     words.map(str::to_owned).collect()
 }
 
@@ -102,8 +137,14 @@ fn take<T>(words: &mut Vec<String>, read: impl Fn(&str) -> Option<T>) -> Option<
     read(&words.remove(at))
 }
 
-fn clock(word: &str) -> Option<Time> {
-    CLOCKS.iter().find_map(|it| Time::strptime(it, word).ok())
+/// A time of day, and its precision in milliseconds.
+fn clock(word: &str) -> Option<(Time, i64)> {
+    let time = CLOCKS.iter().find_map(|it| Time::strptime(it, word).ok())?;
+    match word.matches([':', '.']).count() {
+        0 | 1 => Some((time, 60_000)),
+        2 => Some((time, 1_000)),
+        _ => Some((time, 1)),
+    }
 }
 
 fn zone(word: &str, now: &ZonedDateTime) -> Option<TimeZone> {
@@ -157,10 +198,30 @@ mod tests {
 
     const NOW: &str = "2026-12-30T13:00:00Z";
 
-    fn in_berlin(text: &str, now: &str) -> Result<String, String> {
+    fn period(text: &str, now: &str) -> Result<RangeInclusive<u64>, String> {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let now = now.parse::<Timestamp>().unwrap().to_zoned_datetime(zone);
-        parse(text, &now).map(rfc3339)
+        parse(text, &now)
+    }
+
+    fn in_berlin(text: &str, now: &str) -> Result<String, String> {
+        period(text, now).map(|ms| rfc3339(*ms.start()))
+    }
+
+    #[test]
+    fn a_time_covers_as_much_as_it_leaves_open() {
+        for (forms, length_ms) in [
+            ("now|2h|03:12:00.000|1798596720000", 1),
+            ("03:12:00|1798596720|2026-12-30T02:12:00+00:00", 1_000),
+            ("03:12|3am|07:42+05:30", 60_000),
+            ("yesterday|monday", 24 * 3_600_000),
+            ("2026-10-25", 25 * 3_600_000),
+        ] {
+            for text in forms.split('|') {
+                let ms = period(text, NOW).unwrap();
+                assert_eq!(ms.end() + 1 - ms.start(), length_ms, "{text}");
+            }
+        }
     }
 
     #[test]
@@ -170,9 +231,11 @@ mod tests {
             2026-12-30 04:12:00 +0200|Wed Dec 30 03:12:00 CET 2026|Wed Dec 30 02:12:00 AM UTC 2026|\
             Wed, 30 Dec 2026 02:12:00 GMT|Dec 30 03:12:00|December 30, 2026 3:12\u{202f}AM|\
             wednesday 03:12|04:12 CEST|04:12 (UTC+2)|9:12 pm America/New_York|10h48m|-648m|\
-            now-648m|10 hours 48 minutes ago|1798596720|@1798596720|1798596720000";
+            now-648m|10 hours 48 minutes ago|1798596720|@1798596720|1798596720000|\
+            30/Dec/2026:02:12:00 +0000|20261230T021200Z|Wed Dec 30 03:12:00 2026";
         let half = "2026-12-30T02:12:00.500Z (10h 47m ago)|2026-12-30 03:12:00.500123+01|\
-            2026-12-30 03:12:00,500|1798596720.5|1798596720.500999";
+            2026-12-30 03:12:00,500|1798596720.5|1798596720.500999|1798596720500000000|\
+            30/Dec/2026:03:12:00.500|2026-12-30 02:12:00.5 +0000 UTC|Dec 30, 2026 @ 03:12:00.500";
         for (forms, time) in [
             (whole, "12-30T02:12:00.000"),
             (half, "12-30T02:12:00.500"),
