@@ -42,6 +42,8 @@ pub(crate) struct NodeHistory {
     pub(crate) store: Arc<History>,
     pub(crate) searches: Semaphore,
     writer: Worker<Arc<History>>,
+    /// Taken while a flush that was waited for is running.
+    flushing: Arc<Semaphore>,
     threads: Arc<Semaphore>,
     origin: String,
     data_dir: PathBuf,
@@ -66,6 +68,7 @@ impl NodeHistory {
             writer: Worker::start(Arc::clone(&store), || {}),
             store,
             searches: Semaphore::new(SEARCHES_MAX),
+            flushing: Arc::new(Semaphore::new(1)),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
             origin: epoch_history::origin(seed.cluster_id, seed.incarnation),
             data_dir: paths.folder.clone(),
@@ -89,11 +92,16 @@ impl NodeHistory {
             return self.store.flush();
         }
         let (running, ended) = mpsc::channel::<()>();
+        let permit = Arc::clone(&self.flushing).try_acquire_owned();
+        let is_hung = permit.is_err();
         self.writer.send(move |store| {
             store.flush();
+            drop(permit);
             drop(running);
         });
-        let _ = ended.recv_timeout(HANGS_AFTER);
+        if !is_hung {
+            let _ = ended.recv_timeout(HANGS_AFTER);
+        }
     }
 
     /// Runs work that waits for the disk.

@@ -135,3 +135,15 @@ async fn a_history_that_is_cut_off_is_incomplete_and_accused_of_nothing() -> Res
     ensure!(cuts >= size(12, 200)?);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_stored_history_of_format_2_is_judged_with_its_nodes_listings() -> Result<()> {
+    let mut gzip = std::process::Command::new("gzip");
+    gzip.current_dir(env!("CARGO_MANIFEST_DIR"));
+    let history = gzip
+        .args(["-dc", "samples/drill-history-2.jsonl.gz"])
+        .output()?;
+    let verdict = &verdicts(&[history.stdout], 0).await?[0];
+    assert_eq!(verdict["history"]["grants"], 310);
+    Ok(())
+}
