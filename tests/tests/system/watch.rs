@@ -73,7 +73,11 @@ async fn start_watches(cluster: &Cluster, count: u64) -> Result<JoinSet<Result<u
             readers.spawn(async move {
                 let mut events: Vec<Event> = Vec::new();
                 while events.last().is_none_or(|event| event.scope != LAST) {
-                    events.push(watch.next().await?.into());
+                    let (event, cause) = watch.next_with_cause().await?;
+                    events.push(Event {
+                        cause,
+                        ..event.into()
+                    });
                 }
                 Ok(digest(&events))
             });
