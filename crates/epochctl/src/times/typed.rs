@@ -139,6 +139,11 @@ fn take<T>(words: &mut Vec<String>, read: impl Fn(&str) -> Option<T>) -> Option<
 
 /// A time of day, and its precision in milliseconds.
 fn clock(word: &str) -> Option<(Time, i64)> {
+    // RFC 3339 allows any number of fractional digits, and jiff reads nine.
+    let word = match word.split_at_checked("00:00:00.123456789".len()) {
+        Some((kept, rest)) if rest.bytes().all(|it| it.is_ascii_digit()) => kept,
+        _ => word,
+    };
     let time = CLOCKS.iter().find_map(|it| Time::strptime(it, word).ok())?;
     match word.matches([':', '.']).count() {
         0 | 1 => Some((time, 60_000)),
@@ -235,7 +240,8 @@ mod tests {
             30/Dec/2026:02:12:00 +0000|20261230T021200Z|Wed Dec 30 03:12:00 2026";
         let half = "2026-12-30T02:12:00.500Z (10h 47m ago)|2026-12-30 03:12:00.500123+01|\
             2026-12-30 03:12:00,500|1798596720.5|1798596720.500999|1798596720500000000|\
-            30/Dec/2026:03:12:00.500|2026-12-30 02:12:00.5 +0000 UTC|Dec 30, 2026 @ 03:12:00.500";
+            30/Dec/2026:03:12:00.500|2026-12-30 02:12:00.5 +0000 UTC|Dec 30, 2026 @ 03:12:00.500|\
+            2026-12-30T02:12:00.500123456789Z";
         for (forms, time) in [
             (whole, "12-30T02:12:00.000"),
             (half, "12-30T02:12:00.500"),
