@@ -31,6 +31,7 @@ impl Figure {
     pub(crate) const GAP: Self = Self::cost("time without a grant", "s");
     pub(crate) const FIRST_GRANT: Self = Self::cost("start to first grant", "s");
     pub(crate) const MEMORY: Self = Self::cost("memory", "B/scope");
+    pub(crate) const BUSIEST_CPU: Self = Self::cost("busiest node's CPU", "% of a core");
     pub(crate) const TIME: Self = Self::cost("time", "µs/op");
 
     pub(crate) const fn new(name: &'static str, unit: &'static str, better: Better) -> Self {
@@ -68,6 +69,11 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
+    pub(crate) fn append(&mut self, other: Self) {
+        self.samples.extend(other.samples);
+        self.notes.extend(other.notes);
+    }
+
     pub(crate) fn add(&mut self, case: &str, values: impl IntoIterator<Item = (Figure, f64)>) {
         let sample = |(figure, value)| Sample {
             case: case.to_owned(),

@@ -1,4 +1,4 @@
-//! The bench: starts clusters of epochd and etcd on this machine, gives both the same loads, and
+//! The bench: starts epochd, etcd and PostgreSQL on this machine, gives them the same loads, and
 //! reports the figures side by side.
 //!
 //! A [`Shape`] is one kind of load. Each is written once, against the traits in `system`.
@@ -11,7 +11,9 @@ mod machine;
 mod platform;
 mod probe;
 mod report;
+mod rival;
 mod runner;
+mod saves;
 mod scopes;
 mod settings;
 mod shapes;
@@ -20,5 +22,5 @@ mod system;
 
 pub use report::{Report, Setup, Table};
 pub use runner::Bench;
-pub use settings::Settings;
+pub use settings::{Calls, Settings};
 pub use shapes::Shape;

@@ -5,12 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use epoch_drill::local::procfs;
 use epoch_drill::{clock, wait};
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
+use crate::Settings;
 use crate::figure::Figure;
 use crate::machine::Device;
+use crate::platform::cpu_time;
 
 /// Longer latencies count as this long.
 const LATENCY_MAX_US: u64 = 3_600_000_000;
@@ -43,17 +46,33 @@ impl Meter {
 pub(crate) struct Gauges {
     /// The leader first.
     pub(crate) servers: Vec<u32>,
+    /// Whether the servers work in child processes.
+    pub(crate) servers_fork: bool,
     pub(crate) device: Option<Device>,
 }
 
 impl Gauges {
+    /// The CPU time that each server has used so far.
+    pub(crate) fn cpu_times(&self) -> Result<Vec<Duration>> {
+        let of_server = |&pid: &u32| {
+            let mut time = cpu_time(pid)?;
+            if self.servers_fork {
+                // A child that has just ended has no clock, and counts among the ended ones.
+                time += procfs::children(pid)?.into_iter().flat_map(cpu_time).sum();
+                time += procfs::ended_children_cpu_time(pid)?;
+            }
+            Ok(time)
+        };
+        self.servers.iter().map(of_server).collect()
+    }
+
     /// Running totals.
     fn read(&self) -> Result<Vec<(Figure, f64)>> {
-        let cpu_us = |pid: &u32| anyhow::Ok(crate::platform::cpu_time(*pid)?.as_secs_f64() * 1e6);
-        let servers: Vec<_> = self.servers.iter().map(cpu_us).collect::<Result<_>>()?;
+        let in_us = |time: Duration| time.as_secs_f64() * 1e6;
+        let servers = Vec::from_iter(self.cpu_times()?.into_iter().map(in_us));
         let mut totals = vec![(Figure::SERVERS_CPU, servers.iter().sum())];
         totals.extend(servers.first().map(|cpu| (Figure::LEADER_CPU, *cpu)));
-        totals.push((Figure::GENERATOR_CPU, cpu_us(&std::process::id())?));
+        totals.push((Figure::GENERATOR_CPU, in_us(cpu_time(std::process::id())?)));
         if let Some(device) = &self.device {
             let bytes = device.written_bytes().context("the disk has no counters")?;
             totals.push((Figure::DEVICE_WRITES, bytes as f64));
@@ -156,6 +175,16 @@ impl Load {
             p99_ms: quantile_ms(0.99),
             costs: after.into_iter().zip(before).map(cost).collect(),
         })
+    }
+
+    /// Lets the load warm up, and then makes an ordinary measurement.
+    pub(crate) async fn warm_window(
+        &mut self,
+        gauges: &Gauges,
+        settings: &Settings,
+    ) -> Result<Window> {
+        self.window(gauges, settings.warm_up()).await?;
+        self.window(gauges, settings.window()).await
     }
 
     /// Lets every client end its operation, so that none is left for the next measurement.

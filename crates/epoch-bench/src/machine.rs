@@ -1,12 +1,12 @@
 //! What the kernel reports about processors, memory and the disk.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use epoch_drill::clock;
 use rustix::fs::{major, minor, stat, statfs};
 
@@ -45,20 +45,60 @@ pub(crate) fn is_in_memory(folder: &Path) -> bool {
     statfs(folder).is_ok_and(|it| i128::from(it.f_type) == TMPFS)
 }
 
-/// The median time to overwrite 4 KiB of a file in `folder` and `fdatasync` it.
-pub(crate) fn flush_time(folder: &Path) -> Result<Duration> {
-    const BLOCK: [u8; 4096] = [1; 4096];
-    let mut file = tempfile::tempfile_in(folder)?;
-    // Both systems' logs are allocated ahead too.
-    file.write_all(&vec![0; FLUSHES * BLOCK.len()])?;
-    file.sync_all()?;
-    let mut times = Vec::new();
-    for number in 0..FLUSHES {
-        let began = clock::boot();
-        file.write_all_at(&BLOCK, (number * BLOCK.len()) as u64)?;
-        file.sync_data()?;
-        times.push(clock::since(began));
+/// The time of all processors since the machine started, in clock ticks.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Ticks {
+    pub(crate) all: u64,
+    /// Including waits for a disk.
+    pub(crate) idle: u64,
+    /// What the hypervisor gave to other machines.
+    pub(crate) stolen: u64,
+}
+
+impl Ticks {
+    pub(crate) fn now() -> Result<Self> {
+        Self::parse(&fs::read_to_string("/proc/stat")?).context("/proc/stat has no CPU times")
     }
+
+    /// The columns are described in proc(5). Those after the eighth repeat parts of the first two.
+    fn parse(stat: &str) -> Option<Self> {
+        let columns = stat.strip_prefix("cpu ")?.split_whitespace().take(8);
+        let ticks: Vec<u64> = columns.map(|it| it.parse().ok()).collect::<Option<_>>()?;
+        Some(Self {
+            all: ticks.iter().sum(),
+            idle: ticks.get(3)? + ticks.get(4)?,
+            stolen: *ticks.get(7)?,
+        })
+    }
+}
+
+/// A temporary file for timing flushes.
+pub(crate) struct FlushProbe(File);
+
+impl FlushProbe {
+    const BLOCK: [u8; 4096] = [1; 4096];
+
+    pub(crate) fn new(folder: &Path) -> Result<Self> {
+        let mut file = tempfile::tempfile_in(folder)?;
+        // The systems' logs are allocated ahead too.
+        file.write_all(&Self::BLOCK)?;
+        file.sync_all()?;
+        Ok(Self(file))
+    }
+
+    /// The time to overwrite 4 KiB and `fdatasync` it.
+    pub(crate) fn time(&self) -> Result<Duration> {
+        let began = clock::boot();
+        self.0.write_all_at(&Self::BLOCK, 0)?;
+        self.0.sync_data()?;
+        Ok(clock::since(began))
+    }
+}
+
+/// The median time of a flush in `folder`.
+pub(crate) fn flush_time(folder: &Path) -> Result<Duration> {
+    let probe = FlushProbe::new(folder)?;
+    let mut times: Vec<_> = (0..FLUSHES).map(|_| probe.time()).collect::<Result<_>>()?;
     times.sort_unstable();
     Ok(times[FLUSHES / 2])
 }
@@ -89,6 +129,13 @@ fn written_bytes_in(stat: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stolen_time_is_the_eighth_column_and_guests_count_once() {
+        let ticks = Ticks::parse("cpu  1 2 4 8 16 32 64 128 256 512\ncpu0 1").unwrap();
+        assert_eq!((ticks.all, ticks.idle, ticks.stolen), (255, 24, 128));
+        assert_eq!(Ticks::parse("cpu  1 2 4 8\ncpu0 1 2 4 8"), None);
+    }
 
     #[test]
     fn written_bytes_are_the_seventh_column_in_sectors() {

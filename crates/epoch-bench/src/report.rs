@@ -7,10 +7,12 @@ mod tables;
 
 use serde::Serialize;
 
+pub(crate) use self::setup::History;
 pub use self::setup::Setup;
 pub use self::tables::Table;
 use crate::Shape;
 use crate::figure::{Better, Figure, Findings};
+use crate::rival::Rival;
 use crate::statistics::Summary;
 
 /// All figures of a run, and what they were measured on.
@@ -39,30 +41,57 @@ struct Row {
     ratio: Option<f64>,
     epochd: Summary,
     etcd: Option<Summary>,
+    /// As `ratio`, for the lease table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    postgres_ratio: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    postgres: Option<Summary>,
 }
 
 impl Row {
-    /// How many times better than etcd's epochd's figure is.
-    fn advantage(&self) -> Option<f64> {
+    fn of(&self, rival: Rival) -> Option<&Summary> {
+        match rival {
+            Rival::Etcd => self.etcd.as_ref(),
+            Rival::Postgres => self.postgres.as_ref(),
+        }
+    }
+
+    fn ratio_to(&self, rival: Rival) -> Option<f64> {
+        ratio(&self.epochd, self.of(rival))
+    }
+
+    /// Each system that has this figure, by name.
+    fn systems(&self) -> impl Iterator<Item = (&'static str, &Summary)> {
+        let rivals = Rival::ALL.map(|it| Some((it.name(), self.of(it)?)));
+        std::iter::once(("epochd", &self.epochd)).chain(rivals.into_iter().flatten())
+    }
+
+    /// How many times better than the rival's epochd's figure is.
+    fn advantage(&self, rival: Rival) -> Option<f64> {
         match self.figure.better {
-            Better::Higher => self.ratio,
-            Better::Lower => self.ratio.map(f64::recip),
+            Better::Higher => self.ratio_to(rival),
+            Better::Lower => self.ratio_to(rival).map(f64::recip),
             Better::Neither => None,
         }
     }
 
     /// The system whose worst repetition is better than the other's best. One repetition
     /// shows no spread, so it has no winner.
-    fn winner(&self) -> Option<&'static str> {
-        let etcd = self.etcd.as_ref().filter(|it| it.values.len() > 1)?;
-        let overlap = self.epochd.min <= etcd.max && etcd.min <= self.epochd.max;
-        let winner = if self.advantage()? > 1.0 {
+    fn winner(&self, rival: Rival) -> Option<&'static str> {
+        let other = self.of(rival).filter(|it| it.values.len() > 1)?;
+        let overlap = self.epochd.min <= other.max && other.min <= self.epochd.max;
+        let winner = if self.advantage(rival)? > 1.0 {
             "epochd"
         } else {
-            "etcd"
+            rival.name()
         };
         Some(winner).filter(|_| !overlap)
     }
+}
+
+fn ratio(epochd: &Summary, rival: Option<&Summary>) -> Option<f64> {
+    let (epochd, rival) = (epochd.median, rival?.median);
+    (epochd > 0.0 && rival > 0.0).then(|| epochd / rival)
 }
 
 impl Report {
@@ -82,29 +111,30 @@ impl Report {
         self.results.is_empty()
     }
 
-    /// Adds all repetitions of a shape.
-    pub(crate) fn add(&mut self, shape: Shape, epochd: Findings, etcd: Findings) {
+    /// Adds all repetitions of a shape. `rivals` has the order of [`Rival::ALL`].
+    pub(crate) fn add(&mut self, shape: Shape, epochd: Findings, rivals: [Findings; 2]) {
         for (case, figure) in distinct(epochd.samples.iter().map(|it| (&it.case, it.figure))) {
             let summary = |findings: &Findings| {
                 let samples = findings.samples.iter();
                 let same = samples.filter(|it| it.case == *case && it.figure == figure);
                 Summary::of(same.map(|it| it.value).collect())
             };
-            let (Some(epochd), etcd) = (summary(&epochd), summary(&etcd)) else {
+            let Some(epochd) = summary(&epochd) else {
                 continue;
             };
-            let divisor = etcd.as_ref().map(|it| it.median);
-            let divisor = divisor.filter(|it| *it > 0.0 && epochd.median > 0.0);
+            let [etcd, postgres] = rivals.each_ref().map(summary);
             self.results.push(Row {
                 shape,
                 case: case.clone(),
                 figure,
-                ratio: divisor.map(|it| epochd.median / it),
+                ratio: ratio(&epochd, etcd.as_ref()),
+                postgres_ratio: ratio(&epochd, postgres.as_ref()),
                 epochd,
                 etcd,
+                postgres,
             });
         }
-        let notes = epochd.notes.into_iter().chain(etcd.notes);
+        let notes = [epochd].into_iter().chain(rivals).flat_map(|it| it.notes);
         self.notes.extend(distinct(notes));
     }
 
@@ -116,12 +146,13 @@ impl Report {
         self.results.iter().filter(move |row| row.shape == shape)
     }
 
-    /// The rows of the main figures that both systems have.
-    fn comparisons(&self) -> Vec<&Row> {
+    /// The rows of the main figures that the rival has too.
+    fn comparisons(&self, rival: Rival) -> Vec<&Row> {
         let mut rows = Vec::new();
         for shape in self.shapes() {
             for figure in shape.headlines() {
-                let is_compared = |row: &&Row| row.figure == *figure && row.ratio.is_some();
+                let is_compared =
+                    |row: &&Row| row.figure == *figure && row.ratio_to(rival).is_some();
                 rows.extend(self.rows(shape).filter(is_compared));
             }
         }

@@ -8,9 +8,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use crate::figure::Findings;
-use crate::system::System;
+use crate::report::History;
+use crate::rival::Rival;
+use crate::system::Cluster;
 use crate::system::epochd::Epochd;
-use crate::system::etcd::Etcd;
 use crate::{Report, Settings, Setup, Shape};
 
 /// A run that is ready to start.
@@ -32,7 +33,7 @@ impl Bench {
 
     /// Runs the shapes, and blocks meanwhile: the generator has a runtime of its own.
     ///
-    /// A shape that fails has no figures in the report, or only epochd's if etcd failed. The others
+    /// A shape that fails has no figures in the report, or none of the rival that failed. The others
     /// still run. After `interrupt`, the report has the shapes that had ended. No server or data is
     /// left either way.
     pub fn run(self, interrupt: &CancellationToken) -> Report {
@@ -62,30 +63,49 @@ fn generator(threads: usize) -> Result<Runtime> {
 async fn run_all(settings: &Settings, report: &mut Report) {
     let began = clock::boot();
     for shape in settings.chosen_shapes() {
-        let mut fail = |error: Error| {
-            let failure = format!("{error:#}");
-            (settings.on_step)(&failure);
-            report.failures.push(failure);
-        };
-        match repeat(shape, settings, began, &mut fail).await {
-            Ok([epochd, etcd]) => report.add(shape, epochd, etcd),
-            Err(error) => fail(error),
+        if let Err(error) = run_shape(shape, settings, began, report).await {
+            fail(shape, "epochd", &error, settings, report);
         }
         report.elapsed_s = clock::since(began).as_secs();
     }
 }
 
-/// Alternates, so that a machine that changes its speed affects both systems alike.
+fn fail(shape: Shape, system: &str, error: &Error, settings: &Settings, report: &mut Report) {
+    let failure = format!("{} failed on {system}: {error:#}", shape.name());
+    (settings.on_step)(&failure);
+    report.failures.push(failure);
+}
+
+/// Asks a new cluster, made like those of the shapes, whether it keeps a history. An older epochd
+/// keeps none, and is measured with a warning.
+async fn check_history(settings: &Settings, report: &mut Report) -> Result<()> {
+    let cluster = Cluster::<Epochd>::start(settings).await?;
+    let status = cluster.client().await?.0.status().await?;
+    let (format, kept) = (status.format, status.history.is_some());
+    if !kept {
+        let note =
+            "this epochd keeps no history of grants, so it does less work than one at format 3";
+        (settings.on_step)(note);
+        report.notes.push(note.to_owned());
+    }
+    report.setup.history = Some(History { format, kept });
+    Ok(())
+}
+
+/// Alternates, so that a machine that changes its speed affects all systems alike.
 ///
-/// If etcd fails, as it may on a very slow disk, epochd goes on alone.
-async fn repeat(
+/// Fails only if epochd does. If a rival fails, as etcd may on a very slow disk, the others go on.
+async fn run_shape(
     shape: Shape,
     settings: &Settings,
     began: Duration,
-    mut on_etcd_failure: impl FnMut(Error),
-) -> Result<[Findings; 2]> {
+    report: &mut Report,
+) -> Result<()> {
+    if report.setup.history.is_none() {
+        check_history(settings, report).await?;
+    }
     let mut epochd = Findings::default();
-    let mut etcd = (settings.etcd.is_some() && shape.runs_on_etcd()).then(Findings::default);
+    let mut rivals = Rival::ALL.map(|it| settings.compares(shape, it).then(Findings::default));
     let repetitions = match shape.is_repeated() {
         true => settings.repetitions,
         false => 1,
@@ -98,23 +118,20 @@ async fn repeat(
                 "{time} {name} on {system}, {number} of {repetitions}"
             ));
         };
-        announce(Epochd::NAME);
-        once::<Epochd>(shape, settings, &mut epochd).await?;
-        if let Some(findings) = &mut etcd {
-            announce(Etcd::NAME);
-            if let Err(error) = once::<Etcd>(shape, settings, findings).await {
-                on_etcd_failure(error);
-                etcd = None;
+        announce("epochd");
+        epochd.append(Box::pin(shape.measure::<Epochd>(settings)).await?);
+        for (rival, so_far) in Rival::ALL.into_iter().zip(&mut rivals) {
+            let Some(all) = so_far else { continue };
+            announce(rival.name());
+            match Box::pin(shape.measure_on(rival, settings)).await {
+                Ok(findings) => all.append(findings),
+                Err(error) => {
+                    fail(shape, rival.name(), &error, settings, report);
+                    *so_far = None;
+                }
             }
         }
     }
-    Ok([epochd, etcd.unwrap_or_default()])
-}
-
-async fn once<S: System>(shape: Shape, settings: &Settings, all: &mut Findings) -> Result<()> {
-    let findings = Box::pin(shape.measure::<S>(settings)).await;
-    let findings = findings.with_context(|| format!("{} failed on {}", shape.name(), S::NAME))?;
-    all.samples.extend(findings.samples);
-    all.notes.extend(findings.notes);
+    report.add(shape, epochd, rivals.map(Option::unwrap_or_default));
     Ok(())
 }

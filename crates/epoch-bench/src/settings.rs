@@ -7,6 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Shape;
+use crate::rival::Rival;
+
+/// How the clients of the shape `acquire` send their calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Calls {
+    /// Each call is a request of its own.
+    Single,
+    /// Through the client library, which sends concurrent calls together.
+    Batched,
+}
 
 /// The settings of one run.
 #[derive(Clone)]
@@ -17,6 +27,8 @@ pub struct Settings {
     pub quick: bool,
     /// Numbers of clients. If empty, each shape has its own.
     pub clients: Vec<usize>,
+    /// Limits `acquire` to these cases.
+    pub calls: Option<Calls>,
     /// Numbers of held scopes. If empty, each shape has its own.
     pub held: Vec<u64>,
     /// The length of one measurement. If absent, each shape has its own.
@@ -35,6 +47,8 @@ pub struct Settings {
     pub epochd: PathBuf,
     /// The program `etcd`, if it is to be measured too.
     pub etcd: Option<PathBuf>,
+    /// Whether a lease table in PostgreSQL is to be measured too.
+    pub postgres: bool,
     /// The command line, for the report.
     pub command: Vec<String>,
     /// Gets a line of progress for each step.
@@ -49,6 +63,14 @@ impl Settings {
             false => self.shapes.contains(shape),
         };
         Shape::ALL.into_iter().filter(is_chosen).collect()
+    }
+
+    /// Whether `shape` is measured on `rival` too.
+    pub(crate) fn compares(&self, shape: Shape, rival: Rival) -> bool {
+        match rival {
+            Rival::Etcd => self.etcd.is_some() && shape.runs_on_etcd(),
+            Rival::Postgres => self.postgres && shape.runs_on_postgres(),
+        }
     }
 
     pub(crate) fn clients_or(&self, default: &[usize]) -> Vec<usize> {

@@ -2,9 +2,11 @@
 
 mod acquire;
 mod failover;
+mod flood;
 mod growth;
 mod guard;
 mod handover;
+mod idle;
 mod keepalive;
 mod memory;
 mod restart;
@@ -13,12 +15,15 @@ mod steady;
 mod verify;
 mod watch;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use serde::Serialize;
 
 use crate::Settings;
 use crate::figure::{Figure, Findings};
-use crate::system::System;
+use crate::rival::Rival;
+use crate::system::etcd::Etcd;
+use crate::system::postgres::LeaseTable;
+use crate::system::{Cluster, System};
 
 /// One kind of load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -38,6 +43,8 @@ pub enum Shape {
     Growth,
     Steady,
     Stability,
+    Idle,
+    Flood,
 }
 
 impl From<Shape> for &'static str {
@@ -48,12 +55,14 @@ impl From<Shape> for &'static str {
 
 impl Shape {
     /// In the order in which they run.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::Acquire,
         Self::AcquireRelease,
         Self::Handover,
         Self::Keepalive,
         Self::Watch,
+        Self::Idle,
+        Self::Flood,
         Self::Failover,
         Self::Restart,
         Self::Stability,
@@ -73,6 +82,8 @@ impl Shape {
             Self::Handover => "handover",
             Self::Keepalive => "keepalive",
             Self::Watch => "watch",
+            Self::Idle => "idle",
+            Self::Flood => "flood",
             Self::Failover => "failover",
             Self::Restart => "restart",
             Self::Memory => "memory",
@@ -87,33 +98,46 @@ impl Shape {
     /// What it measures, in one line.
     pub fn about(self) -> &'static str {
         match self {
-            Self::Acquire => "Clients acquire new scopes and keep them",
+            Self::Acquire => {
+                "Clients acquire new scopes and keep them, by single and by batched calls"
+            }
             Self::AcquireRelease => "Clients acquire a new scope and release it",
             Self::Handover => "Waiters pass one scope on through its queue",
             Self::Keepalive => "Sessions are renewed over streams",
             Self::Watch => "Each grant is delivered to many watchers",
+            Self::Idle => "The CPU time of nodes without clients",
+            Self::Flood => "One client's acquires, alone and while another floods the leader",
             Self::Failover => "The leader is killed, paused or stopped",
             Self::Restart => "All nodes are killed and started again",
             Self::Memory => "A node's resident memory grows with held scopes",
             Self::Verify => "A resource verifies a certificate",
             Self::Guard => "Guarded and bare writes to SQLite and PostgreSQL",
             Self::Growth => "Acquire and release among more and more held scopes",
-            Self::Steady => "Acquire and release for long, at 80 % of the highest rate",
+            Self::Steady => "Acquire and release for long, at 60 % of the highest rate",
             Self::Stability => "Elections and lost sessions, under a light load and without one",
         }
     }
 
     /// Whether a quick run includes it.
     pub(crate) fn is_main(self) -> bool {
-        self.runs_on_etcd() && !matches!(self, Self::AcquireRelease | Self::Watch | Self::Stability)
+        self.runs_on_etcd()
+            && !matches!(
+                self,
+                Self::AcquireRelease | Self::Watch | Self::Idle | Self::Stability
+            )
     }
 
     /// Whether etcd has a counterpart.
     pub fn runs_on_etcd(self) -> bool {
         !matches!(
             self,
-            Self::Verify | Self::Guard | Self::Growth | Self::Steady
+            Self::Flood | Self::Verify | Self::Guard | Self::Growth | Self::Steady
         )
+    }
+
+    /// Whether a lease table has a counterpart.
+    pub(crate) fn runs_on_postgres(self) -> bool {
+        matches!(self, Self::Acquire | Self::AcquireRelease)
     }
 
     /// Whether the runner repeats it. Growth repeats its own measurements, because filling its
@@ -127,8 +151,10 @@ impl Shape {
         match self {
             Self::Acquire => &[Figure::RATE, Figure::P99, Figure::SERVERS_CPU],
             Self::AcquireRelease | Self::Handover | Self::Stability => &[Figure::RATE],
-            Self::Watch => &[Figure::P99, Figure::SERVERS_CPU],
-            Self::Keepalive => &[Figure::SERVERS_CPU],
+            Self::Watch => &[Figure::P50, Figure::P99, Figure::SERVERS_CPU],
+            Self::Idle => &[Figure::BUSIEST_CPU],
+            Self::Flood => &[Figure::P99],
+            Self::Keepalive => &[Figure::P50, Figure::SERVERS_CPU],
             Self::Failover => &[Figure::GAP],
             Self::Restart => &[Figure::FIRST_GRANT],
             Self::Memory => &[Figure::MEMORY],
@@ -138,14 +164,28 @@ impl Shape {
         }
     }
 
+    /// Runs the shape once on a rival that has a counterpart.
+    pub(crate) async fn measure_on(self, rival: Rival, settings: &Settings) -> Result<Findings> {
+        match (rival, self) {
+            (Rival::Etcd, _) => Box::pin(self.measure::<Etcd>(settings)).await,
+            (Rival::Postgres, Self::Acquire) => acquire::keeping::<LeaseTable>(settings).await,
+            (Rival::Postgres, Self::AcquireRelease) => {
+                acquire::releasing::<LeaseTable>(settings).await
+            }
+            (Rival::Postgres, _) => bail!("a lease table has no counterpart"),
+        }
+    }
+
     /// Runs the shape once. Unless it [runs on etcd](Self::runs_on_etcd), `S` must be epochd.
     pub(crate) async fn measure<S: System>(self, settings: &Settings) -> Result<Findings> {
         match self {
-            Self::Acquire => acquire::keeping::<S>(settings).await,
-            Self::AcquireRelease => acquire::releasing::<S>(settings).await,
+            Self::Acquire => acquire::keeping::<Cluster<S>>(settings).await,
+            Self::AcquireRelease => acquire::releasing::<Cluster<S>>(settings).await,
             Self::Handover => handover::measure::<S>(settings).await,
             Self::Keepalive => keepalive::measure::<S>(settings).await,
             Self::Watch => watch::measure::<S>(settings).await,
+            Self::Idle => idle::measure::<S>(settings).await,
+            Self::Flood => flood::measure(settings).await,
             Self::Failover => failover::measure::<S>(settings).await,
             Self::Restart => restart::measure::<S>(settings).await,
             Self::Memory => memory::measure::<S>(settings).await,

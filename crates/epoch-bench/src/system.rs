@@ -6,6 +6,8 @@ mod cluster;
 pub(crate) mod epochd;
 pub(crate) mod etcd;
 mod grpc;
+pub(crate) mod postgres;
+mod store;
 
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use futures::stream::BoxStream;
 
 pub(crate) use self::cluster::Cluster;
 use self::grpc::Channel;
+pub(crate) use self::store::{Caller, LeaseStore};
 use crate::Settings;
 
 /// Nodes in a cluster. They are numbered from 0.
@@ -27,9 +30,9 @@ pub(crate) type SessionOf<S> = <<S as System>::Connection as Connection>::Sessio
 
 /// Three nodes on loopback, with default settings. Dropping them kills them and removes their data.
 pub(crate) trait System: Sized {
-    const NAME: &'static str;
     type Connection: Connection;
     type Client: RetryingClient<Session = SessionOf<Self>>;
+    type BatchingCaller: Caller;
 
     /// Prepares the nodes, and starts none.
     fn create(settings: &Settings) -> Result<Self>;
@@ -42,6 +45,11 @@ pub(crate) trait System: Sized {
     fn address(&self, node: u16) -> Result<String>;
     /// Everything that the node has logged.
     fn log(&self, node: u16) -> Result<String>;
+    /// See [`LeaseStore::batching_callers`].
+    async fn batching_callers(
+        cluster: &Cluster<Self>,
+        count: usize,
+    ) -> Result<Vec<Self::BatchingCaller>>;
 }
 
 /// A scope that is held.

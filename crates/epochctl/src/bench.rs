@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::value_parser;
-use epoch_bench::{Bench, Report, Settings, Shape};
+use epoch_bench::{Bench, Calls, Report, Settings, Shape};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
@@ -25,14 +25,25 @@ const DURATION_MAX: Duration = Duration::from_secs(3_600);
 /// With more, no cluster starts within the time that the bench waits.
 const DELAY_MAX: Duration = Duration::from_secs(5);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Against {
+    Etcd,
+    #[value(alias = "postgresql")]
+    Postgres,
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchArgs {
     /// What to measure. Default: all shapes, which takes about half an hour beside etcd.
     #[arg(value_name = "SHAPE", value_delimiter = ',', value_parser = shape(), ignore_case = true)]
     shapes: Vec<Shape>,
-    /// Run the same shapes on another system too.
-    #[arg(long, value_name = "SYSTEM", value_parser = ["etcd"])]
-    against: Option<String>,
+    /// Run the same shapes on other systems too, such as etcd,postgres. postgres is a lease table
+    /// with a synchronous standby.
+    #[arg(long, value_name = "SYSTEM", value_delimiter = ',', ignore_case = true)]
+    against: Vec<Against>,
+    /// Run only these cases of acquire, as for a profile. Default: both kinds.
+    #[arg(long, value_name = "KIND", value_parser = calls())]
+    calls: Option<Calls>,
     /// Measure briefly, and by default only the main shapes: about 4 minutes beside etcd.
     #[arg(long)]
     quick: bool,
@@ -83,6 +94,13 @@ fn shape() -> impl TypedValueParser<Value = Shape> {
     })
 }
 
+fn calls() -> impl TypedValueParser<Value = Calls> {
+    PossibleValuesParser::new(["single", "batched"]).map(|kind| match kind.as_str() {
+        "single" => Calls::Single,
+        _ => Calls::Batched,
+    })
+}
+
 fn duration(text: &str) -> Result<Duration, String> {
     let duration = args::positive(text)?;
     args::require(duration, duration <= DURATION_MAX, "it must be at most 1h")
@@ -107,13 +125,15 @@ fn data_folder(given: Option<PathBuf>) -> CliResult<PathBuf> {
 impl BenchArgs {
     fn settings(self) -> CliResult<Settings> {
         let is_compared = self.shapes.is_empty() || self.shapes.iter().any(|it| it.runs_on_etcd());
-        let wants_etcd = is_compared && (self.against.is_some() || self.etcd.is_some());
+        let wants_etcd =
+            is_compared && (self.against.contains(&Against::Etcd) || self.etcd.is_some());
         let etcd = wants_etcd.then(|| find_program("etcd", self.etcd));
         let arguments = std::env::args_os().skip(1);
         Ok(Settings {
             shapes: self.shapes,
             quick: self.quick,
             clients: self.clients.into_iter().flat_map(|it| it.0).collect(),
+            calls: self.calls,
             held: self.held.into_iter().flat_map(|it| it.0).collect(),
             duration: self.duration,
             repetitions: self.repetitions,
@@ -123,6 +143,7 @@ impl BenchArgs {
             data: data_folder(self.data_dir)?,
             epochd: find_program("epochd", self.epochd)?,
             etcd: etcd.transpose()?,
+            postgres: self.against.contains(&Against::Postgres),
             command: std::iter::once("epochctl".to_owned())
                 .chain(arguments.map(|it| it.to_string_lossy().into_owned()))
                 .collect(),

@@ -106,13 +106,15 @@ async fn an_added_flush_and_round_trip_reach_both_systems() -> Result<()> {
 #[tokio::test]
 async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<()> {
     let folders = Folders::new()?;
-    let arguments = format!("acquire acquire-release handover keepalive watch {TINY}");
+    let arguments = format!("acquire acquire-release handover keepalive watch idle {TINY}");
     let output = run(&mut folders.beside_etcd(&arguments)?).await?;
     output.exits(0, &["watch on etcd"])?;
     ensure!(output.stdout.starts_with("Ratios"), "{output:?}");
     let expected = [
         "acquire: 3 clients: rate",
         "acquire: 3 clients: generator's CPU",
+        "acquire: 3 clients, batched: rate",
+        "keepalive: idle cluster, 1 session: p50",
         "acquire-release: 3 clients: p99",
         "handover: 3 waiters: rate",
         "keepalive: single, 3 sessions: servers' CPU",
@@ -122,6 +124,26 @@ async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<(
     check_figures(&folders.report()?, &["epochd", "etcd"], &expected)?;
     let page = fs::read_to_string(folders.out.path().join("report.html"))?;
     ensure!(page.contains("beside etcd 3.") && page.contains("<svg"));
+    for text in [
+        "etcd's client does not batch",
+        "on, at format ",
+        "busiest node's CPU",
+    ] {
+        ensure!(output.stdout.contains(text), "{output:?}");
+    }
+    folders.check_clean()
+}
+
+#[tokio::test]
+async fn a_lease_table_with_a_synchronous_standby_is_measured_too() -> Result<()> {
+    let folders = Folders::new()?;
+    let arguments = format!("acquire-release --against postgres {TINY} --clients 40");
+    let output = run(&mut folders.bench(&arguments)?).await?;
+    output.exits(0, &[])?;
+    ensure!(output.stdout.contains("by PostgreSQL "), "{output:?}");
+    // More clients than connections.
+    let expected = ["acquire-release: 40 clients: servers' CPU"];
+    check_figures(&folders.report()?, &["epochd", "postgres"], &expected)?;
     folders.check_clean()
 }
 
@@ -144,7 +166,7 @@ async fn faults_are_timed_on_both_systems() -> Result<()> {
 #[tokio::test]
 async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
     let folders = Folders::new()?;
-    let arguments = format!("memory verify guard growth steady --held 1000 {TINY}");
+    let arguments = format!("memory verify guard growth steady flood --held 1000 {TINY}");
     let output = run(&mut folders.bench(&arguments)?).await?;
     output.exits(0, &[])?;
     let expected = [
@@ -154,6 +176,8 @@ async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
         "guard: PostgreSQL, guarded: time",
         "growth: 1,000 scopes: relative rate",
         "steady: 1s: follower 2",
+        "steady: 1s: servers' CPU",
+        "flood: beside 3 callers: p99 over the quiet one",
     ];
     check_figures(&folders.report()?, &["epochd"], &expected)?;
     folders.check_clean()
@@ -163,7 +187,8 @@ async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
 async fn an_interrupted_bench_leaves_no_server() -> Result<()> {
     for (signal, system) in [(Signal::TERM, "local"), (Signal::KILL, "etcd")] {
         let folders = Folders::new()?;
-        let mut command = folders.beside_etcd("acquire --clients 1 --duration 100ms")?;
+        let mut command =
+            folders.beside_etcd("acquire --calls single --clients 1 --duration 100ms")?;
         let bench = Subprocess::spawn(captured(command.args(["--repetitions", "100"])))?;
         eventually!(folders.servers(&format!("epochd-{system}-"))? == 3);
         if system == "etcd" {
@@ -203,7 +228,8 @@ fn broken(folder: &TempDir, real: &Path, failing: &str) -> Result<PathBuf> {
 async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
     let broken = broken(&scripts, &installed("etcd")?, "--name")?;
-    let mut bench = folders.bench("acquire --clients 3 --duration 100ms --repetitions 2")?;
+    let mut bench =
+        folders.bench("acquire --calls single --clients 3 --duration 100ms --repetitions 2")?;
     let output = run(bench.arg("--etcd").arg(&broken)).await?;
     output.exits(1, &["acquire failed on etcd", "out of luck"])?;
     let report = folders.report()?;
@@ -233,6 +259,8 @@ async fn mistakes_are_named_before_anything_starts() -> Result<()> {
     for (arguments, part) in [
         ("aquire", "acquire"),
         ("--against consul", "etcd"),
+        ("--against etcd,consul", "postgres"),
+        ("--against postgres --round-trip 2ms", "leave postgres out"),
         ("--clients 1,0", "--clients"),
         ("--held 0,100,000", "100k,1M"),
         ("--duration 2h", "at most 1h"),

@@ -5,14 +5,21 @@ use askama::Template;
 use super::plots::{Advantage, BarPlot, LinePlot};
 use super::{Report, Table};
 use crate::Shape;
+use crate::rival::Rival;
 
 #[derive(Template)]
 #[template(path = "report.html")]
 struct Page<'a> {
     report: &'a Report,
-    advantages: Vec<Advantage>,
-    ratios: Option<Table>,
+    comparisons: Vec<Comparison>,
     sections: Vec<Section>,
+}
+
+struct Comparison {
+    /// With its version.
+    rival: String,
+    advantages: Vec<Advantage>,
+    ratios: Table,
 }
 
 struct Section {
@@ -37,10 +44,16 @@ impl Report {
                 table: self.table(shape),
             }
         };
+        let comparison = |rival| {
+            Some(Comparison {
+                rival: self.setup.label(rival),
+                advantages: self.advantages(rival),
+                ratios: self.ratios(rival)?,
+            })
+        };
         let page = Page {
             report: self,
-            advantages: self.advantages(),
-            ratios: self.ratios(),
+            comparisons: Rival::ALL.into_iter().filter_map(comparison).collect(),
             sections: self.shapes().into_iter().map(section).collect(),
         };
         page.to_string()

@@ -3,6 +3,7 @@
 use super::{Report, Row, distinct};
 use crate::Shape;
 use crate::figure::{Better, Figure};
+use crate::rival::Rival;
 use crate::statistics::{Summary, rounded};
 
 /// The plot of advantages reaches from one over this to this.
@@ -50,41 +51,40 @@ fn percent(value: f64, top: f64) -> f64 {
 }
 
 fn highest<'a>(rows: impl Iterator<Item = &'a Row>) -> f64 {
-    let summaries = rows.flat_map(|row| row.etcd.iter().chain([&row.epochd]));
-    summaries.map(|summary| summary.max).fold(0.0, f64::max)
+    let summaries = rows.flat_map(Row::systems);
+    summaries.map(|(_, it)| it.max).fold(0.0, f64::max)
 }
 
 impl Report {
-    pub(super) fn advantages(&self) -> Vec<Advantage> {
+    pub(super) fn advantages(&self, rival: Rival) -> Vec<Advantage> {
         let bar = |row: &Row| {
-            let advantage = row.advantage()?;
+            let advantage = row.advantage(rival)?;
             let width = percent(advantage.ln().abs(), ADVANTAGE_MAX.ln()) / 2.0;
             Some(Advantage {
                 label: format!("{}, {}: {}", row.shape.name(), row.case, row.figure.name),
-                class: row.winner().unwrap_or("unclear"),
+                class: row.winner(rival).unwrap_or("unclear"),
                 left: if advantage < 1.0 { 50.0 - width } else { 50.0 },
                 width,
                 text: format!("{advantage:.2}"),
             })
         };
-        self.comparisons().into_iter().filter_map(bar).collect()
+        self.comparisons(rival)
+            .into_iter()
+            .filter_map(bar)
+            .collect()
     }
 
     pub(super) fn bar_plot(&self, shape: Shape, figure: Figure) -> BarPlot {
         let rows = self.rows(shape).filter(|row| row.figure == figure);
         let top = highest(rows.clone());
-        let bar = |system, summary: &Summary| Bar {
+        let bar = |(system, summary): (_, &Summary)| Bar {
             system,
             median: percent(summary.median, top),
             min: percent(summary.min, top),
             max: percent(summary.max, top),
             text: rounded(summary.median),
         };
-        let case = |row: &Row| {
-            let mut bars = vec![bar("epochd", &row.epochd)];
-            bars.extend(row.etcd.as_ref().map(|etcd| bar("etcd", etcd)));
-            (row.case.clone(), bars)
-        };
+        let case = |row: &Row| (row.case.clone(), row.systems().map(bar).collect());
         let direction = match figure.better {
             Better::Higher => ", higher is better",
             Better::Lower => ", lower is better",

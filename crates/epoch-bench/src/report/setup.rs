@@ -5,12 +5,21 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_drill::local::{launched, stdout_of};
+use epoch_drill::local::{launched, postgres, stdout_of};
 use serde::Serialize;
 
 use crate::Settings;
 use crate::machine::{self, Device};
+use crate::rival::Rival;
 use crate::statistics::{counted, rounded};
+use crate::system::postgres::CONNECTIONS_MAX;
+
+/// What a new cluster of epochd reports about its history of grants.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(crate) struct History {
+    pub(crate) format: u32,
+    pub(crate) kept: bool,
+}
 
 /// What is needed to repeat a run.
 #[derive(Debug, Serialize)]
@@ -20,6 +29,9 @@ pub struct Setup {
     pub(super) time: String,
     pub(super) epochd: String,
     pub(super) etcd: Option<String>,
+    pub(super) postgres: Option<String>,
+    /// Absent until a cluster has started.
+    pub(crate) history: Option<History>,
     repetitions: u32,
     pub(crate) generator_threads: usize,
     cores: usize,
@@ -51,6 +63,8 @@ impl Setup {
             time: humantime::format_rfc3339_seconds(SystemTime::now()).to_string(),
             epochd: version("epochd", &settings.epochd)?,
             etcd: etcd.transpose()?,
+            postgres: postgres_version(settings)?,
+            history: None,
             repetitions: settings.repetitions,
             generator_threads: settings.threads.unwrap_or(cores.div_ceil(4)),
             cores,
@@ -63,6 +77,15 @@ impl Setup {
             added_flush_ms: settings.flush.map(in_ms),
             added_round_trip_ms: settings.round_trip.map(in_ms),
         })
+    }
+
+    /// A rival's name and version.
+    pub(super) fn label(&self, rival: Rival) -> String {
+        let version = match rival {
+            Rival::Etcd => self.etcd.as_deref(),
+            Rival::Postgres => self.postgres.as_deref(),
+        };
+        format!("{} {}", rival.name(), version.unwrap_or_default())
     }
 
     /// Names and values, for people.
@@ -79,7 +102,18 @@ impl Setup {
             counted(self.generator_threads, "thread")
         );
         let mut facts = vec![("epochd", self.epochd.clone())];
+        if let Some(History { format, kept }) = self.history {
+            let state = if kept { "on" } else { "off" };
+            facts.push(("history", format!("{state}, at format {format}")));
+        }
         facts.extend(self.etcd.clone().map(|version| ("etcd", version)));
+        if let Some(version) = &self.postgres {
+            let table = format!(
+                "{version}: a lease table on a primary and one synchronous standby, \
+                 with up to {CONNECTIONS_MAX} connections, over Unix sockets"
+            );
+            facts.push((Rival::Postgres.name(), table));
+        }
         facts.extend([("machine", machine.join(", ")), ("disk", disk)]);
         let added = |name, ms: Option<f64>| Some((name, format!("{} ms", rounded(ms?))));
         facts.extend(added("added flush", self.added_flush_ms));
@@ -116,7 +150,28 @@ impl Setup {
     }
 }
 
-/// Both programs begin with their name and their version.
+/// `None` unless a shape runs on the lease table.
+fn postgres_version(settings: &Settings) -> Result<Option<String>> {
+    let mut shapes = settings.chosen_shapes().into_iter();
+    if !shapes.any(|shape| settings.compares(shape, Rival::Postgres)) {
+        return Ok(None);
+    }
+    ensure!(
+        settings.flush.is_none() && settings.round_trip.is_none(),
+        "--flush and --round-trip do not slow PostgreSQL down: leave postgres out of --against"
+    );
+    let printed = stdout_of(Command::new(postgres::program("postgres")).arg("--version")).context(
+        "--against postgres needs PostgreSQL's server: install it, or set EPOCHD_POSTGRES_BIN",
+    )?;
+    // Such as "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)".
+    let printed = String::from_utf8_lossy(&printed);
+    let version = printed.split_whitespace().nth(2);
+    Ok(Some(
+        version.context("postgres prints no version")?.to_owned(),
+    ))
+}
+
+/// epochd and etcd begin with their name and their version.
 fn version(name: &str, program: &Path) -> Result<String> {
     let is_not = || format!("{} is not {name}", program.display());
     let printed = stdout_of(Command::new(program).arg("--version").env_clear());

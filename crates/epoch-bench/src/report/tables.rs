@@ -2,6 +2,7 @@
 
 use super::{Report, Row, distinct};
 use crate::Shape;
+use crate::rival::Rival;
 use crate::statistics::{Summary, rounded};
 
 /// Cells of text, unescaped.
@@ -16,33 +17,34 @@ pub struct Table {
 }
 
 impl Report {
-    /// The ratios, if there are any, and then each shape's figures.
+    /// The ratios to each rival, and then each shape's figures.
     pub fn tables(&self) -> Vec<Table> {
         let shapes = self.shapes().into_iter().map(|shape| self.table(shape));
-        self.ratios().into_iter().chain(shapes).collect()
+        let ratios = Rival::ALL.into_iter().filter_map(|it| self.ratios(it));
+        ratios.chain(shapes).collect()
     }
 
-    pub(super) fn ratios(&self) -> Option<Table> {
+    pub(super) fn ratios(&self, rival: Rival) -> Option<Table> {
         let cells = |row: &&Row| {
-            let etcd = row.etcd.as_ref().map(|it| it.median);
+            let other = row.of(rival).map(|it| it.median);
             vec![
                 row.shape.name().to_owned(),
                 row.figure.label(),
                 row.case.clone(),
-                ratio(row),
-                row.winner().unwrap_or("unclear").to_owned(),
+                ratio(row, rival),
+                row.winner(rival).unwrap_or("unclear").to_owned(),
                 rounded(row.epochd.median),
-                etcd.map(rounded).unwrap_or_default(),
+                other.map(rounded).unwrap_or_default(),
             ]
         };
+        let (epochd, other) = (&self.setup.epochd, self.setup.label(rival));
         let header = [
-            "shape", "figure", "case", "ratio", "better", "epochd", "etcd",
+            "shape", "figure", "case", "ratio", "better", "epochd", &other,
         ];
-        let (epochd, etcd) = (&self.setup.epochd, self.setup.etcd.as_ref()?);
         let table = Table {
-            title: format!("Ratios: epochd {epochd} divided by etcd {etcd}"),
+            title: format!("Ratios: epochd {epochd} divided by {other}"),
             header: header.map(str::to_owned).to_vec(),
-            rows: self.comparisons().iter().map(cells).collect(),
+            rows: self.comparisons(rival).iter().map(cells).collect(),
         };
         Some(table).filter(|table| !table.rows.is_empty())
     }
@@ -60,21 +62,23 @@ impl Report {
     }
 
     fn by_figure(&self, shape: Shape) -> (Vec<String>, Vec<Vec<String>>) {
-        let header: &[&str] = match self.rows(shape).any(|row| row.etcd.is_some()) {
-            true => &["figure", "case", "ratio", "epochd", "etcd"],
-            false => &["figure", "case", "epochd"],
-        };
+        let has_figures = |rival: &Rival| self.rows(shape).any(|row| row.of(*rival).is_some());
+        let rivals = Rival::ALL.into_iter().filter(has_figures);
+        let mut header = ["figure", "case", "epochd"].map(str::to_owned).to_vec();
+        for rival in rivals.clone() {
+            header.extend([self.setup.label(rival), "ratio".to_owned()]);
+        }
         let cells = |row: &Row| {
-            let mut cells = vec![row.figure.label(), row.case.clone()];
-            cells.extend(row.etcd.as_ref().map(|_| ratio(row)));
-            cells.push(row.epochd.text());
-            cells.extend(row.etcd.as_ref().map(Summary::text));
+            let mut cells = vec![row.figure.label(), row.case.clone(), row.epochd.text()];
+            for rival in rivals.clone() {
+                let other = row.of(rival).map(Summary::text);
+                cells.extend([other.unwrap_or_default(), ratio(row, rival)]);
+            }
             cells
         };
         let figures = distinct(self.rows(shape).map(|row| row.figure)).into_iter();
         let rows = figures.flat_map(|it| self.rows(shape).filter(move |row| row.figure == it));
-        let header = header.iter().map(|name| (*name).to_owned());
-        (header.collect(), rows.map(cells).collect())
+        (header, rows.map(cells).collect())
     }
 
     /// A row for each period, and a column for each unit.
@@ -102,6 +106,7 @@ impl Report {
     }
 }
 
-fn ratio(row: &Row) -> String {
-    row.ratio.map_or("-".to_owned(), |it| format!("{it:.2}"))
+fn ratio(row: &Row, rival: Rival) -> String {
+    row.ratio_to(rival)
+        .map_or("-".to_owned(), |it| format!("{it:.2}"))
 }

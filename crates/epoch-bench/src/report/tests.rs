@@ -15,7 +15,7 @@ fn report(figure: Figure, epochd: &[f64], etcd: &[f64]) -> Report {
     report.add(
         Shape::Acquire,
         findings(figure, epochd),
-        findings(figure, etcd),
+        [findings(figure, etcd), Findings::default()],
     );
     report
 }
@@ -34,6 +34,23 @@ fn the_first_table_divides_the_medians_and_names_a_winner_only_without_overlap()
 }
 
 #[test]
+fn each_ratio_stands_beside_its_rival_and_version() {
+    let mut report = report(Figure::RATE, &[], &[]);
+    report.setup.postgres = Some("15.1".to_owned());
+    let [epochd, rivals @ ..] = [6.0, 2.0, 12.0].map(|it| findings(Figure::RATE, &[it, it]));
+    report.add(Shape::Acquire, epochd, rivals);
+    let [_, postgres, shape] = <[Table; 3]>::try_from(report.tables()).unwrap();
+    assert!(postgres.title.ends_with("by PostgreSQL 15.1"));
+    assert_eq!(postgres.rows[0][3..], ["0.50", "PostgreSQL", "6", "12"]);
+    assert_eq!(
+        shape.header[3..],
+        ["etcd 3.5", "ratio", "PostgreSQL 15.1", "ratio"]
+    );
+    assert_eq!(shape.rows[0][3..], ["2", "3.00", "12", "0.50"]);
+    assert_eq!(json!(report)["results"][0]["postgres_ratio"], 0.5);
+}
+
+#[test]
 fn json_has_every_repetition_and_no_ratio_to_zero() {
     let report = report(Figure::RATE, &[3.0, 1.0, 2.0], &[0.0]);
     let expected = json!([{
@@ -48,7 +65,7 @@ fn json_has_every_repetition_and_no_ratio_to_zero() {
 #[test]
 fn an_advantage_points_right_if_epochd_is_better() {
     let bar = |figure| {
-        let bars = report(figure, &[4.0], &[1.0]).advantages();
+        let bars = report(figure, &[4.0], &[1.0]).advantages(Rival::Etcd);
         (bars[0].left, bars[0].width)
     };
     assert_eq!(bar(Figure::RATE), (50.0, 25.0));

@@ -6,8 +6,10 @@ use epoch_drill::clock;
 use crate::figure::Findings;
 use crate::load::Load;
 use crate::statistics::counted;
-use crate::system::{Cluster, Connection as _, System};
-use crate::{Settings, scopes};
+use crate::system::{Caller, LeaseStore};
+use crate::{Calls, Settings, scopes};
+
+const CLIENTS_MAX: usize = 256;
 
 /// What a client does with a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,41 +18,69 @@ pub(super) enum Then {
     Release,
 }
 
-pub(super) async fn keeping<S: System>(settings: &Settings) -> Result<Findings> {
-    measure::<S>(settings, &[1, 16, 64, 256], Then::Keep).await
+pub(super) async fn keeping<L: LeaseStore>(settings: &Settings) -> Result<Findings> {
+    let mut findings = Findings::default();
+    if settings.calls != Some(Calls::Batched) {
+        findings.append(single::<L>(settings, &[1, 16, 64, CLIENTS_MAX], Then::Keep).await?);
+    }
+    if settings.calls != Some(Calls::Single) {
+        findings.append(batched::<L>(settings).await?);
+    }
+    Ok(findings)
 }
 
-pub(super) async fn releasing<S: System>(settings: &Settings) -> Result<Findings> {
-    measure::<S>(settings, &[1, 64], Then::Release).await
+pub(super) async fn releasing<L: LeaseStore>(settings: &Settings) -> Result<Findings> {
+    single::<L>(settings, &[1, 64], Then::Release).await
 }
 
-async fn measure<S: System>(settings: &Settings, counts: &[usize], then: Then) -> Result<Findings> {
-    let mut cluster = Cluster::<S>::start(settings).await?;
+async fn single<L: LeaseStore>(
+    settings: &Settings,
+    counts: &[usize],
+    then: Then,
+) -> Result<Findings> {
+    let mut store = L::start(settings).await?;
     let mut findings = Findings::default();
     for clients in settings.clients_or(counts) {
-        let load = start(&cluster, clients, then).await?;
-        let window = cluster.measure(load, settings).await?;
+        let load = start(store.callers(clients).await?, then)?;
+        let window = store.measure(load, settings).await?;
         findings.add(&counted(clients, "client"), window.figures());
     }
     Ok(findings)
 }
 
+/// On new servers, so that no system carries the scopes of the single calls.
+async fn batched<L: LeaseStore>(settings: &Settings) -> Result<Findings> {
+    let mut store = L::start(settings).await?;
+    let clients = settings.most_clients_or(CLIENTS_MAX);
+    let load = start(store.batching_callers(clients).await?, Then::Keep)?;
+    let window = store.measure(load, settings).await?;
+    let mut findings = Findings::default();
+    let case = format!("{}, batched", counted(clients, "client"));
+    findings.add(&case, window.figures());
+    let rivals = [
+        (settings.etcd.is_some(), "etcd's client"),
+        (settings.postgres, "the lease table's client"),
+    ];
+    for (_, client) in rivals.into_iter().filter(|it| it.0) {
+        let note =
+            format!("{client} does not batch: in acquire's batched case it makes single calls");
+        findings.notes.push(note);
+    }
+    Ok(findings)
+}
+
 /// An operation includes its release, but its latency is only the acquire's.
-pub(super) async fn start<S: System>(
-    cluster: &Cluster<S>,
-    clients: usize,
-    then: Then,
-) -> Result<Load> {
+pub(super) fn start(callers: Vec<impl Caller>, then: Then) -> Result<Load> {
     let mut load = Load::new()?;
-    for (mut connection, session) in cluster.clients(clients).await? {
+    for mut caller in callers {
         let meter = load.meter();
         load.spawn(async move {
             while meter.is_running() {
                 let (scope, began) = (scopes::fresh(), clock::boot());
-                let held = connection.acquire(&session, scope).await?;
+                let held = caller.acquire(scope).await?;
                 let latency = clock::since(began);
                 if then == Then::Release {
-                    connection.release(&session, held).await?;
+                    caller.release(held).await?;
                 }
                 meter.record(latency);
             }

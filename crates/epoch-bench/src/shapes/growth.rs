@@ -3,8 +3,6 @@
 //! With default settings, a large state is snapshotted only every few minutes. So each repetition
 //! makes the leader write a snapshot, unless it is still writing the last one.
 
-mod saves;
-
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -14,10 +12,10 @@ use epoch_drill::local::procfs;
 use futures::future::try_join_all;
 use tokio::task::JoinSet;
 
-use self::saves::Saves;
 use super::acquire::{self, Then};
 use crate::figure::{Better, Figure, Findings};
 use crate::load::Window;
+use crate::saves::Saves;
 use crate::statistics::{Summary, counted};
 use crate::system::epochd::{Epochd, EpochdConnection};
 use crate::system::{Cluster, Connection as _, NODES, System as _};
@@ -132,7 +130,7 @@ async fn repeat(
 ) -> Result<Vec<Window>> {
     let gauges = cluster.gauges()?;
     let leader = EpochdConnection::over(cluster.channel(cluster.leader).await?);
-    let mut load = acquire::start(cluster, clients, Then::Release).await?;
+    let mut load = acquire::start(cluster.clients(clients).await?, Then::Release)?;
     load.window(&gauges, settings.warm_up()).await?;
     let (mut windows, mut snapshot) = (Vec::new(), JoinSet::new());
     for _ in 0..settings.repetitions {

@@ -1,10 +1,9 @@
-//! Each session is renewed again as soon as its last keepalive is answered.
-//!
-//! epochd answers after a leadership check that it makes about every 100 ms, so its rate follows
-//! from the number of sessions. The figure to compare is the CPU time for each keepalive.
+//! First one session is renewed now and then, on an otherwise idle cluster. In the other cases, each
+//! of many sessions is renewed again as soon as its last keepalive is answered.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use epoch_drill::clock;
@@ -18,6 +17,8 @@ use crate::load::{Load, Meter};
 use crate::statistics::counted;
 use crate::system::{Cluster, Connection, System};
 
+/// The time between an answer and the next keepalive, on the idle cluster.
+const PAUSE: Duration = Duration::from_millis(50);
 /// Sessions that have a stream each.
 const SINGLE_SESSIONS: usize = 256;
 /// Sessions that share [`SHARED_STREAMS`].
@@ -26,10 +27,10 @@ const SHARED_STREAMS: usize = 4;
 
 pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
     let mut cluster = Cluster::<S>::start(settings).await?;
+    let mut findings = now_and_then(&mut cluster, settings).await?;
     let [single, batched] =
         [SINGLE_SESSIONS, BATCHED_SESSIONS].map(|it| settings.most_clients_or(it));
-    let clients = cluster.clients(batched).await?.into_iter();
-    let sessions: Vec<_> = clients.map(|(_, session)| session).collect();
+    let sessions = cluster.sessions(batched).await?;
     let [leader, follower, _] = cluster.roles();
     let streams = SHARED_STREAMS.min(batched);
     let mut cases = vec![
@@ -39,13 +40,17 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     if !settings.quick {
         cases.push(("through a follower", follower, batched, streams));
     }
-    let mut findings = Findings::default();
     for (name, node, count, streams) in cases {
         let mut load = Load::new()?;
         let connections = cluster.connect(node, streams).await?;
         for (first, connection) in connections.into_iter().enumerate() {
             let own = sessions[..count].iter().skip(first).step_by(streams);
-            load.spawn(renew(connection, own.cloned().collect(), load.meter()));
+            load.spawn(renew(
+                connection,
+                own.cloned().collect(),
+                None,
+                load.meter(),
+            ));
         }
         let window = cluster.measure(load, settings).await?;
         // Neither system writes a keepalive to disk.
@@ -55,10 +60,25 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     Ok(findings)
 }
 
-/// Keeps one keepalive of each session in flight, on one stream.
+/// Only the latency: the rate is fixed, and the CPU time is that of idling.
+async fn now_and_then<S: System>(
+    cluster: &mut Cluster<S>,
+    settings: &Settings,
+) -> Result<Findings> {
+    let (connection, session) = cluster.client().await?;
+    let mut load = Load::new()?;
+    load.spawn(renew(connection, vec![session], Some(PAUSE), load.meter()));
+    let [_rate, latency @ ..] = cluster.measure(load, settings).await?.speed();
+    let mut findings = Findings::default();
+    findings.add("idle cluster, 1 session", latency);
+    Ok(findings)
+}
+
+/// Keeps one keepalive of each session in flight, on one stream. `pause` follows each answer.
 async fn renew<C: Connection>(
     mut connection: C,
     sessions: Vec<C::Session>,
+    pause: Option<Duration>,
     meter: Arc<Meter>,
 ) -> Result<()> {
     // It never holds more than `sessions`.
@@ -75,6 +95,9 @@ async fn renew<C: Connection>(
         let answer = answers.next().await;
         answer.context("a keepalive stream has ended")??;
         meter.record(clock::since(began));
+        if let Some(pause) = pause {
+            tokio::time::sleep(pause).await;
+        }
         if meter.is_running() {
             in_flight.push_back(send(session)?);
         }

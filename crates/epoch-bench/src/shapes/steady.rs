@@ -1,23 +1,27 @@
-//! Acquire and release at a fixed pace, for ten periods. Nobody reads the nodes' metrics.
+//! Acquire and release at a fixed pace, for ten periods. The calls go through the client library.
+
+mod causes;
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use epoch_drill::clock;
 use epoch_drill::local::{folder, procfs};
 
 use super::acquire::{self, Then};
 use crate::figure::{Figure, Findings};
 use crate::load::Load;
-use crate::statistics::rounded;
+use crate::statistics::{Summary, rounded};
 use crate::system::epochd::{Epochd, id};
-use crate::system::{Cluster, Connection as _, System as _};
+use crate::system::{Caller as _, Cluster, LeaseStore as _, System as _};
 use crate::{Settings, scopes};
 
 const CLIENTS: usize = 256;
 const PERIODS: u32 = 10;
 /// Of the highest rate.
-const SHARE: f64 = 0.8;
+const SHARE: f64 = 0.6;
+
+const RELATIVE_P99: Figure = Figure::cost("p99", "times the best period's");
 
 /// Each node's memory and disk, in the order of [`Cluster::roles`].
 const NODE_FIGURES: [[Figure; 2]; 3] = [
@@ -42,7 +46,7 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
         settings.duration_or(6, 60),
     );
     let gauges = cluster.gauges()?;
-    let mut load = acquire::start(&cluster, clients, Then::Release).await?;
+    let mut load = acquire::start(cluster.batching_callers(clients).await?, Then::Release)?;
     // A new cluster is faster than it will stay: it remembers few request ids, and writes no snapshot.
     let window = period / 2;
     load.window(&gauges, window).await?;
@@ -55,21 +59,41 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     findings.notes.push(note);
     let mut load = start_paced(&cluster, clients, SHARE * highest).await?;
     load.window(&gauges, settings.warm_up()).await?;
+    let mut p99s = Vec::new();
     for number in 1..=PERIODS {
-        let window = load.window(&gauges, period).await?;
+        let window = load.window(&gauges, period);
+        let (window, causes) = causes::during(window, &cluster.nodes, &settings.data).await?;
         let case = humantime::format_duration(period * number).to_string();
         // The generator's work is always the same, so its cost shows the machine's speed.
-        let generator = window.figures().filter(|it| it.0 == Figure::GENERATOR_CPU);
-        findings.add(&case, window.speed().into_iter().chain(generator));
+        let cpu = [Figure::SERVERS_CPU, Figure::GENERATOR_CPU];
+        findings.add(&case, window.speed());
+        findings.add(&case, window.figures().filter(|it| cpu.contains(&it.0)));
+        findings.add(&case, causes);
         for (node, [memory, disk]) in cluster.roles().into_iter().zip(NODE_FIGURES) {
             let resident = procfs::resident_bytes(cluster.nodes.pid(node)?)?;
             let stored = folder::bytes(&cluster.nodes.cluster.folder(id(node)))?;
             let sizes = [(memory, resident), (disk, stored)];
             findings.add(&case, sizes.map(|(it, bytes)| (it, (bytes >> 20) as f64)));
         }
+        p99s.push((case, window.p99_ms));
         (settings.on_step)(&format!("steady: period {number} of {PERIODS} has ended"));
     }
     cluster.finish(load).await?;
+    findings.append(compare(&p99s)?);
+    Ok(findings)
+}
+
+/// Divides each period's p99 by the lowest.
+fn compare(p99s: &[(String, f64)]) -> Result<Findings> {
+    let all = Summary::of(p99s.iter().map(|it| it.1).collect()).context("no period")?;
+    let mut findings = Findings::default();
+    for (case, p99) in p99s {
+        findings.add(case, [(RELATIVE_P99, p99 / all.min)]);
+    }
+    let [worst, times, best] = [all.max, all.max / all.min, all.min].map(rounded);
+    findings.notes.push(format!(
+        "steady's worst period had a p99 of {worst} ms, {times} times the best period's {best} ms"
+    ));
     Ok(findings)
 }
 
@@ -78,18 +102,18 @@ async fn start_paced(cluster: &Cluster<Epochd>, clients: usize, rate: f64) -> Re
     let mut load = Load::new()?;
     let spacing = Duration::try_from_secs_f64(1.0 / rate)?;
     let interval = spacing * u32::try_from(clients)?;
-    let clients = cluster.clients(clients).await?;
+    let clients = cluster.batching_callers(clients).await?;
     let start = clock::boot();
-    for (number, (mut connection, session)) in (0..).zip(clients) {
+    for (number, mut caller) in (0..).zip(clients) {
         let (meter, mut due) = (load.meter(), start + spacing * number);
         load.spawn(async move {
             while meter.is_running() {
                 if let Some(early) = due.checked_sub(clock::boot()) {
                     tokio::time::sleep(early).await;
                 }
-                let held = connection.acquire(&session, scopes::fresh()).await?;
+                let held = caller.acquire(scopes::fresh()).await?;
                 let latency = clock::since(due);
-                connection.release(&session, held).await?;
+                caller.release(held).await?;
                 meter.record(latency);
                 due += interval;
             }

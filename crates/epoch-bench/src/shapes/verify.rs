@@ -18,6 +18,8 @@ use crate::{Settings, scopes};
 pub(super) struct Issued {
     pub(super) scope: Scope,
     pub(super) certificate: String,
+    /// Further scopes, with their certificates.
+    pub(super) batch: Vec<(Scope, String)>,
     pub(super) verifier: Arc<CachedVerifier>,
     pub(super) pin: Pin,
     /// The trust bundles, as the PostgreSQL guard imports them.
@@ -26,17 +28,23 @@ pub(super) struct Issued {
 
 impl Issued {
     /// Starts a cluster for it, and stops that again.
-    pub(super) async fn new(settings: &Settings) -> Result<Self> {
+    pub(super) async fn new(settings: &Settings, batch_size: u64) -> Result<Self> {
         let cluster = Cluster::<Epochd>::start(settings).await?;
         let (client, pin): (Client, _) = (cluster.retrying_client()?, cluster.nodes.cluster.pin()?);
         let (_, session) = cluster.client().await?;
         let grant = client.acquire(session.request(scopes::fresh())).await?;
+        let mut batch = Vec::new();
+        for _ in 0..batch_size {
+            let grant = client.acquire(session.request(scopes::fresh())).await?;
+            batch.push((grant.scope.parse()?, grant.certificate));
+        }
         let (bundles, statements) = client.bundles(0).await?;
         let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
         let follower = TrustFollower::start(client, pin.clone(), TrustSettings::default()).await?;
         Ok(Self {
             scope: grant.scope.parse()?,
             certificate: grant.certificate,
+            batch,
             verifier: Arc::clone(follower.verifier()),
             pin,
             chain: serde_json::json!({ "bundles": bundles, "statements": statements }),
@@ -65,7 +73,7 @@ pub(super) async fn time_us(
 }
 
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
-    let issued = Issued::new(settings).await?;
+    let issued = Issued::new(settings, 0).await?;
     let (cached, uncached) = (&issued.verifier, issued.verifier.verifier());
     let (certificate, now_ms) = (issued.certificate.as_str(), clock::unix_ms());
     let first_use = time_us(settings, async || {

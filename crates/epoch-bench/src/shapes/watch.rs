@@ -1,8 +1,7 @@
 //! One client acquires new scopes at a fixed pace, and many watch them. An operation is one
 //! delivery, and its latency counts from when the acquire was sent.
 //!
-//! The pace gives both systems the same events. epochd batches each watch's events, so in a closed
-//! loop it would only show the length of its batches.
+//! The pace gives both systems the same events.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -14,7 +14,7 @@ use crate::machine::Device;
 
 /// Clients share this many connections. More would cost the generator more system calls, and it
 /// shares the cores with the servers.
-const CONNECTIONS_MAX: usize = 4;
+pub(super) const CONNECTIONS_MAX: usize = 4;
 const CONCURRENT_OPENS: usize = 256;
 /// A starting node may accept a connection long before it answers.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,6 +108,11 @@ impl<S: System> Cluster<S> {
         wait::bounded("the sessions are open", opened).await?
     }
 
+    pub(crate) async fn sessions(&self, count: usize) -> Result<Vec<SessionOf<S>>> {
+        let clients = self.clients(count).await?.into_iter();
+        Ok(clients.map(|(_, session)| session).collect())
+    }
+
     /// One client of the leader, with its session.
     pub(crate) async fn client(&self) -> Result<(S::Connection, SessionOf<S>)> {
         self.clients(1).await?.pop().context("no client")
@@ -122,15 +127,14 @@ impl<S: System> Cluster<S> {
         let pids = self.roles().map(|node| self.nodes.pid(node));
         Ok(Gauges {
             servers: pids.into_iter().collect::<Result<_>>()?,
+            servers_fork: false,
             device: self.device.clone(),
         })
     }
 
     /// Lets a load warm up, measures it, and stops it.
     pub(crate) async fn measure(&mut self, mut load: Load, settings: &Settings) -> Result<Window> {
-        let gauges = self.gauges()?;
-        load.window(&gauges, settings.warm_up()).await?;
-        let window = load.window(&gauges, settings.window()).await?;
+        let window = load.warm_window(&self.gauges()?, settings).await?;
         self.finish(load).await?;
         Ok(window)
     }

@@ -1,11 +1,13 @@
 //! epochd as a system under test.
 
+mod library;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use epoch_client::{Client, Endpoint, Options};
+use epoch_client::Client;
 use epoch_drill::local::LocalCluster;
 use epoch_drill::local::proxy::{Pass, Proxies};
 use epoch_drill::wait;
@@ -13,8 +15,10 @@ use epoch_proto::v1;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 
+pub(crate) use self::library::LibraryCaller;
+use super::cluster::CONNECTIONS_MAX;
 use super::grpc::Channel;
-use super::{Connection, Held, NODES, RetryingClient, System};
+use super::{Cluster, Connection, Held, NODES, System};
 use crate::Settings;
 
 const OPEN: &str = "/epochd.v1.SessionService/Open";
@@ -39,9 +43,9 @@ pub(crate) fn id(node: u16) -> u64 {
 }
 
 impl System for Epochd {
-    const NAME: &'static str = "epochd";
     type Connection = EpochdConnection;
     type Client = Client;
+    type BatchingCaller = LibraryCaller;
 
     fn create(settings: &Settings) -> Result<Self> {
         let mut cluster = LocalCluster::init_in(&settings.data, &settings.epochd, NODES)?;
@@ -81,6 +85,10 @@ impl System for Epochd {
     fn log(&self, node: u16) -> Result<String> {
         self.cluster.raw_log(id(node))
     }
+
+    async fn batching_callers(cluster: &Cluster<Self>, count: usize) -> Result<Vec<LibraryCaller>> {
+        LibraryCaller::sharing(cluster, CONNECTIONS_MAX, cluster.sessions(count).await?)
+    }
 }
 
 /// A session. Its clones share the request ids.
@@ -105,6 +113,19 @@ impl Session {
             ..Default::default()
         }
     }
+
+    fn release(&self, held: Held) -> Result<v1::ReleaseRequest> {
+        Ok(v1::ReleaseRequest {
+            scope: String::from_utf8(held.key)?,
+            epoch: held.epoch,
+            session_id: self.id(),
+        })
+    }
+}
+
+fn released(answer: v1::ReleaseResponse) -> Result<()> {
+    ensure!(answer.released, "a release found no grant");
+    Ok(())
 }
 
 fn held(grant: v1::Grant) -> Result<Held> {
@@ -119,6 +140,10 @@ fn held(grant: v1::Grant) -> Result<Held> {
 pub(crate) struct EpochdConnection(Channel);
 
 impl EpochdConnection {
+    pub(crate) async fn status(&mut self) -> Result<v1::StatusResponse> {
+        self.0.call(STATUS, v1::StatusRequest {}).await
+    }
+
     /// Closes a session, which releases its grants.
     pub(crate) async fn close(&mut self, session: &Session) -> Result<()> {
         let session_id = session.id();
@@ -152,7 +177,7 @@ impl Connection for EpochdConnection {
     }
 
     async fn leads(&mut self) -> Result<bool> {
-        let status: v1::StatusResponse = self.0.call(STATUS, v1::StatusRequest {}).await?;
+        let status = self.status().await?;
         match status.not_ready {
             Some(why) => bail!("a node is not ready: {why}"),
             None => Ok(status.leader == Some(status.node)),
@@ -160,7 +185,7 @@ impl Connection for EpochdConnection {
     }
 
     async fn term(&mut self) -> Result<u64> {
-        let status: v1::StatusResponse = self.0.call(STATUS, v1::StatusRequest {}).await?;
+        let status = self.status().await?;
         Ok(status.term)
     }
 
@@ -193,14 +218,7 @@ impl Connection for EpochdConnection {
     }
 
     async fn release(&mut self, session: &Session, held: Held) -> Result<()> {
-        let request = v1::ReleaseRequest {
-            scope: String::from_utf8(held.key)?,
-            epoch: held.epoch,
-            session_id: session.id(),
-        };
-        let v1::ReleaseResponse { released } = self.0.call(RELEASE, request).await?;
-        ensure!(released, "a release found no grant");
-        Ok(())
+        released(self.0.call(RELEASE, session.release(held)?).await?)
     }
 
     async fn lock(&mut self, session: &Session, scope: String) -> Result<Held> {
@@ -238,19 +256,5 @@ impl Connection for EpochdConnection {
         let answers = self.0.answers(WATCH, request).await?;
         let answers = answers.into_stream::<v1::WatchResponse>();
         Ok(answers.map(|answer| Ok(answer?.events.len())).boxed())
-    }
-}
-
-impl RetryingClient for Client {
-    type Session = Session;
-
-    fn connect(addresses: &[String]) -> Result<Self> {
-        let endpoints = addresses.iter().map(|address| address.parse());
-        let endpoints: Vec<Endpoint> = endpoints.collect::<Result<_, _>>()?;
-        Ok(Self::connect(endpoints, Options::default())?)
-    }
-
-    async fn acquire(&self, session: &Session, scope: String) -> Result<()> {
-        held(Self::acquire(self, session.request(scope)).await?).map(drop)
     }
 }

@@ -16,7 +16,7 @@ use epoch_drill::local::proxy::{Pass, Proxies};
 use epoch_drill::local::{launched, stdout_of};
 use tempfile::TempDir;
 
-use super::{NODES, System};
+use super::{Cluster, NODES, System};
 use crate::Settings;
 
 pub(crate) struct Etcd {
@@ -64,9 +64,9 @@ impl Etcd {
 }
 
 impl System for Etcd {
-    const NAME: &'static str = "etcd";
     type Connection = connection::EtcdConnection;
     type Client = retrying::RoundRobin;
+    type BatchingCaller = (Self::Connection, i64);
 
     fn create(settings: &Settings) -> Result<Self> {
         let mut launcher = SETPRIV.map(OsString::from).to_vec();
@@ -141,6 +141,14 @@ impl System for Etcd {
 
     fn log(&self, node: u16) -> Result<String> {
         Ok(fs::read_to_string(self.log_path(node))?)
+    }
+
+    /// etcd's client does not batch.
+    async fn batching_callers(
+        cluster: &Cluster<Self>,
+        count: usize,
+    ) -> Result<Vec<Self::BatchingCaller>> {
+        cluster.clients(count).await
     }
 }
 

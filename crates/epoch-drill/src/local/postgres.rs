@@ -83,6 +83,16 @@ impl Daemon {
         server.serve("initdb", &init, None, "--fsync=on").await
     }
 
+    /// Starts a standby of a [durable](Self::durable_postgres) server, with `fsync` too.
+    pub async fn durable_standby(&self, parent: &Path, superuser: &str) -> Result<Self> {
+        let (host, port) = (self.path().to_string_lossy(), self.port().to_string());
+        let copy = ["-h", &host, "-p", &port, "-U", superuser, "-Rcfast"];
+        let standby = Self::new_in(parent)?;
+        standby
+            .serve("pg_basebackup", &copy, None, "--fsync=on")
+            .await
+    }
+
     /// As [`postgres`](Self::postgres), on the data that PostgreSQL's program `maker` creates.
     pub async fn postgres_from(
         maker: &str,
@@ -117,6 +127,12 @@ impl Daemon {
         self.ports.client()
     }
 
+    /// The id of the server's first process.
+    pub fn pid(&self) -> Result<u32> {
+        let (child, _) = self.process.as_ref().context("no server was started")?;
+        Ok(child.id())
+    }
+
     /// The folder.
     pub fn path(&self) -> &Path {
         self.folder.path()
@@ -140,6 +156,8 @@ impl Daemon {
             command.uid(NOBODY).gid(NOBODY);
         }
         command.current_dir(self.path()).env("LC_ALL", "C");
+        // Either could send a standby to the operator's real database, whatever host it is given.
+        command.env_remove("PGHOSTADDR").env_remove("PGSERVICE");
         command
     }
 

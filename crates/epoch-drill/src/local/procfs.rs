@@ -1,6 +1,7 @@
 //! What `/proc` reports about a process.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
@@ -21,6 +22,20 @@ pub fn is_stopped(pid: u32) -> Result<bool> {
 /// Resident memory.
 pub fn resident_bytes(pid: u32) -> Result<u64> {
     Ok(stat(pid, 24)?.parse::<u64>()? * u64::try_from(rustix::param::page_size())?)
+}
+
+/// The processes whose parent is `pid`.
+pub fn children(pid: u32) -> Result<Vec<u32>> {
+    let (all, parent) = (fs::read_dir("/proc")?.flatten(), pid.to_string());
+    let pids = all.filter_map(|process| process.file_name().to_str()?.parse().ok());
+    let is_child = |pid: &u32| stat(*pid, 4).is_ok_and(|it| it == parent);
+    Ok(pids.filter(is_child).collect())
+}
+
+/// User and system time of the children that have ended, to a clock tick.
+pub fn ended_children_cpu_time(pid: u32) -> Result<Duration> {
+    let ticks = stat(pid, 16)?.parse::<u64>()? + stat(pid, 17)?.parse::<u64>()?;
+    Ok(Duration::from_secs(ticks) / u32::try_from(rustix::param::clock_ticks_per_second())?)
 }
 
 /// How many processes have `text` in their arguments.

@@ -15,15 +15,15 @@ use crate::system::epochd::{Epochd, id};
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// The counts of all nodes together.
-pub(super) struct Saves {
+pub(crate) struct Saves {
     /// Each node's admin address, and the indexes of its newest snapshot and checkpoint.
     nodes: Vec<(String, [u64; 2])>,
-    pub(super) snapshots: u32,
-    pub(super) checkpoints: u32,
+    pub(crate) snapshots: u32,
+    pub(crate) checkpoints: u32,
 }
 
 impl Saves {
-    pub(super) async fn from_now(cluster: &Epochd) -> Result<Self> {
+    pub(crate) async fn from_now(cluster: &Epochd) -> Result<Self> {
         let mut nodes = Vec::new();
         for node in 0..NODES {
             let [.., admin] = cluster.cluster.addresses(id(node))?;
@@ -37,7 +37,7 @@ impl Saves {
         })
     }
 
-    pub(super) async fn count(&mut self) -> Result<()> {
+    pub(crate) async fn count(&mut self) -> Result<()> {
         for (admin, last) in &mut self.nodes {
             let now = indexes(admin).await?;
             self.snapshots += u32::from(now[0] > last[0]);
@@ -47,7 +47,7 @@ impl Saves {
         Ok(())
     }
 
-    pub(super) async fn keep_counting(&mut self) -> Result<Infallible> {
+    pub(crate) async fn keep_counting(&mut self) -> Result<Infallible> {
         loop {
             tokio::time::sleep(INTERVAL).await;
             self.count().await?;

@@ -1,0 +1,29 @@
+//! The CPU time of nodes that have no client: their timers and heartbeats.
+
+use anyhow::Result;
+use epoch_drill::clock;
+use tokio::time::sleep;
+
+use crate::Settings;
+use crate::figure::{Figure, Findings};
+use crate::system::{Cluster, NODES, System};
+
+const MEAN_CPU: Figure = Figure::cost("nodes' mean CPU", Figure::BUSIEST_CPU.unit);
+
+pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
+    let cluster = Cluster::<S>::start(settings).await?;
+    let gauges = cluster.gauges()?;
+    sleep(settings.rest()).await;
+    let (before, began) = (gauges.cpu_times()?, clock::boot());
+    sleep(settings.duration_or(2, 4)).await;
+    let (after, elapsed) = (gauges.cpu_times()?, clock::since(began));
+    let used = after.into_iter().zip(before).map(|it| it.0 - it.1);
+    let percents = used.map(|time| 100.0 * time.div_duration_f64(elapsed));
+    let figures = [
+        (Figure::BUSIEST_CPU, percents.clone().fold(0.0, f64::max)),
+        (MEAN_CPU, percents.sum::<f64>() / f64::from(NODES)),
+    ];
+    let mut findings = Findings::default();
+    findings.add("no client", figures);
+    Ok(findings)
+}

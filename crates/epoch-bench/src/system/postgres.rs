@@ -1,0 +1,151 @@
+//! A lease table in PostgreSQL, on a primary with one synchronous standby.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_drill::local::postgres::Daemon;
+use epoch_drill::wait;
+use sqlx::postgres::PgArguments;
+use sqlx::query::QueryScalar;
+use sqlx::{Connection as _, PgConnection, Postgres};
+use tokio::sync::{Mutex, Semaphore};
+
+use super::{Caller, Held, LeaseStore, SESSION_TTL};
+use crate::Settings;
+use crate::load::{Gauges, Load, Window};
+use crate::machine::Device;
+
+/// Enough for commits to share flushes, and well below PostgreSQL's default limit of 100.
+pub(crate) const CONNECTIONS_MAX: usize = 32;
+const USER: &str = "bench";
+
+const SETUP: [&str; 3] = [
+    "CREATE TABLE leases (
+        scope text PRIMARY KEY, holder text NOT NULL,
+        epoch bigint NOT NULL, expires_at timestamptz NOT NULL)",
+    "ALTER SYSTEM SET synchronous_standby_names = '*'",
+    "SELECT pg_reload_conf()",
+];
+const IS_SYNCHRONOUS: &str = "
+    SELECT current_setting('synchronous_commit') = 'on' AND EXISTS (
+        SELECT FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'sync')";
+const ACQUIRE: &str = "
+    INSERT INTO leases VALUES ($1, $2, 1, now() + $3)
+    ON CONFLICT (scope) DO UPDATE
+        SET holder = excluded.holder, epoch = leases.epoch + 1, expires_at = excluded.expires_at
+        WHERE leases.expires_at <= now()
+    RETURNING epoch";
+/// The row stays, or the scope's next epoch would be 1 again.
+const RELEASE: &str = "
+    UPDATE leases SET expires_at = '-infinity' WHERE scope = $1 AND epoch = $2 RETURNING epoch";
+
+pub(crate) struct LeaseTable {
+    admin: PgConnection,
+    standby: Daemon,
+    primary: Daemon,
+}
+
+async fn connect(server: &Daemon) -> Result<PgConnection> {
+    Ok(PgConnection::connect_with(&server.socket_options(USER)).await?)
+}
+
+impl LeaseTable {
+    async fn check_synchronous(&mut self) -> Result<()> {
+        let query = sqlx::query_scalar(IS_SYNCHRONOUS);
+        let is_synchronous: bool = query.fetch_one(&mut self.admin).await?;
+        ensure!(is_synchronous, "commits do not wait for the standby");
+        Ok(())
+    }
+}
+
+impl LeaseStore for LeaseTable {
+    type Caller = Arc<Pool>;
+    type BatchingCaller = Arc<Pool>;
+
+    async fn start(settings: &Settings) -> Result<Self> {
+        let primary = Daemon::durable_postgres(&settings.data, USER).await.context(
+            "cannot start PostgreSQL, which needs a --data-dir with a short path that, under root, \
+             the user nobody can enter",
+        )?;
+        let mut table = Self {
+            admin: connect(&primary).await?,
+            standby: primary.durable_standby(&settings.data, USER).await?,
+            primary,
+        };
+        for statement in SETUP {
+            sqlx::raw_sql(statement).execute(&mut table.admin).await?;
+        }
+        let synchronous = async || table.check_synchronous().await;
+        wait::until("the standby is synchronous", synchronous).await?;
+        Ok(table)
+    }
+
+    async fn callers(&self, count: usize) -> Result<Vec<Arc<Pool>>> {
+        let mut connections = Vec::new();
+        for _ in 0..count.min(CONNECTIONS_MAX) {
+            connections.push(Mutex::new(connect(&self.primary).await?));
+        }
+        let free = Semaphore::new(connections.len());
+        let pool = Arc::new(Pool { connections, free });
+        Ok(vec![pool; count])
+    }
+
+    /// Each acquire is a transaction of its own.
+    async fn batching_callers(&self, count: usize) -> Result<Vec<Arc<Pool>>> {
+        self.callers(count).await
+    }
+
+    async fn measure(&mut self, mut load: Load, settings: &Settings) -> Result<Window> {
+        let gauges = Gauges {
+            servers: vec![self.primary.pid()?, self.standby.pid()?],
+            servers_fork: true,
+            device: Device::of(&settings.data),
+        };
+        let window = load.warm_window(&gauges, settings).await?;
+        load.finish().await?;
+        self.check_synchronous().await?;
+        Ok(window)
+    }
+}
+
+/// Not sqlx's pool, which pings each connection that comes back: a second round trip for each call.
+pub(crate) struct Pool {
+    connections: Vec<Mutex<PgConnection>>,
+    free: Semaphore,
+}
+
+impl Pool {
+    /// Runs a statement that returns an epoch or no row. Each connection prepares it once.
+    async fn run(
+        &self,
+        statement: QueryScalar<'_, Postgres, i64, PgArguments>,
+    ) -> Result<Option<i64>> {
+        let _turn = self.free.acquire().await?;
+        // One is free, but other threads may take and return connections during a pass.
+        let free = self
+            .connections
+            .iter()
+            .cycle()
+            .find_map(|it| it.try_lock().ok());
+        let mut connection = free.context("the pool is empty")?;
+        // To the end of the answer, which follows the commit.
+        Ok(statement.fetch_all(&mut *connection).await?.pop())
+    }
+}
+
+impl Caller for Arc<Pool> {
+    async fn acquire(&mut self, scope: String) -> Result<Held> {
+        let acquire = sqlx::query_scalar(ACQUIRE).bind(&scope).bind(USER);
+        let epoch = self.run(acquire.bind(SESSION_TTL)).await?;
+        Ok(Held {
+            epoch: epoch.context("a new scope is held")?.try_into()?,
+            key: scope.into_bytes(),
+        })
+    }
+
+    async fn release(&mut self, held: Held) -> Result<()> {
+        let release = sqlx::query_scalar(RELEASE).bind(String::from_utf8(held.key)?);
+        let epoch = self.run(release.bind(i64::try_from(held.epoch)?)).await?;
+        epoch.map(drop).context("a release found no lease")
+    }
+}
