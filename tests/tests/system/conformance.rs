@@ -1,5 +1,6 @@
 //! The conformance suite on every guard, and the PostgreSQL guard's Rust interface.
 
+mod batch;
 mod bypass;
 mod dropped;
 #[path = "../../../crates/epochd/docs/examples/guarded_write.rs"]
@@ -10,6 +11,7 @@ mod outside;
 mod paused;
 mod planted;
 mod postgres;
+mod round_trips;
 mod server;
 mod sqlite;
 

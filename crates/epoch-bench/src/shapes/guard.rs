@@ -1,5 +1,6 @@
 //! One client updates one row in a durable transaction: bare, and through the guard's library with
-//! a certificate that the guard has seen before.
+//! a certificate that the guard has seen before. On PostgreSQL, a batch job then writes to many
+//! scopes whose certificates are new.
 
 use std::sync::Arc;
 
@@ -15,6 +16,10 @@ use crate::Settings;
 use crate::figure::{Figure, Findings};
 
 const COST: Figure = Figure::cost("time over a bare write's", "");
+const JOB: Figure = Figure::cost("whole job", "ms/scope");
+const LOCKED: Figure = Figure::cost("its transaction", "ms/scope");
+/// The scopes of the batch job, unless `--held` names fewer.
+const BATCH_SIZE_MAX: u64 = 1_000;
 const USER: &str = "bench";
 const TABLES: &str = "
     CREATE TABLE bare (scope text PRIMARY KEY, body bigint);
@@ -27,21 +32,26 @@ const INSERTS: [&str; 2] = [
 ];
 
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
-    let issued = Issued::new(settings).await?;
+    let batch_size = settings.held.iter().copied().fold(BATCH_SIZE_MAX, u64::min);
+    let issued = Issued::new(settings, batch_size).await?;
     let mut findings = Findings::default();
-    let mut times = vec![("SQLite", on_sqlite(settings, &issued).await?)];
+    let [bare_us, guarded_us] = on_sqlite(settings, &issued).await?;
+    add_times(&mut findings, "SQLite", bare_us, &[("guarded", guarded_us)]);
     if is_installed() {
-        times.push(("PostgreSQL", on_postgres(settings, &issued).await?));
+        on_postgres(settings, &issued, &mut findings).await?;
     } else {
         let note = "the guard on PostgreSQL was left out: its server programs are not installed";
         findings.notes.push(note.to_owned());
     }
-    for (database, [bare_us, guarded_us]) in times {
-        findings.add(&format!("{database}, bare"), [(Figure::TIME, bare_us)]);
-        let guarded = [(Figure::TIME, guarded_us), (COST, guarded_us / bare_us)];
-        findings.add(&format!("{database}, guarded"), guarded);
-    }
     Ok(findings)
+}
+
+fn add_times(findings: &mut Findings, database: &str, bare_us: f64, guarded: &[(&str, f64)]) {
+    findings.add(&format!("{database}, bare"), [(Figure::TIME, bare_us)]);
+    for &(way, time_us) in guarded {
+        let figures = [(Figure::TIME, time_us), (COST, time_us / bare_us)];
+        findings.add(&format!("{database}, {way}"), figures);
+    }
 }
 
 fn check(rows: u64) -> Result<()> {
@@ -87,7 +97,7 @@ async fn on_sqlite(settings: &Settings, issued: &Issued) -> Result<[f64; 2]> {
     Ok([bare_us, guarded_us])
 }
 
-async fn on_postgres(settings: &Settings, issued: &Issued) -> Result<[f64; 2]> {
+async fn on_postgres(settings: &Settings, issued: &Issued, findings: &mut Findings) -> Result<()> {
     let server = Daemon::durable_postgres(&settings.data, USER).await.context(
         "cannot start PostgreSQL, which needs a --data-dir with a short path that, under root, the \
          user nobody can enter",
@@ -120,7 +130,43 @@ async fn on_postgres(settings: &Settings, issued: &Issued) -> Result<[f64; 2]> {
         check(rows)
     })
     .await?;
-    Ok([bare_us, guarded_us])
+    let admitted_us = time_us(settings, async || {
+        let mut transaction = connection.begin().await?;
+        guard.admit(&mut transaction, &write).await?;
+        let update = sqlx::query(UPDATE_GUARDED).bind(scope);
+        let rows = update.execute(&mut *transaction).await?.rows_affected();
+        transaction.commit().await?;
+        check(rows)
+    })
+    .await?;
+    let guarded = [("guarded", guarded_us), ("own transaction", admitted_us)];
+    add_times(findings, "PostgreSQL", bare_us, &guarded);
+    findings.add("PostgreSQL, batch", batch(&mut connection, issued).await?);
+    Ok(())
+}
+
+/// Inserts a row for each scope of the batch, in one transaction.
+async fn batch(connection: &mut PgConnection, issued: &Issued) -> Result<[(Figure, f64); 2]> {
+    let grants: Vec<_> = issued
+        .batch
+        .iter()
+        .map(|(scope, certificate)| (scope, certificate.as_str()))
+        .collect();
+    let scopes: Vec<_> = grants.iter().map(|(scope, _)| scope.as_str()).collect();
+    let (guard, began) = (PostgresGuard::default(), clock::boot());
+    let written = guard.write_many(connection, &grants, async |transaction| {
+        let insert = sqlx::query("INSERT INTO guarded SELECT unnest($1), 0").bind(&scopes);
+        insert.execute(&mut **transaction).await?;
+        let age = sqlx::query_scalar("SELECT date_part('epoch', clock_timestamp() - now())");
+        let age_s: f64 = age.fetch_one(&mut **transaction).await?;
+        Ok::<_, sqlx::Error>((age_s, clock::boot()))
+    });
+    let (age_s, commit_began) = written.await?;
+    let seconds = [
+        (JOB, clock::since(began).as_secs_f64()),
+        (LOCKED, age_s + clock::since(commit_began).as_secs_f64()),
+    ];
+    Ok(seconds.map(|(figure, seconds)| (figure, seconds * 1e3 / scopes.len() as f64)))
 }
 
 /// Installs the guard and the tables, and returns the connection.

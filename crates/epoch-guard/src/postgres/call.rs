@@ -32,10 +32,7 @@ impl SqlCall {
     }
 
     pub(super) fn text<'a>(mut self, text: impl Into<Option<&'a str>>) -> Self {
-        // PostgreSQL's text cannot hold NUL. This way the guard refuses a certificate that has one,
-        // instead of the statement failing.
-        let text = text.into().map(|text| text.replace('\0', "\u{fffd}"));
-        self.parameters.push(text);
+        self.parameters.push(text.into().map(without_nul));
         self
     }
 
@@ -112,6 +109,27 @@ pub(super) async fn end<T, E: From<GuardError>>(
         drop(transaction.rollback().await);
     }
     result
+}
+
+/// As [`end`]. If a success comes with a transaction's id, it commits only that transaction.
+pub(super) async fn end_checked<T, E: From<GuardError>>(
+    transaction: impl Transaction,
+    result: Result<(T, Option<u64>), E>,
+) -> Result<T, E> {
+    match result {
+        Ok((value, Some(id))) => match transaction.commit_if_current(id).await {
+            Ok(true) => Ok(value),
+            Ok(false) => Err(GuardError::TransactionEnded.into()),
+            Err(error) => Err(GuardError::at_commit(error).into()),
+        },
+        result => end(transaction, result.map(|(value, _)| value)).await,
+    }
+}
+
+/// PostgreSQL's text cannot hold NUL. This way the guard refuses a certificate that has one,
+/// instead of the statement failing.
+pub(super) fn without_nul(text: &str) -> String {
+    text.replace('\0', "\u{fffd}")
 }
 
 pub(super) fn to_hex(bytes: &[u8]) -> String {

@@ -34,7 +34,8 @@ pub trait Transaction: Send {
     /// As [`Connection::Error`].
     type Error: Error + Send + Sync + 'static;
 
-    /// Runs an unnamed statement whose parameters are `text`, and returns its one `text` column.
+    /// Runs a statement whose parameters are `text`, and returns its one `text` column. It must
+    /// work behind a pooler that does not support named statements.
     fn texts(
         &mut self,
         sql: &str,
@@ -43,6 +44,28 @@ pub trait Transaction: Send {
 
     /// Commits.
     fn commit(self) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// Commits if the connection is still in the outermost transaction with this
+    /// `pg_current_xact_id()`, and returns whether it did. Otherwise it rolls back. `COMMIT` alone
+    /// reports no error if the transaction was aborted or has ended.
+    fn commit_if_current(
+        mut self,
+        id: u64,
+    ) -> impl Future<Output = Result<bool, Self::Error>> + Send
+    where
+        Self: Sized,
+    {
+        async move {
+            let sql = "SELECT coalesce(pg_current_xact_id_if_assigned()::text, '')";
+            let current = self.texts(sql, &[]).await;
+            if current.as_ref().is_ok_and(|ids| *ids == [id.to_string()]) {
+                return self.commit().await.map(|()| true);
+            }
+            // If this fails, the connection is gone, which rolls back too.
+            drop(self.rollback().await);
+            current.map(|_| false)
+        }
+    }
 
     /// Rolls back.
     fn rollback(self) -> impl Future<Output = Result<(), Self::Error>> + Send;

@@ -119,6 +119,14 @@ impl GuardError {
         }
     }
 
+    /// Converts the error of a commit that first checks its transaction.
+    pub(super) fn at_commit(error: impl Error + Send + Sync + 'static) -> Self {
+        match ServerError::find(&error).map(|error| error.code) {
+            Some("25P02") => Self::TransactionAborted,
+            _ => Self::at("commit", error),
+        }
+    }
+
     /// The stable reason that the API reports for this error.
     #[must_use]
     pub fn reason(&self) -> Reason {
@@ -160,4 +168,11 @@ pub enum WriteError<E: Error + 'static> {
     /// holders out anyway, call [`PostgresGuard::advance`](super::PostgresGuard::advance).
     #[error("the business write failed; everything was rolled back, the fence included")]
     Business(#[source] E),
+}
+
+impl<E: Error + 'static> WriteError<E> {
+    /// Converts the error of a business write.
+    pub(super) fn of_business(error: E) -> Self {
+        GuardError::find(&error).map_or(Self::Business(error), Self::Guard)
+    }
 }

@@ -20,7 +20,7 @@ const ANSWERS_MAX: usize = 3;
 #[derive(Debug, Clone, Default)]
 pub struct PostgresGuard {
     pub(super) schema: Schema,
-    isolation: Isolation,
+    pub(super) isolation: Isolation,
 }
 
 #[derive(Deserialize)]
@@ -29,7 +29,7 @@ struct AdmissionRow {
     revision: u64,
     #[serde(deserialize_with = "call::hex")]
     outcome: Option<Vec<u8>>,
-    transaction: String,
+    transaction: u64,
 }
 
 impl PostgresGuard {
@@ -121,7 +121,7 @@ impl PostgresGuard {
     ) -> Result<Admitted, WriteError<E>> {
         let mut transaction = call::begin(connection, self.isolation).await?;
         let result = self.attempt(&mut transaction, write, business).await;
-        match call::end(transaction, result).await {
+        match call::end_checked(transaction, result).await {
             Err(WriteError::Guard(error)) => Err(self
                 .record_if_refused(connection, error, write.certificate)
                 .await
@@ -130,34 +130,35 @@ impl PostgresGuard {
         }
     }
 
+    /// Also returns the transaction's id, if the commit has to check it.
     async fn attempt<T: Transaction, E: Error + 'static>(
         &self,
         transaction: &mut T,
         write: &Write<'_>,
         business: &mut Option<impl AsyncFnOnce(&mut T) -> Result<Vec<u8>, E>>,
-    ) -> Result<Admitted, WriteError<E>> {
+    ) -> Result<(Admitted, Option<u64>), WriteError<E>> {
         let (mut admitted, id) = self.admission(transaction, write).await?;
         let Some(business) = business.take_if(|_| !admitted.replayed) else {
-            return Ok(admitted);
+            return Ok((admitted, None));
         };
-        let outcome = business(transaction).await.map_err(|error| {
-            GuardError::find(&error).map_or(WriteError::Business(error), WriteError::Guard)
-        })?;
-        // This runs without an intent too. COMMIT reports no error if the transaction was aborted
-        // or has ended, so it cannot tell whether the write took effect.
-        let select = "SELECT CASE WHEN $2 IS NOT NULL
-                THEN epoch_guard.finish($1, $2, decode($3, 'hex'))::text END
+        let outcome = business(transaction).await;
+        let outcome = admitted
+            .outcome
+            .insert(outcome.map_err(WriteError::of_business)?);
+        let Some(intent) = write.intent else {
+            return Ok((admitted, Some(id)));
+        };
+        let select = "SELECT epoch_guard.finish($1, $2, decode($3, 'hex'))::text
             WHERE pg_current_xact_id_if_assigned()::text = $4";
         let call = SqlCall::new(&self.schema, "store the outcome", select)
             .text(write.scope.as_str())
-            .text(write.intent.map(|intent| intent.id.as_str()))
-            .bytes(write.intent.map(|_| outcome.as_slice()))
-            .text(id.as_str());
+            .text(intent.id.as_str())
+            .bytes(Some(outcome))
+            .number(Some(id));
         if call.rows::<IgnoredAny>(transaction).await?.is_empty() {
             return Err(GuardError::TransactionEnded.into());
         }
-        admitted.outcome = Some(outcome);
-        Ok(admitted)
+        Ok((admitted, None))
     }
 
     /// Admits a write in the caller's transaction, and locks the fence until that ends. If the
@@ -179,9 +180,9 @@ impl PostgresGuard {
         &self,
         transaction: &mut impl Transaction,
         write: &Write<'_>,
-    ) -> Result<(Admitted, String), GuardError> {
+    ) -> Result<(Admitted, u64), GuardError> {
         let select = "SELECT replayed, revision, encode(outcome, 'hex') AS outcome,
-                pg_current_xact_id()::text AS transaction
+                pg_current_xact_id()::text::bigint AS transaction
             FROM epoch_guard.admit($1, $2, $3, NULL, $4::bigint, decode($5, 'hex'))";
         let call = SqlCall::new(&self.schema, "admit the write", select)
             .text(write.certificate)

@@ -2,9 +2,11 @@
 //!
 //! [`PostgresGuard`] calls that SQL. With the feature `tokio-postgres` it takes a
 //! `tokio_postgres::Client`, and with `sqlx` a `sqlx::PgConnection` (from a pool:
-//! `&mut *pool.acquire().await?`). Each call runs in a transaction and names no prepared statement,
-//! so it also works through PgBouncer in transaction mode.
+//! `&mut *pool.acquire().await?`). Each call runs in a transaction. It names a prepared statement
+//! only on a `sqlx` connection that has some already, so it also works through PgBouncer in
+//! transaction mode.
 
+mod batch;
 mod call;
 mod driver;
 mod error;

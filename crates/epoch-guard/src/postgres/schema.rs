@@ -9,7 +9,7 @@ const DEFAULT_SCHEMA: &str = "epoch_guard";
 const NAME_BYTES_MAX: usize = 63;
 
 /// The last step.
-pub const VERSION: i32 = 13;
+pub const VERSION: i32 = 14;
 /// The step that writers need. They pass it to the SQL function `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
 
@@ -49,6 +49,7 @@ pub const STEPS: &[Step] = steps![
     11 "011_protect.sql",
     12 "012_operate.sql",
     13 "013_ledger.sql",
+    14 "014_speed.sql",
 ];
 
 /// One migration file.

@@ -4,7 +4,7 @@ use std::error::Error;
 
 use sqlx::error::DatabaseError;
 use sqlx::postgres::{PgConnectOptions, PgDatabaseError};
-use sqlx::{AssertSqlSafe, PgConnection, Postgres};
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _};
 
 use super::driver::{Connection, Isolation, ServerError, Transaction};
 use super::hosts::split_hosts;
@@ -52,9 +52,15 @@ impl Transaction for sqlx::Transaction<'_, Postgres> {
         sql: &str,
         parameters: &[Option<&str>],
     ) -> Result<Vec<String>, sqlx::Error> {
+        // Named statements are known to work only if the application has some on this connection.
+        let is_named = sqlx::Connection::cached_statements_size(&**self) > 0;
+        if !is_named && parameters.is_empty() {
+            let rows = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(&mut **self);
+            return rows.await?.iter().map(|row| row.try_get(0)).collect();
+        }
         // sqlx parses an unnamed statement in one round trip and runs it in the next. PgBouncer
         // sends both to the same server only inside a transaction.
-        let mut query = sqlx::query_scalar(AssertSqlSafe(sql)).persistent(false);
+        let mut query = sqlx::query_scalar(AssertSqlSafe(sql)).persistent(is_named);
         for parameter in parameters {
             query = query.bind(*parameter);
         }

@@ -8,6 +8,9 @@ use tokio_postgres::{Client, IsolationLevel};
 
 use super::driver::{Connection, Isolation, ServerError, Transaction};
 
+/// No setting has this name, so reading it fails with the name in the message.
+const ENDED: &str = "epochd: the admitted transaction has ended";
+
 impl Connection for Client {
     type Error = tokio_postgres::Error;
     type Transaction<'c> = tokio_postgres::Transaction<'c>;
@@ -41,6 +44,25 @@ impl Transaction for tokio_postgres::Transaction<'_> {
 
     async fn commit(self) -> Result<(), Self::Error> {
         tokio_postgres::Transaction::commit(self).await
+    }
+
+    /// In one round trip: the server skips the `COMMIT` if the statement before it fails.
+    async fn commit_if_current(self, id: u64) -> Result<bool, Self::Error> {
+        let sql = format!(
+            "SELECT current_setting('{ENDED}', (pg_current_xact_id_if_assigned() = '{id}') IS TRUE);
+            COMMIT"
+        );
+        let Err(error) = self.batch_execute(&sql).await else {
+            // A drop would send ROLLBACK. An outermost transaction owns no memory.
+            std::mem::forget(self);
+            return Ok(true);
+        };
+        // If this fails, the connection is gone, which rolls back too.
+        drop(self.rollback().await);
+        match error.as_db_error() {
+            Some(cause) if cause.message().contains(ENDED) => Ok(false),
+            _ => Err(error),
+        }
     }
 
     async fn rollback(self) -> Result<(), Self::Error> {

@@ -27,7 +27,6 @@ pub(crate) async fn add_note(
             sqlx::query("INSERT INTO note (scope, entry) VALUES ($1, $2)")
                 .bind(scope.as_str())
                 .bind(text)
-                .persistent(false) // for PgBouncer
                 .execute(&mut **transaction)
                 .await?;
             Ok::<_, sqlx::Error>(b"added".to_vec()) // what a retry of this intent gets

@@ -109,6 +109,10 @@ fn a_write_and_the_manuals_example_can_be_spawned() -> Result<()> {
             Ok::<_, tokio_postgres::Error>(Vec::new())
         });
         assert_eq!(written.await?.revision, 1);
+        let batch = guard.write_many(&mut client, &[], async |transaction| {
+            transaction.batch_execute("SELECT").await
+        });
+        batch.await?;
         let pool = sqlx::PgPool::connect(&url).await?;
         for replayed in [false, true] {
             let added = example::add_note(&pool, "7", &new, "note-1", "new").await?;

@@ -249,7 +249,19 @@ async fn a_certificate_is_verified_once_and_still_expires() -> Result<()> {
         let sql = format!("SELECT epoch_guard.configure({setting})");
         owner.batch_execute(&sql).await
     };
+    let is_verified = async |token: &str, scope: &str| {
+        let sql = "SELECT epoch_guard.is_verified($1, $2)";
+        anyhow::Ok(
+            owner
+                .query_one(sql, &[&token, &scope])
+                .await?
+                .get::<_, bool>(0),
+        )
+    };
+    assert!(is_verified(&first, "a").await?);
+    assert!(!is_verified(&first, "b").await? && !is_verified("other", "a").await?);
     configure("'signatures', '2'").await?;
+    assert!(!is_verified(&first, "a").await?);
     assert_eq!(
         admit(&owner, &first, "a").await?,
         Some(Reason::CertificateInvalid)
@@ -268,5 +280,6 @@ async fn a_certificate_is_verified_once_and_still_expires() -> Result<()> {
         refusal(result)?.ok_or_else(|| anyhow::anyhow!("admitted"))
     });
     assert_eq!(refused.await?.check, "expired");
+    assert!(!is_verified(&brief, "a").await?);
     Ok(())
 }

@@ -1,0 +1,96 @@
+//! One transaction over many scopes.
+
+use std::error::Error;
+
+use epoch_core::Scope;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::call::{self, SqlCall};
+use super::driver::{Connection, Isolation, Transaction};
+use super::error::{GuardError, WriteError};
+use super::guard::PostgresGuard;
+
+/// A new fence takes a subtransaction, and more than 64 in one transaction slow every snapshot down.
+const BARRIERS_PER_COMMIT: usize = 32;
+
+#[derive(Deserialize)]
+struct BatchRow {
+    transaction: u64,
+}
+
+impl PostgresGuard {
+    /// Runs `business` in one transaction that has admitted every scope with its certificate. It
+    /// takes no intents or expected revisions: for those, call [`admit`](Self::admit).
+    ///
+    /// First it commits a [barrier](Self::advance) for each scope. So the database verifies the
+    /// signatures, which is most of the work, before the transaction locks the fences. Committed
+    /// barriers stay if the write fails, so a retry does not verify again. To verify on several
+    /// cores, call `advance` on several connections beforehand.
+    ///
+    /// # Errors
+    /// As [`write`](Self::write). If one scope is refused, nothing is written.
+    pub async fn write_many<C: Connection, T, E: Error + 'static>(
+        &self,
+        connection: &mut C,
+        grants: &[(&Scope, &str)],
+        business: impl AsyncFnOnce(&mut C::Transaction<'_>) -> Result<T, E>,
+    ) -> Result<T, WriteError<E>> {
+        // In a fixed order, two batches cannot deadlock.
+        let mut grants = grants.to_vec();
+        grants.sort_unstable_by_key(|(scope, _)| scope.as_str());
+        match self.write_sorted(connection, &grants, business).await {
+            Err(WriteError::Guard(error)) => {
+                Err(self.record_if_refused(connection, error, None).await.into())
+            }
+            result => result,
+        }
+    }
+
+    async fn write_sorted<C: Connection, T, E: Error + 'static>(
+        &self,
+        connection: &mut C,
+        grants: &[(&Scope, &str)],
+        business: impl AsyncFnOnce(&mut C::Transaction<'_>) -> Result<T, E>,
+    ) -> Result<T, WriteError<E>> {
+        for some in grants.chunks(BARRIERS_PER_COMMIT) {
+            let mut transaction = call::begin(connection, Isolation::ReadCommitted).await?;
+            let result = self.present(&mut transaction, "advance", some).await;
+            call::end(transaction, result).await?;
+        }
+        let mut transaction = call::begin(connection, self.isolation).await?;
+        let result = async {
+            let id = self.present(&mut transaction, "admit", grants).await?;
+            let value = business(&mut transaction).await;
+            Ok((value.map_err(WriteError::of_business)?, Some(id)))
+        };
+        let result = result.await;
+        call::end_checked(transaction, result).await
+    }
+
+    /// Calls `function` for each grant, in order. Returns the transaction's id.
+    async fn present(
+        &self,
+        transaction: &mut impl Transaction,
+        function: &str,
+        grants: &[(&Scope, &str)],
+    ) -> Result<u64, GuardError> {
+        let mut pairs = Vec::new();
+        for (scope, certificate) in grants {
+            pairs.push([scope.to_string(), call::without_nul(certificate)]);
+        }
+        let pairs = serde_json::json!(pairs).to_string();
+        // The server logs the parameters of a slow statement, so these go ahead in a fast one.
+        let select = "SELECT FROM set_config('epochd.grants', $1, true)";
+        let call = SqlCall::new(&self.schema, "take the certificates", select).text(pairs.as_str());
+        call.rows::<IgnoredAny>(transaction).await?;
+        let select = format!(
+            "SELECT count(epoch_guard.{function}(pair ->> 1, pair ->> 0)),
+                pg_current_xact_id()::text::bigint AS transaction
+            FROM jsonb_array_elements(current_setting('epochd.grants')::jsonb) pair"
+        );
+        let call = SqlCall::new(&self.schema, "admit the writes", &select);
+        let row: BatchRow = call.single_row(call.rows(transaction).await?)?;
+        Ok(row.transaction)
+    }
+}
