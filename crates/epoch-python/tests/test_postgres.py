@@ -8,7 +8,7 @@ import os
 import re
 import traceback
 import warnings
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -276,3 +276,41 @@ async def test_a_call_that_may_wait_for_a_predecessor_has_no_certificate_among_i
             # From here on, one round trip.
             async with entered(g.transaction(db.connection)):
                 assert calls_with_certificate()[-1]
+
+
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_psycopg_sends_begin_and_the_admission_in_one_round_trip(
+    client: epochd.Client, pooler_url: str, scope: str, tmp_path: Path, autocommit: bool
+) -> None:
+    with (
+        psycopg.connect(pooler_url, autocommit=autocommit) as db,
+        client.grant(scope, barriers=[db]) as g,
+        (tmp_path / "trace").open("w") as trace,
+    ):
+        db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+        with g.transaction(db):
+            assert db.execute("SHOW transaction_isolation").fetchone() == ("serializable",)
+        db.pgconn.trace(trace.fileno())
+        with g.transaction(db):
+            db.pgconn.untrace()
+        assert db.autocommit == autocommit
+    messages = (tmp_path / "trace").read_text()
+    assert (messages.count('"BEGIN ISOLATION'), messages.count("ReadyForQuery")) == (1, 1)
+
+
+def test_after_its_barriers_a_batch_verifies_no_signature(
+    client: epochd.Client, empty_url: str, scope: str
+) -> None:
+    calls = "SELECT funcname, calls FROM pg_stat_xact_user_functions"
+    install(empty_url)
+    with psycopg.connect(empty_url, autocommit=True) as db, ExitStack() as held:
+        # Within `skew` of the server's start, a barrier presents the answer to a challenge instead.
+        db.execute("SELECT epoch_guard.configure('skew', '0')")
+        grants = [held.enter_context(client.grant(f"{scope}/{n}", barriers=[db])) for n in range(3)]
+        with db.transaction():
+            db.execute("SET LOCAL track_functions = 'pl'")
+            for g in grants:
+                g.admit(db)
+            called: dict[str, int] = dict(db.execute(calls).fetchall())
+    assert called["admit"] == 3
+    assert not {"ed25519_verify", "needs_bundles", "challenge"} & set(called)

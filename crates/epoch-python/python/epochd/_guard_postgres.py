@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._drivers import Row, diagnose
 from ._errors import Error, GrantLost, NotReady, Refused, Unavailable, from_json
@@ -23,6 +23,7 @@ _ADMIT = f"""admit({_CERTIFICATE}, CAST(:scope AS text), intent => CAST(:intent 
 _ADVANCE = f"advance({_CERTIFICATE}, CAST(:scope AS text))"
 _NEEDS_BUNDLES = f"needs_bundles({_CERTIFICATE})"
 _CHALLENGE = f"challenge({_CERTIFICATE}, CAST(:scope AS text))"
+_IS_VERIFIED = f"is_verified({_CERTIFICATE}, CAST(:scope AS text))"
 _FINISH = "finish(CAST(:scope AS text), CAST(:intent AS text), CAST(:outcome AS bytea))"
 # JSON goes as text, whatever codec the caller has set for jsonb.
 _IMPORT = "import_bundles(CAST(CAST(:chain AS text) AS jsonb))"
@@ -34,7 +35,8 @@ _PLACE = """pg_catalog.concat(pg_catalog.current_database(), ' ',
 # The round trip that sets the certificate also says what a first call needs to know.
 _SET_CERTIFICATE = f"""SELECT
     pg_catalog.set_config('epochd.certificate', {_CERTIFICATE}, true) = '',
-    pg_catalog.to_regprocedure(CAST(:function AS text)) IS NOT NULL, {_PLACE}"""
+    pg_catalog.to_regprocedure(CAST(:challenge AS text)) IS NOT NULL,
+    pg_catalog.to_regprocedure(CAST(:verified AS text)) IS NOT NULL, {_PLACE}"""
 _CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
 #: libpq's PQTRANS_INERROR.
 _TRANSACTION_FAILED = 3
@@ -61,6 +63,13 @@ class _Secret(str):
 
     def __repr__(self) -> str:
         return "<certificate>"
+
+
+class _Installed(NamedTuple):
+    """Which functions of later steps the guard has."""
+
+    challenge: bool = True
+    is_verified: bool = True
 
 
 class PostgresGuard(Guard):
@@ -115,31 +124,32 @@ class PostgresGuard(Guard):
         route = await self.driver.route()
         self._set = None
         self._may_wait = route not in self.lease.routes or self.lease.earlier.any_open()
-        has_challenges = True
+        installed = _Installed()
         if self._may_wait:
-            has_challenges, place = await self._set_certificate()
+            installed, place = await self._set_certificate()
             await self.driver.result(self.lease.unblocked(place))
         try:
-            *row, database, backend = await self._call_when_ready(function, has_challenges, values)
+            *row, database, backend = await self._call_when_ready(function, installed, values)
         except NotReady:
             # After a restore, the route may lead to an older guard.
             self.lease.routes.discard(route)
             raise
         self.place = Place(database, backend)
         # An older guard is asked each time, since it may be upgraded while the grant is held.
-        if has_challenges:
+        if all(installed):
             self.lease.routes.add(route)
         return tuple(row)
 
     async def _call_when_ready(
-        self, function: str, has_challenges: bool, values: dict[str, Any]
+        self, function: str, installed: _Installed, values: dict[str, Any]
     ) -> Row:
         """A refusal would abort the caller's transaction. So while a remedy is left, the function
         runs only if the guard knows the certificate's key and has no challenge for it."""
         schema = self.lease.cluster.schema
-        challenge = f"{schema}.{_CHALLENGE}" if has_challenges else "NULL"
+        challenge = f"{schema}.{_CHALLENGE}" if installed.challenge else "NULL"
         needs_bundles = f"{schema}.{_NEEDS_BUNDLES}"
-        is_ready = f"AND NOT {needs_bundles} AND {challenge} IS NULL"
+        is_verified = f"{schema}.{_IS_VERIFIED}" if installed.is_verified else "false"
+        is_ready = f"AND ({is_verified} OR NOT {needs_bundles} AND {challenge} IS NULL)"
         for _ in range(_REMEDIES_MAX):
             if (row := await self._call(function, is_ready, **values)) is not None:
                 return row
@@ -201,19 +211,20 @@ class PostgresGuard(Guard):
                 raise NotReady(message, {"reason": "NOT_READY"}) from error
             raise
 
-    async def _set_certificate(self) -> tuple[bool, Place]:
-        """Returns whether the guard has challenges, and where the transaction runs."""
+    async def _set_certificate(self) -> tuple[_Installed, Place]:
+        """Returns what the guard has, and where the transaction runs."""
         connection = await self.driver.interpolator()
         # Then this statement fails too, and its text is logged.
         fails = connection is not None and connection.info.transaction_status == _TRANSACTION_FAILED
         values = {
             "certificate": _Secret("" if fails else self.certificate),
-            "function": f"{self.lease.cluster.schema}.challenge(text, text)",
+            "challenge": f"{self.lease.cluster.schema}.challenge(text, text)",
+            "verified": f"{self.lease.cluster.schema}.is_verified(text, text)",
         }
         row = await self._row(_SET_CERTIFICATE, values)
         assert row is not None
         self._set = self.certificate
-        return row[1], Place(*row[2:])
+        return _Installed(*row[1:3]), Place(*row[3:])
 
     def _explained(self, error: Error) -> Error:
         """An open challenge is no fault of the database: the cause is why it has no answer."""

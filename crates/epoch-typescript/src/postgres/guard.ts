@@ -18,6 +18,7 @@ const REMEDIES_MAX = 5;
  * certificate goes ahead in a statement that is neither, and lasts until the transaction ends.
  */
 const CERTIFICATE = "pg_catalog.current_setting('epochd.certificate')";
+const SET_CERTIFICATE = "pg_catalog.set_config('epochd.certificate', $1::text, true) = ''";
 
 type Values = (string | null)[];
 
@@ -26,6 +27,8 @@ export interface Circumstances {
   isEmpty?: boolean;
   /** A cursor that exists only in the transaction that the call is meant for. */
   cursor?: string;
+  /** The driver's `ahead`, if the guard is known to be up to date. Then nothing needs an answer first. */
+  ahead?: Query | undefined;
 }
 
 /** The transaction ended while a call to the guard was under way. */
@@ -37,6 +40,8 @@ export class EndedEarly extends UsageError {
 
 /** One call of one grant, in an open transaction. After an `EpochError`, call `undo`. */
 export class Guard {
+  /** Whether the installed guard has every function that these calls can use, once one has asked it. */
+  isUpToDate = false;
   readonly #lease: Lease;
   readonly #query: Query;
   readonly #circumstances: Circumstances;
@@ -126,11 +131,15 @@ export class Guard {
    * only if the guard knows the certificate's key and has no challenge for it.
    */
   async #whenReady<T>(scope: string, call: (condition: string) => Promise<T>): Promise<T> {
-    const hasChallenges = await this.#setCertificate();
+    const { ahead } = this.#circumstances;
+    await ahead?.(`SELECT ${SET_CERTIFICATE}`, [this.#certificate]);
+    const [hasChallenges, isUpToDate] = ahead ? [true, true] : await this.#setCertificate();
+    this.isUpToDate = isUpToDate;
+    const isVerified = isUpToDate ? `${this.#schema}.is_verified(${CERTIFICATE}, $1::text)` : 'false';
     const challenge = hasChallenges ? `${this.#schema}.challenge(${CERTIFICATE}, $1::text)` : 'NULL';
     const needsBundles = `${this.#schema}.needs_bundles(${CERTIFICATE})`;
     for (let remedies = 0; remedies < REMEDIES_MAX; remedies++) {
-      const row = await call(`NOT ${needsBundles} AND ${challenge} IS NULL`);
+      const row = await call(`(${isVerified} OR NOT ${needsBundles} AND ${challenge} IS NULL)`);
       if (row) return row;
       const needs = await this.#select(`${needsBundles}, ${challenge}`, '', hasChallenges ? [scope] : []);
       if (!(await this.#remedy(...(needs as [boolean, string | null])))) break;
@@ -170,13 +179,13 @@ export class Guard {
     this.#chain = chain;
   }
 
-  /** Returns whether the guard has challenges. */
-  async #setCertificate(condition = this.#isSameTransaction()): Promise<boolean> {
+  /** Returns whether the guard has `challenge`, and `is_verified`. */
+  async #setCertificate(condition = this.#isSameTransaction()): Promise<[boolean, boolean]> {
     const columns = `pg_catalog.to_regprocedure('${this.#schema}.challenge(text, text)') IS NOT NULL,
-      pg_catalog.set_config('epochd.certificate', $1::text, true) = ''`;
+      pg_catalog.to_regprocedure('${this.#schema}.is_verified(text, text)') IS NOT NULL, ${SET_CERTIFICATE}`;
     const row = await this.#select(columns, `WHERE ${condition}`, [this.#certificate]);
     if (!row) throw new EndedEarly();
-    return row[0] === true;
+    return [row[0] === true, row[1] === true];
   }
 
   #isSameTransaction(): string {

@@ -14,6 +14,8 @@ const ISOLATION_LEVELS = ['read committed', 'repeatable read', 'serializable'];
 
 /** The transactions whose callbacks the caller is in. */
 const enclosing = new AsyncLocalStorage<{ lease: Lease; db: Database; isOpen: boolean }[]>();
+/** The schema in which a database was last seen to have an up-to-date guard. */
+const upToDate = new WeakMap<Database, string>();
 
 export async function transaction<D extends Database, T>(
   lease: Lease,
@@ -29,8 +31,9 @@ export async function transaction<D extends Database, T>(
     throw new UsageError(`isolationLevel is ${JSON.stringify(level)}; give one of: ${ISOLATION_LEVELS.join(', ')}`);
   }
   return inNewTransaction(lease, db, async (tx) => {
-    if (level) await driverFor(tx).query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
-    const admission = await callFirst(lease, tx, (guard) => guard.admit(write));
+    const { query, ahead = query } = driverFor(tx);
+    if (level) await ahead(`SET TRANSACTION ISOLATION LEVEL ${level}`);
+    const admission = await callFirst(lease, db, tx, (guard) => guard.admit(write));
     const block = { lease, db, isOpen: true };
     try {
       return await enclosing.run([block, ...openBlocks()], () => work(tx as TransactionOf<D>, admission));
@@ -42,7 +45,7 @@ export async function transaction<D extends Database, T>(
 
 /** The barrier. It resolves once it is committed, to whether the fence rose. */
 export function advance(lease: Lease, db: Database, scope = lease.scope): Promise<boolean> {
-  return inNewTransaction(lease, db, (tx) => callFirst(lease, tx, (guard) => guard.advance(scope)));
+  return inNewTransaction(lease, db, (tx) => callFirst(lease, db, tx, (guard) => guard.advance(scope)));
 }
 
 function openBlocks() {
@@ -69,11 +72,17 @@ async function inNewTransaction<T>(lease: Lease, db: Database, work: (tx: unknow
   }
 }
 
-async function callFirst<T>(lease: Lease, tx: unknown, call: (guard: Guard) => Promise<T>): Promise<T> {
-  const guard = new Guard(lease, driverFor(tx).query, { isEmpty: true });
+async function callFirst<T>(lease: Lease, db: Database, tx: unknown, call: (guard: Guard) => Promise<T>): Promise<T> {
+  const { query, ahead } = driverFor(tx);
+  const isKnown = upToDate.get(db) === lease.guardSchema;
+  const guard = new Guard(lease, query, { isEmpty: true, ahead: isKnown ? ahead : undefined });
   try {
-    return await call(guard);
+    const result = await call(guard);
+    if (guard.isUpToDate) upToDate.set(db, lease.guardSchema);
+    return result;
   } catch (error) {
+    // After a restore, the database may have an older guard.
+    upToDate.delete(db);
     // No failure of the connection may hide the refusal.
     if (error instanceof EpochError) await guard.undo().catch(() => undefined);
     throw error;

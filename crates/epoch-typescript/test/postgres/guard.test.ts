@@ -184,3 +184,17 @@ test('a holder gets a fresh certificate when its key is retired', async (t) => {
   await db.begin((tx) => g.admit(tx));
   assert.notEqual(g.certificate, first);
 });
+
+test('pg sends BEGIN and the admission in one round trip, and commits in another', async (t) => {
+  const pool = new pg.Pool({ connectionString: server.url(), max: 1 });
+  t.after(() => pool.end());
+  let trips = 0;
+  pool.on('connect', (used) => used.on('drain', () => trips++));
+  await using g = await client.grant(subject().scope, { barriers: [pool] });
+  trips = 0;
+  const { rows } = await g.transaction(pool, { isolationLevel: 'serializable' }, (tx) => {
+    assert.equal(trips, 1);
+    return tx.query('SHOW transaction_isolation');
+  });
+  assert.deepEqual([rows, trips], [[{ transaction_isolation: 'serializable' }], 3]);
+});

@@ -53,7 +53,10 @@ class Driver(ABC):
 
     @abstractmethod
     def transaction(self) -> AbstractAsyncContextManager[object]:
-        """Begins a transaction, and commits it or rolls it back."""
+        """Begins a transaction, and commits it or rolls it back.
+
+        BEGIN may wait for this object's next statement, so run one before the caller's code.
+        """
 
     @abstractmethod
     async def watch(self) -> IsOpen | None:

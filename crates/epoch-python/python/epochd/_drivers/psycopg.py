@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import weakref
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Callable
 
 import psycopg
@@ -24,12 +24,15 @@ class Psycopg(Driver):
     def __init__(self, connection: Any) -> None:
         self._connection = connection
         self.is_async = isinstance(connection, psycopg.AsyncConnection)
+        #: What ends the transaction whose BEGIN goes out with the next statement.
+        self._unsent: AsyncExitStack | None = None
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
         # A plain cursor, whatever factories the caller has set.
         kind: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
         async with self._entered(kind(self._connection, row_factory=tuple_row)) as cursor:
-            async with self._synced():
+            block, self._unsent = self._unsent, None
+            async with self._synced() if block is None else self._after_begin(block):
                 query = PLACEHOLDER.sub(r"%(\1)s", sql) if values else sql
                 # Behind a pooler, a prepared statement may be on another server connection.
                 await self._done(cursor.execute(query, values, prepare=False))
@@ -43,7 +46,7 @@ class Psycopg(Driver):
     async def in_transaction(self) -> bool:
         async with self._synced():
             status = self._connection.info.transaction_status
-        return status not in _NO_TRANSACTION
+        return self._unsent is not None or status not in _NO_TRANSACTION
 
     async def is_implicit(self) -> bool:
         return not self._connection.autocommit and not self._connection._num_transactions
@@ -52,8 +55,17 @@ class Psycopg(Driver):
         is_open = not self._connection.closed
         return is_open and self._connection.autocommit and not await self.in_transaction()
 
-    def transaction(self) -> AbstractAsyncContextManager[object]:
-        return self._entered(self._connection.transaction())
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        async with AsyncExitStack() as block:
+            if self._can_pipeline():
+                self._unsent = block
+            else:
+                await block.enter_async_context(self._entered(self._connection.transaction()))
+            try:
+                yield
+            finally:
+                self._unsent = None
 
     async def savepoints(self) -> list[str]:
         # A block whose savepoint is gone leaves the transaction failed, and its COMMIT silent. Only
@@ -78,6 +90,26 @@ class Psycopg(Driver):
 
     def _owner(self) -> Any:
         return self._connection
+
+    def _can_pipeline(self) -> bool:
+        pgconn = self._connection.pgconn
+        is_idle = pgconn.transaction_status == TransactionStatus.IDLE
+        return is_idle and not pgconn.pipeline_status and psycopg.Pipeline.is_supported()
+
+    @asynccontextmanager
+    async def _after_begin(self, block: AsyncExitStack) -> AsyncIterator[None]:
+        """Sends BEGIN and the statement inside in one round trip."""
+        connection = self._connection
+        # In a pipeline, connection.transaction() would wait for the answer to BEGIN.
+        kind: Any = psycopg.AsyncTransaction if self.is_async else psycopg.Transaction
+        async with self._entered(connection.pipeline()):
+            await block.enter_async_context(self._entered(kind(connection)))
+            # The connection still looks idle, so a cursor would send a second BEGIN.
+            autocommit, connection._autocommit = connection.autocommit, True
+            try:
+                yield
+            finally:
+                connection._autocommit = autocommit
 
     @asynccontextmanager
     async def _synced(self) -> AsyncIterator[None]:

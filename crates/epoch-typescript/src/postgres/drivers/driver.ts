@@ -15,6 +15,8 @@ export interface Driver {
   readonly isPool: boolean;
   /** Queues the statement at once, ahead of the caller's next one. */
   readonly query: Query;
+  /** Holds a statement back, and sends it in one round trip with the next `query`, which gets its error. */
+  readonly ahead?: Query | undefined;
   /** The connection that `query` has used, unless this version of the driver hides it. */
   connection(): Connection | undefined;
   /** Runs `work` in a new outermost transaction. Resolves only if that has committed. */
@@ -74,9 +76,9 @@ export async function whileIdle<T>(connection: object, query: Query, work: () =>
 }
 
 /** The COMMIT of a failed transaction rolls back without an error. Any other statement fails. */
-export async function requireLive(query: Query): Promise<void> {
+export async function requireLive(query: Query, sql = 'SELECT 1'): Promise<void> {
   try {
-    await query('SELECT 1');
+    await query(sql);
   } catch (error) {
     if (sqlState(error) !== '25P02') throw error;
     throw new UsageError(
@@ -86,13 +88,24 @@ export async function requireLive(query: Query): Promise<void> {
   }
 }
 
-/** A transaction on one idle connection. `discard` is called if it may still be open. */
-export async function plainTransaction<T>(query: Query, work: () => Promise<T>, discard?: () => void): Promise<T> {
+/**
+ * A transaction on one idle connection. `discard` is called if it may still be open.
+ * The first statement of `work` must go through the driver's `query`.
+ */
+export async function plainTransaction<T>(
+  { query, ahead }: Pick<Driver, 'query' | 'ahead'>,
+  work: () => Promise<T>,
+  discard?: () => void,
+): Promise<T> {
   try {
-    await query('BEGIN');
+    await (ahead ?? query)('BEGIN');
     const result = await work();
-    await requireLive(query);
-    await query('COMMIT');
+    if (ahead) {
+      await requireLive(query, 'SELECT 1; COMMIT');
+    } else {
+      await requireLive(query);
+      await query('COMMIT');
+    }
     return result;
   } catch (error) {
     await query('ROLLBACK').catch(() => discard?.());

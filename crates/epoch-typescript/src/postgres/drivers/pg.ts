@@ -1,15 +1,8 @@
 // pg, also called node-postgres.
 
 import type { EventEmitter } from 'node:events';
-import {
-  type Driver,
-  firstColumn,
-  type Observer,
-  plainTransaction,
-  type Query,
-  replaceMethod,
-  whileIdle,
-} from './driver.js';
+import { type Driver, type Observer, plainTransaction, replaceMethod, whileIdle } from './driver.js';
+import { aheadOn, queryOn } from './pg-query.js';
 
 export interface PgClient extends EventEmitter {
   query: (...values: unknown[]) => unknown;
@@ -24,17 +17,18 @@ export interface PgPool extends PgClient {
 type Callback = (error: unknown, result?: unknown) => void;
 type Config = string | { text?: string; submit?: unknown; callback?: Callback } | undefined;
 
-const UNPARSED = { getTypeParser: () => String };
 const ignore = () => undefined;
 
 export function pgClient(client: PgClient): Driver {
   catchErrorEvents(client);
   const query = queryOn(client);
+  const ahead = aheadOn(client);
   return {
     isPool: false,
     query,
+    ahead,
     connection: () => ({ identity: client, observe: (observer) => observe(client, observer) }),
-    transaction: (work) => whileIdle(client, query, () => plainTransaction(query, () => work(client))),
+    transaction: (work) => whileIdle(client, query, () => plainTransaction({ query, ahead }, () => work(client))),
   };
 }
 
@@ -45,11 +39,10 @@ export function pgPool(pool: PgPool): Driver {
     connection: () => undefined,
     async transaction(work) {
       const client = await pool.connect();
-      catchErrorEvents(client);
       let isBroken = false;
       const discard = () => (isBroken = true);
       try {
-        return await plainTransaction(queryOn(client), () => work(client), discard);
+        return await plainTransaction(pgClient(client), () => work(client), discard);
       } finally {
         client.release(isBroken);
       }
@@ -64,13 +57,6 @@ export function pgPool(pool: PgPool): Driver {
 function catchErrorEvents(client: PgClient): void {
   // It stays, since the event can come after the transaction's last statement has failed.
   if (!client.listeners('error').includes(ignore)) client.on('error', ignore);
-}
-
-function queryOn(client: PgClient): Query {
-  return async (text, values = []) => {
-    const result = (await client.query({ text, values, types: UNPARSED })) as { rows: object[] };
-    return firstColumn(result.rows);
-  };
 }
 
 function observe(client: PgClient, observer: Observer): () => void {

@@ -60,7 +60,7 @@ export function postgresJs(sql: Sql): Driver {
     async transaction(work) {
       if (isPool) return sql.begin(work);
       if ('savepoint' in sql) throw inTransactionAlready();
-      return whileIdle(sql, query, () => plainTransaction(query, () => work(sql)));
+      return whileIdle(sql, query, () => plainTransaction({ query }, () => work(sql)));
     },
   };
 }
