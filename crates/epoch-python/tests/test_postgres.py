@@ -8,6 +8,7 @@ import os
 import re
 import traceback
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from support import TESTS, former_grant, in_event_loop, revoke, until
 
 import epochd
 from epochd._drivers import is_disconnect
+from epochd._drivers.psycopg import Psycopg
 
 STEPS = sorted((TESTS.parents[1] / "epoch-guard/sql/postgres").iterdir())
 
@@ -296,6 +298,53 @@ def test_psycopg_sends_begin_and_the_admission_in_one_round_trip(
         assert db.autocommit == autocommit
     messages = (tmp_path / "trace").read_text()
     assert (messages.count('"BEGIN ISOLATION'), messages.count("ReadyForQuery")) == (1, 1)
+
+
+@in_event_loop
+async def test_another_tasks_statement_stays_out_of_the_pipeline_of_begin(
+    client: epochd.Client, pooler_url: str, scope: str
+) -> None:
+    connecting = psycopg.AsyncConnection.connect(pooler_url, autocommit=True)
+    async with await connecting as db, client.grant(scope) as g:
+
+        async def write() -> None:
+            async with g.transaction(db):
+                pass
+
+        writing = asyncio.create_task(write())
+        while not db.pgconn.pipeline_status and not writing.done():
+            await asyncio.sleep(0)
+        with pytest.raises(epochd.UsageError, match="another task"):
+            await g.advance(db)
+        assert await (await db.execute("SELECT 7")).fetchone() == (7,)
+        await writing
+        assert db.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
+
+
+def test_an_error_that_ends_the_connection_in_a_pipeline_is_kept(database_url: str) -> None:
+    async def terminate(driver: Psycopg) -> None:
+        async with driver.transaction():
+            await driver.row("SELECT pg_terminate_backend(pg_backend_pid()) FROM pg_sleep(0.5)")
+
+    with psycopg.connect(database_url) as db, pytest.raises(psycopg.errors.AdminShutdown):
+        asyncio.run(terminate(Psycopg(db)))
+
+
+def test_a_serializable_barrier_outlasts_the_commit_that_it_waits_for(
+    client: epochd.Client, database_url: str, scope: str
+) -> None:
+    with (
+        psycopg.connect(database_url) as writer,
+        psycopg.connect(database_url) as db,
+        client.grant(scope, barriers=[db]) as g,
+        ThreadPoolExecutor() as pool,
+    ):
+        db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+        blockers = f"SELECT unnest(pg_blocking_pids({db.info.backend_pid}))"
+        with g.transaction(writer):
+            barrier = pool.submit(g.advance, db)
+            until(lambda: writer.execute(blockers).fetchone())
+        assert barrier.result() is False
 
 
 def test_after_its_barriers_a_batch_verifies_no_signature(

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 
-from ._drivers import Driver
+from ._drivers import Driver, diagnose
 from ._errors import Error, GrantLost, Refused, UsageError
 from ._lease import Lease, log
 from ._transactions import Place
@@ -14,6 +14,9 @@ from ._write import Admission, Write
 
 #: What the commit of a refused transaction says.
 REFUSED = "the epochd guard refused this transaction, and all of it was rolled back"
+#: Above READ COMMITTED, a barrier gets this if the predecessor that it waits for commits.
+_SERIALIZATION_FAILURE = "40001"
+_BARRIER_RETRIES = 5
 
 
 class Guard(ABC):
@@ -69,6 +72,15 @@ class Guard(ABC):
                 pass
         if self.driver.is_joined():
             raise UsageError(f"the session's connection is in a transaction already; {next_step}")
+        for _ in range(_BARRIER_RETRIES):
+            try:
+                return await self._commit_barrier()
+            except Exception as error:
+                if diagnose(error)[0] != _SERIALIZATION_FAILURE:
+                    raise
+        return await self._commit_barrier()
+
+    async def _commit_barrier(self) -> bool:
         async with self.driver.transaction(), self._all_or_nothing(None):
             has_risen = await self._advance()
             # After the commit, this would begin a transaction that the caller does not expect.
@@ -86,8 +98,8 @@ class Guard(ABC):
         """The block that ends the open transaction, if only a read has begun it."""
         if not await self.driver.is_implicit() or await self._has_written():
             raise UsageError(
-                "the connection is in a transaction already, which you began, or which has changes "
-                f"or was refused; {next_step}"
+                "the connection is in a transaction already, which you or another task began, or "
+                f"which has changes or was refused; {next_step}"
             )
         return self.driver.take_over()
 

@@ -45,7 +45,12 @@ export async function transaction<D extends Database, T>(
 
 /** The barrier. It resolves once it is committed, to whether the fence rose. */
 export function advance(lease: Lease, db: Database, scope = lease.scope): Promise<boolean> {
-  return inNewTransaction(lease, db, (tx) => callFirst(lease, db, tx, (guard) => guard.advance(scope)));
+  return inNewTransaction(lease, db, async (tx) => {
+    const { query, ahead = query } = driverFor(tx);
+    // At a higher default level, the barrier would fail when the predecessor that it waits for commits.
+    await ahead('SET TRANSACTION ISOLATION LEVEL read committed');
+    return callFirst(lease, db, tx, (guard) => guard.advance(scope));
+  });
 }
 
 function openBlocks() {

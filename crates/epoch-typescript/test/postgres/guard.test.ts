@@ -198,3 +198,16 @@ test('pg sends BEGIN and the admission in one round trip, and commits in another
   });
   assert.deepEqual([rows, trips], [[{ transaction_isolation: 'serializable' }], 3]);
 });
+
+test('where serializable is the default, a barrier outlasts the commit that it waits for', async (t) => {
+  const options = '-c default_transaction_isolation=serializable';
+  const [db, pool] = [await opened(t, 'pg'), new pg.Pool({ connectionString: server.url(), options })];
+  t.after(() => pool.end());
+  await using g = await client.grant(subject().scope, { barriers: [pool] });
+  const { barrier } = await g.transaction(db.root, async () => {
+    const barrier = g.advance(pool);
+    await until(waitsForLock);
+    return { barrier };
+  });
+  assert.equal(await barrier, false);
+});

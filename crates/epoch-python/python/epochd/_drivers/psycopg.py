@@ -6,6 +6,7 @@ import gc
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from contextvars import ContextVar
 from typing import Any, Callable
 
 import psycopg
@@ -18,6 +19,7 @@ from .base import PLACEHOLDER, Driver, Row, Values
 
 # A closed connection has no status; its next statement says so.
 _NO_TRANSACTION = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
+_HELD: ContextVar[_HeldLock | None] = ContextVar("epochd_held_lock", default=None)
 
 
 class Psycopg(Driver):
@@ -44,12 +46,15 @@ class Psycopg(Driver):
         return 0
 
     async def in_transaction(self) -> bool:
+        if self._is_beginning():
+            return True
         async with self._synced():
             status = self._connection.info.transaction_status
         return self._unsent is not None or status not in _NO_TRANSACTION
 
     async def is_implicit(self) -> bool:
-        return not self._connection.autocommit and not self._connection._num_transactions
+        is_explicit = self._is_beginning() or self._connection._num_transactions
+        return not self._connection.autocommit and not is_explicit
 
     async def autocommits(self) -> bool:
         is_open = not self._connection.closed
@@ -91,6 +96,10 @@ class Psycopg(Driver):
     def _owner(self) -> Any:
         return self._connection
 
+    def _is_beginning(self) -> bool:
+        """Whether some thread or task is in `_after_begin`."""
+        return isinstance(self._connection.lock, _HeldLock)
+
     def _can_pipeline(self) -> bool:
         pgconn = self._connection.pgconn
         is_idle = pgconn.transaction_status == TransactionStatus.IDLE
@@ -102,7 +111,7 @@ class Psycopg(Driver):
         connection = self._connection
         # In a pipeline, connection.transaction() would wait for the answer to BEGIN.
         kind: Any = psycopg.AsyncTransaction if self.is_async else psycopg.Transaction
-        async with self._entered(connection.pipeline()):
+        async with self._alone(), self._pipeline():
             await block.enter_async_context(self._entered(kind(connection)))
             # The connection still looks idle, so a cursor would send a second BEGIN.
             autocommit, connection._autocommit = connection.autocommit, True
@@ -112,13 +121,70 @@ class Psycopg(Driver):
                 connection._autocommit = autocommit
 
     @asynccontextmanager
+    async def _pipeline(self) -> AsyncIterator[None]:
+        """psycopg's own pipeline drops the server's error if the connection ends after it."""
+        errors: list[psycopg.Error] = []
+
+        def noting(*results: Any) -> None:
+            try:
+                type(pipeline)._process_results(pipeline, *results)
+            except psycopg.Error as error:
+                errors.append(error)
+                raise
+
+        try:
+            async with self._entered(self._connection.pipeline()) as pipeline:
+                pipeline._process_results = noting
+                yield
+        except psycopg.OperationalError as error:
+            raise next(iter(errors), error) from None
+        finally:
+            # A cycle would keep a forgotten connection open.
+            pipeline = None
+
+    @asynccontextmanager
+    async def _alone(self) -> AsyncIterator[None]:
+        """Keeps the statements of other threads and tasks out, until several calls have ended."""
+        async with self._entered(self._connection.lock):
+            held = self._connection.lock = _HeldLock(self._connection.lock)
+            token = _HELD.set(held)
+            try:
+                yield
+            finally:
+                self._connection.lock = held.lock
+                _HELD.reset(token)
+
+    @asynccontextmanager
     async def _synced(self) -> AsyncIterator[None]:
         """In pipeline mode, a nested pipeline waits for all results as it begins and ends."""
-        if self._connection.closed or not self._connection.pgconn.pipeline_status:
+        connection = self._connection
+        if connection.closed or self._is_beginning() or not connection.pgconn.pipeline_status:
             yield
         else:
             async with self._entered(self._connection.pipeline()):
                 yield
+
+
+class _HeldLock:
+    """Stands in for the connection's lock, which is not reentrant, and lets its holder pass."""
+
+    def __init__(self, lock: Any) -> None:
+        self.lock = lock
+
+    def __enter__(self) -> None:
+        if _HELD.get() is not self:
+            self.lock.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        if _HELD.get() is not self:
+            self.lock.release()
+
+    async def __aenter__(self) -> None:
+        if _HELD.get() is not self:
+            await self.lock.acquire()
+
+    async def __aexit__(self, *_: object) -> None:
+        self.__exit__()
 
 
 class _Watch:
