@@ -91,16 +91,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     // A link to the top of the checkout. `cargo package` copies the files behind it.
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
     let public = "epochd/v1/epochd.proto";
+    let batch = "epochd/v1/batch.proto";
     let internal = "epochd/raft/v1/raft.proto";
-    for file in [public, internal] {
+    for file in [public, batch, internal] {
         println!("cargo::rerun-if-changed={}", root.join(file).display());
     }
 
-    let descriptors = protox::compile([public, internal], [&root])?;
+    let descriptors = protox::compile([public, batch, internal], [&root])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     // Reflection serves the public part only.
     let reflected = protox::compile([public], [&root])?;
     std::fs::write(out.join("public.bin"), prost_encode(&reflected))?;
+    let batch = protox::compile([batch], [&root])?;
+    std::fs::write(out.join("batch.bin"), prost_encode(&batch))?;
 
     // JSON mirrors the public messages: same names, unknown fields refused, what is absent is
     // the default (and then refused by the same check as over gRPC).

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
 
 use crate::platform::BOOT_CLOCK;
 use crate::{drills, os};
@@ -51,11 +51,23 @@ pub fn us(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Ticks every `period`. After a pause it does not catch up on the missed ticks.
+/// Ticks at once, and then at each multiple of `period` on the boot clock. So a node's timers fire
+/// together, and waking costs an idle node more than their work. Missed ticks are skipped.
 pub fn ticks(period: Duration) -> Interval {
-    let mut ticks = tokio::time::interval(period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let now = Instant::now();
+    let last = now.checked_sub(since_tick(period)).unwrap_or(now);
+    let mut ticks = tokio::time::interval_at(last, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
+}
+
+/// Sleeps until the next of those [`ticks`].
+pub fn next_tick(period: Duration) -> Sleep {
+    tokio::time::sleep(period - since_tick(period))
+}
+
+fn since_tick(period: Duration) -> Duration {
+    Duration::from_micros(us(boot()).checked_rem(us(period)).unwrap_or(0))
 }
 
 fn read(clock: ClockId) -> Duration {

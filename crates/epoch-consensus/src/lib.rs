@@ -48,6 +48,7 @@ pub use os::{Worker, blocking};
 pub use peers::identity::Sender;
 pub use peers::network::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES, Traffic};
 pub use peers::service::PeerServer;
+pub use peers::streams::PeerStreams;
 pub use protocol::CannotLead;
 pub use protocol::clocks::{ClockAgreement, TimeEstimate};
 pub use protocol::voters::Voters;

@@ -1,6 +1,5 @@
 //! Messages to and from the other nodes.
 
-mod append_stream;
 pub(crate) mod client;
 pub(crate) mod gossip;
 pub(crate) mod identity;
@@ -15,3 +14,4 @@ pub(crate) mod snapshot_fetch;
 pub(crate) mod snapshot_receive;
 mod snapshot_send;
 mod stalled;
+pub(crate) mod streams;

@@ -34,7 +34,7 @@ use self::voters::Voters;
 use self::votes::OwnCampaign;
 use crate::clock::Reading;
 use crate::plant;
-use crate::timing::{ANSWER_VALID_FOR, DEFER_FOR, FLUSH_ASSUMED, QUIET, Timing};
+use crate::timing::{ANSWER_VALID_FOR, DEFER_FOR, FLUSH_ASSUMED, IDLE_PING_AFTER, QUIET, Timing};
 use crate::types::{LogId, decode};
 
 /// One process's part in the protocol. All times are by its boot clock.
@@ -77,6 +77,7 @@ pub(crate) struct Protocol {
 
 #[derive(Debug, Clone, Copy)]
 struct PeerStatus {
+    sent: Duration,
     arrived: Duration,
     /// Its log has more than the first entry. An older node reports a mere vote the same way.
     has_history: bool,
@@ -176,6 +177,7 @@ impl Protocol {
         let last_log_id = answer.last_log_id.as_deref().map(decode);
         let last_log_id: Option<LogId> = last_log_id.and_then(Result::ok);
         let status = PeerStatus {
+            sent,
             arrived,
             has_history: last_log_id > Some(LogId::default())
                 || answer.initialized && answer.flush_us.is_none(),
@@ -192,6 +194,19 @@ impl Protocol {
             last_log_id,
         };
         self.peers.insert(peer, status);
+    }
+
+    /// False if a ping would tell neither node anything new: both have a leader and the same idle
+    /// log, and the last ping is answered.
+    pub(crate) fn is_ping_due(&mut self, peer: NodeId) -> bool {
+        let is_idle = self.has_leader() && self.disk.flushes.is_idle(self.now.boot);
+        let is_settled = |it: &PeerStatus| {
+            self.since(it.sent) < IDLE_PING_AFTER
+                && it.has_leader
+                && !it.quiet
+                && it.last_log_id == self.disk.last_log_id
+        };
+        !(is_idle && self.peers.get(&peer).is_some_and(is_settled))
     }
 
     /// A ping that was sent at `sent` found the peer down: its port is closed, or it is in its quiet

@@ -185,6 +185,8 @@ impl Consensus {
             snapshots: snapshots.clone(),
             dialer: Arc::clone(&config.dialer),
             channels: Arc::default(),
+            appends: Arc::default(),
+            pings: Arc::default(),
             outages: Outages::new(me),
         };
         let raft = Raft::new(me, raft_config(&config)?, peers.clone(), log, machine).await;

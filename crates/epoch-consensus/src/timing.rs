@@ -75,6 +75,10 @@ const _: () = assert!(
 // Pings and elections.
 
 pub(crate) const PING_INTERVAL: Duration = ms(100);
+/// A log is idle after this time without a write. By then, pings have spread its position.
+pub(crate) const LOG_IDLE_AFTER: Duration = ms(1_000);
+/// An idle cluster skips a ping if the last one was sent less than this long ago: every second one.
+pub(crate) const IDLE_PING_AFTER: Duration = ms(150);
 /// A slower ping counts as failed. Above [`ROUND_TRIP_MAX`], so that the status can name a far peer.
 pub(crate) const PING_WITHIN: Duration = ms(900);
 /// A longer gap between two looks at the election timer means that this process was paused.
@@ -89,6 +93,9 @@ pub(crate) const ENDED_AFTER_HANDSHAKES: u32 = 8;
 pub(crate) const LEADER_LIVE: Duration = ms(300);
 /// Callers are directed to a leader for this long after its last accepted message.
 pub(crate) const LEADER_NAMED: Duration = ms(1_000);
+/// Another voter may have received the leader's last message up to a heartbeat later. A candidate
+/// waits at most this long for that, because it asks such a voter again.
+pub(crate) const LEASES_APART: Duration = ms(60);
 /// The time between one voter's campaign and the next one's, on top of two commits: the candidate's
 /// flush, and the voters'.
 pub(crate) const TURN: Duration = ms(100);
@@ -117,7 +124,7 @@ pub struct Timing {
 
 impl Timing {
     /// The default of [`Self::heartbeat_ms`].
-    pub const HEARTBEAT_MS: u64 = 60;
+    pub const HEARTBEAT_MS: u64 = 100;
     /// The default of [`Self::election_min_ms`].
     pub const ELECTION_MS: u64 = 300;
 
@@ -210,7 +217,7 @@ pub const CONNECT_WITHIN: Duration = ms(500);
 /// For the TLS handshake: one round trip, and a moment for the signatures.
 pub const HANDSHAKE_WITHIN: Duration = ms(2_000);
 /// The interval and time-out of HTTP/2 keepalives. A partition breaks a connection silently, and
-/// these detect it.
+/// these detect it. An idle node's own messages are more frequent, so it needs none.
 pub(crate) const KEEPALIVE: (Duration, Duration) = (ms(250), ms(1_000));
 /// The same behind bulk data or thousands of simultaneous waits, where an answer takes longer.
 pub(crate) const BULK_KEEPALIVE: (Duration, Duration) = (ms(500), ms(2_000));

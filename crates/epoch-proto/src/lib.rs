@@ -2,6 +2,7 @@
 //! status codes, and what a node's status means for the cluster's health.
 
 pub mod base64url;
+pub mod batch;
 mod cluster_name;
 mod codec;
 pub mod duration;

@@ -30,6 +30,7 @@ mod metrics;
 mod node;
 mod notices;
 pub mod offline;
+mod pacer;
 pub mod platform;
 mod quotas;
 mod seed;

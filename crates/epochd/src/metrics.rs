@@ -119,6 +119,7 @@ metrics_table! {
         sessions_expired "epochd_sessions_expired_total" "Sessions that expired";
         backups_failed "epochd_backups_failed_total" "Attempts at a scheduled backup that failed";
         certificates "epochd_certificates_total" "Certificates signed";
+        batched_calls "epochd_batched_calls_total" "Calls that arrived on a stream of batches";
         handshakes_failed "epochd_tls_handshakes_failed_total"
             "Connections that were refused in the TLS handshake, or did not finish it";
         issuer_fetches "epochd_issuer_fetches_total" "Attempts to fetch a token issuer's keys";
@@ -286,7 +287,7 @@ impl Metrics {
     }
 
     /// Keeps the histograms' memory bounded on a node that nobody scrapes. Never returns.
-    pub(crate) async fn keep_bounded(&self) {
+    pub(crate) async fn keep_bounded(self) {
         let mut tick = tokio::time::interval(UPKEEP_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -366,7 +367,7 @@ mod tests {
         const ROUNDS: usize = 100;
         let metrics = Metrics::new(1);
         let kept = metrics.clone();
-        tokio::spawn(async move { kept.keep_bounded().await });
+        tokio::spawn(kept.keep_bounded());
         let before = resident_bytes();
         for _ in 0..ROUNDS {
             for _ in 0..VALUES {

@@ -234,6 +234,7 @@ impl Server {
     pub fn client_service(&self) -> anyhow::Result<ClientService> {
         let reflection = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(epoch_proto::PUBLIC_DESCRIPTORS)
+            .register_encoded_file_descriptor_set(epoch_proto::batch::DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .build_v1()?;
         let (reporter, health) = tonic_health::server::health_reporter();
@@ -310,6 +311,6 @@ async fn report_health(node: Arc<Node>, reporter: tonic_health::server::HealthRe
         };
         // The empty name is the server as a whole.
         reporter.set_service_status("", status).await;
-        tokio::time::sleep(INTERVAL).await;
+        crate::clock::next_tick(INTERVAL).await;
     }
 }

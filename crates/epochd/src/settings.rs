@@ -110,7 +110,8 @@ struct TlsArgs {
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tuning {
-    /// Milliseconds between heartbeats. Slow disks and links need no change [default: 60].
+    /// Milliseconds between heartbeats. Slow disks and links need no change [default: 100, or a
+    /// third of a shorter election time-out].
     #[arg(long, env = "EPOCHD_HEARTBEAT_MS", value_name = "MS")]
     heartbeat_ms: Option<u64>,
     /// Shortest election time-out in milliseconds; the longest is twice as long [default: 300].
@@ -286,8 +287,9 @@ impl Tuning {
     }
 
     pub(crate) fn timing(&self) -> Result<Timing, SettingsError> {
-        let heartbeat_ms = self.heartbeat_ms.unwrap_or(Timing::HEARTBEAT_MS);
         let election_ms = self.election_ms.unwrap_or(Timing::ELECTION_MS);
+        let fitting_ms = (election_ms / 3).clamp(60, Timing::HEARTBEAT_MS);
+        let heartbeat_ms = self.heartbeat_ms.unwrap_or(fitting_ms);
         Timing::new(heartbeat_ms, election_ms).map_err(SettingsError)
     }
 }

@@ -67,8 +67,13 @@ impl Traces {
     /// The caller's span, from a request's W3C header.
     pub(crate) fn parent(&self, headers: &HeaderMap) -> Option<Context> {
         let header = self.is_on().then(|| headers.get(PARENT_HEADER))??;
-        let incoming = Incoming(header.to_str().ok()?);
-        Some(TraceContextPropagator::new().extract(&incoming))
+        self.parent_named(header.to_str().ok()?)
+    }
+
+    /// The same from that header's value.
+    pub(crate) fn parent_named(&self, traceparent: &str) -> Option<Context> {
+        self.is_on()
+            .then(|| TraceContextPropagator::new().extract(&Incoming(traceparent)))
     }
 
     /// Names the current span as the parent in a request to another node.

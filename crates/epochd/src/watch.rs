@@ -3,12 +3,17 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use epoch_core::{Cursor, Epoch, Scope};
+use epoch_core::{Cursor, Epoch, Holder, Scope, SessionId};
+use epoch_history::Cause;
 use epoch_machine::{GrantEvent, GrantEventKind};
 use tokio::sync::watch;
 
-/// About 20 MB, and a few seconds of the busiest cluster.
+use crate::clock;
+use crate::pacer::{PAUSE_MAX, Pacer};
+
+/// From 7 to 14 MB without the names, and a few seconds of the busiest cluster.
 const EVENTS_MAX: usize = if cfg!(test) { 8 } else { 100_000 };
 /// The most events that a search looks at: applies wait while it holds the ring's lock.
 const SEARCHED_MAX: usize = 10_000;
@@ -16,6 +21,42 @@ const SEARCHED_MAX: usize = 10_000;
 const BATCH_MAX: usize = 512;
 /// The most bytes of names in one batch: a connection that is not read holds a few batches.
 const BATCH_BYTES_MAX: usize = 64 << 10;
+/// If a node's readers together wake more often than this, each pauses between its reads. Many
+/// watches of a busy prefix would otherwise saturate the node.
+const READ_INTERVAL: Duration = Duration::from_micros(50);
+
+/// What the ring keeps of a [`GrantEvent`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct WatchEvent {
+    pub(crate) cursor: Cursor,
+    pub(crate) time_ms: u64,
+    pub(crate) kind: GrantEventKind,
+    pub(crate) scope: Scope,
+    pub(crate) epoch: Epoch,
+    pub(crate) ended: Option<Epoch>,
+    pub(crate) cause: Option<Cause>,
+    pub(crate) who: Option<Arc<(Holder, SessionId)>>,
+}
+
+impl WatchEvent {
+    /// Consecutive events of one session share its names.
+    pub(crate) fn new(event: GrantEvent, previous: Option<&Self>) -> Self {
+        let previous = previous.and_then(|it| it.who.as_ref());
+        Self {
+            cursor: event.cursor,
+            time_ms: event.time_ms,
+            kind: event.kind,
+            scope: event.scope,
+            epoch: event.epoch,
+            ended: event.ended,
+            cause: event.cause,
+            who: event.who.map(|who| match previous {
+                Some(same) if same.1 == who.1 => Arc::clone(same),
+                _ => Arc::new(who),
+            }),
+        }
+    }
+}
 
 /// The scopes that a watch covers.
 #[derive(Debug, Clone)]
@@ -26,7 +67,7 @@ pub(crate) enum WatchFilter {
 }
 
 impl WatchFilter {
-    fn matches(&self, event: &GrantEvent) -> bool {
+    fn matches(&self, event: &WatchEvent) -> bool {
         match self {
             Self::Scope(scope) => event.scope == *scope,
             Self::Prefix(prefix) => event.scope.as_str().starts_with(prefix.as_str()),
@@ -52,11 +93,12 @@ pub(crate) struct Watches {
 #[derive(Debug, Default)]
 struct EventRing {
     /// Sorted by cursor.
-    events: VecDeque<Arc<GrantEvent>>,
+    events: VecDeque<WatchEvent>,
     /// The ring has every event after this cursor.
     before: Cursor,
     /// The last log index that was published or skipped.
     applied: u64,
+    reads: Pacer,
 }
 
 impl Watches {
@@ -68,9 +110,13 @@ impl Watches {
     pub(crate) fn publish(&self, index: u64, events: Vec<GrantEvent>) {
         let mut ring = self.ring();
         ring.applied = index;
+        // Reserved once: growing would leave the smaller buffers resident. Unused pages are not.
+        let room = EVENTS_MAX + 1 - ring.events.len();
+        ring.events.reserve_exact(room);
         let latest = events.last().map(|event| event.cursor);
         for event in events {
-            ring.events.push_back(Arc::new(event));
+            let event = WatchEvent::new(event, ring.events.back());
+            ring.events.push_back(event);
             if ring.events.len() > EVENTS_MAX
                 && let Some(gone) = ring.events.pop_front()
             {
@@ -117,7 +163,7 @@ impl Watches {
         index: u64,
         limit: usize,
         wanted: impl Fn(&Scope) -> bool,
-    ) -> Vec<Arc<GrantEvent>> {
+    ) -> Vec<WatchEvent> {
         let ring = self.ring();
         let searched = ring.events.iter().rev().take(SEARCHED_MAX);
         let found = searched.filter(|event| event.cursor.index <= index && wanted(&event.scope));
@@ -157,7 +203,7 @@ pub(crate) struct WatchReader {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WatchBatch {
     /// In order; empty if no watched scope has changed.
-    pub(crate) events: Vec<Arc<GrantEvent>>,
+    pub(crate) events: Vec<WatchEvent>,
     /// All events up to here have been read.
     pub(crate) cursor: Cursor,
     /// Whether the batch was cut at its size limit.
@@ -196,7 +242,7 @@ impl WatchReader {
             }
             if self.filter.matches(event) {
                 bytes += name_bytes(event);
-                batch.events.push(Arc::clone(event));
+                batch.events.push(event.clone());
             }
         }
         drop(ring);
@@ -204,8 +250,17 @@ impl WatchReader {
         Ok(batch)
     }
 
-    /// Waits until the ring has an event after this reader's cursor.
+    /// Waits until the ring has an event after this reader's cursor. On a busy node, lets events
+    /// gather first.
     pub(crate) async fn changed(&mut self) {
+        let pause = self
+            .watches
+            .ring()
+            .reads
+            .count(READ_INTERVAL, clock::boot());
+        if !pause.is_zero() {
+            tokio::time::sleep(PAUSE_MAX).await;
+        }
         let after = self.after;
         // This cannot fail: `self.watches` keeps the sender alive.
         let more = self.latest.wait_for(|latest| *latest > after);
@@ -213,8 +268,11 @@ impl WatchReader {
     }
 }
 
-fn name_bytes(event: &GrantEvent) -> usize {
-    let holder = event.who.as_ref().map(|(holder, _)| holder.as_str().len());
+fn name_bytes(event: &WatchEvent) -> usize {
+    let holder = event
+        .who
+        .as_deref()
+        .map(|(holder, _)| holder.as_str().len());
     event.scope.as_str().len() + holder.unwrap_or_default()
 }
 
@@ -242,7 +300,7 @@ pub(crate) mod tests {
     const ALL: WatchFilter = WatchFilter::Prefix(String::new());
 
     fn read(reader: &mut WatchReader) -> Vec<(u64, u32)> {
-        let cursor = |event: &Arc<GrantEvent>| (event.cursor.index, event.cursor.offset);
+        let cursor = |event: &WatchEvent| (event.cursor.index, event.cursor.offset);
         reader.read().unwrap().events.iter().map(cursor).collect()
     }
 

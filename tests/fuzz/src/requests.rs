@@ -74,10 +74,14 @@ impl LoneNode {
                 .clone()
                 .respond(request.map(tonic::body::Body::new));
             let (parts, body) = answering.await.into_parts();
-            let mut frames = Body::new(body).into_data_stream();
+            let mut frames = Body::new(body).into_data_stream().fuse();
             let mut body = Vec::new();
-            while let Some(Some(Ok(frame))) = frames.next().now_or_never() {
-                body.extend_from_slice(&frame);
+            // Batched calls run in tasks, which start at the first poll.
+            for _ in 0..4 {
+                while let Some(Some(Ok(frame))) = frames.next().now_or_never() {
+                    body.extend_from_slice(&frame);
+                }
+                tokio::task::yield_now().await;
             }
             (Response::from_parts(parts, ()), body)
         })

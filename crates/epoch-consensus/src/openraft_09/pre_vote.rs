@@ -1,8 +1,9 @@
 //! Starts a campaign when the protocol says so. openraft's election timer is off, and pings stand in
 //! for a pre-vote.
 
-use crate::Consensus;
 use crate::protocol::election::Campaign;
+use crate::timing::PING_INTERVAL;
+use crate::{Consensus, clock};
 
 impl Consensus {
     /// Never returns.
@@ -22,7 +23,10 @@ impl Consensus {
                 Campaign::AskPeers => self.refresh_statuses(),
                 Campaign::Wait => {}
             }
-            tokio::time::sleep(pause).await;
+            match pause {
+                PING_INTERVAL => clock::next_tick(pause).await,
+                _ => tokio::time::sleep(pause).await,
+            }
         }
     }
 }

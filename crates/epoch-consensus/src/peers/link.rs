@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::peers::append_stream::AppendStream;
 use crate::peers::network::{PEER_MESSAGE_BYTES_MAX, Peers, Traffic};
 use crate::protocol::Forbidden;
 use crate::protocol::rollback::UntrustedPeer;
@@ -81,7 +80,6 @@ pub(crate) struct PeerLink {
     pub(crate) peers: Peers,
     pub(crate) target: NodeId,
     address: String,
-    stream: AppendStream,
 }
 
 impl PeerLink {
@@ -90,7 +88,6 @@ impl PeerLink {
             peers,
             target,
             address,
-            stream: AppendStream::default(),
         }
     }
 
@@ -155,11 +152,18 @@ impl PeerLink {
         let (request, sent) = (&request, clock::boot());
         let leadership = self.leadership_of(&request.vote)?;
         let append = |mut client: PeerServiceClient<_>, envelope: Envelope| async move {
-            // Heartbeats have many senders, and bulk data has its own connection.
-            match request.entries.is_empty() || envelope.body.len() > QUICK_BYTES_MAX {
-                true => Ok(Box::pin(client.append(envelope)).await?.into_inner()),
-                false => self.stream.send(client, envelope).await,
+            // Bulk data has its own connection.
+            if envelope.body.len() > QUICK_BYTES_MAX {
+                return Ok(Box::pin(client.append(envelope)).await?.into_inner());
             }
+            let sending = self.peers.appends.send(
+                (self.target, &self.address),
+                client,
+                envelope,
+                async |mut client, all| client.append_stream(all).await,
+                async |mut client, one| client.append(one).await,
+            );
+            sending.await
         };
         let (response, process) = self.call(request, append).await?;
         // Before openraft counts it.

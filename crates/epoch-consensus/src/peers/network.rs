@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use epoch_core::NodeId;
+use epoch_proto::raft::{Envelope, PingRequest, PingResponse, Reply};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::Dialer;
@@ -13,6 +14,7 @@ use crate::peers::identity::NodeIdentity;
 use crate::peers::outages::Outages;
 use crate::peers::progress::Progress;
 use crate::peers::reports::Reports;
+use crate::peers::streams::PeerStreams;
 use crate::shared_protocol::SharedProtocol;
 use crate::storage::log_status::LogStatus;
 use crate::storage::snapshots::SnapshotStore;
@@ -82,6 +84,8 @@ pub(crate) struct Peers {
     pub(crate) snapshots: SnapshotStore,
     pub(crate) dialer: Arc<dyn Dialer>,
     pub(crate) channels: Arc<Mutex<Channels>>,
+    pub(crate) appends: Arc<PeerStreams<Envelope, Reply>>,
+    pub(crate) pings: Arc<PeerStreams<PingRequest, PingResponse>>,
     pub(crate) outages: Outages,
 }
 

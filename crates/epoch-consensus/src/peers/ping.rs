@@ -24,6 +24,9 @@ impl Consensus {
             tick.tick().await;
             self.refresh_protocol();
             for (peer, member) in self.other_members() {
+                if !self.protocol().is_ping_due(peer) {
+                    continue;
+                }
                 let this = self.clone();
                 tokio::spawn(async move { this.ping(peer, &member.addresses.peer).await });
             }
@@ -68,21 +71,27 @@ impl Consensus {
     ) -> Result<(), PingFailure> {
         let channel = self.channel(node, address, Traffic::Peer);
         let channel = channel.map_err(|error| PingFailure::Unreachable(error_chain(&error)))?;
-        let mut client = PeerServiceClient::new(channel);
+        let client = PeerServiceClient::new(channel);
         let request = PingRequest {
             envelope: Some(self.envelope(node)),
             introduction,
         };
         let sent = clock::boot();
-        let answer = tokio::time::timeout(PING_WITHIN, client.ping(request)).await;
+        let pinging = self.peers.pings.send(
+            (node, address),
+            client,
+            request,
+            async |mut client, all| client.ping_stream(all).await,
+            async |mut client, one| client.ping(one).await,
+        );
+        let answer = tokio::time::timeout(PING_WITHIN, pinging).await;
         let late = |_elapsed| PingFailure::Unreachable(format!("no answer within {PING_WITHIN:?}"));
         let answer = answer.map_err(late)?.inspect_err(|status| {
             if is_port_closed(status) {
                 self.protocol().on_down(node, sent);
             }
         });
-        let answer = answer.map_err(|status| failure(&status, &*self.peers.dialer));
-        let answer = answer?.into_inner();
+        let answer = answer.map_err(|status| failure(&status, &*self.peers.dialer))?;
         if answer.node != node {
             let why = format!("it answers as node {}", answer.node);
             return Err(PingFailure::Refused(why));

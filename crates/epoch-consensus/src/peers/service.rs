@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::fmt::Display;
+use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -13,8 +14,8 @@ use epoch_proto::raft::{
     Envelope, HandOverRequest, HandOverResponse, PingRequest, PingResponse, Reply, SnapshotChunk,
     SnapshotPart, SnapshotProgress, snapshot_part,
 };
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,7 +28,7 @@ use crate::peers::snapshot_receive::receive;
 use crate::peers::snapshot_send;
 use crate::protocol::rollback::UntrustedPeer;
 use crate::types::{self, LogId, ProcessId, RaftSnapshotMeta, Vote, without_own_leadership};
-use crate::{Consensus, PEER_MESSAGE_BYTES_MAX, plant};
+use crate::{Consensus, PEER_MESSAGE_BYTES_MAX, Sender, plant};
 
 pub(crate) type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
 type RpcResponse<T> = Result<Response<T>, Status>;
@@ -44,6 +45,31 @@ impl Consensus {
             return Err(Status::permission_denied(why));
         }
         Ok(())
+    }
+
+    /// Serves one of a peer's [`PeerStreams`](crate::PeerStreams), until this node stops.
+    pub fn answer_each<Req: Send + 'static, Res, Answering>(
+        &self,
+        request: Request<Streaming<Req>>,
+        answer: impl Fn(Arc<Request<()>>, Req) -> Answering + Send + 'static,
+    ) -> Response<BoxStream<'static, Result<Res, Status>>>
+    where
+        Answering: Future<Output = Result<Res, Status>> + Send + 'static,
+    {
+        let (call, requests) = split(request);
+        let sender = call.extensions().get::<Sender>().map(|sender| sender.0);
+        let (this, call) = (self.clone(), Arc::new(call));
+        let requests = requests.take_until(self.stopped.clone().cancelled_owned());
+        let admitted = requests.map(move |request| {
+            // The listener checks this only when the stream begins.
+            sender.map_or(Ok(()), |sender| this.check_not_removed(sender))?;
+            request
+        });
+        Response::new(
+            admitted
+                .and_then(move |it| answer(Arc::clone(&call), it))
+                .boxed(),
+        )
     }
 
     /// The service for the peer listener.
@@ -148,6 +174,11 @@ impl PeerServer {
         self.reply(&response).map(Response::into_inner)
     }
 
+    fn take_ping(&self, call: &Request<()>, ping: &PingRequest) -> Result<PingResponse, Status> {
+        let envelope = self.0.identity.check_from(call, &ping.envelope)?;
+        self.0.answer_ping(envelope, ping.introduction.as_ref())
+    }
+
     fn reply(&self, value: &impl Serialize) -> RpcResponse<Reply> {
         Ok(Response::new(Reply {
             body: encode(value)?,
@@ -170,19 +201,11 @@ impl PeerService for PeerServer {
         &self,
         request: Request<Streaming<Envelope>>,
     ) -> RpcResponse<Self::AppendStreamStream> {
-        let (call, appends) = split(request);
-        let shared = Arc::new((self.clone(), call));
-        let appends = appends.take_until(self.0.stopped.clone().cancelled_owned());
-        let replies = appends.then(move |envelope| {
-            let shared = Arc::clone(&shared);
-            async move {
-                let ((this, call), envelope) = (&*shared, envelope?);
-                // The listener checks this only when the stream begins.
-                this.0.check_not_removed(envelope.from)?;
-                this.take_append(call, &envelope).await
-            }
-        });
-        Ok(Response::new(replies.boxed()))
+        let this = Arc::new(self.clone());
+        Ok(self.0.answer_each(request, move |call, envelope| {
+            let this = Arc::clone(&this);
+            async move { this.take_append(&call, &envelope).await }
+        }))
     }
 
     async fn vote(&self, request: Request<Envelope>) -> RpcResponse<Reply> {
@@ -261,10 +284,20 @@ impl PeerService for PeerServer {
     }
 
     async fn ping(&self, request: Request<PingRequest>) -> RpcResponse<PingResponse> {
-        let ping = request.get_ref();
-        let envelope = self.0.identity.check_from(&request, &ping.envelope)?;
-        let answer = self.0.answer_ping(envelope, ping.introduction.as_ref());
-        answer.map(Response::new)
+        let (call, ping) = split(request);
+        self.take_ping(&call, &ping).map(Response::new)
+    }
+
+    type PingStreamStream = BoxStream<'static, Result<PingResponse, Status>>;
+
+    async fn ping_stream(
+        &self,
+        request: Request<Streaming<PingRequest>>,
+    ) -> RpcResponse<Self::PingStreamStream> {
+        let this = self.clone();
+        Ok(self.0.answer_each(request, move |call, ping| {
+            ready(this.take_ping(&call, &ping))
+        }))
     }
 }
 

@@ -17,7 +17,7 @@ impl Consensus {
     pub(crate) async fn watch_followers(&self) {
         let (node, mut lags) = (self.identity.me, BTreeMap::new());
         loop {
-            tokio::time::sleep(UPKEEP_INTERVAL).await;
+            clock::next_tick(UPKEEP_INTERVAL).await;
             let stalled = self.stalled(&mut lags);
             let known = std::mem::replace(&mut self.peers.reports.lock().stalled, stalled.clone());
             for follower in stalled.iter().filter(|it| !known.contains(it)) {

@@ -10,7 +10,9 @@ use epoch_machine::Leadership;
 
 use super::Protocol;
 use super::clocks::ClockAgreement;
-use crate::timing::{ASK_INTERVAL, DEFER_FOR, DOUBLINGS_MAX, PAUSE_MIN, PING_INTERVAL, TURN};
+use crate::timing::{
+    ASK_INTERVAL, DEFER_FOR, DOUBLINGS_MAX, LEASES_APART, PAUSE_MIN, PING_INTERVAL, TURN,
+};
 
 /// From when this node's election timer counts, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,8 +124,9 @@ impl Protocol {
         let first = match self.vacancy {
             Vacancy::Start => self.quiet_until,
             Vacancy::Silence(since) if self.is_leader_down() => since + self.lease(),
-            // Another voter may have received the leader's last message up to one heartbeat later.
-            Vacancy::Silence(since) => since + self.lease() + self.timing.heartbeat(),
+            Vacancy::Silence(since) => {
+                since + self.lease() + LEASES_APART.min(self.timing.heartbeat())
+            }
             Vacancy::Election(begun) => {
                 let doublings = self.campaigns.saturating_sub(1).min(DOUBLINGS_MAX);
                 let time_out = self.timing.election().saturating_mul(1 << doublings);

@@ -8,7 +8,8 @@ use epoch_proto::health::FLUSH_MS_MAX;
 
 use super::Protocol;
 use crate::timing::{
-    COMMIT_TIME_MAX, COMMITS_ALLOWED, FLUSH_ASSUMED, FLUSH_COUNTS_FOR, FLUSH_SHOWN_AFTER, SLOW_DISK,
+    COMMIT_TIME_MAX, COMMITS_ALLOWED, FLUSH_ASSUMED, FLUSH_COUNTS_FOR, FLUSH_SHOWN_AFTER,
+    LOG_IDLE_AFTER, SLOW_DISK,
 };
 use crate::types::LogId;
 
@@ -65,6 +66,10 @@ impl Flushes {
 
     pub(super) fn is_running(&self) -> bool {
         self.unfinished > 0
+    }
+
+    pub(super) fn is_idle(&self, now: Duration) -> bool {
+        !self.is_running() && now >= self.since + LOG_IDLE_AFTER
     }
 
     /// How long a flush takes at `now`. This rises at once, even before a slow flush has ended.

@@ -4,7 +4,9 @@ use super::election::Campaign;
 use super::*;
 use crate::clock;
 use crate::test_node::{log_id, ms, new_detector};
-use crate::timing::{LEADER_LIVE, SILENCE_AFTER, TURN, VOTE_COUNTS_FOR, VOTES_APART_MAX};
+use crate::timing::{
+    LEADER_LIVE, LEASES_APART, SILENCE_AFTER, TURN, VOTE_COUNTS_FOR, VOTES_APART_MAX,
+};
 use crate::types::{DiskPosition, encode};
 
 const TERM_1: Leadership = Leadership { term: 1, node: 1 };
@@ -253,7 +255,7 @@ fn voters_campaign_in_turn_and_sooner_if_the_leader_is_down() {
         node.follows(2);
         node.campaigns_after(change)
     };
-    let lease = Timing::default().lease() + Timing::default().heartbeat();
+    let lease = Timing::default().lease() + LEASES_APART;
     assert_eq!(turn_of(1, |_| ()), lease);
     assert_eq!(turn_of(3, |_| ()), lease + TURN * 2);
     assert_eq!(turn_of(1, |it| it.quiet = it.node == 2), LEADER_LIVE);
@@ -406,4 +408,27 @@ fn a_leader_that_has_resigned_is_no_longer_reported() {
     node.follows(3);
     assert!(!node.on_resignation(Leadership { term: 1, node: 2 }));
     assert!(node.has_leader());
+}
+
+#[test]
+fn only_an_idle_cluster_with_a_leader_skips_a_ping_and_never_two() {
+    let settled = || {
+        let mut node = voter(2);
+        node.follows(1);
+        node.hears(3, |it| it.has_leader = true);
+        node.wait(ms(100));
+        node
+    };
+    assert!(!settled().is_ping_due(3));
+    let changes: [fn(&mut Protocol); 4] = [
+        |node| node.wait(ms(100)),
+        |node| node.flushes_in(ms(1)),
+        |node| node.hears(3, |it| it.has_leader = false),
+        |node| node.disk.last_log_id = Some(LogId::default()),
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let mut node = settled();
+        change(&mut node);
+        assert!(node.is_ping_due(3), "change {number}");
+    }
 }

@@ -26,7 +26,7 @@ impl Retention {
     /// Never returns.
     pub(crate) async fn run(self) {
         loop {
-            tokio::time::sleep(UPKEEP_INTERVAL).await;
+            crate::clock::next_tick(UPKEEP_INTERVAL).await;
             self.check().await;
         }
     }

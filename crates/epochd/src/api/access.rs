@@ -129,6 +129,12 @@ impl Api {
         checked.map_err(|denial| self.record(denial, rpc, target))
     }
 
+    /// Whether the permission check would pass. Nothing is counted or audited.
+    pub(super) fn is_permitted(&self, rpc: Rpc, target: AccessTarget<'_>) -> bool {
+        self.check_permission(&self.node.state.read(), rpc, target)
+            .is_ok()
+    }
+
     fn check_permission(
         &self,
         state: &State,

@@ -10,6 +10,7 @@ use epoch_machine::{
 use epoch_proto::v1;
 
 use super::access::AccessTarget;
+use super::batches::send_alone;
 use super::{Api, ApiError, Result, certify, parse, position, rpcs, unexpected};
 use crate::node::{Attached, Urgency};
 
@@ -25,8 +26,12 @@ impl Api {
         if let Some(leader) = self.remote_leader(Duration::from_millis(wait.ms()))? {
             return match wait.ms() {
                 0 => leader.forward(request).await,
+                _ if self.is_batched => Err(may_queue()),
                 _ => Box::pin(self.unless_stopping(leader.forward(request))).await,
             };
+        }
+        if self.is_batched && wait.ms() > 0 && !self.may_batch_wait(&scope) {
+            return Err(may_queue());
         }
         self.admit_in(&session, rpcs::ACQUIRE, AccessTarget::Scope(&scope))?;
         self.node.check_signer_reachable()?;
@@ -62,6 +67,8 @@ impl Api {
                 // The grant timed out unclaimed and is being released. Propose again to learn the
                 // outcome.
                 Outcome::Granted { .. } => {}
+                // The wait keeps its place for the single call.
+                Outcome::Waiting if self.is_batched => return Err(may_queue()),
                 Outcome::Waiting => {
                     let wait = self.wait_in_queue(&scope, &session, request_id, &terms, wait);
                     let grant = Box::pin(self.unless_stopping(wait)).await?;
@@ -223,4 +230,8 @@ impl Api {
             other => Err(unexpected(&other)),
         }
     }
+}
+
+fn may_queue() -> ApiError {
+    send_alone("this acquire may have to wait")
 }

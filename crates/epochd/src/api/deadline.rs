@@ -70,9 +70,13 @@ async fn run(within: Option<Duration>, call: &mut Call) -> Option<Response> {
     Some(response)
 }
 
-fn expired(is_grpc: bool) -> Response {
+pub(super) fn exceeded() -> Status {
     let why = "the call's deadline has passed; the outcome is unknown: retry with the same ids";
-    let mut response = Status::deadline_exceeded(why).into_http();
+    Status::deadline_exceeded(why)
+}
+
+fn expired(is_grpc: bool) -> Response {
+    let mut response = exceeded().into_http();
     if !is_grpc {
         *response.status_mut() = StatusCode::GATEWAY_TIMEOUT;
     }

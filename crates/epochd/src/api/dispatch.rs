@@ -171,6 +171,7 @@ async fn answer_client(
         connection,
         large_reply: large_reply.clone(),
         keeps_wait_deadline: false,
+        is_batched: false,
     };
     if let Some(refusal) = api.missing_key() {
         Box::pin(api.look_for_key(refusal)).await;

@@ -63,6 +63,10 @@ impl ApiError {
         Self::new(Reason::NoLeader, "this node does not lead any more")
     }
 
+    pub(super) fn stopping() -> Self {
+        Self::new(Reason::NoLeader, "this node is stopping")
+    }
+
     pub(super) fn unread_replies() -> Self {
         Self::new(Reason::Overloaded, "too many long answers wait to be read")
     }

@@ -2,12 +2,13 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use epoch_core::{GrantsDigest, Reason, SessionId};
 use epoch_machine::{CommandError, Leadership, SessionKey, State};
 use epoch_proto::{duration, v1};
-use futures::stream::{self, StreamExt as _};
+use futures::stream::{self, Stream, StreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::access::{AccessTarget, check_session_owner};
@@ -35,9 +36,7 @@ impl Api {
         let (subscription, notices) = self.node.notices.subscribe();
         let (api, subscription) = (self.clone(), Arc::new(subscription));
         // Replies keep the order of the requests. A follower that forwards relies on that.
-        let replies = requests
-            .map(|received| received.map(Keepalive::try_from))
-            .ready_chunks(BATCH_MAX)
+        let replies = in_batches(requests.map(|received| received.map(Keepalive::try_from)))
             .map(move |batch| api.clone().stream_replies(batch, Arc::clone(&subscription)))
             .buffered(BATCHES_IN_FLIGHT_MAX)
             .flat_map(stream::iter);
@@ -164,6 +163,20 @@ impl Api {
             });
         replies.collect()
     }
+}
+
+/// Like `ready_chunks`, which allocates a full batch for each lone item.
+fn in_batches<T>(items: impl Stream<Item = T> + Unpin) -> impl Stream<Item = Vec<T>> {
+    let mut items = items.fuse();
+    stream::poll_fn(move |context| {
+        let mut batch = Vec::from_iter(std::task::ready!(items.poll_next_unpin(context)));
+        while batch.len() < BATCH_MAX
+            && let Poll::Ready(Some(item)) = items.poll_next_unpin(context)
+        {
+            batch.push(item);
+        }
+        Poll::Ready((!batch.is_empty()).then_some(batch))
+    })
 }
 
 /// Every keepalive gets a reply, so this would be a bug.

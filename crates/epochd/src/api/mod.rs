@@ -20,6 +20,7 @@ macro_rules! forward_unless_leader {
 
 mod access;
 mod acquire;
+mod batches;
 mod body;
 mod certify;
 mod cluster;
@@ -53,6 +54,7 @@ mod ui;
 mod watches;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::http::Extensions;
 use epoch_core::{Position, Reason};
@@ -85,6 +87,8 @@ struct Api {
     /// Whether an acquire leaves its wait's deadline as it is. Set if the node itself makes the
     /// caller retry, as behind a proxy: the wait would otherwise never time out.
     keeps_wait_deadline: bool,
+    /// Whether the call came on a stream of [`batches`].
+    is_batched: bool,
 }
 
 impl Api {
@@ -96,6 +100,7 @@ impl Api {
             connection: None,
             large_reply: LargeReply::default(),
             keeps_wait_deadline: false,
+            is_batched: false,
         }
     }
 
@@ -135,6 +140,10 @@ impl Api {
     }
 
     async fn propose_with(&self, command: Command, urgency: Urgency) -> Result<Outcome> {
+        if let Some(connection) = &self.connection {
+            connection.share.count_command();
+        }
+        self.node.commands.fetch_add(1, Ordering::Relaxed);
         let proposing = self.node.proposer.propose(command, urgency);
         match self.step("commit", proposing).await? {
             Outcome::Refused(refusal) => Err(refusal.into()),
@@ -154,7 +163,7 @@ impl Api {
     /// as the node's failure, and avoids the node after its restart.
     async fn unless_stopping<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         let ended = self.node.stopping.run_until_cancelled(call).await;
-        ended.unwrap_or_else(|| Err(ApiError::new(Reason::NoLeader, "this node is stopping")))
+        ended.unwrap_or_else(|| Err(ApiError::stopping()))
     }
 
     fn count_refusal<T>(&self, result: Result<T>) -> Result<T> {

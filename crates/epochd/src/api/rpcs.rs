@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use axum::Router;
 use axum::routing::{delete, get, post, put};
 use epoch_machine::Verb::{Acquire, Operate, Read, Revoke};
+use epoch_proto::batch;
 use epoch_proto::v1::*;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -97,6 +98,10 @@ macro_rules! rpcs {
                     let server = $server_mod::$server::new(api);
                     server.max_decoding_message_size(MESSAGE_BYTES_MAX).call(request)
                 }),)*
+                batch_service_server::SERVICE_NAME => Some(|api, request| {
+                    let server = batch_service_server::BatchServiceServer::new(api);
+                    server.max_decoding_message_size(batch::MESSAGE_BYTES_MAX).call(request)
+                }),
                 _ => None,
             }
         }

@@ -1,24 +1,22 @@
 //! The Watch RPC: a stream of events from this node's own ring. Any node serves it, because what a
 //! node has applied is committed.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use epoch_core::Reason;
-use epoch_machine::GrantEvent;
 use epoch_proto::v1;
 use futures::{Stream, TryStreamExt as _};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::access::AccessTarget;
 use super::{Api, ApiError, ReplyStream, Result, parse, rpcs};
 use crate::quotas::QuotaPermit;
-use crate::watch::{WatchFilter, WatchReader};
+use crate::watch::{WatchEvent, WatchFilter, WatchReader};
 
 /// How often an idle watch reports its cursor.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The least time between two replies. Events are batched meanwhile, so that many watches of a busy
-/// prefix do not saturate the node.
-const PACE: Duration = Duration::from_millis(20);
 /// How long a node without a leader keeps its watches. It may be partitioned, so its clients should
 /// try another node.
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
@@ -30,8 +28,11 @@ const AHEAD_MAX: Duration = Duration::from_secs(10);
 struct WatchCall {
     api: Api,
     reader: WatchReader,
-    /// The earliest time of the next reply; `None` before the first.
-    not_before: Option<Instant>,
+    /// Whether the next reply waits for no event.
+    is_due: bool,
+    /// These two last as long as the watch: registering them costs more than a reply.
+    progress: Pin<Box<Sleep>>,
+    stopping: Pin<Box<WaitForCancellationFutureOwned>>,
     leaderless_since: Option<Instant>,
     ahead_since: Option<Instant>,
     _permit: QuotaPermit,
@@ -58,19 +59,23 @@ impl Api {
         let call = WatchCall {
             api: self.clone(),
             reader: self.node.watches.watch(filter, after),
-            not_before: None,
+            is_due: true,
+            progress: Box::pin(sleep(PROGRESS_INTERVAL)),
+            stopping: Box::pin(self.node.stopping.clone().cancelled_owned()),
             leaderless_since: None,
             ahead_since: None,
             _permit: permit,
         };
-        Ok(futures::stream::unfold(Some(call), |call| async {
-            let mut call = call?;
-            let api = call.api.clone();
-            let reply = api.unless_stopping(call.next_reply()).await;
-            let reply = call.api.count_refusal(reply);
-            let call = reply.is_ok().then_some(call);
-            Some((reply, call))
-        }))
+        Ok(futures::stream::unfold(
+            Some(Box::new(call)),
+            |call| async {
+                let mut call = call?;
+                let reply = call.next_reply().await;
+                let reply = call.api.count_refusal(reply);
+                let call = reply.is_ok().then_some(call);
+                Some((reply, call))
+            },
+        ))
     }
 
     pub(super) async fn watch_stream(
@@ -102,16 +107,23 @@ pub(super) fn target(filter: &WatchFilter) -> AccessTarget<'_> {
 impl WatchCall {
     /// The first reply waits for no event, and gives the cursor at which the watch begins.
     async fn next_reply(&mut self) -> Result<v1::WatchResponse> {
-        let until = Instant::now() + PROGRESS_INTERVAL;
-        if let Some(not_before) = self.not_before {
-            tokio::time::sleep_until(not_before).await;
-        }
+        self.progress
+            .as_mut()
+            .reset(Instant::now() + PROGRESS_INTERVAL);
         loop {
+            tokio::select! {
+                biased;
+                () = &mut self.stopping => return Err(ApiError::stopping()),
+                () = std::future::ready(()), if self.is_due => {}
+                () = &mut self.progress => self.is_due = true,
+                () = self.reader.changed() => {}
+            }
             let batch = self.reader.read();
             let batch = batch.map_err(|gone| ApiError::new(Reason::WatchCompacted, gone))?;
             // The permission may have been revoked meanwhile, or the token may have expired.
             self.api.readmit(rpcs::WATCH, target(&self.reader.filter))?;
-            let is_leaderless = self.api.node.leader().is_err();
+            // New events show that there is a leader.
+            let is_leaderless = batch.events.is_empty() && self.api.node.leader().is_err();
             if duration_of(is_leaderless, &mut self.leaderless_since) > LEADERLESS_MAX {
                 return Err(ApiError::new(
                     Reason::NoLeader,
@@ -122,16 +134,13 @@ impl WatchCall {
                 let why = "this cursor is beyond the end of the log";
                 return Err(ApiError::new(Reason::WatchCompacted, why));
             }
-            let now = Instant::now();
-            if self.not_before.is_none() || !batch.events.is_empty() || now >= until {
-                self.not_before = Some(if batch.more { now } else { now + PACE });
+            if self.is_due || !batch.events.is_empty() {
+                self.is_due = batch.more;
                 return Ok(v1::WatchResponse {
-                    events: batch.events.iter().map(|event| message(event)).collect(),
+                    events: batch.events.iter().map(message).collect(),
                     cursor: batch.cursor.to_string(),
                 });
             }
-            // After a time-out, the next round reports the cursor.
-            let _ = tokio::time::timeout_at(until, self.reader.changed()).await;
         }
     }
 }
@@ -142,8 +151,8 @@ fn duration_of(condition: bool, since: &mut Option<Instant>) -> Duration {
     since.map_or(Duration::ZERO, |since| since.elapsed())
 }
 
-fn message(event: &GrantEvent) -> v1::Event {
-    let who = event.who.as_ref();
+fn message(event: &WatchEvent) -> v1::Event {
+    let who = event.who.as_deref();
     v1::Event {
         kind: event.kind.as_str().to_owned(),
         scope: event.scope.to_string(),

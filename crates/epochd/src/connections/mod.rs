@@ -9,6 +9,7 @@
 //! - [`mod@serve`]: HTTP on each connection. [`coalesce`] joins its writes.
 //! - [`budget`]: how many sockets each listener may have.
 //! - [`table`]: which connections are open, and which to close.
+//! - [`share`]: how many of a connection's batched calls run at once.
 //! - [`large_reply`]: limits on replies that take much memory.
 //! - [`reply_body`]: holding a request's reservations until its reply is sent.
 
@@ -17,6 +18,7 @@ mod coalesce;
 mod large_reply;
 mod reply_body;
 mod serve;
+mod share;
 mod table;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +27,7 @@ use std::time::Duration;
 
 use epoch_core::Principal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::budget::FileBudget;
@@ -33,6 +35,8 @@ pub(crate) use self::coalesce::Coalescing;
 pub(crate) use self::large_reply::LargeReply;
 pub(crate) use self::reply_body::ReplyBody;
 pub(crate) use self::serve::{Http2Limits, serve};
+use self::share::Share;
+pub(crate) use self::share::{Participant, WriteLoad};
 use self::table::ConnectionTable;
 pub(crate) use self::table::Evicted;
 use crate::metrics::ConnectionMetrics;
@@ -88,6 +92,7 @@ impl Connections {
             connections: Arc::clone(self),
             proven: AtomicBool::new(false),
             large_replies: Arc::new(Semaphore::new(large_reply::PER_CONNECTION_MAX)),
+            share: Arc::default(),
             closing: slot.closing,
         });
         (
@@ -101,8 +106,7 @@ impl Connections {
 
     /// Closes idle unproven connections. Never returns.
     pub(crate) async fn sweep(&self) {
-        let mut ticks = tokio::time::interval(SWEEP_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = crate::clock::ticks(SWEEP_INTERVAL);
         loop {
             ticks.tick().await;
             let closed = self.update(|table| table.close_idle(Instant::now()));
@@ -140,6 +144,7 @@ pub(crate) struct ConnectionHandle {
     /// A copy of the table's state, so that requests on proven connections take no lock.
     proven: AtomicBool,
     large_replies: Arc<Semaphore>,
+    pub(crate) share: Arc<Share>,
     /// Cancelled when the connection must close.
     pub(crate) closing: CancellationToken,
 }

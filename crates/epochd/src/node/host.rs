@@ -45,7 +45,7 @@ impl Host for NodeHost {
         #[cfg(test)]
         crate::simulation::observe(&events);
         self.notices.publish(&events);
-        let mut grants = Vec::new();
+        let mut grants = Vec::with_capacity(events.len());
         for event in events {
             if !is_replay {
                 self.count(&event);

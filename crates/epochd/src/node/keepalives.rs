@@ -11,11 +11,16 @@ use super::leadership_checks::{CheckError, CheckSender, LeadershipChecks, QUEUE_
 use super::note_sequence::SentNotes;
 use super::renewal_service;
 use super::renewals::{RenewalTimes, SILENCE_MAX};
+use crate::clock;
+use crate::pacer::Pacer;
 
-/// Keepalives that arrive within this time share a check.
-const INTERVAL: Duration = Duration::from_millis(100);
+/// Under a steady load, keepalives that arrive within this time share a check.
+const INTERVAL: Duration = Duration::from_millis(20);
+/// This many cost more than their check, so waiting for more would save little.
+const FULL_BATCH: usize = 512;
 /// Without keepalives the leader sends an empty note this often: well within [`SILENCE_MAX`].
-const IDLE: Duration = SILENCE_MAX.checked_div(2).expect("two is not zero");
+const IDLE: Duration = Duration::from_millis(200);
+const _: () = assert!(2 * IDLE.as_millis() <= SILENCE_MAX.as_millis());
 
 impl LeadershipChecks<RenewalTimes> {
     /// Waits until a quorum has confirmed the leadership, in a round that began after this call, and
@@ -33,23 +38,32 @@ pub(super) async fn run(
 ) {
     let mut asked = Vec::new();
     let mut sent = SentNotes::default();
+    let mut pacer = Pacer::default();
     loop {
         tokio::select! {
             biased;
             _ = queue.recv_many(&mut asked, QUEUE_MAX) => {}
             // A new leader sends its first note at once, because it may not last.
             _ = serving.changed() => {}
-            () = tokio::time::sleep(IDLE) => {}
+            () = clock::next_tick(IDLE) => {}
         }
-        let begun = tokio::time::Instant::now();
         let (renewed, callers): (Vec<_>, Vec<_>) = asked.drain(..).unzip();
-        let renewed = epoch_consensus::plant!(RenewalsUnnoted, renewed.concat() => Vec::new());
+        let renewed = renewed.concat();
+        let is_small = renewed.len() < FULL_BATCH;
+        let renewed = epoch_consensus::plant!(RenewalsUnnoted, renewed => Vec::new());
         let result = confirm(&node, &serving, &mut sent, renewed, !callers.is_empty()).await;
         for caller in callers {
             // A caller that has gone away needs no answer.
             let _ = caller.send(result);
         }
-        tokio::time::sleep_until(begun + INTERVAL).await;
+        let pause = is_small.then(|| pacer.count(INTERVAL, clock::boot()));
+        if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
+            tokio::time::sleep(pause).await;
+            if queue.len() <= 1 {
+                // The pause has joined nothing: a lone caller is no load.
+                pacer = Pacer::default();
+            }
+        }
     }
 }
 

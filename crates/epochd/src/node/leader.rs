@@ -17,7 +17,9 @@ use crate::{clock, fatal};
 /// A leader that cannot serve yet steps down once no voter has made progress for this long, plus
 /// what slow disks and links take.
 const SERVE_WITHIN: Duration = Duration::from_secs(5);
-const TICK: Duration = Duration::from_millis(50);
+const TICK: Duration = Duration::from_millis(100);
+/// A change may be signalled just before the view shows it.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Never returns.
@@ -25,12 +27,12 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut changes = node.consensus.changes();
     let mut current: Option<Leadership> = None;
     let mut was_served = false;
-    let mut tick = tokio::time::interval(TICK);
+    let mut pause = LOOK_AGAIN_AFTER;
     loop {
-        tokio::select! {
-            () = changes.wait() => {}
-            _ = tick.tick() => {}
-        }
+        pause = tokio::select! {
+            () = changes.wait() => LOOK_AGAIN_AFTER,
+            () = clock::next_tick(pause) => TICK,
+        };
         let view = node.consensus.view_now();
         if let Some(why) = view.fatal {
             let id = node.id;

@@ -27,13 +27,15 @@ pub(crate) mod test_values;
 mod timers;
 mod trust;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
-use epoch_consensus::{CommitError, Config, Consensus, SharedState, Traffic};
+use epoch_consensus::{CommitError, Config, Consensus, PeerStreams, SharedState, Traffic};
 use epoch_core::NodeId;
 use epoch_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome, SessionKey};
 use epoch_proto::raft::vouch_service_client::VouchServiceClient;
+use epoch_proto::raft::{NoteRequest, NoteResponse};
 use epoch_store::FolderLock;
 use futures::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -42,6 +44,7 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::{Channel, Error as ChannelError};
 
 use crate::clock;
+use crate::connections::WriteLoad;
 use crate::identity::WorkloadTokens;
 use crate::identity::refresh::KeyFetches;
 use crate::metrics::Metrics;
@@ -73,6 +76,8 @@ pub(crate) use status::role;
 
 /// Watches on one node at most. As many loss streams are allowed beside them.
 pub(crate) const WATCHES_MAX: usize = 10_000;
+/// Streams of batched calls on one node at most. Further clients make single calls.
+const BATCH_STREAMS_MAX: usize = 1_024;
 /// Backups that one node sends at once, at most. Each holds a file and a thread.
 pub(crate) const BACKUPS_MAX: usize = 16;
 
@@ -91,6 +96,8 @@ pub(crate) struct Node {
     pub(crate) metrics: Metrics,
     pub(crate) traces: Traces,
     pub(crate) proposer: Proposer,
+    /// How many commands callers have proposed here.
+    pub(crate) commands: AtomicU64,
     /// Leadership checks for reads.
     pub(crate) reads: LeadershipChecks<()>,
     /// Leadership checks for keepalives, which also replicate the renewals.
@@ -100,12 +107,14 @@ pub(crate) struct Node {
     /// Notifies keepalive streams of lost grants.
     pub(crate) notices: Notices,
     pub(crate) watch_quota: Quota,
+    pub(crate) batch_quota: Quota,
     pub(crate) backup_quota: Quota,
     /// Serializes reads of many rows, so that they cannot starve heartbeats.
     pub(crate) scans: Semaphore,
     leases: Mutex<Leases>,
     /// If both are needed, lock this before the state.
     renewals: Mutex<RenewalTable>,
+    notes: PeerStreams<NoteRequest, NoteResponse>,
     queues: Mutex<Queues>,
     delays: Mutex<LockDelays>,
     /// Held during a membership change: one at a time.
@@ -175,16 +184,19 @@ impl Node {
             metrics,
             traces,
             proposer,
+            commands: AtomicU64::new(0),
             reads,
             keepalives,
             watches,
             history,
             notices,
             watch_quota: Quota::new(WATCHES_MAX),
+            batch_quota: Quota::new(BATCH_STREAMS_MAX),
             backup_quota: Quota::new(BACKUPS_MAX),
             scans: Semaphore::new(1),
             leases: Mutex::default(),
             renewals: Mutex::new(RenewalTable::new(begun)),
+            notes: PeerStreams::default(),
             queues: Mutex::default(),
             delays: Mutex::default(),
             members: tokio::sync::Mutex::default(),
@@ -197,9 +209,8 @@ impl Node {
         let proposing = proposer::run(consensus(), is_serving.clone(), proposals, metrics.clone());
         let checking = leadership_checks::run(consensus(), is_serving.clone(), read_queue);
         let renewing = keepalives::run(Arc::clone(&node), is_serving, keepalive_queue);
-        let bounding = async move { metrics.keep_bounded().await };
         let own_tasks = [
-            ("metrics", bounding.boxed()),
+            ("metrics", metrics.keep_bounded().boxed()),
             ("leader", leader::run(Arc::clone(&node)).boxed()),
             ("clock status", clock_status::run(Arc::clone(&node)).boxed()),
             ("trust", trust::run(Arc::clone(&node)).boxed()),
@@ -229,6 +240,15 @@ impl Node {
             commands,
         };
         self.consensus.write(&batch.encoded()).await
+    }
+
+    pub(crate) fn write_load(&self) -> WriteLoad {
+        let entries = self.state.read().index();
+        WriteLoad {
+            entries,
+            commit_time: self.consensus.least_commit_time(),
+            commands: self.commands.load(Ordering::Relaxed),
+        }
     }
 
     /// A client for a peer's cosigning service.

@@ -2,6 +2,7 @@
 //! them from a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +14,11 @@ use epoch_proto::raft::lease_service_server::LeaseService;
 use epoch_proto::raft::{
     DelayLeft, LeaseSource, NoteRequest, NoteResponse, RecallRequest, RecallResponse, Renewals,
 };
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use futures::stream::{BoxStream, FuturesUnordered, StreamExt as _};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::Node;
 use super::note_sequence::{CompleteSpan, NoteSequence, SentNotes};
@@ -38,12 +39,13 @@ fn superseded() -> Status {
     Status::failed_precondition("there is a later leadership")
 }
 
-#[tonic::async_trait]
-impl LeaseService for RenewalServer {
-    async fn note(&self, request: Request<NoteRequest>) -> Result<Response<NoteResponse>, Status> {
-        let envelope = &request.get_ref().envelope;
-        let from = self.0.consensus.check_from(&request, envelope)?;
-        let request = request.into_inner();
+impl RenewalServer {
+    fn take_note<T>(
+        &self,
+        call: &Request<T>,
+        request: &NoteRequest,
+    ) -> Result<NoteResponse, Status> {
+        let from = self.0.consensus.check_from(call, &request.envelope)?;
         let source = request.source.map(|source| source_of(&source));
         let source = source.filter(|source| source.leadership.node == from);
         let source =
@@ -55,7 +57,10 @@ impl LeaseService for RenewalServer {
             return Err(Status::unavailable("this node follows a later leader"));
         }
         let now = clock::boot();
-        let mut renewed = times(&request.renewals.unwrap_or_default(), now);
+        let mut renewed = request
+            .renewals
+            .as_ref()
+            .map_or_else(Vec::new, |ages| times(ages, now));
         let mut renewals = self.0.renewals();
         {
             // Drop sessions that have already ended: no later event would remove them.
@@ -75,13 +80,33 @@ impl LeaseService for RenewalServer {
             };
         drop(renewals);
         let mut delays = self.0.delays();
-        for delay in request.delays {
+        for delay in &request.delays {
             if let (Ok(scope), Ok(epoch)) = (delay.scope.parse(), Epoch::new(delay.epoch)) {
                 let until = now + Duration::from_millis(delay.left_ms);
                 delays.record_end(scope, epoch, until);
             }
         }
-        Ok(Response::new(NoteResponse { wants_whole }))
+        Ok(NoteResponse { wants_whole })
+    }
+}
+
+#[tonic::async_trait]
+impl LeaseService for RenewalServer {
+    async fn note(&self, request: Request<NoteRequest>) -> Result<Response<NoteResponse>, Status> {
+        self.take_note(&request, request.get_ref())
+            .map(Response::new)
+    }
+
+    type NoteStreamStream = BoxStream<'static, Result<NoteResponse, Status>>;
+
+    async fn note_stream(
+        &self,
+        request: Request<Streaming<NoteRequest>>,
+    ) -> Result<Response<Self::NoteStreamStream>, Status> {
+        let this = self.clone();
+        Ok(self.0.consensus.answer_each(request, move |call, note| {
+            ready(this.take_note(&call, &note))
+        }))
     }
 
     async fn recall(
@@ -173,8 +198,15 @@ async fn send_note(
             after_answer: sequence.after_answer,
         }
     };
-    match client.note(request(&renewed)).await {
-        Ok(response) if response.get_ref().wants_whole => {}
+    let noting = node.notes.send(
+        (peer, &address),
+        client.clone(),
+        request(&renewed),
+        async |mut client, all| client.note_stream(all).await,
+        async |mut client, one| client.note(one).await,
+    );
+    match noting.await {
+        Ok(response) if response.wants_whole => {}
         Err(status) if status.code() != Code::Unimplemented => return Err(status),
         Ok(_) | Err(_) => return Ok(peer),
     }

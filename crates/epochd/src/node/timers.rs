@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_consensus::clock::ticks;
+use epoch_consensus::clock::next_tick;
 use epoch_consensus::plant;
 use epoch_machine::commands::{EndDelay, EndWait, Expire, Release};
 use epoch_machine::{Command, Leadership, SessionKey, StateEvent};
@@ -15,19 +15,31 @@ use super::queues::WaitId;
 use crate::clock;
 
 const TICK: Duration = Duration::from_millis(50);
+/// While the node has no timers. Its other tasks wake at this interval too.
+const IDLE_TICK: Duration = Duration::from_millis(100);
 /// A longer gap between ticks means that the process was paused. Well below the silence after which
 /// a paused leader is deposed anyway.
 const GAP_MAX: Duration = Duration::from_millis(250);
 
 /// Never returns.
 pub(super) async fn run(node: Arc<Node>, mut events: mpsc::UnboundedReceiver<(u64, StateEvent)>) {
-    let mut tick = ticks(TICK);
+    let mut tick = std::pin::pin!(next_tick(TICK));
     loop {
         tokio::select! {
             biased;
             Some((index, event)) = events.recv() => on_event(&node, index, &event),
-            _ = tick.tick() => end_due(&node),
+            () = &mut tick => {
+                end_due(&node);
+                tick.set(next_tick(if has_timers(&node) { TICK } else { IDLE_TICK }));
+            }
         }
+    }
+}
+
+fn has_timers(node: &Node) -> bool {
+    node.serving().is_some() && {
+        let state = node.state.read();
+        state.sessions().next().is_some() || state.delays().next().is_some()
     }
 }
 

@@ -20,7 +20,7 @@ use super::Node;
 use super::cosigning::{own_signature, verified};
 use super::proposer::Urgency;
 
-const INTERVAL: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(300);
 /// How long peers have to sign.
 const SIGN_WITHIN: Duration = Duration::from_secs(2);
 

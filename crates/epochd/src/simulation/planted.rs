@@ -116,7 +116,7 @@ bugs! {
         Kill.of(Node(3), 3_000..3_700),
         Cut(2).of(Node(3), 3_000..6_000),
         Rollback.of(Node(1), 3_300..3_700),
-        Pause.of(Node(2), 3_420..6_000),
+        Pause.of(Node(2), 3_540..6_000),
     ]);
     foreign_batch_applied: ForeignBatchApplied, EARLY_LOSS, {
         // The expiry is due at about 7 s, and reaches the log when node 1 leads again.

@@ -7,6 +7,7 @@ use epoch_client::{Client, Clock, Connector, Error, Grant, OpenOptions, Options,
 use epoch_core::{Holder, NodeId, OpenId, Scope};
 use epoch_lab::{AnsweredGrant, LoggedGrant};
 use epoch_proto::v1;
+use futures::future::join_all;
 use tokio::time::sleep;
 use uuid::Uuid;
 
@@ -28,6 +29,8 @@ pub(super) struct Work {
     pub(super) hold: Millis,
     /// The number of scopes that all workers share. With 0, each acquire is for a new one.
     pub(super) scopes: u64,
+    /// Reads that are sent with each acquire. From four on, the acquire shares a batch with some.
+    pub(super) reads: u64,
     /// Before and after these times it only keeps its session.
     pub(super) from: Millis,
     pub(super) until: Millis,
@@ -71,7 +74,10 @@ pub(super) async fn work(network: Network, machine: MachineId, nodes: NodeId, wo
             ))
             .await;
             while network.now() < work.until {
-                if take_a_scope(&network, &session, work).await.is_err() {
+                if take_a_scope(&network, &client, &session, work)
+                    .await
+                    .is_err()
+                {
                     history::with(|it| it.failed_calls += 1);
                     // A rollback brings back grants that this worker has released.
                     for holding in session.unclaimed() {
@@ -92,7 +98,12 @@ pub(super) async fn work(network: Network, machine: MachineId, nodes: NodeId, wo
     }
 }
 
-async fn take_a_scope(network: &Network, session: &Session, work: Work) -> Result<(), Error> {
+async fn take_a_scope(
+    network: &Network,
+    client: &Client,
+    session: &Session,
+    work: Work,
+) -> Result<(), Error> {
     let (name, wait) = match work.scopes {
         0 => (fastrand::u64(..), 0),
         shared => (fastrand::u64(0..shared), fastrand::u64(0..2) * 2_000),
@@ -101,7 +112,19 @@ async fn take_a_scope(network: &Network, session: &Session, work: Work) -> Resul
     let (sent, hash) = (network.now(), session.hash());
     history::with(|it| *it.acquires.entry((hash, scope.clone())).or_default() += 1);
     let request = session.request(&scope).wait(Duration::from_millis(wait));
-    let grant = request.send().await?;
+    let reading = async {
+        let get = v1::GetRequest {
+            scope: scope.to_string(),
+            queue_limit: 0,
+        };
+        join_all((0..work.reads).map(|_| client.get(get.clone()))).await;
+        std::future::pending().await
+    };
+    let grant = tokio::select! {
+        biased;
+        never = reading => never,
+        grant = request.send() => grant?,
+    };
     let answered = AnsweredGrant {
         grant: note(&grant, Release::NotSent),
         sent,

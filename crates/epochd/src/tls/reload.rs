@@ -143,7 +143,7 @@ pub(crate) async fn reload_on_change(
     loop {
         report(all.iter().filter_map(|config| config.validity()).collect());
         let force = tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => false,
+            () = crate::clock::next_tick(POLL_INTERVAL) => false,
             Some(()) = async { hangup.as_mut()?.recv().await } => true,
         };
         let all = all.clone();

@@ -1,13 +1,11 @@
 //! The latest changes of holder, from grant events.
 
-use std::sync::Arc;
-
 use epoch_core::Scope;
 use epoch_history::Cause;
-use epoch_machine::GrantEvent;
 use epoch_machine::GrantEventKind::{Expired, Granted, Released, Revoked, Transferred};
 
 use super::text;
+use crate::watch::WatchEvent;
 
 /// A scope passed from one holder to another, or from or to nobody.
 #[derive(Debug)]
@@ -21,10 +19,10 @@ pub(super) struct Handover {
 }
 
 /// Joins each grant with the end of the one before it. Both lists are newest first.
-pub(super) fn of(events: &[Arc<GrantEvent>], now_ms: u64) -> Vec<Handover> {
-    let holder = |event: &GrantEvent| event.who.as_ref().map(|(it, _)| text::name(it.as_str()));
-    let cause = |event: &GrantEvent| event.cause.map_or(event.kind.as_str(), Cause::as_str);
-    let mut older: Vec<&GrantEvent> = events.iter().rev().map(Arc::as_ref).collect();
+pub(super) fn of(events: &[WatchEvent], now_ms: u64) -> Vec<Handover> {
+    let holder = |event: &WatchEvent| event.who.as_deref().map(|(it, _)| text::name(it.as_str()));
+    let cause = |event: &WatchEvent| event.cause.map_or(event.kind.as_str(), Cause::as_str);
+    let mut older: Vec<&WatchEvent> = events.iter().rev().collect();
     let mut handovers = Vec::new();
     while let Some(event) = older.pop() {
         let mut earlier = older.iter().copied().enumerate();
@@ -74,11 +72,12 @@ mod tests {
             ("a", Granted, "x"),
         ];
         let events = newest_first.map(|(scope, kind, holder)| {
-            Arc::new(GrantEvent {
+            let event = epoch_machine::GrantEvent {
                 kind,
                 who: Some((Holder::parse(holder).unwrap(), session)),
                 ..event(scope, 1, 1)
-            })
+            };
+            WatchEvent::new(event, None)
         });
         let rows = of(&events, 0).into_iter().map(|row| {
             let [from, to] = [row.from, row.to].map(Option::unwrap_or_default);

@@ -77,7 +77,7 @@ pub(super) async fn fetch(node: &Node) {
             }
             asked = Instant::now();
         }
-        sleep(INTERVAL).await;
+        crate::clock::next_tick(INTERVAL).await;
     }
 }
 

@@ -65,7 +65,7 @@ pub(super) async fn tend(node: &Node) {
             "grants go on; start the nodes that are down, so that it can fetch their copy. If none has \
              one, the gap stays until it is pruned",
         );
-        sleep(INTERVAL).await;
+        clock::next_tick(INTERVAL).await;
     }
 }
 

@@ -1,0 +1,157 @@
+//! Frequent calls to peers, on streams that stay open. A new HTTP/2 stream for each append,
+//! heartbeat or ping would cost both nodes more than the message itself.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use epoch_core::NodeId;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Response, Status, Streaming};
+
+/// Enough for the heartbeats that are in flight during the longest round trip, and an append.
+const IDLE_MAX: usize = 6;
+
+/// The open streams of one method, to all peers.
+#[derive(Debug, Default)]
+pub struct PeerStreams<Req, Res>(Mutex<BTreeMap<NodeId, OfPeer<Req, Res>>>);
+
+#[derive(Debug)]
+struct OfPeer<Req, Res> {
+    address: String,
+    /// A call owns its stream until it is answered. So it holds up no other, and if it is
+    /// cancelled, no later call can take its answer.
+    #[expect(clippy::vec_box, reason = "each call moves one out and back")]
+    idle: Vec<Box<OpenStream<Req, Res>>>,
+    /// The peer lacks the streaming method.
+    is_older: bool,
+}
+
+#[derive(Debug)]
+struct OpenStream<Req, Res> {
+    requests: mpsc::UnboundedSender<Req>,
+    replies: Streaming<Res>,
+}
+
+impl<Req: Clone, Res> PeerStreams<Req, Res> {
+    /// Sends a request, which may arrive twice, and returns the reply. `open` calls the streaming
+    /// method, and `single` the unary one.
+    pub async fn send<C: Clone, Opening, Sending>(
+        &self,
+        peer: (NodeId, &str),
+        client: C,
+        request: Req,
+        open: impl FnOnce(C, UnboundedReceiverStream<Req>) -> Opening,
+        single: impl FnOnce(C, Req) -> Sending,
+    ) -> Result<Res, Status>
+    where
+        Opening: Future<Output = Result<Response<Streaming<Res>>, Status>>,
+        Sending: Future<Output = Result<Response<Res>, Status>>,
+    {
+        let (idle, is_older) = self.of_peer(peer, |it| (it.idle.pop(), it.is_older));
+        // The stream may have broken long ago, so its failure says nothing about the peer.
+        if let Some(stream) = idle
+            && stream.requests.send(request.clone()).is_ok()
+            && let Ok(reply) = self.reply(peer, stream).await
+        {
+            return Ok(reply);
+        }
+        if !is_older {
+            let (requests, unsent) = mpsc::unbounded_channel();
+            // It goes out with the headers, so a new stream costs no round trip.
+            drop(requests.send(request.clone()));
+            match Box::pin(open(client.clone(), unsent.into())).await {
+                Err(status) if status.code() == Code::Unimplemented => {}
+                opened => {
+                    let replies = opened?.into_inner();
+                    return self
+                        .reply(peer, Box::new(OpenStream { requests, replies }))
+                        .await;
+                }
+            }
+        }
+        let reply = Box::pin(single(client, request)).await;
+        // A peer that is down may come back upgraded.
+        let is_down = reply
+            .as_ref()
+            .is_err_and(|it| it.code() == Code::Unavailable);
+        self.of_peer(peer, |it| it.is_older = !is_down);
+        reply.map(Response::into_inner)
+    }
+
+    async fn reply(
+        &self,
+        peer: (NodeId, &str),
+        mut on: Box<OpenStream<Req, Res>>,
+    ) -> Result<Res, Status> {
+        let reply = on.replies.message().await?;
+        let reply = reply.ok_or_else(|| Status::unavailable("the peer is stopping"))?;
+        self.of_peer(peer, |it| {
+            it.idle.extend((it.idle.len() < IDLE_MAX).then_some(on));
+        });
+        Ok(reply)
+    }
+
+    fn of_peer<T>(
+        &self,
+        (node, address): (NodeId, &str),
+        work: impl FnOnce(&mut OfPeer<Req, Res>) -> T,
+    ) -> T {
+        let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // The old process of a node that has moved may still answer.
+        peers.retain(|id, it| *id != node || it.address == address);
+        work(peers.entry(node).or_insert_with(|| OfPeer {
+            address: address.to_owned(),
+            idle: Vec::new(),
+            is_older: false,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use axum::http::Uri;
+    use epoch_proto::raft::Envelope;
+    use epoch_proto::raft::peer_service_client::PeerServiceClient;
+    use tonic::service::Routes;
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_peer_without_the_stream_is_asked_for_it_once_and_then_gets_single_calls() {
+        let (called, mut calls) = mpsc::unbounded_channel();
+        let old_peer = axum::Router::new().fallback(move |uri: Uri| {
+            let method = uri.path().rsplit('/').next().unwrap().to_owned();
+            let status = match method.as_str() {
+                "Append" => Status::aborted("the peer's answer"),
+                _ => Status::unimplemented(""),
+            };
+            called.send(method).unwrap();
+            std::future::ready(status.into_http::<Body>())
+        });
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = format!("http://{}", incoming.local_addr().unwrap());
+        let server = Server::builder().add_routes(Routes::from(old_peer));
+        tokio::spawn(server.serve_with_incoming(incoming));
+
+        let client = PeerServiceClient::connect(address.clone()).await.unwrap();
+        let stream = PeerStreams::default();
+        for _ in 0..2 {
+            let answer = stream
+                .send(
+                    (2, &address),
+                    client.clone(),
+                    Envelope::default(),
+                    async |mut client, all| client.append_stream(all).await,
+                    async |mut client, one| client.append(one).await,
+                )
+                .await;
+            assert_eq!(answer.unwrap_err().message(), "the peer's answer");
+        }
+        let calls = Vec::from_iter(std::iter::from_fn(|| calls.try_recv().ok()));
+        assert_eq!(calls, ["AppendStream", "Append", "Append"]);
+    }
+}

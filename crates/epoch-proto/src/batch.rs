@@ -1,0 +1,85 @@
+//! What both ends of a stream of batched calls agree on.
+
+use prost::Message;
+use tonic::{Code, Status};
+
+use crate::v1::BatchedAnswer;
+
+/// The largest [`CallBatch`](crate::v1::CallBatch).
+pub const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// A node reads no further while a stream has this many unanswered calls. They fill a log entry.
+pub const UNANSWERED_MAX: usize = 2_048;
+/// The descriptors of `BatchService`, for reflection.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/batch.bin"));
+
+/// The request of a method that may be batched. All of these are safe to send twice.
+pub trait Batchable: Message + Default {
+    /// `Service.Method`.
+    const METHOD: &str;
+}
+
+/// Passes the list of batchable methods to another macro.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! with_batchable {
+    ($then:ident) => {
+        $then! {
+            OpenRequest "SessionService.Open"
+            CloseRequest "SessionService.Close"
+            AcquireRequest "EpochService.Acquire"
+            CancelWaitRequest "EpochService.CancelWait"
+            ReleaseRequest "EpochService.Release"
+            TransferRequest "EpochService.Transfer"
+            CertifyRequest "EpochService.Certify"
+            GetRequest "EpochService.Get"
+            GetRecordRequest "RecordService.Get"
+            PutRecordRequest "RecordService.Put"
+            DeleteRecordRequest "RecordService.Delete"
+        }
+    };
+}
+
+macro_rules! implement {
+    ($($request:ident $method:literal)*) => {$(
+        impl Batchable for crate::v1::$request {
+            const METHOD: &str = $method;
+        }
+    )*};
+}
+with_batchable!(implement);
+
+impl BatchedAnswer {
+    /// The answer to call `id`: its encoded response, or its failure.
+    #[must_use]
+    pub fn new(id: u64, result: Result<Vec<u8>, Status>) -> Self {
+        match result {
+            Ok(response) => Self {
+                id,
+                response,
+                ..Self::default()
+            },
+            Err(status) => Self {
+                id,
+                response: Vec::new(),
+                code: status.code().into(),
+                message: status.message().to_owned(),
+                details: status.details().to_vec(),
+            },
+        }
+    }
+
+    /// The encoded response.
+    ///
+    /// # Errors
+    /// The status that the call would have had alone.
+    pub fn into_result(self) -> Result<Vec<u8>, Status> {
+        match Code::from(self.code) {
+            Code::Ok => Ok(self.response),
+            code => Err(Status::with_details(
+                code,
+                self.message,
+                self.details.into(),
+            )),
+        }
+    }
+}
