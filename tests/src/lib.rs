@@ -17,6 +17,7 @@ pub mod keepalive_stream;
 pub mod load;
 pub mod pipe;
 pub mod postgres;
+pub mod raw_batch;
 pub mod raw_grpc;
 pub mod raw_watch;
 pub mod report;

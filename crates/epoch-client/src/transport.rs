@@ -1,6 +1,7 @@
 //! Everything between a call and a node: endpoints, credentials, connections, leader following and
 //! retries. It knows nothing of sessions.
 
+mod batch;
 mod call;
 mod channel;
 pub(crate) mod dialer;
@@ -23,6 +24,7 @@ use self::pool::NodePool;
 use crate::error::Error;
 use crate::sync::lock;
 
+pub(crate) use batch::batched;
 pub(crate) use call::{CallEffect, describe, to_error, within};
 
 /// A client's connections to its cluster.

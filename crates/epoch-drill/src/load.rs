@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use epoch_client::v1;
 use epoch_core::{Epoch, Reason, Scope};
 use epoch_lab::Event;
@@ -25,8 +25,10 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE_MS_MAX: u64 = 20;
 /// Few, so that clients collide and each scope has many handovers.
 const SCOPES_PER_CLIENT: usize = 2;
-/// One in this many requests acquires a new scope and keeps it.
+/// Once in this many requests, a client acquires new scopes and keeps them.
 const KEEP_EVERY: u64 = 16;
+/// Those calls are concurrent, so that they travel in one message.
+const KEPT_AT_ONCE: usize = 3;
 
 pub(crate) struct Load {
     caller: Caller,
@@ -179,13 +181,16 @@ impl Worker {
     /// Returns the grants that it has kept.
     async fn run(mut self, stop: CancellationToken) -> Result<Vec<HeldGrant>> {
         let mut kept = Vec::new();
-        for request_id in (1..).take_while(|_| !stop.is_cancelled()) {
+        let mut request_ids = 1..;
+        while let Some(request_id) = request_ids.next().filter(|_| !stop.is_cancelled()) {
             if request_id % KEEP_EVERY == 1 {
-                let scope = format!("{}{request_id}", self.own).parse()?;
-                let Some(grant) = self.acquire(&scope, request_id).await? else {
-                    bail!("the new scope {scope} was refused");
-                };
-                kept.push(grant);
+                let ids = request_ids
+                    .by_ref()
+                    .take(KEPT_AT_ONCE - 1)
+                    .chain([request_id]);
+                kept.extend(
+                    futures::future::try_join_all(ids.map(|id| self.acquire_new(id))).await?,
+                );
             } else {
                 let scope = format!("{}{}", self.shared, self.random.usize(..self.scopes));
                 self.cycle(&scope.parse()?, request_id).await?;
@@ -193,6 +198,12 @@ impl Worker {
             sleep(Duration::from_millis(self.random.u64(..=PAUSE_MS_MAX))).await;
         }
         Ok(kept)
+    }
+
+    async fn acquire_new(&self, request_id: u64) -> Result<HeldGrant> {
+        let scope = format!("{}{request_id}", self.own).parse()?;
+        let grant = self.acquire(&scope, request_id).await?;
+        grant.with_context(|| format!("the new scope {scope} was refused"))
     }
 
     /// Acquires and releases. One time in eight, repeats the acquire before or after the release.

@@ -1,5 +1,6 @@
 //! Permissions. A denial is the same whether or not what the call names exists.
 
+mod batched;
 mod every_call;
 
 use anyhow::{Context as _, Result, ensure};

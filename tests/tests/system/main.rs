@@ -5,6 +5,7 @@ mod alive;
 mod api_table;
 mod audit;
 mod bad_input;
+mod batches;
 mod bench;
 mod cli;
 mod clocks;

@@ -6,6 +6,7 @@ mod servers;
 mod waiters;
 mod watchers;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -29,6 +30,7 @@ use tonic::codegen::http::Request;
 use self::servers::{Front, ProxiedCluster};
 use self::waiters::{WAIT, Waiter};
 use self::watchers::Watcher;
+use crate::batches::BATCHED;
 
 const WAITERS: usize = 12;
 const TIMEOUT_HEADER: &str = "epochd-proxy-timeout";
@@ -76,12 +78,17 @@ async fn waits_watches_and_streams_work_behind_nginx_and_haproxy() -> Result<()>
             a_queue_keeps_its_order(front, direct, size),
             waits_that_time_out_say_so(front, direct, size),
             backups_and_the_page_arrive(front),
+            bursts_of_calls_are_each_answered(front, size),
         );
         checked.context(front.name)
     });
     let checked = try_join_all(fronts).await;
     proxied.check_nginx_log()?;
     checked?;
+    let ids = proxied.cluster.ids().into_iter();
+    let batched = try_join_all(ids.map(|id| proxied.cluster.metric(id, BATCHED))).await?;
+    let bursts = (proxied.fronts.len() * 10 * size.seconds) as u64;
+    ensure!(batched.iter().sum::<u64>() >= bursts * 12, "{batched:?}");
     ensure!(sessions.iter().all(|session| session.loss().is_none()));
     busy.shutdown().await?;
 
@@ -95,6 +102,34 @@ async fn waits_watches_and_streams_work_behind_nginx_and_haproxy() -> Result<()>
         status.stderr.contains("answered 502 Bad Gateway"),
         "{status:?}"
     );
+    Ok(())
+}
+
+/// Each second brings more than half of the 1 MiB that nginx allows a stream.
+async fn bursts_of_calls_are_each_answered(front: &Front, size: RunSize) -> Result<()> {
+    let client = scale::client(&front.grpc)?;
+    let (session_id, scope) = (
+        scale::open(&client, "host").await?,
+        format!("bursts/{}", front.name),
+    );
+    let epoch = scale::acquire(&client, &scope, &session_id, 1).await?;
+    let put = v1::PutRecordRequest {
+        scope,
+        epoch,
+        session_id,
+        value: vec![7; 4_000],
+        ..Default::default()
+    };
+    let (mut ticks, mut revisions) = (tokio::time::interval(SECOND / 10), BTreeSet::new());
+    for _ in 0..10 * size.seconds {
+        ticks.tick().await;
+        for answer in try_join_all((0..15).map(|_| client.record_put(put.clone()))).await? {
+            ensure!(
+                revisions.insert(answer.revision),
+                "two calls got one answer"
+            );
+        }
+    }
     Ok(())
 }
 

@@ -23,7 +23,7 @@ use super::Client;
 use crate::error::Error;
 use crate::transport::dialer::Channel;
 use crate::transport::pool::LEADER_KEY;
-use crate::transport::{CallEffect, to_error};
+use crate::transport::{CallEffect, batched, to_error};
 
 /// How long a node may take to change the membership: a leader transfer and two log entries.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
@@ -34,6 +34,10 @@ const BACKUP_WAIT: Duration = Duration::from_secs(600);
 
 /// Calls `Service.method` with retries. With `wait`, see `ClientTransport::call_waiting`.
 macro_rules! call {
+    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr, batched) => {{
+        let send = |channel, request| batched(channel, request, call!($service.$method));
+        $client.transport().call($effect, $request, send).await
+    }};
     ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr) => {
         $client
             .transport()
@@ -55,11 +59,11 @@ macro_rules! call {
 /// `name(Request) -> Response = CallEffect Service.method;`
 macro_rules! unary_rpcs {
     ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident
-        = $effect:ident $service:ident.$method:ident;)*) => {
+        = $effect:ident $service:ident.$method:ident $($batched:ident)?;)*) => {
         impl Client {$(
             $(#[$doc])*
             pub async fn $name(&self, request: v1::$request) -> Result<v1::$response, Error> {
-                call!(self, CallEffect::$effect, $service.$method, request)
+                call!(self, CallEffect::$effect, $service.$method, request $(, $batched)?)
             }
         )*}
     };
@@ -67,7 +71,7 @@ macro_rules! unary_rpcs {
 
 unary_rpcs! {
     /// Closes a session and releases its grants.
-    close(CloseRequest) -> CloseResponse = Repeatable Sessions.close;
+    close(CloseRequest) -> CloseResponse = Repeatable Sessions.close batched;
     /// Reads one page of a session's grants and waits.
     ///
     /// # Errors
@@ -83,25 +87,25 @@ unary_rpcs! {
     /// `SCOPE_HELD` if another session holds one of them.
     acquire_many(AcquireManyRequest) -> AcquireManyResponse = Repeatable Epochs.acquire_many;
     /// Cancels a wait. If its acquire has not arrived yet, a late copy starts no wait.
-    cancel_wait(CancelWaitRequest) -> CancelWaitResponse = Repeatable Epochs.cancel_wait;
+    cancel_wait(CancelWaitRequest) -> CancelWaitResponse = Repeatable Epochs.cancel_wait batched;
     /// Transfers a grant to another session, at the next epoch. A repeat returns the same epoch
     /// while the other session has that grant.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the grant is no longer current.
-    transfer(TransferRequest) -> TransferResponse = Repeatable Epochs.transfer;
+    transfer(TransferRequest) -> TransferResponse = Repeatable Epochs.transfer batched;
     /// Releases a grant.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` once a higher epoch exists.
-    release(ReleaseRequest) -> ReleaseResponse = Repeatable Epochs.release;
+    release(ReleaseRequest) -> ReleaseResponse = Repeatable Epochs.release batched;
     /// Gets a fresh certificate for a current grant.
     ///
     /// # Errors
     /// `EPOCH_SUPERSEDED` if the grant is no longer current.
-    certify(CertifyRequest) -> CertifyResponse = Read Epochs.certify;
+    certify(CertifyRequest) -> CertifyResponse = Read Epochs.certify batched;
     /// Reads the current state of one scope.
-    get(GetRequest) -> ScopeState = Read Epochs.get;
+    get(GetRequest) -> ScopeState = Read Epochs.get batched;
     /// Lists one page of the held scopes, in byte order.
     list(ListRequest) -> ListResponse = Read Epochs.list;
 
@@ -129,7 +133,7 @@ unary_rpcs! {
         = Read Identity.list_rules;
 
     /// Reads a scope's record.
-    record_get(GetRecordRequest) -> Record = Read Records.get;
+    record_get(GetRecordRequest) -> Record = Read Records.get batched;
 
     /// Reads one page of the trust bundles from the root key to the current node keys, oldest
     /// first, and the operator's statements. More pages follow while the last bundle's sequence
@@ -203,7 +207,13 @@ impl Client {
             }
             None => request.open_id = Some(random_id()),
         }
-        call!(self, CallEffect::Repeatable, Sessions.open, request)
+        call!(
+            self,
+            CallEffect::Repeatable,
+            Sessions.open,
+            request,
+            batched
+        )
     }
 
     /// Sends one keepalive.
@@ -237,8 +247,9 @@ impl Client {
             }
             attempt
         };
+        let send = |channel, request| batched(channel, request, super::wait::acquire);
         self.transport()
-            .call_waiting(CallEffect::Repeatable, wait, attempt, super::wait::acquire)
+            .call_waiting(CallEffect::Repeatable, wait, attempt, send)
             .await
     }
 
@@ -282,7 +293,7 @@ impl Client {
         mut request: v1::PutRecordRequest,
     ) -> Result<v1::PutRecordResponse, Error> {
         request.intent_id.get_or_insert_with(random_id);
-        call!(self, CallEffect::Repeatable, Records.put, request)
+        call!(self, CallEffect::Repeatable, Records.put, request, batched)
     }
 
     /// Deletes a scope's record. A missing `intent_id` is generated.
@@ -294,7 +305,13 @@ impl Client {
         mut request: v1::DeleteRecordRequest,
     ) -> Result<v1::DeleteRecordResponse, Error> {
         request.intent_id.get_or_insert_with(random_id);
-        call!(self, CallEffect::Repeatable, Records.delete, request)
+        call!(
+            self,
+            CallEffect::Repeatable,
+            Records.delete,
+            request,
+            batched
+        )
     }
 
     /// Adds an identity rule, or replaces the one of that name.

@@ -24,19 +24,15 @@ pub(super) async fn acquire(
     if wait <= CALL_MAX {
         return service.acquire(request).await;
     }
-    // Boxed, so that an ordinary acquire's future stays small.
-    Box::pin(async move {
-        let (metadata, _, mut message) = request.into_parts();
-        let wait_end = Instant::now() + wait;
-        loop {
-            let call = Request::from_parts(metadata.clone(), Extensions::new(), message.clone());
-            if let Ok(answer) = timeout(CALL_MAX, service.acquire(call)).await {
-                return answer;
-            }
-            let left = wait_end.saturating_duration_since(Instant::now());
-            // At least 1 ms: a call without a wait would end the wait.
-            message.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
+    let (metadata, _, mut message) = request.into_parts();
+    let wait_end = Instant::now() + wait;
+    loop {
+        let call = Request::from_parts(metadata.clone(), Extensions::new(), message.clone());
+        if let Ok(answer) = timeout(CALL_MAX, service.acquire(call)).await {
+            return answer;
         }
-    })
-    .await
+        let left = wait_end.saturating_duration_since(Instant::now());
+        // At least 1 ms: a call without a wait would end the wait.
+        message.wait = Some(duration::from_ms(duration::ceil_ms(left).max(1)));
+    }
 }

@@ -246,3 +246,34 @@ async fn single_keepalives_leave_no_stream_open() {
     }
     assert_eq!(node.script().connects, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_batches_gets_each_concurrent_call_once_and_without_a_pause() {
+    let [node] = nodes();
+    let (client, begun) = (client(&[&node]), Instant::now());
+    let calls = (0..50).map(|_| {
+        let client = client.clone();
+        async move { client.acquire(request()).await.unwrap() }
+    });
+    JoinSet::from_iter(calls).join_all().await;
+    assert_eq!(node.count::<AcquireRequest>(), 50);
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_stream_costs_an_acquire_one_attempt_and_not_its_wait() {
+    let [node] = nodes();
+    node.script().swallows_batches = true;
+    let (client, begun) = (client(&[&node]), Instant::now());
+    for _ in 0..4 {
+        let wait = Duration::from_secs(30).try_into().ok();
+        client
+            .acquire(AcquireRequest { wait, ..request() })
+            .await
+            .unwrap();
+    }
+    assert_eq!(
+        begun.elapsed().as_secs(),
+        Options::default().attempt_timeout.as_secs()
+    );
+}

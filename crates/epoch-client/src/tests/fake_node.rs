@@ -19,6 +19,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::*;
 use crate::transport::pool::LEADER_KEY;
+use crate::v1::batch_service_server::{BatchService, BatchServiceServer};
 use crate::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use crate::v1::epoch_service_server::{EpochService, EpochServiceServer};
 use crate::v1::record_service_server::{RecordService, RecordServiceServer};
@@ -69,6 +70,8 @@ pub(super) struct NodeScript {
     pub(super) down: bool,
     /// Whether attempts to connect get no answer.
     pub(super) drops_packets: bool,
+    /// Whether a stream of batched calls gets no answer. Otherwise it is refused, as by an older node.
+    pub(super) swallows_batches: bool,
     /// What its health check names; nothing for an older node.
     pub(super) cluster: Option<ClusterName>,
     /// The headers of each health check.
@@ -182,6 +185,7 @@ impl FakeNode {
             .add_service(RecordServiceServer::new(self.clone()))
             .add_service(ClusterServiceServer::new(self.clone()))
             .add_service(TrustServiceServer::new(self.clone()))
+            .add_service(BatchServiceServer::new(self.clone()))
             .add_service(FakeHealth(self.clone()))
     }
 
@@ -573,4 +577,19 @@ fake_service! {
         raise_format(RaiseFormatRequest) -> RaiseFormatResponse;
     }
     stream backup(v1::BackupRequest) -> BackupStream<BackupResponse> = |_, _, _| async {};
+}
+
+#[tonic::async_trait]
+impl BatchService for FakeNode {
+    type CallStream = tokio_stream::Pending<Result<v1::AnswerBatch, Status>>;
+
+    async fn call(
+        &self,
+        _: Request<Streaming<v1::CallBatch>>,
+    ) -> Result<Response<Self::CallStream>, Status> {
+        match self.script().swallows_batches {
+            true => Ok(Response::new(tokio_stream::pending())),
+            false => Err(Status::unimplemented("")),
+        }
+    }
 }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::{Code, Request, Response, Status};
 
 use super::ClientTransport;
+use super::batch::BatchedAttempt;
 use super::channel::SentMark;
 use super::dialer::Channel;
 use super::endpoint::Endpoint;
@@ -71,6 +72,7 @@ impl ClientTransport {
         let mut pauses = call_pauses();
         let mut attempts = Attempts::new(effect);
         let mut overdue = Vec::new();
+        let mut is_first = true;
         loop {
             let pool = self.pool();
             let node = pool.pick();
@@ -81,10 +83,17 @@ impl ClientTransport {
             attempt.set_timeout(deadline.saturating_duration_since(now));
             let long = (!wait.is_zero()).then(|| node.long_call_channel());
             let sent = SentMark::default();
-            let channel = long.as_deref().unwrap_or(&node.channel).marking(&sent);
+            let mut channel = long.as_deref().unwrap_or(&node.channel).marking(&sent);
+            channel.batched = std::mem::take(&mut is_first).then(|| BatchedAttempt {
+                batcher: Arc::clone(&node.batcher),
+                deadline,
+                given_up: (!wait.is_zero()).then(|| now + self.options.attempt_timeout),
+                sent: sent.clone(),
+            });
             let mut running = Box::pin(send(channel, attempt));
             let timed_out = async {
                 sleep_until(attempt_end).await;
+                let _deadline = timeout_at(deadline, node.batcher.backlog_stands_still()).await;
                 if effect == CallEffect::Once && sent.is_set() {
                     sleep_until(deadline).await;
                 }
@@ -135,15 +144,7 @@ impl ClientTransport {
                     attempts.abandoned(&node.endpoint, &sent, attempt_end == deadline)?;
                 }
             }
-            if attempts.reached_nobody(self) {
-                let unreachable = attempts.unreachable(self);
-                let mut failures = attempts.failures.values();
-                if failures.all(|status| tls::is_other_protocol(status) || is_wrong_cluster(status))
-                {
-                    return Err(unreachable);
-                }
-                self.unreachable.send_replace(Some(unreachable));
-            }
+            attempts.report_if_unreachable(self)?;
             let pause = pauses.next().unwrap_or(Duration::ZERO);
             let next = Instant::now() + pause;
             if next >= deadline {
@@ -202,7 +203,7 @@ pub(crate) async fn within<T>(
     result.unwrap_or_else(|_elapsed| Err(timed_out()))
 }
 
-fn timed_out() -> Status {
+pub(super) fn timed_out() -> Status {
     Status::deadline_exceeded("the node did not answer in time")
 }
 
@@ -279,6 +280,19 @@ impl Attempts {
     fn reached_nobody(&self, transport: &ClientTransport) -> bool {
         let tried = |endpoint: &Endpoint| self.failures.contains_key(endpoint);
         self.refusal.is_none() && transport.pool().endpoints().all(tried)
+    }
+
+    /// Reports that no node has answered, if so. Ends the call if a retry cannot help.
+    fn report_if_unreachable(&self, transport: &ClientTransport) -> Result<(), Error> {
+        if self.reached_nobody(transport) {
+            let unreachable = self.unreachable(transport);
+            let mut failures = self.failures.values();
+            if failures.all(|status| tls::is_other_protocol(status) || is_wrong_cluster(status)) {
+                return Err(unreachable);
+            }
+            transport.unreachable.send_replace(Some(unreachable));
+        }
+        Ok(())
     }
 
     /// The error that names what happened at each endpoint.

@@ -17,8 +17,10 @@ use tonic::codegen::http::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 
+use super::batch::BatchedAttempt;
 use super::dialer::{Connection, Dialer, not_connected};
 use super::greeting::{AddressSource, Greeting, HomeCluster, greet, ungreeted};
+use super::token::Token;
 use super::within;
 use crate::sync::lock;
 
@@ -43,13 +45,21 @@ pub(super) struct ChannelTarget {
 pub(crate) struct Channel {
     shared: Arc<SharedChannel>,
     sent: Option<SentMark>,
+    pub(super) batched: Option<BatchedAttempt>,
 }
+
+/// The cluster and the token that a call names in its headers.
+pub(super) type CallIdentity = (Option<ClusterName>, Option<HeaderValue>);
 
 /// Set once a call was handed to a connection. A call that is dropped before that has no effect.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SentMark(Arc<AtomicBool>);
 
 impl SentMark {
+    pub(super) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -81,7 +91,11 @@ impl Channel {
             target: Arc::clone(target),
             latest: Mutex::default(),
         });
-        Self { shared, sent: None }
+        Self {
+            shared,
+            sent: None,
+            batched: None,
+        }
     }
 
     /// A clone whose calls set `sent`.
@@ -89,7 +103,26 @@ impl Channel {
         Self {
             shared: Arc::clone(&self.shared),
             sent: Some(sent.clone()),
+            batched: None,
         }
+    }
+
+    /// Waits until a call could be sent.
+    pub(super) async fn connected(&self) -> Result<(), Status> {
+        match self.shared.open_connection().err() {
+            None => Ok(()),
+            Some(opening) => opened(opening).await.map(drop),
+        }
+    }
+
+    pub(super) fn identity(&self) -> CallIdentity {
+        let target = &self.shared.target;
+        let token = target.dialer.options.token.as_ref();
+        (target.home.name(), token.map(Token::header))
+    }
+
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.shared.target.runtime
     }
 }
 
@@ -114,7 +147,7 @@ impl SharedChannel {
                 headers.insert(AUTHORIZATION, token.header());
             }
             if let Some(sent) = &sent {
-                sent.0.store(true, Ordering::Relaxed);
+                sent.set();
             }
             let mut error = match greeted.connection.send(request).await {
                 Ok(response) => return Ok(response),

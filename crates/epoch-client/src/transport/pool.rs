@@ -12,6 +12,7 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use self::hint::HintCheck;
+use super::batch::Batcher;
 use super::channel::{Channel, ChannelTarget};
 use super::dialer::Dialer;
 use super::endpoint::Endpoint;
@@ -34,6 +35,7 @@ pub(crate) struct RemoteNode {
     pub(crate) endpoint: Endpoint,
     /// For calls that are answered at once.
     pub(crate) channel: Channel,
+    pub(super) batcher: Arc<Batcher>,
     target: Arc<ChannelTarget>,
     /// Each long call holds a clone of its connection's `Arc`.
     long_call_channels: Mutex<Vec<Arc<Channel>>>,
@@ -76,9 +78,11 @@ impl NodeConnector {
             home: Arc::clone(&self.home),
             runtime: self.runtime.clone(),
         });
+        let channel = Channel::new(&target);
         Ok(Arc::new(RemoteNode {
             endpoint,
-            channel: Channel::new(&target),
+            batcher: Batcher::new(channel.clone()),
+            channel,
             target,
             long_call_channels: Mutex::default(),
         }))
@@ -257,6 +261,7 @@ impl NodePool {
 
     /// Skips `node` only if it is still the current choice: another call may have moved on already.
     fn skip(&self, route: &mut NodeChoice, node: &RemoteNode) {
+        node.batcher.leave_stream();
         if route.has_leader(&node.endpoint) {
             route.leader = None;
         }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, text};
-use epoch_tests::{eventually, token_hash, wait};
+use epoch_tests::{eventually, raw_batch, token_hash, wait};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -97,6 +97,10 @@ async fn a_forwarded_acquire_joins_its_callers_trace_and_no_span_holds_a_secret(
     let grant = grant.ok()?;
     let refused = client.acquire("a/traced", &session, 2).await?;
     refused.is_problem(409, "ALREADY_HELD")?;
+    let mut batched = raw_batch::call(&crate::batches::acquire("a/batched", &session, 3));
+    batched.traceparent = format!("00-{}-{}-01", "07".repeat(16), "09".repeat(8));
+    raw_batch::send(client.url(), Some(token), &[batched]).await?;
+    eventually!(collector.spans().any(|span| span.parent_span_id == [9; 8]));
     let path = format!("/v1/sessions/{session}");
     client.raw("DELETE", &path, "").await?.ok()?;
 

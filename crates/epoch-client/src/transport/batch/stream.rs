@@ -1,0 +1,164 @@
+//! One stream of batched calls, and the task that hands out its answers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use epoch_proto::v1::batch_service_client::BatchServiceClient;
+use epoch_proto::v1::{AnswerBatch, CallBatch};
+use prost::Message as _;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::{Response, Status};
+
+use super::{Batcher, Queued};
+use crate::sync::lock;
+use crate::transport::channel::CallIdentity;
+use crate::transport::describe;
+use crate::transport::pool::LEADER_KEY;
+use crate::transport::retry::{AttemptOutcome, classify};
+
+/// nginx ends a stream after 1 MiB of requests. One more message fits after this.
+const BYTES_MAX: usize = 896 << 10;
+/// A proxy that reloads waits for its streams, and some limit a whole call to 15 s.
+const AGE_MAX: Duration = Duration::from_secs(10);
+/// How often a replaced stream looks whether anyone still waits for it.
+const ABANDONED_POLL: Duration = Duration::from_secs(1);
+/// What gRPC puts before each message.
+const FRAME_BYTES: usize = 5;
+
+pub(super) type Caller = oneshot::Sender<Result<Response<Vec<u8>>, Status>>;
+
+/// The callers by id, or what they get now that the stream has ended.
+type Unanswered = Arc<Mutex<Result<BTreeMap<u64, Caller>, Status>>>;
+
+/// The sending side. After it is dropped, its calls are still answered.
+pub(super) struct CallStream {
+    messages: mpsc::UnboundedSender<CallBatch>,
+    unanswered: Unanswered,
+    identity: CallIdentity,
+    opened: Instant,
+    bytes: usize,
+    last_id: u64,
+}
+
+impl CallStream {
+    /// Calls may be sent at once, so a new stream costs no round trip.
+    pub(super) fn open(batcher: Arc<Batcher>, identity: CallIdentity) -> Self {
+        let (messages, unsent) = mpsc::unbounded_channel();
+        let unanswered = Arc::new(Mutex::new(Ok(BTreeMap::new())));
+        tokio::spawn(receive(batcher, unsent, Arc::clone(&unanswered)));
+        Self {
+            messages,
+            unanswered,
+            identity,
+            opened: Instant::now(),
+            bytes: 0,
+            last_id: 0,
+        }
+    }
+
+    pub(super) fn takes_more(&self, identity: &CallIdentity) -> bool {
+        self.identity == *identity
+            && self.bytes < BYTES_MAX
+            && self.opened.elapsed() < AGE_MAX
+            && lock(&self.unanswered).is_ok()
+    }
+
+    pub(super) fn send(&mut self, queued: Vec<Queued>) {
+        let mut calls = Vec::with_capacity(queued.len());
+        let mut unanswered = lock(&self.unanswered);
+        for (mut call, caller) in queued.into_iter().filter(|it| !it.1.is_closed()) {
+            match &mut *unanswered {
+                Ok(callers) => {
+                    self.last_id += 1;
+                    call.id = self.last_id;
+                    callers.insert(call.id, caller);
+                    calls.push(call);
+                }
+                Err(status) => drop(caller.send(Err(status.clone()))),
+            }
+        }
+        drop(unanswered);
+        let message = CallBatch { calls };
+        self.bytes += FRAME_BYTES + message.encoded_len();
+        // If the stream has just broken, its task fails these calls.
+        drop(self.messages.send(message));
+    }
+}
+
+pub(super) fn ended() -> Status {
+    Status::unavailable("the stream of calls has ended")
+}
+
+async fn receive(
+    batcher: Arc<Batcher>,
+    unsent: mpsc::UnboundedReceiver<CallBatch>,
+    unanswered: Unanswered,
+) {
+    let mut has_answered = false;
+    let receiving = async {
+        let mut service = BatchServiceClient::new(batcher.channel.clone());
+        let response = service.call(UnboundedReceiverStream::new(unsent)).await?;
+        let mut answers = response.into_inner();
+        while let Some(batch) = answers.message().await? {
+            has_answered = true;
+            batcher.answers_arrived();
+            hand_out(batch, &unanswered);
+        }
+        Ok(())
+    };
+    let end = tokio::select! {
+        biased;
+        end = receiving => end,
+        () = abandoned(&unanswered) => Err(ended()),
+    };
+    if end.is_err() && !has_answered {
+        batcher.stream_was_useless();
+    }
+    let status = end.err().unwrap_or_else(ended);
+    let status = match classify(&status) {
+        AttemptOutcome::NotDone | AttemptOutcome::Unknown => status,
+        // An older node, or a proxy that does not route this service.
+        AttemptOutcome::Refused if !has_answered => Status::unimplemented(status.message()),
+        // No call's own answer, so it must not end any.
+        AttemptOutcome::Refused | AttemptOutcome::Failed => Status::unavailable(describe(&status)),
+    };
+    let left = std::mem::replace(&mut *lock(&unanswered), Err(status.clone()));
+    for caller in left.unwrap_or_default().into_values() {
+        drop(caller.send(Err(status.clone())));
+    }
+}
+
+fn hand_out(batch: AnswerBatch, unanswered: &Unanswered) {
+    let leader = AsciiMetadataValue::try_from(batch.leader).ok();
+    let mut leader = leader.filter(|address| !address.is_empty());
+    let Ok(callers) = &mut *lock(unanswered) else {
+        return;
+    };
+    for answer in batch.answers {
+        let Some(caller) = callers.remove(&answer.id).filter(|it| !it.is_closed()) else {
+            continue;
+        };
+        let mut result = answer.into_result().map(Response::new);
+        // One caller follows the hint for all.
+        if let Some(leader) = leader.take() {
+            let metadata = result
+                .as_mut()
+                .map_or_else(Status::metadata_mut, Response::metadata_mut);
+            metadata.insert(LEADER_KEY, leader);
+        }
+        drop(caller.send(result));
+    }
+}
+
+/// Returns once the stream is replaced and all its callers have left. A frozen node behind a proxy
+/// would never end it.
+async fn abandoned(unanswered: &Unanswered) {
+    let have_left = |callers: &BTreeMap<u64, Caller>| callers.values().all(Caller::is_closed);
+    while Arc::strong_count(unanswered) > 1 || !lock(unanswered).as_ref().is_ok_and(have_left) {
+        sleep(ABANDONED_POLL).await;
+    }
+}
