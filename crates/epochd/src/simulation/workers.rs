@@ -182,16 +182,29 @@ pub(super) async fn replace(
     joining: Arc<Mutex<Option<Seed>>>,
 ) {
     let client = connect(&network, machine, nodes);
-    let new = addresses(nodes + 1);
-    let request = v1::AddMemberRequest {
-        client: new.client,
-        peer: new.peer,
-        admin: new.admin,
-    };
+    let mut expected = nodes + 1;
     let added = loop {
-        match client.add_member(request.clone()).await {
-            Ok(added) => break added,
-            Err(_) => sleep(RETRY_AFTER).await,
+        let new = addresses(expected);
+        let request = v1::AddMemberRequest {
+            client: new.client,
+            peer: new.peer,
+            admin: new.admin,
+        };
+        let node = match client.add_member(request).await {
+            Ok(added) if added.node == expected => break added,
+            Ok(added) => added.node,
+            Err(_) => {
+                sleep(RETRY_AFTER).await;
+                continue;
+            }
+        };
+        // An interrupted call has used an id up, and a simulated node's address follows from its id.
+        if client
+            .remove_member(v1::RemoveMemberRequest { node })
+            .await
+            .is_ok()
+        {
+            expected = node + 1;
         }
     };
     let token = JoinToken::parse(&added.join_token).unwrap();
