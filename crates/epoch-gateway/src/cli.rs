@@ -110,3 +110,28 @@ fn start_log(filter: &str) -> Result<WorkerGuard> {
     }
     Ok(guard)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_arguments_are_named_and_exit_with_2() {
+        let id = uuid::Uuid::nil().to_string();
+        for (arguments, cause) in [
+            ("--scope a --body-max much", "much"),
+            ("stdio --scope a", "SERVER"),
+            ("resolve ID --done", "--note"),
+            ("resolve ID --note a", "--done"),
+            ("resolve ID --note a --done --not-done", "--not-done"),
+        ] {
+            let line = format!("epoch-gateway {arguments}").replace("ID", &id);
+            let error = Cli::try_parse_from(line.split(' ')).err().expect(arguments);
+            assert_eq!(error.exit_code(), 2, "{arguments}");
+            // The usage names every required argument, whichever is wrong.
+            let text = error.to_string();
+            let message = text.split("Usage:").next().unwrap();
+            assert!(message.contains(cause), "{arguments}: {text}");
+        }
+    }
+}

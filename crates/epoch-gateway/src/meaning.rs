@@ -10,7 +10,7 @@ use crate::settings::RuleSettings;
 /// The code of a tool's result that reports a failure.
 pub(crate) const IS_ERROR: &str = "isError";
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Meaning {
     Done,
     NotDone,
@@ -76,5 +76,32 @@ impl Meanings {
                 500..600 | -32000 | -32001 | -32800 => Meaning::InDoubt,
                 _ => Meaning::Done,
             })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Settings;
+
+    #[test]
+    fn a_status_has_its_default_meaning_unless_the_rule_lists_it() {
+        let lists = "done = [500]\nnot_done = [400, 503]";
+        for (rule, statuses, meaning) in [
+            ("", "200 201 303 400 402 409", Meaning::Done),
+            (
+                "",
+                "307 308 401 403 404 408 413 422 425 429",
+                Meaning::NotDone,
+            ),
+            ("", "500 502 503 504", Meaning::InDoubt),
+            (lists, "500 200", Meaning::Done),
+            (lists, "400 503 429", Meaning::NotDone),
+        ] {
+            let meanings = Meanings::new(&Settings::parse(rule).unwrap().rule).unwrap();
+            for status in statuses.split(' ') {
+                assert_eq!(meanings.of(status), meaning, "{status} under {rule:?}");
+            }
+        }
     }
 }

@@ -256,3 +256,85 @@ pub(crate) fn media_type(headers: &HeaderMap) -> Result<String> {
     let kind = kind.split(';').next().filter(|_| is_plain);
     Ok(kind.unwrap_or_default().trim().to_owned())
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use epoch_core::Reason;
+
+    use super::*;
+
+    pub(crate) const JSON: &str = "Content-Type: application/json";
+    pub(crate) const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
+
+    /// `line` is a method and a target. `headers` has one header a line.
+    pub(crate) fn head(line: &str, headers: &str) -> Parts {
+        let (method, target) = line.split_once(' ').unwrap();
+        let mut request = hyper::Request::builder().method(method).uri(target);
+        for header in headers.lines() {
+            let (name, value) = header.split_once(": ").unwrap();
+            request = request.header(name, value);
+        }
+        request.body(()).unwrap().into_parts().0
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_invalid<T>(result: Result<T>, cause: &str, case: impl std::fmt::Debug) {
+        let Err(refusal) = result else {
+            panic!("{case:?} is accepted");
+        };
+        assert_eq!(refusal.reason, Reason::InvalidArgument, "{case:?}");
+        assert!(refusal.detail.contains(cause), "{case:?}: {refusal:?}");
+    }
+
+    #[test]
+    fn a_head_that_the_upstream_could_read_differently_is_refused() {
+        screen(&head("PURGE /r/1?a=%2F&b", "Transfer-Encoding: chunked")).unwrap();
+        #[rustfmt::skip]
+        let cases = [
+            ("get /r/2", "", "this method"),
+            ("TRACE /r/1", "", "this method"),
+            ("PUT http://api.invalid/r/1", "", "absolute URIs"),
+            ("GET http://api.invalid/r/1", "", "absolute URIs"),
+            ("GET /r/2", "Connection: Upgrade\nUpgrade: websocket", "WebSockets"),
+            ("GET /r/2", "X-HTTP-Method-Override: DELETE", "x-http-method-override"),
+            ("GET /r/2", "X-HTTP-Method: DELETE", "x-http-method"),
+            ("GET /r/2", "X-Method-Override: DELETE", "x-method-override"),
+            ("PUT /r/1", "X-Original-URL: /r/2", "x-original-url"),
+            ("PUT /r/1", "X-Rewrite-URL: /r/2", "x-rewrite-url"),
+            ("GET /r/2?_method=DELETE", "", "_method"),
+            ("GET /r/2?%5Fmethod=DELETE", "", "_method"),
+        ];
+        for case @ (line, headers, cause) in cases {
+            assert_invalid(screen(&head(line, headers)), cause, case);
+        }
+    }
+
+    #[test]
+    fn a_form_cannot_override_the_method() {
+        let head = head("POST /search", FORM);
+        for body in ["_method=DELETE", "{&_method=DELETE"] {
+            assert_invalid(Content::of(&head, body.as_bytes()), "_method", body);
+        }
+    }
+
+    #[test]
+    fn a_path_that_the_upstream_could_normalise_is_refused() {
+        assert_eq!(segments("/r/%31/", false).unwrap(), ["r", "1"]);
+        for path in [
+            "/r/1/../2",
+            "/r/1/%2e%2E/2",
+            "/r/./1",
+            "/r//1",
+            "/r/1;x=2",
+            "/r/1%2f..%2F2",
+            "/r%2F1",
+            "/r/1\\..\\2",
+            "/r/1%5C2",
+            "/r/1%00",
+            "/search/../r/2",
+            "/a/../trigger",
+        ] {
+            assert_invalid(segments(path, false), "ambiguous", path);
+        }
+    }
+}

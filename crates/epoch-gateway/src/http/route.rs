@@ -132,3 +132,29 @@ impl Route {
             && (!later.methods.is_empty() || takes("ANY"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::request::segments;
+    use crate::settings::Settings;
+
+    #[test]
+    fn a_route_takes_its_methods_and_each_spelling_of_its_path() {
+        let writes = "path = '/r/{id}'";
+        let trigger = "path = '/trigger'\nmethods = ['GET']";
+        for case @ (route, method, path, is_taken) in [
+            (writes, "PUT", "/R/1/", true),
+            (writes, "PURGE", "/r/2", true),
+            (writes, "PUT", "/r/1/more", false),
+            (writes, "OPTIONS", "/r/2", false),
+            (trigger, "GET", "/%74rigger/", true),
+            (trigger, "POST", "/trigger", false),
+        ] {
+            let settings = Settings::parse(&format!("scope = 'a'\n{route}")).unwrap();
+            let route = Route::new(settings.rule, "").unwrap();
+            let captures = route.matches(&method.parse().unwrap(), &segments(path, false).unwrap());
+            assert_eq!(captures.is_some(), is_taken, "{case:?}");
+        }
+    }
+}

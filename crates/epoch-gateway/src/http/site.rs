@@ -171,3 +171,63 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
         )
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+
+    #[track_caller]
+    fn assert_wrong(settings: Result<Settings>, cause: &str, case: &str) {
+        let Err(error) = settings.and_then(|settings| Site::new(settings, true)) else {
+            panic!("{case:?} is accepted");
+        };
+        assert!(format!("{error:#}").contains(cause), "{case:?}: {error:#}");
+    }
+
+    #[test]
+    fn the_error_for_a_wrong_file_names_its_cause() {
+        #[rustfmt::skip]
+        let cases = [
+            ("", "give --scope"),
+            ("\nscope = ", "line 3"),
+            ("scoep = 'a'", "scoep"),
+            ("scope = 'a/{id'", "a/{id"),
+            ("scope = 'a'\nwait = 'soon'", "soon"),
+            ("route = [{ scope = 'a' }, { path = '/b', scope = 'b' }]", "route 2 never applies"),
+            ("route = [{ scope = 'a', name = 'send' }]", "[[tool]]"),
+            ("route = [{ path = '/a', scope = 'a', prof = true }]", "prof"),
+            ("route = [{ path = '/a' }]", "either a scope"),
+            ("route = [{ path = '/{id}', scope = '{name}' }]", "uses {name}"),
+            ("route = [{ scope = 'a', scope_prefix = 'a' }]", "scope_prefix"),
+            ("route = [{ scope = 'a', check = { path = '/a?b' } }]", "contains"),
+        ];
+        for (file, cause) in cases {
+            let settings = Settings::parse(&format!("upstream = 'http://api.invalid'\n{file}"));
+            assert_wrong(settings, cause, file);
+        }
+    }
+
+    #[test]
+    fn the_error_for_a_wrong_flag_names_its_cause() {
+        #[rustfmt::skip]
+        let cases = [
+            ("", "upstream"),
+            ("--upstream /no/host", "upstream"),
+            ("--upstream http://api.invalid --not-done 200", "success"),
+            ("--upstream http://api.invalid --header-file missing", "cannot read missing"),
+            ("--upstream http://api.invalid --tls-cert alone.pem", "both tls_cert and tls_key"),
+            ("--upstream http://api.invalid --tls-client-ca alone.pem", "needs tls_cert"),
+        ];
+        for (flags, cause) in cases {
+            let line = format!("epoch-gateway --scope a {flags}");
+            let command = Settings::augment_args(clap::Command::new("epoch-gateway"));
+            let matches = command
+                .try_get_matches_from(line.split_whitespace())
+                .unwrap();
+            let settings = Settings::from_arg_matches(&matches).unwrap();
+            assert_wrong(settings.load(), cause, flags);
+        }
+    }
+}

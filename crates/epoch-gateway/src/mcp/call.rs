@@ -167,3 +167,68 @@ async fn follow(transport: &mut impl Transport, call: &Message, task: &str) -> O
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A server that always gives this response.
+    struct Canned(Bytes);
+
+    impl Transport for Canned {
+        type Rejection = ();
+
+        async fn exchange(
+            &mut self,
+            _request: Request<'_>,
+            _id: &Value,
+            _message: Bytes,
+        ) -> std::result::Result<Response<()>, Failure> {
+            Ok(Response::Message(self.0.clone()))
+        }
+
+        async fn answer_early(&mut self, _response: Bytes) {
+            panic!("the response is not a task");
+        }
+    }
+
+    #[tokio::test]
+    async fn each_response_reaches_the_caller_and_only_an_outcome_is_stored() {
+        let call = Bytes::from(r#"{"id":1,"method":"tools/call","params":{"name":"send"}}"#);
+        #[rustfmt::skip]
+        let cases = [
+            (r#"{"result":{"content":[],"isError":true}}"#, "result.isError", true),
+            (r#"{"error":{"code":-32603,"message":"internal"}}"#, "error.code", true),
+            (r#"{"error":{"code":-32601,"message":"no such method"}}"#, "error.message", false),
+            (
+                r#"{"result":{"resultType":"input_required","requestState":"s"}}"#,
+                "result.requestState",
+                false,
+            ),
+        ];
+        for (response, part, is_done) in cases {
+            let message = Message::parse(&call).unwrap();
+            let permit = Permit::new(Uuid::nil(), None);
+            let sending = send(
+                Canned(response.into()),
+                message,
+                Meanings::default(),
+                permit,
+            );
+            let (Response::Message(answer), outcome) = sending.await.unwrap() else {
+                panic!("{response} is rejected");
+            };
+            let expected = Some(at(response.as_bytes(), part).unwrap());
+            assert_eq!(at(&result::answered(&answer, None), part), expected);
+            match (outcome, is_done) {
+                (Outcome::Done(stored), true) => {
+                    let replay = result::replayed(&stored, 1);
+                    assert_eq!(at(&replay, part), expected);
+                    assert_eq!(at(&replay, "result._meta.epochd/outcome"), None);
+                }
+                (Outcome::NotDone, false) => {}
+                (outcome, _) => panic!("{response} is {outcome:?}"),
+            }
+        }
+    }
+}

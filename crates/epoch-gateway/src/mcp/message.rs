@@ -115,3 +115,42 @@ pub(super) fn one_line(message: &[u8]) -> Vec<u8> {
         .chain([b'\n'])
         .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::request::tests::assert_invalid;
+    use crate::mcp::result::malformed;
+
+    #[test]
+    fn an_ambiguous_message_is_refused_with_a_json_rpc_error() {
+        let good = r#"{"jsonrpc":"2.0","id":1,"method":"tools/call",
+            "params":{"name":"send","arguments":{"job":"a"}}}"#;
+        let ping = r#"{"jsonrpc":"2.0","id":2,"method":"ping"}"#;
+        assert_eq!(Message::parse(&good.into()).unwrap().tool.unwrap(), "send");
+        #[rustfmt::skip]
+        let cases = [
+            (good.replace(r#""id":1,"#, ""), "needs an id"),
+            (good.replace(r#""id":1"#, r#""id":null"#), "needs an id"),
+            (good.replace(r#""id":"#, r#""id":2,"id":"#), "twice"),
+            (good.replace(r#""method":"#, r#""method":"ping","method":"#), "twice"),
+            (good.replace(r#""method":"#, r#""method":"ping","Method":"#), "could be read as"),
+            (good.replace(r#""method":"#, r#""METHOD":"#), "could be read as"),
+            (good.replace(r#""name":"send""#, r#""name":"send","n\u0061me":"look""#), "twice"),
+            (good.replace(r#""name":"#, r#""name":"look","Name":"#), "could be read as"),
+            (good.replace(r#""params":"#, r#""params":{"name":"look"},"params":"#), "twice"),
+            (good.replace(r#""job":"#, r#""job":"other","job":"#), "twice"),
+            (format!("[{good}]"), "batches"),
+            (format!("{ping}{good}"), "not valid"),
+            ("{".to_owned(), "not valid"),
+        ];
+        for (text, cause) in cases {
+            let parsed = Message::parse(&text.clone().into()).map(drop);
+            assert_invalid(parsed.clone(), cause, &text);
+            let response: Value = malformed(text.as_bytes(), &parsed.unwrap_err())
+                .parse()
+                .unwrap();
+            assert_eq!(response["error"]["code"], -32600, "{text}");
+        }
+    }
+}

@@ -235,3 +235,30 @@ impl Streamable {
         Err(lost("ended without a result"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::request::tests::{assert_invalid, head};
+
+    #[test]
+    fn the_headers_must_agree_with_the_body() {
+        let write = r#"{"id":1,"method":"tools/call","params":{"name":"send"}}"#;
+        let read = r#"{"id":1,"method":"tools/call","params":{"name":"look"}}"#;
+        let ping = r#"{"id":1,"method":"ping","params":{}}"#;
+        let post = |body: &'static str, headers: &str| {
+            let headers = format!("Content-Type: {JSON}\n{headers}");
+            parse(&head("POST /mcp", &headers), &body.into())
+        };
+        post(write, "Mcp-Method: tools/call\nMcp-Name: send").unwrap();
+        for case @ (body, headers, cause) in [
+            (write, "Mcp-Method: tools/list", "mcp-method disagrees"),
+            (write, "Mcp-Name: look", "mcp-name disagrees"),
+            (read, "Mcp-Name: send", "mcp-name disagrees"),
+            (read, "Mcp-Name: look\nMcp-Name: send", "twice"),
+            (ping, "Mcp-Method: tools/call", "mcp-method disagrees"),
+        ] {
+            assert_invalid(post(body, headers), cause, case);
+        }
+    }
+}
