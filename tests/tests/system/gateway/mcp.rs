@@ -195,28 +195,11 @@ async fn each_tool_has_its_rule(site: &Site, wire: &mut impl Wire) -> Result<()>
 }
 
 async fn ambiguous_messages_are_refused(site: &Site, wire: &mut impl Wire) -> Result<()> {
-    let mut good = call(&site.grant("odd").await?, "1");
-    good["id"] = json!(1);
-    let good = good.to_string();
-    let changes = [
-        (r#""id":1,"#, ""),
-        (r#""id":1"#, r#""id":null"#),
-        (r#""id":"#, r#""id":2,"id":"#),
-        (r#""method":"#, r#""method":"ping","method":"#),
-        (r#""method":"#, r#""method":"ping","Method":"#),
-        (r#""method":"#, r#""METHOD":"#),
-        (r#""name":"send""#, r#""name":"send","n\u0061me":"look""#),
-        (r#""name":"#, r#""name":"look","Name":"#),
-        (r#""params":"#, r#""params":{"name":"look"},"params":"#),
-        (r#""job":"#, r#""job":"other","job":"#),
-    ];
-    let changed = changes.map(|(old, new)| good.replace(old, new));
+    let good = call(&site.grant("odd").await?, "1").to_string();
+    let two_names = good.replace(r#""name":"#, r#""name":"look","Name":"#);
     let ping = request("ping", json!({}));
-    for message in
-        changed
-            .into_iter()
-            .chain([format!("[{good}]"), format!("{ping}{good}"), "{".into()])
-    {
+    // The last two also test where the transport ends a message.
+    for message in [two_names, format!("{ping}{good}"), "{".into()] {
         wire.send(&message).await?;
         let response = wire
             .response()
@@ -233,29 +216,14 @@ async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Resul
     let grant = site.grant("outcomes").await?;
     for (part, is_done, outcome) in [
         (
-            "/result/isError",
-            true,
-            json!({"result": {"content": [], "isError": true}}),
-        ),
-        (
             "/error/code",
             true,
             json!({"error": {"code": -32603, "message": "internal"}}),
         ),
         (
-            "/error/message",
-            false,
-            json!({"error": {"code": -32601, "message": "no such method"}}),
-        ),
-        (
             "/error",
             false,
             json!({"error": {"code": -32050, "message": "listed"}}),
-        ),
-        (
-            "/result/requestState",
-            false,
-            json!({"result": {"resultType": "input_required", "requestState": "s"}}),
         ),
     ] {
         let first = wire

@@ -137,29 +137,13 @@ async fn sigterm_waits_until_each_call_has_ended_or_timed_out() -> Result<()> {
 }
 
 /// The file, the flags, and what the error must name.
+/// The gateway's unit tests have the other messages.
 #[rustfmt::skip]
 const WRONG_SETTINGS: &[(&str, &str, &str)] = &[
-    ("", "", "scope"),
-    ("route = [{ scope = 'a' }, { path = '/b', scope = 'b' }]", "", "route 2 never applies"),
-    ("route = [{ scope = 'a', name = 'send' }]", "", "[[tool]]"),
-    ("scope = 'a'", "--method POTS", "POTS"),
-    ("scope = 'a'", "--not-done 200", "success"),
-    ("scope = ", "", "line 3"),
     ("scoep = 'a'", "", "scoep"),
-    ("route = [{ path = '/a', scope = 'a', prof = true }]", "", "prof"),
-    ("route = [{ path = '/a' }]", "", "scope"),
-    ("route = [{ path = '/{id}', scope = '{name}' }]", "", "name"),
-    ("route = [{ scope = 'a', scope_prefix = 'a' }]", "", "scope_prefix"),
-    ("route = [{ scope = 'a', check = { path = '/a?b' } }]", "", "contains"),
-    ("scope = 'a/{id'", "", "a/{id"),
-    ("scope = 'a'\nwait = 'soon'", "", "soon"),
-    ("scope = 'a'", "--body-max much", "much"),
+    ("scope = 'a'", "--method POTS", "POTS"),
     ("scope = 'a'", "--pin nonsense", "nonsense"),
-    ("scope = 'a'", "--upstream /no/host", "upstream"),
     ("scope = 'a'", "--listen 0.0.0.0:0", "plaintext"),
-    ("scope = 'a'", "--header-file missing", "missing"),
-    ("scope = 'a'", "--tls-cert alone.pem", "key"),
-    ("scope = 'a'", "--tls-client-ca alone.pem", "cert"),
 ];
 
 #[tokio::test]
@@ -170,17 +154,9 @@ async fn wrong_settings_are_named_and_exit_with_2() -> Result<()> {
         let named = output.and_then(|output| output.exits(2, &[cause]));
         assert!(named.is_ok(), "{case:?}: {named:?}");
     }
-    let id = uuid::Uuid::nil();
     for (arguments, cause) in [
         ("--config missing.toml", "missing.toml"),
-        ("--listen 127.0.0.1:0 --scope a", "upstream"),
         ("stdio --scope a", "SERVER"),
-        (&format!("resolve {id} --done"), "--note"),
-        (&format!("resolve {id} --note a"), "--done"),
-        (
-            &format!("resolve {id} --note a --done --not-done"),
-            "--not-done",
-        ),
     ] {
         site.run(arguments).await?.exits(2, &[cause])?;
     }

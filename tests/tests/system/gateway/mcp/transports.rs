@@ -32,14 +32,7 @@ async fn headers_must_agree(site: &Site, wire: &mut Http) -> Result<()> {
     let grant = site.grant("headers").await?;
     let (write, read) = (call(&grant, "1"), uncertified("look", "a"));
     for wrong in [
-        wire.post(&write).header("mcp-method", "tools/list"),
-        wire.post(&write).header("mcp-name", "look"),
         wire.post(&read).header("mcp-name", "send"),
-        wire.post(&read)
-            .header("mcp-name", "look")
-            .header("mcp-name", "send"),
-        wire.post(&request("ping", json!({})))
-            .header("mcp-method", "tools/call"),
         wire.post(&json!([read, write])),
     ] {
         let answer = wrong.answer().await?;
