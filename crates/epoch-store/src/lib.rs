@@ -9,9 +9,10 @@
 //!   [`inspect_log`] reads one without changing it.
 //! - [`snapshot`]: the whole state as a file, for starts, lagging peers and purging the log.
 //! - [`BackupFolder`]: copies of snapshots, of which the newest are kept.
-//! - [`checkpoint`]: what has changed since a snapshot, in a table, for fast starts.
+//! - `checkpoint`: what has changed since a snapshot, in a table, for fast starts.
 //! - [`history`]: the history of grants, in compressed segments with an index.
-//! - [`recovery`]: finds the newest state at start, and checks that the log continues it.
+//! - `recovery`: finds the newest state at start, and checks that the log continues it.
+//!   These two need the feature `checkpoint`.
 //! - [`readable`]: the formats of all this that can be read.
 //! - [`write_durably`] and [`read_bounded`]: small files that are replaced atomically;
 //!   [`write_sealed`] and [`read_sealed`]: with a hash, so that damage is found.
@@ -20,6 +21,7 @@
 //! Votes and log ids are opaque bytes, and rows are bytes with keys: their form is `epoch-machine`'s.
 
 mod backup_folder;
+#[cfg(any(test, feature = "checkpoint"))]
 pub mod checkpoint;
 mod durable_file;
 mod folder_lock;
@@ -28,6 +30,7 @@ mod fs;
 pub mod history;
 mod log;
 mod real_fs;
+#[cfg(any(test, feature = "checkpoint"))]
 pub mod recovery;
 #[cfg(any(test, feature = "sim"))]
 mod sim_fs;
