@@ -23,9 +23,6 @@ jobs:
           # Some tests build or read earlier commits.
           fetch-depth: 0
       - uses: ./.github/actions/tools
-      - uses: taiki-e/install-action@v2
-        with:
-          tool: cargo-nextest
       - run: .ci/run
 
   clients:
@@ -43,12 +40,11 @@ jobs:
       - name: Rust
         run: cargo test --locked -p epoch-core -p epoch-client -p epoch-guard
       - name: Python, and the programs
-        run: scripts/test-wheels
+        run: bash tests/scripts/wheels.sh
       - name: TypeScript
         run: |
-          programs=$PWD/target/$(rustc --print host-tuple)/release
+          programs=$PWD/target/$(rustc --print host-tuple)/dist
           export EPOCHD_BIN=$programs/epochd EPOCHCTL_BIN=$programs/epochctl
-          mkdir -p target/interop/node
-          cp tests/interop/package.json target/interop/node
-          npm --prefix target/interop/node install
+          npm --prefix tests/tools ci
+          export EPOCHD_TEST_NODE_MODULES=$PWD/tests/tools/node_modules
           node crates/epoch-typescript/scripts/test.js test/core

@@ -31,7 +31,7 @@ jobs:
           grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
           grep -F "\"version\": \"${GITHUB_REF_NAME#v}\"" crates/epoch-typescript/package.json
       - run: scripts/package --version "${GITHUB_REF_NAME#v}" --out dist ${{ matrix.formats }}
-      - run: scripts/test-wheels dist
+      - run: bash tests/scripts/wheels.sh dist
       - name: Name the image's architecture
         if: runner.os == 'Linux'
         run: mv dist/*-image.tar "dist/epochd-${GITHUB_REF_NAME#v}-image-$(uname -m).tar"

@@ -1,4 +1,4 @@
-"""The installed wheels, where systems differ. `scripts/test-wheels` runs this, also on macOS."""
+"""The installed wheels, where systems differ. `tests/scripts/wheels.sh` runs this on macOS too."""
 
 from __future__ import annotations
 

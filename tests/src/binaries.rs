@@ -32,15 +32,15 @@ pub fn binary(name: &str) -> Result<PathBuf> {
     })
 }
 
-/// A file that `scripts/prerequisites` has installed, such as `venv/bin/python`.
+/// A file that `scripts/tools` has installed, such as `python/venv/bin/python`.
 pub fn installed(path: impl AsRef<Path>) -> Result<PathBuf> {
-    let path = target_folder()?.join("interop").join(path);
-    let advice = "run scripts/prerequisites (it needs the network once)";
+    let path = target_folder()?.join("tools").join(path);
+    let advice = "name its tool in the test's row of tests/tiers.txt, and use scripts/test";
     ensure!(path.exists(), "{path:?} is missing: {advice}");
     Ok(path)
 }
 
-/// Cargo's target folder, under which the prerequisites are installed.
+/// Cargo's target folder, under which the tools are installed.
 fn target_folder() -> Result<PathBuf> {
     if let Some(path) = env::var_os("CARGO_TARGET_DIR") {
         return Ok(PathBuf::from(path));

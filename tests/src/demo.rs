@@ -29,47 +29,44 @@ const TTL: &str = "4s";
 #[expect(clippy::print_stdout, reason = "the narration is the demo's output")]
 fn narrate(event: impl Display) {
     static START: LazyLock<Duration> = LazyLock::new(boot);
-    println!("{:7.3} s  {event}", since(*START).as_secs_f64());
+    println!("{:4.1} s  {event}", since(*START).as_secs_f64());
 }
 
-/// Starts a cluster and plays the four scenes in turn. Fails if a promise breaks.
-pub async fn run() -> Result<()> {
-    narrate("starting three nodes (epochd serve)");
+/// Starts a cluster and plays the late write, or all four scenes. Fails if a promise breaks.
+pub async fn run(all_scenes: bool) -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    narrate(format!("node {} leads", cluster.leader().await?));
+    let leader = cluster.leader().await?;
+    narrate(format!("three nodes are up, and node {leader} leads"));
     late_write(&mut cluster).await?;
-    early_write_without_barrier(&cluster).await?;
-    early_write_with_barrier(&cluster).await?;
-    late_tool_call(&cluster).await?;
-    narrate("every promise held");
+    if all_scenes {
+        early_write_without_barrier(&cluster).await?;
+        early_write_with_barrier(&cluster).await?;
+        late_tool_call(&cluster).await?;
+    }
     cluster.unharmed()
 }
 
 /// A stalls and loses its scope to B. It resumes after B's write and a failover, and is refused.
 pub async fn late_write(cluster: &mut Cluster) -> Result<()> {
-    narrate("-- The late write");
     let mut scene = Scene::new(cluster, "reports/research-note").await?;
     let a = scene.stalled_holder(cluster).await?;
     let mut b = scene.holder(cluster, "agent-b", false).await?;
     scene.writes_and_exits(&mut b).await?;
 
     let old = cluster.leader().await?;
-    narrate(format!("kill -9 of node {old}, the Raft leader"));
     let new = cluster.change_leader(LeaderChange::Kill).await?;
-    narrate(format!("node {new} leads"));
-    scene.resumes_and_is_refused(a).await?;
-    ensure!(scene.reports.byline(&scene.scope)? == Some(("agent-b".to_owned(), b.epoch)));
-    narrate("the report is still agent-b's");
-
+    narrate(format!(
+        "the leader is killed (SIGKILL), and node {new} takes over"
+    ));
     let mut c = scene.holder(cluster, "agent-c", false).await?;
     // Two nodes can lead in one term, one after the other.
     let [of_b, of_c] = [&b, &c].map(|holder| holder.certificate.fence().position);
     ensure!((of_c.term, of_c.leader) > (of_b.term, of_b.leader) && of_c.leader != old);
     scene.writes_and_exits(&mut c).await?;
+    scene.resumes_and_is_refused(a).await?;
 
     cluster.start_all().await?;
     cluster.agreed().await?;
-    narrate(format!("node {old} is back and has caught up"));
     scene.check(&c)
 }
 
@@ -80,7 +77,7 @@ pub async fn early_write_without_barrier(cluster: &Cluster) -> Result<()> {
     let mut a = scene.stalled_holder(cluster).await?;
     let mut b = scene.holder(cluster, "agent-b", false).await?;
 
-    narrate("agent-a is resumed (SIGCONT) and tries its write");
+    narrate("agent-a wakes up (SIGCONT), and sends its late write");
     a.agent.resume()?;
     scene.writes(&mut a).await?;
     narrate("that write was NOT refused: the resource has not seen agent-b's epoch yet");
@@ -130,6 +127,7 @@ struct Scene {
     reports: Reports,
     guard: SqliteGuard,
     history: History,
+    last_epoch: Option<u64>,
 }
 
 /// A `report-agent` process and its grant.
@@ -151,6 +149,7 @@ impl Scene {
                 .await?
                 .1,
             history: History::default(),
+            last_epoch: None,
         })
     }
 
@@ -181,7 +180,10 @@ impl Scene {
         self.history
             .acquired(&certificate, session, request_id, span);
         let epoch = certificate.epoch().get();
-        narrate(format!("{name} holds {scope} at epoch {epoch}"));
+        let earlier = self.last_epoch.replace(epoch);
+        ensure!(Some(epoch) > earlier, "epoch {epoch} follows {earlier:?}");
+        let remark = earlier.map_or("", |_| ", which is higher");
+        narrate(format!("{name} holds {scope} at epoch {epoch}{remark}"));
         if barrier {
             ensure!(agent.step("barrier").await?["raised"] == true);
             self.history.admitted(&certificate, AdmissionKind::Barrier);
@@ -200,28 +202,27 @@ impl Scene {
     async fn stalled_holder(&mut self, cluster: &Cluster) -> Result<ReportAgent> {
         let a = self.holder(cluster, "agent-a", false).await?;
         a.agent.pause().await?;
-        narrate("agent-a is paused (SIGSTOP) before its write");
+        narrate("agent-a stalls (SIGSTOP) just before its write");
         let client = cluster.leader_client().await?;
         eventually!(client.scope(self.scope.as_str()).await?["held"] == false);
-        narrate("agent-a's session has expired; the scope is free");
+        narrate("agent-a's lease has expired");
         Ok(a)
     }
 
     /// Resumes agent A. The resource must refuse and record its write, and the agent must exit.
     async fn resumes_and_is_refused(&mut self, mut a: ReportAgent) -> Result<()> {
-        narrate("agent-a is resumed (SIGCONT) and tries its write");
+        narrate("agent-a wakes up (SIGCONT), and sends its late write");
         a.agent.resume()?;
         a.agent.tell("write").await?;
         let refused = a.agent.step("refused").await?;
         ensure!(refused["reason"] == "EPOCH_SUPERSEDED", "{refused}");
-        narrate(format!("agent-a was {}", text(&refused, "message")?));
+        let reason = text(&refused, "reason")?;
+        narrate(format!("the database REFUSES it: {reason}"));
         ensure!(a.agent.exited().await?.code() == Some(EXIT_SUPERSEDED.into()));
-        narrate(format!("agent-a exited with code {EXIT_SUPERSEDED}"));
         let refusal = SqliteGuard::refusals(&self.reports.connection, 1)?.pop();
         let refusal = refusal.context("the refusal was not recorded")?;
         ensure!(refusal.reason == "EPOCH_SUPERSEDED" && refusal.epoch == Some(a.epoch));
         ensure!(refusal.holder.as_deref() == Some("agent-a"));
-        narrate("the resource has recorded the holder, the epoch and the reason");
         Ok(())
     }
 
@@ -230,8 +231,8 @@ impl Scene {
         holder.agent.step("written").await?;
         self.history
             .admitted(&holder.certificate, AdmissionKind::Write);
-        let (name, epoch) = (holder.agent.holder(), holder.epoch);
-        narrate(format!("{name} wrote its report under epoch {epoch}"));
+        let name = holder.agent.holder();
+        narrate(format!("{name} writes the report to a SQLite database"));
         Ok(())
     }
 
@@ -239,7 +240,6 @@ impl Scene {
         self.writes(holder).await?;
         ensure!(holder.agent.step("released").await?["released"] == true);
         ensure!(holder.agent.exited().await?.success());
-        narrate(format!("{} released the scope", holder.agent.holder()));
         Ok(())
     }
 
@@ -250,10 +250,9 @@ impl Scene {
         ensure!(fence.map(|fence| fence.epoch.get()) == Some(last.epoch));
         let byline = (last.agent.holder().to_owned(), last.epoch);
         ensure!(self.reports.byline(&self.scope)? == Some(byline));
-        narrate("the epochs were unique and rising; the report is the last holder's");
         let bypass = "UPDATE report SET author = 'nobody'";
         ensure!(self.reports.connection.execute(bypass, []).is_err());
-        narrate("the table itself refuses a write that bypasses the guard");
+        narrate(format!("the report is still {}'s", last.agent.holder()));
         Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! A real PostgreSQL server and PgBouncer, each on a free port with a temporary folder.
 
+use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -32,13 +33,17 @@ pub struct PgBouncer {
 }
 
 impl Postgres {
-    /// Starts a new server.
+    /// Starts a new server. Under `scripts/test`, all servers share one `initdb`. Tests cannot share a
+    /// running one: they change roles, and watch its locks and connections.
     ///
     /// # Errors
     /// PostgreSQL is not installed, or does not start.
     pub async fn start() -> Result<Self> {
-        let server = Daemon::postgres("test", Some(HOST)).await;
-        let server = server.context("PostgreSQL is needed: run scripts/prerequisites")?;
+        let server = match env::var_os("EPOCHD_TEST_POSTGRES_TEMPLATE") {
+            Some(template) => Daemon::postgres_like(Path::new(&template), "test", HOST).await,
+            None => Daemon::postgres("test", Some(HOST)).await,
+        };
+        let server = server.context("PostgreSQL is needed: run this with scripts/test")?;
         Ok(Self { server })
     }
 
@@ -139,10 +144,7 @@ ignore_startup_parameters = extra_float_digits
         );
         fs::write(server.path().join("pgbouncer.ini"), settings)?;
         fs::write(server.path().join("users"), "\"test\" \"\"\n\"app\" \"\"\n")?;
-        // Debian keeps it off an ordinary user's PATH.
-        let debian = Path::new("/usr/sbin/pgbouncer");
-        let program = Some(debian).filter(|path| path.exists());
-        let mut command = server.command(program.unwrap_or(Path::new("pgbouncer")));
+        let mut command = server.command(Path::new("pgbouncer"));
         command.arg("pgbouncer.ini");
         server.start(command, Signal::KILL, Some(HOST)).await?;
         Ok(PgBouncer { server })

@@ -81,7 +81,7 @@ impl S3Server {
 
     async fn start(program: &str, args: &str, ports: Ports, folder: TempDir) -> Result<Self> {
         let programs = env::var_os("EPOCHD_STORES_BIN").context(
-            "set EPOCHD_STORES_BIN to the folder of weed and rclone, or run scripts/test-long",
+            "set EPOCHD_STORES_BIN to the folder of weed and rclone, or run scripts/test",
         )?;
         let log = File::create(folder.path().join("log"))?;
         let mut command = Command::new(Path::new(&programs).join(program));

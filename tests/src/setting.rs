@@ -1,4 +1,4 @@
-//! Sizes of tests, which `scripts/soak` raises through the environment.
+//! Sizes of tests, which `scripts/test soak` raises through the environment.
 
 use std::env;
 

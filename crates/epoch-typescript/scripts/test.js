@@ -1,7 +1,7 @@
 // Runs the tests whose paths begin with an argument, or all. Options go to `node --test`:
 //   node scripts/test.js test/core/grants --test-name-pattern=revoke
 // Each run compiles into a temporary folder, so several can run at once. It needs
-// scripts/prerequisites, and the programs of `cargo build` or of EPOCHD_BIN and so on.
+// `scripts/tools node`, and the programs of `cargo build` or of EPOCHD_BIN and so on.
 
 import { spawnSync } from 'node:child_process';
 import { cpSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
@@ -12,7 +12,7 @@ import process from 'node:process';
 import { compileFolder, compileSources, PACKAGE } from './compile.js';
 
 const target = resolve(PACKAGE, '../..', process.env.CARGO_TARGET_DIR ?? 'target');
-const modules = process.env.EPOCHD_TEST_NODE_MODULES ?? join(target, 'interop/node/node_modules');
+const modules = process.env.EPOCHD_TEST_NODE_MODULES ?? join(target, 'tools/node/node_modules');
 const options = process.argv.slice(2).filter((argument) => argument.startsWith('-'));
 const prefixes = process.argv.slice(2).filter((argument) => !argument.startsWith('-'));
 const files = readdirSync(join(PACKAGE, 'test'), { recursive: true })

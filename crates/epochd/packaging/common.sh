@@ -1,12 +1,5 @@
 # shellcheck shell=bash
-# What scripts/package and scripts/test-package share.
-
-PROGRAMS=(epochd epochctl epoch-gateway)
-
-fail() {
-    echo "${0##*/}: $1" >&2
-    exit "${2:-1}"
-}
+# What scripts/package and the test of its packages share, beside scripts/lib/common.sh.
 
 # Installs those of these Debian packages that are missing.
 need() {
@@ -26,12 +19,9 @@ need() {
         apt-get install -y -qq --no-install-recommends "${missing[@]}" >&2
 }
 
-# Builds the programs $3... from the sources in $1 into the target folder $2, and prints their folder.
-release_build() {
-    local programs=("${@:3}")
-    command -v cargo >/dev/null || fail "cargo is not on the PATH: install Rust, or give binaries"
-    (cd "$1" && CARGO_TARGET_DIR=$2 cargo build --release --locked "${programs[@]/#/--bin=}") &&
-        echo "$2/${CARGO_BUILD_TARGET:+$CARGO_BUILD_TARGET/}release"
+# Builds the programs for the packages, and prints their folder.
+packaged_build() {
+    build_programs dist && echo "$target/${CARGO_BUILD_TARGET:+$CARGO_BUILD_TARGET/}dist"
 }
 
 # Prints the absolute path of a folder, if it has all programs, they run here, and they have no

@@ -7,7 +7,7 @@ OLDEST_GLIBC=2.28
 OLDEST_MACOS=11.0
 
 # Installs requirements.txt into the folder $1, unless it is there, and puts it on the PATH.
-use_tools() {
+use_build_tools() {
     local wanted=${BASH_SOURCE[0]%/*}/requirements.txt
     if ! cmp -s "$wanted" "$1/installed"; then
         echo "installing build tools in $1" >&2

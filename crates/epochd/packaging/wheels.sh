@@ -20,7 +20,7 @@ audit_wheel() {
 # From the checkout $1, with the target folder $2. A build of its own keeps the programs' features
 # out of the module: see `tokio` in Cargo.toml.
 client_wheel() {
-    local out=$PWD options=(--release --target-dir "$2")
+    local out=$PWD options=(--profile dist --target-dir "$2")
     [[ $(uname) != Linux ]] || options+=(--compatibility "manylinux_${OLDEST_GLIBC/./_}")
     (cd "$1" && maturin build "${options[@]}" --manifest-path crates/epoch-python/Cargo.toml --out "$out") >&2
     audit_wheel epochd-*.whl

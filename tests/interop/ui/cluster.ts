@@ -8,7 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 export function setting(name: string): string {
   const value = process.env[name];
-  if (!value) throw new Error(`${name} is not set: run scripts/test-ui`);
+  if (!value) throw new Error(`${name} is not set: run scripts/test script::browser`);
   return value;
 }
 

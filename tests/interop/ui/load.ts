@@ -5,12 +5,12 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Cluster } from './cluster.js';
 
 export const SCOPES = 10_000;
-export const EVENTS_PER_SECOND = 100;
+export const EVENTS_PER_SECOND = process.env.UI_MEASURE ? 100 : 10;
 /** Markup, and nothing to break a line at. */
 export const HOSTILE_SCOPE = `x/<img src=x onerror=alert(1)><script>alert(2)</script>${'w'.repeat(457)}`;
 export const ODD_SCOPES = ['..', 'x/../ a+b?c=%2F&page=#d ', 'שלום/עולם-1', HOSTILE_SCOPE];
 
-const WORKERS = 50;
+const WORKERS = EVENTS_PER_SECOND / 2;
 
 async function open(cluster: Cluster, holder: string): Promise<string> {
   const body = { holder: `ops/${holder}`, ttl: '1h' };

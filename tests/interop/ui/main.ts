@@ -1,4 +1,4 @@
-// The page /ui in Chromium, against three real nodes. Run it with scripts/test-ui.
+// The page /ui in Chromium, against three real nodes. Run it with `scripts/test script::browser`.
 
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
@@ -94,8 +94,15 @@ const page = await visit();
 await step('the sign-in form has no flaws', () => inspect(page, 'sign-in'));
 await signIn(page);
 
-await step(`with ${SCOPES} scopes and ${EVENTS_PER_SECOND} events a second, it is smooth and small`, async () => {
+await step(`with ${SCOPES} scopes, it is small`, async () => {
+  await updates(page, 1);
   const held = await page.locator('dt:text("Held scopes") + dd').innerText();
+  assert(Number(held.replaceAll(',', '')) >= SCOPES, 'too few scopes');
+  assert((await pageBytes(page)) < PAGE_BYTES_MAX, 'the page is too large');
+});
+
+/** Times say little on a busy machine, so only `scripts/bench --of page` measures them. */
+async function measure(): Promise<void> {
   const [start, before] = [performance.now(), churn.events];
   // While a browser navigates, its other processes take the cores, whatever the page. An empty one
   // shows how much. So a load is judged by CPU time, and the updates by elapsed time.
@@ -108,16 +115,16 @@ await step(`with ${SCOPES} scopes and ${EVENTS_PER_SECOND} events a second, it i
   const rate = ((churn.events - before) * 1000) / (performance.now() - start);
   const bytes = await pageBytes(page);
   console.log(`        Chromium ${browser.version()}`);
-  console.log(`        ${held} scopes, ${rate.toFixed(0)} events a second, page of ${bytes} bytes`);
+  console.log(`        ${SCOPES} scopes, ${rate.toFixed(0)} events a second, page of ${bytes} bytes`);
   for (const [name, tasks] of [['an empty page', emptyLoad], ['a load', load], [`${MEASURED_UPDATES} updates`, live]] as const) {
     console.log(`        ${name}: longest of ${tasks.count} tasks ${tasks.longestMs} ms, most CPU time ${tasks.longestCpuMs} ms`);
   }
-  assert(Number(held.replaceAll(',', '')) >= SCOPES, 'too few scopes');
   assert(rate >= EVENTS_PER_SECOND, 'the load fell behind: is the machine busy?');
-  assert(bytes < PAGE_BYTES_MAX, 'the page is too large');
   assert(load.longestCpuMs <= TASK_MS_MAX, 'a task of the load took too long');
   assert(live.longestMs <= TASK_MS_MAX, 'a task took too long; if its CPU time is low, the machine is busy');
-});
+}
+
+if (process.env.UI_MEASURE) await step(`with ${EVENTS_PER_SECOND} events a second, it is smooth`, measure);
 
 await step('typed text and the focus survive updates', async () => {
   await page.getByLabel('Prefix').pressSequentially('bill');

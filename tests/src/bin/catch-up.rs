@@ -1,7 +1,7 @@
 //! Measures how long a restarted follower takes to catch up, by the log or by a snapshot, also when
 //! the leader is killed meanwhile. Starts its own cluster, from `EPOCHD_BIN` if that is set.
 //!
-//! `scripts/slow-network` runs it over a slow network.
+//! `scripts/bench --of catch-up` runs it over a slow network.
 
 #![expect(clippy::print_stdout, reason = "the figures are the output")]
 

@@ -2,5 +2,6 @@
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    epoch_tests::demo::run().await
+    let all_scenes = std::env::args().any(|argument| argument == "--all");
+    epoch_tests::demo::run(all_scenes).await
 }

@@ -40,7 +40,7 @@ impl Folders {
 
     fn beside_etcd(&self, arguments: &str) -> Result<Command> {
         let mut command = self.bench(arguments)?;
-        command.arg("--etcd").arg(installed("etcd")?);
+        command.arg("--etcd").arg(installed("etcd/bin/etcd")?);
         Ok(command)
     }
 
@@ -227,7 +227,7 @@ fn broken(folder: &TempDir, real: &Path, failing: &str) -> Result<PathBuf> {
 #[tokio::test]
 async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
-    let broken = broken(&scripts, &installed("etcd")?, "--name")?;
+    let broken = broken(&scripts, &installed("etcd/bin/etcd")?, "--name")?;
     let mut bench =
         folders.bench("acquire --calls single --clients 3 --duration 100ms --repetitions 2")?;
     let output = run(bench.arg("--etcd").arg(&broken)).await?;

@@ -1,4 +1,4 @@
-//! The drills, as an operator runs them. Each passes; the ignored ones run in `scripts/soak`.
+//! The drills, as an operator runs them. Each passes.
 
 mod check;
 mod command_line;
@@ -77,11 +77,10 @@ async fn passes(drill: &str) -> Result<()> {
 }
 
 macro_rules! drills {
-    ($($(#[$ignored:meta])? $test:ident,)*) => {
+    ($($test:ident,)*) => {
         const TESTED: &[&str] = &[$(stringify!($test),)*];
 
         $(#[tokio::test]
-        $(#[$ignored])?
         async fn $test() -> Result<()> {
             passes(&stringify!($test).replace('_', "-")).await
         })*
@@ -89,26 +88,26 @@ macro_rules! drills {
 }
 
 drills! {
-    #[ignore = "soak"] leader_kill,
+    leader_kill,
     cluster_kill,
     leader_pause,
-    #[ignore = "soak"] follower_pause,
+    follower_pause,
     partition_minority,
-    #[ignore = "soak"] partition_one_way,
-    #[ignore = "soak"] partition_flapping,
-    #[ignore = "soak"] far_regions,
+    partition_one_way,
+    partition_flapping,
+    far_regions,
     full_disk,
     slow_disk,
-    #[ignore = "soak"] throttled_disks,
+    throttled_disks,
     clock_jump,
     rolled_back_node,
     rolled_back_cluster,
-    #[ignore = "soak"] old_backup_twice,
-    #[ignore = "soak"] rolling_restart,
-    #[ignore = "soak"] member_replaced,
-    #[ignore = "soak"] key_rotated,
-    #[ignore = "soak"] leader_transfer,
-    #[ignore = "soak"] late_writer_sqlite,
+    old_backup_twice,
+    rolling_restart,
+    member_replaced,
+    key_rotated,
+    leader_transfer,
+    late_writer_sqlite,
     late_writer_postgres,
     late_writer_gateway,
     queue_storm,

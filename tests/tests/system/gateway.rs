@@ -1,11 +1,10 @@
 //! `epoch-gateway` as a process, between real grants and an upstream that records what reaches it.
 //!
-//! `site`, `process`, `upstream` and `answer` are the harness. `scripts/test-long` runs the ignored tests.
+//! `site`, `process`, `upstream` and `answer` are the harness.
 
-/// Makes two tests of an `async fn(Site)`: one for each kind of ledger. Attributes apply to the
-/// one on PostgreSQL, which takes seconds longer.
+/// Makes two tests of an `async fn(Site)`: one for each kind of ledger.
 macro_rules! on_both_ledgers {
-    ($(#[$postgres:meta])* $test:ident) => {
+    ($test:ident) => {
         mod $test {
             use crate::gateway::site::Site;
 
@@ -15,7 +14,6 @@ macro_rules! on_both_ledgers {
             }
 
             #[tokio::test]
-            $(#[$postgres])*
             async fn on_postgres() -> anyhow::Result<()> {
                 Box::pin(super::$test(Site::postgres().await?)).await
             }

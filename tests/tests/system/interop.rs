@@ -21,7 +21,7 @@ use crate::manual::EXAMPLES;
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop");
 
 fn python(script: &str) -> Result<Command> {
-    let mut python = Command::new(installed("venv/bin/python")?);
+    let mut python = Command::new(installed("python/venv/bin/python")?);
     python.args(["-B", script]).env("no_proxy", "127.0.0.1");
     Ok(python)
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 
-use self::page::ManualPage;
+use self::page::{ManualPage, README};
 use self::terminal::{PageFolder, run_page};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -21,7 +21,7 @@ pub(crate) const EXAMPLES: &str = concat!(
 );
 
 macro_rules! pages {
-    ($($test:ident: $page:literal in $folder:ident;)*) => {
+    ($($test:ident: $page:tt in $folder:ident;)*) => {
         const RUN_PAGES: &[&str] = &[$($page,)*];
 
         $(#[tokio::test]
@@ -32,7 +32,8 @@ macro_rules! pages {
 }
 
 pages! {
-    the_readme_runs_as_printed: "README.md" in Checkout;
+    the_readme_runs_as_printed: README in Empty;
+    the_quickstart_runs_as_printed: "README.md" in Empty;
     the_http_page_runs_as_printed: "http.md" in Checkout;
     the_run_page_runs_as_printed: "run.md" in Checkout;
     the_history_page_runs_as_printed: "history.md" in Checkout;
@@ -110,7 +111,7 @@ fn only_builds_and_measurements_are_left_out() -> Result<()> {
                 program.starts_with("scripts/") && Path::new(ROOT).join(program).is_file();
             let is_build = ["cargo", "install"].contains(&program);
             ensure!(
-                is_script || is_build || program.starts_with("target/release/"),
+                is_script || is_build || program.starts_with("target/dist/"),
                 "{}: {line}",
                 page.name
             );
@@ -162,18 +163,13 @@ fn code_on_a_page_is_taken_from_a_file_that_is_tested() -> Result<()> {
 }
 
 #[test]
-fn the_readme_is_short_and_lists_every_page() -> Result<()> {
-    let readme = ManualPage::named("README.md")?;
-    ensure!(readme.text.len() <= 8_000, "{} bytes", readme.text.len());
-    for page in ManualPage::all()?
-        .iter()
-        .filter(|page| page.name != readme.name)
-    {
-        ensure!(
-            readme.text.contains(&format!("docs/{})", page.name)),
-            "{}",
-            page.name
-        );
+fn the_readme_is_short_and_the_manuals_index_lists_every_page() -> Result<()> {
+    let readme = ManualPage::named(README)?;
+    ensure!(readme.text.len() <= 6_000, "{} bytes", readme.text.len());
+    let index = ManualPage::named("README.md")?;
+    for page in ManualPage::all()? {
+        let is_listed = index.text.contains(&format!("]({})", page.name));
+        ensure!(is_listed || page.name == index.name, "{}", page.name);
     }
     Ok(())
 }
@@ -189,11 +185,10 @@ fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
             .filter(|link| !link.starts_with("https://"))
         {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = page::path(&page.name).with_file_name(if file.is_empty() {
-                &page.name
-            } else {
-                file
-            });
+            let mut target = page::path(&page.name);
+            if !file.is_empty() {
+                target.set_file_name(file);
+            }
             let broken = || format!("{}: {link}", page.name);
             ensure!(target.exists(), broken());
             if !anchor.is_empty() {

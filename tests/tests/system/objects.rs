@@ -115,7 +115,6 @@ async fn a_damaged_pointer_or_content_is_named_and_nothing_is_replaced() -> Resu
 }
 
 #[tokio::test]
-#[ignore = "waits out the retries: scripts/test-long"]
 async fn a_replaced_holder_that_wins_every_race_cannot_starve_the_barrier() -> Result<()> {
     let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
     let (a, b) = (

@@ -7,7 +7,7 @@ use tokio::process::Command;
 #[tokio::test(flavor = "multi_thread")]
 async fn no_answer_breaks_the_openapi_document() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let mut pytest = Command::new(installed("venv/bin/python")?);
+    let mut pytest = Command::new(installed("python/venv/bin/python")?);
     pytest
         .args(["-B", "-m", "pytest", "-qs", "-p", "no:cacheprovider"])
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/interop/openapi"))

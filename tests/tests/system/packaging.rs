@@ -1,4 +1,4 @@
-//! What can be checked of the packages in seconds. `scripts/test-package` installs them for real,
+//! What can be checked of the packages in seconds. `scripts/test packages` installs them for real,
 //! with the shell scripts in `packaging/`.
 
 mod pods;

@@ -51,7 +51,7 @@ impl Python {
                 lay_out(&folder.path().join("epochd"))?;
                 let plugin = format!("{PACKAGE}/python/pytest_epochd");
                 symlink(plugin, folder.path().join("pytest_epochd"))?;
-                Command::new(installed("venv/bin/python")?)
+                Command::new(installed("python/venv/bin/python")?)
             }
         };
         for (name, _) in env::vars().filter(|(name, _)| name.starts_with("EPOCHCTL_")) {

@@ -1,9 +1,11 @@
 //! Runs the npm package's tests, which start their own clusters, gateways and databases.
 
+use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::binaries::{binary, installed};
+use epoch_tests::folder;
 use epoch_tests::postgres::program;
 use tokio::process::Command;
 
@@ -27,32 +29,34 @@ async fn suite(prefix: &str) -> Result<()> {
     Ok(())
 }
 
-#[tokio::test]
-async fn grants_are_kept_and_every_kind_of_loss_is_noticed() -> Result<()> {
-    suite("test/core").await
+macro_rules! suites {
+    ($($test:ident: $prefix:literal;)*) => {
+        const SUITES: &[&str] = &[$($prefix,)*];
+
+        $(#[tokio::test]
+        async fn $test() -> Result<()> {
+            suite($prefix).await
+        })*
+    };
 }
 
-#[tokio::test]
-async fn the_packed_file_works_in_an_empty_folder() -> Result<()> {
-    suite("test/packed").await
+suites! {
+    grants_are_kept_and_every_kind_of_loss_is_noticed: "test/core";
+    the_packed_file_works_in_an_empty_folder: "test/packed";
+    postgresql_refuses_late_writes_on_each_driver: "test/postgres";
+    langgraph_checkpoints_are_fenced: "test/langgraph";
+    requests_and_tool_calls_are_fenced_by_a_gateway: "test/gateway";
+    users_tests_get_a_private_cluster: "test/testing";
 }
 
-#[tokio::test]
-async fn postgresql_refuses_late_writes_on_each_driver() -> Result<()> {
-    suite("test/postgres").await
-}
-
-#[tokio::test]
-async fn langgraph_checkpoints_are_fenced() -> Result<()> {
-    suite("test/langgraph").await
-}
-
-#[tokio::test]
-async fn requests_and_tool_calls_are_fenced_by_a_gateway() -> Result<()> {
-    suite("test/gateway").await
-}
-
-#[tokio::test]
-async fn users_tests_get_a_private_cluster() -> Result<()> {
-    suite("test/testing").await
+#[test]
+fn every_test_file_is_in_a_suite() -> Result<()> {
+    let files = folder::files(&Path::new(PACKAGE).join("test"))?;
+    ensure!(!files.is_empty(), "{PACKAGE} has no tests");
+    for file in files {
+        let path = file.strip_prefix(PACKAGE)?.to_string_lossy();
+        let is_run = SUITES.iter().any(|prefix| path.starts_with(prefix));
+        ensure!(is_run || !path.ends_with(".test.ts"), "no suite has {path}");
+    }
+    Ok(())
 }

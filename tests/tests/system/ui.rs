@@ -1,4 +1,4 @@
-//! The page `/ui` and `epochctl status`, without a browser. `scripts/test-ui` uses one.
+//! The page `/ui` and `epochctl status`, without a browser. `scripts/test script::browser` uses one.
 
 mod permissions;
 mod scope;

@@ -77,6 +77,25 @@ impl Daemon {
         Self::postgres_from("initdb", &initdb_arguments(superuser), host).await
     }
 
+    /// As [`postgres`](Self::postgres), on a copy of the data in `template`, which is much quicker than
+    /// `initdb`. The first caller creates that folder, in the temporary folder's file system.
+    pub async fn postgres_like(template: &Path, superuser: &str, host: &str) -> Result<Self> {
+        let server = Self::new()?;
+        if !template.exists() {
+            let first = Self::new()?;
+            first
+                .make_data("initdb", &initdb_arguments(superuser))
+                .await?;
+            // Of callers that race, one wins: a rename replaces no folder that has files.
+            let renamed = fs::rename(first.path().join("data"), template);
+            ensure!(template.exists(), "cannot create {template:?}: {renamed:?}");
+        }
+        let mut copy = server.command(Path::new("cp"));
+        copy.arg("-a").arg(template).arg("data");
+        spawn_blocking(move || stdout_of(&mut copy)).await??;
+        server.serve_data(Some(host), "--fsync=off").await
+    }
+
     /// As [`postgres`](Self::postgres) without a host, but with `fsync`, and under `parent`.
     pub async fn durable_postgres(parent: &Path, superuser: &str) -> Result<Self> {
         let (server, init) = (Self::new_in(parent)?, initdb_arguments(superuser));
@@ -104,15 +123,24 @@ impl Daemon {
     }
 
     async fn serve(
-        mut self,
+        self,
         maker: &str,
         arguments: &[&str],
         host: Option<&str>,
         fsync: &str,
     ) -> Result<Self> {
+        self.make_data(maker, arguments).await?;
+        self.serve_data(host, fsync).await
+    }
+
+    async fn make_data(&self, maker: &str, arguments: &[&str]) -> Result<()> {
         let mut make = self.command(&program(maker));
         make.args(["--pgdata=data", "--no-sync"]).args(arguments);
         spawn_blocking(move || stdout_of(&mut make)).await??;
+        Ok(())
+    }
+
+    async fn serve_data(mut self, host: Option<&str>, fsync: &str) -> Result<Self> {
         let mut postgres = self.command(&program("postgres"));
         postgres.args(["-D", "data", fsync, "-h", host.unwrap_or(""), "-k"]);
         postgres.arg(host.map_or(self.path(), |_| Path::new("")));

@@ -1,4 +1,4 @@
-//! The random run on the real state machine. `scripts/soak` runs it for longer.
+//! The random run on the real state machine. `scripts/test soak` runs it for longer.
 
 use super::random::Workload;
 use super::run::{RandomRun, RareEvents};

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
-from stage import Stage, long, new_job
+from stage import Stage, long, needs_mcp, new_job
 from support import IS_LONG, Workers, epochctl
 
 FRAMEWORKS = [
-    pytest.param(f"{library} {transport}", marks=long)
+    pytest.param(f"{library} {transport}", marks=long if transport == "stdio" else needs_mcp)
     for library in ("openai", "pydantic", "langchain")
     for transport in ("http", "stdio")
 ]

@@ -4,7 +4,7 @@ use super::Millis;
 use super::scenario::{Fault, FaultKind, Pace, Scenario, Target};
 use super::world::run;
 
-/// A test run takes the seeds from 0 on, unless `EPOCH_SEED` is set. `scripts/soak` takes many more.
+/// A test run takes the seeds from 0 on, unless `EPOCH_SEED` is set. `scripts/test soak` takes many more.
 const SEEDS: u64 = 4;
 
 #[test]

@@ -56,7 +56,6 @@ async fn export_around(
 }
 
 #[tokio::test]
-#[ignore = "fills the history twice: scripts/test-long"]
 async fn an_export_survives_a_leader_change_and_reports_what_was_pruned() -> Result<()> {
     let cluster = &mut Cluster::start_with(&["--history-max-bytes=1MiB"]).await?;
     let endpoints = &cluster.endpoints();

@@ -12,12 +12,11 @@ use super::{SAMPLE, SAMPLE_PIN};
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/interop/verify_archive.go");
 
 #[tokio::test]
-#[ignore = "needs Go: scripts/test-long"]
 async fn go_agrees_on_leaves_signatures_and_all_roots_and_proofs_of_an_archive() -> Result<()> {
     let archive = fs::read_to_string(SAMPLE)?;
     let head = Head::read(archive.as_bytes())?;
     let mut go = Command::new("go");
-    go.envs([("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode")]);
+    go.env("GO111MODULE", "off");
     go.args(["run", PROGRAM, SAMPLE]);
     for it in head.verify(&SAMPLE_PIN.parse()?)?.bundle.keys() {
         go.arg(NoteKey::of_node(&head.origin, &it.key).to_string());

@@ -1,7 +1,6 @@
 //! Witnesses: broken ones, and litewitness.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use axum::Router;
@@ -60,19 +59,18 @@ async fn no_grant_waits_for_a_witness_and_status_names_one_that_answers_garbage(
 
 /// Runs litewitness's programs, with an ssh-agent of their own.
 struct Litewitness {
-    programs: PathBuf,
     folder: tempfile::TempDir,
 }
 
 impl Litewitness {
-    fn command(&self, program: impl AsRef<Path>, line: &str) -> Command {
-        let mut command = Command::new(program.as_ref());
+    fn command(&self, program: &str, line: &str) -> Command {
+        let mut command = Command::new(program);
         command.args(line.split(' ')).current_dir(&self.folder);
         command.env("SSH_AUTH_SOCK", self.folder.path().join("litewitness.sock"));
         command
     }
 
-    async fn run(&self, program: impl AsRef<Path>, line: &str) -> Result<String> {
+    async fn run(&self, program: &str, line: &str) -> Result<String> {
         let ran = run(&mut self.command(program, line)).await?;
         ran.exits(0, &[]).map(|()| ran.stdout)
     }
@@ -89,19 +87,19 @@ impl Litewitness {
         })
         .await?;
         let keys = history(cluster, "keys").await?.json()?;
-        let (witnessctl, origin) = (&self.programs.join("witnessctl"), text(&keys, "origin")?);
-        self.run(witnessctl, &format!("add-log -origin {origin}"))
+        let origin = text(&keys, "origin")?;
+        self.run("witnessctl", &format!("add-log -origin {origin}"))
             .await?;
         for key in array(&keys, "keys")? {
             let line = format!("add-key -origin {origin} -key {}", text(key, "key")?);
-            self.run(witnessctl, &line).await?;
+            self.run("witnessctl", &line).await?;
         }
         let line = format!(
             "-name w.test -listen {address} -key {}",
             id.context("no key")?
         );
         let (mut command, log) = (
-            self.command(self.programs.join("litewitness"), &line),
+            self.command("litewitness", &line),
             cluster.path().join("witness.log"),
         );
         let server = Subprocess::spawn(command.stderr(File::create(&log)?))?;
@@ -115,16 +113,9 @@ impl Litewitness {
 }
 
 #[tokio::test]
-#[ignore = "needs litewitness: scripts/test-long"]
 async fn litewitness_cosigns_across_a_leader_change_and_refuses_a_fork() -> Result<()> {
-    let install = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../scripts/install-litewitness"
-    );
-    let installed = run(&mut Command::new(install)).await?;
-    installed.exits(0, &[])?;
-    let (programs, folder) = (installed.stdout.trim().into(), tempfile::tempdir()?);
-    let (witness, ports) = (Litewitness { programs, folder }, Ports::claim()?);
+    let folder = tempfile::tempdir()?;
+    let (witness, ports) = (Litewitness { folder }, Ports::claim()?);
     let address = format!("127.0.0.1:{}", ports.client());
     let flag = format!("--history-witness=http://{address}");
     let cluster = &mut Cluster::start_with(&[&flag]).await?;

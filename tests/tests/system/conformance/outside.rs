@@ -112,7 +112,6 @@ fn a_folder_conforms() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs SeaweedFS: scripts/test-long"]
 fn seaweedfs_conforms() -> Result<()> {
     Target::SeaweedFs.conforms(&["barrier", "replay"])
 }
@@ -137,7 +136,6 @@ fn an_overwritten_pointer_in_a_folder_is_caught() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs SeaweedFS: scripts/test-long"]
 fn an_overwritten_pointer_in_seaweedfs_is_caught() -> Result<()> {
     Target::SeaweedFs.catches_a_late_write("pointer-overwritten")
 }

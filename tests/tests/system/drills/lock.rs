@@ -105,7 +105,6 @@ async fn a_second_drill_names_the_first_and_one_that_loses_its_lock_stops() -> R
 
 /// It waits for two leases to expire.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "soak"]
 async fn a_restart_that_was_cut_short_keeps_other_drills_out_until_a_revoke() -> Result<()> {
     let mut cluster = closed_cluster().await?;
     for signal in [Signal::KILL, Signal::INT] {

@@ -1,5 +1,5 @@
 //! Each planted bug fails its drill, at the check that the assurance page names. These need the
-//! binaries of the test build. The ignored ones run in `scripts/soak`.
+//! binaries of the test build.
 
 use std::collections::BTreeSet;
 
@@ -57,11 +57,10 @@ async fn is_caught(bug: &str, (drill, name): (&str, &str)) -> Result<()> {
 }
 
 macro_rules! bugs {
-    ($($(#[$ignored:meta])? $test:ident,)*) => {
+    ($($test:ident,)*) => {
         const TESTED: &[&str] = &[$(stringify!($test),)*];
 
         $(#[tokio::test]
-        $(#[$ignored])?
         async fn $test() -> Result<()> {
             let bug = stringify!($test).replace('_', "-");
             is_caught(&bug, documented(&bug)?).await
@@ -70,23 +69,22 @@ macro_rules! bugs {
 }
 
 bugs! {
-    #[ignore = "soak"] epoch_without_clock,
-    #[ignore = "soak"] unknown_as_granted,
-    #[ignore = "soak"] retry_reissues,
-    #[ignore = "soak"] wrong_position,
-    #[ignore = "soak"] fence_not_raised,
-    #[ignore = "soak"] keepalive_ignored,
-    #[ignore = "soak"] leader_without_election,
-    #[ignore = "soak"] grant_before_apply,
-    #[ignore = "soak"] woken_leader_expires,
+    epoch_without_clock,
+    unknown_as_granted,
+    retry_reissues,
+    wrong_position,
+    fence_not_raised,
+    keepalive_ignored,
+    leader_without_election,
+    grant_before_apply,
+    woken_leader_expires,
     fence_outside_transaction,
-    #[ignore = "soak"] snapshot_without_queue,
-    #[ignore = "soak"] history_not_flushed,
-    #[ignore = "soak"] expiry_as_stall,
+    snapshot_without_queue,
+    history_not_flushed,
+    expiry_as_stall,
 }
 
 #[tokio::test]
-#[ignore = "soak"]
 async fn fence_not_raised_in_a_gateway() -> Result<()> {
     is_caught(
         "fence-not-raised",

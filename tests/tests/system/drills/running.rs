@@ -156,7 +156,6 @@ async fn an_interrupted_storm_closes_its_sessions_and_a_wrong_restart_is_named()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "soak"]
 async fn the_drills_gateway_gets_its_credentials_and_not_the_hosts_ledger() -> Result<()> {
     let mut cluster = Cluster::init_with_certificates()?.started().await?;
     let hosts_ledger = cluster.path().join("ledger.db");
@@ -182,7 +181,6 @@ async fn printed(cluster: &Cluster, more: &[&str]) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "soak"]
 async fn a_drill_says_whose_history_it_could_not_check() -> Result<()> {
     let mut cluster = Cluster::init_as(&["--format", "2"])?.started().await?;
     let text = printed(&cluster, &[]).await?;

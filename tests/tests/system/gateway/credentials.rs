@@ -83,10 +83,7 @@ pub(super) async fn a_proof_works_once_and_only_for_the_holder(site: &Site) -> R
     Ok(())
 }
 
-on_both_ledgers!(
-    #[ignore = "soak"]
-    the_upstream_gets_its_credential_and_no_secret_leaks
-);
+on_both_ledgers!(the_upstream_gets_its_credential_and_no_secret_leaks);
 async fn the_upstream_gets_its_credential_and_no_secret_leaks(mut site: Site) -> Result<()> {
     site.put("headers", "Authorization: Bearer upstream-secret\n")?;
     let mut gateway = site

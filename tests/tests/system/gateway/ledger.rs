@@ -29,10 +29,7 @@ async fn restored(site: &Site) -> Result<String> {
     Ok(postgres.url("gateway", "restored"))
 }
 
-on_both_ledgers!(
-    #[ignore = "soak"]
-    a_restored_or_new_ledger_accepts_no_ended_grant
-);
+on_both_ledgers!(a_restored_or_new_ledger_accepts_no_ended_grant);
 async fn a_restored_or_new_ledger_accepts_no_ended_grant(mut site: Site) -> Result<()> {
     let gateway = site.gateway(BY_PATH).await?;
     let (replaced, kept) = (site.grant("replaced").await?, site.grant("kept").await?);
@@ -67,10 +64,7 @@ async fn a_restored_or_new_ledger_accepts_no_ended_grant(mut site: Site) -> Resu
     site.unharmed()
 }
 
-on_both_ledgers!(
-    #[ignore = "soak"]
-    fencing_needs_the_ledger_but_not_the_cluster
-);
+on_both_ledgers!(fencing_needs_the_ledger_but_not_the_cluster);
 async fn fencing_needs_the_ledger_but_not_the_cluster(mut site: Site) -> Result<()> {
     let unconfirmed = site.grant("unconfirmed").await?;
     site.new_ledger("later").await?;
@@ -134,7 +128,6 @@ async fn fencing_needs_the_ledger_but_not_the_cluster(mut site: Site) -> Result<
 }
 
 #[tokio::test]
-#[ignore = "soak"]
 async fn gateways_on_either_ledger_follow_rotated_and_retired_keys() -> Result<()> {
     let ages = ["--key-max-age", "2s", "--bundle-lifetime", "1h"];
     let site = Site::of(Cluster::init_as(&ages)?).await?;

@@ -285,7 +285,6 @@ async fn fails(mut site: Site, bug: Option<&str>, violations: &[&str]) -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "soak"]
 async fn a_planted_forward_before_begin_fails_the_checker() -> Result<()> {
     fails(
         Site::postgres().await?,
@@ -296,7 +295,6 @@ async fn a_planted_forward_before_begin_fails_the_checker() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "soak"]
 async fn a_planted_loss_of_doubts_at_a_restart_fails_the_checker() -> Result<()> {
     fails(
         Site::postgres().await?,
@@ -328,7 +326,6 @@ const COMPARE_OUTSIDE_THE_LOCK: &str = "DO $plant$
     END $plant$";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "soak"]
 async fn a_planted_compare_outside_the_lock_fails_the_checker() -> Result<()> {
     let site = Site::postgres().await?;
     let postgres = site.postgres.as_ref().context("no PostgreSQL")?;

@@ -53,7 +53,6 @@ async fn a_late_push_is_refused_even_after_the_hook_has_accepted_it() -> Result<
 }
 
 #[tokio::test]
-#[ignore = "waits out the retries: scripts/test-long"]
 async fn a_barrier_fails_while_a_paused_push_has_the_refs_locked() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = GitSite::start(Transport::Path).await?;
@@ -75,7 +74,6 @@ async fn a_barrier_fails_while_a_paused_push_has_the_refs_locked() -> Result<()>
 }
 
 #[tokio::test]
-#[ignore = "waits out the retries: scripts/test-long"]
 async fn a_replaced_holder_that_wins_every_race_cannot_starve_the_barrier() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     let site = GitSite::guarded(&shell, Transport::Path).await?;

@@ -63,7 +63,6 @@ async fn over_grpc(url: &str, headers: CallHeaders<'_>) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "a measurement"]
 async fn a_cached_token_is_verified_once() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let (jwt, plain) = (rig.token(json!({}))?, token_hash("any"));

@@ -99,7 +99,6 @@ async fn a_follower_learns_a_new_key_and_forgets_the_withdrawn_one() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "waits a minute"]
 async fn a_withdrawn_key_stops_working_although_no_new_one_is_presented() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
     let token = rig.token(json!({}))?;

@@ -16,7 +16,7 @@ async fn no_interleaving_lets_a_late_write_into_sqlite_or_postgresql() -> Result
         ["sqlite", "fences.db"],
         ["postgres", &postgres.url("test", "postgres")],
     ] {
-        let mut race = Command::new(installed("venv/bin/python")?);
+        let mut race = Command::new(installed("python/venv/bin/python")?);
         race.args(["-B", &script])
             .args(database)
             .current_dir(&folder);

@@ -7,7 +7,8 @@ use anyhow::Result;
 
 use super::ROOT;
 
-const README: &str = "README.md";
+/// Pages are named by their path from the manual's folder.
+pub(super) const README: &str = "../../../README.md";
 const DOCS: &str = "crates/epochd/docs";
 
 #[derive(Debug)]
@@ -17,9 +18,7 @@ pub(super) struct ManualPage {
 }
 
 pub(super) fn path(name: &str) -> PathBuf {
-    Path::new(ROOT)
-        .join(if name == README { "" } else { DOCS })
-        .join(name)
+    Path::new(ROOT).join(DOCS).join(name)
 }
 
 impl ManualPage {

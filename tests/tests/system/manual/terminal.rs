@@ -49,7 +49,7 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
     }
     if matches!(folder, PageFolder::Python) {
         crate::python::lay_out(&outside.path().join("epochd"))?;
-        let (venv, package) = (installed("venv/bin")?, outside.path());
+        let (venv, package) = (installed("python/venv/bin")?, outside.path());
         let gateway = binary("epoch-gateway")?.with_file_name("");
         commands += &format!("export PATH={venv:?}:{gateway:?}:$PATH PYTHONPATH={package:?}\n");
     }
@@ -121,7 +121,8 @@ fn shell(ports: &Ports) -> Result<Command> {
             on_ports("127.0.0.1:7600,127.0.0.1:7601,127.0.0.1:7602", ports),
         )
         .env("PIP_NO_INDEX", "1")
-        .env("PIP_FIND_LINKS", installed("wheels")?)
+        // Most pages need no Python.
+        .envs(installed("python/wheels").map(|wheels| ("PIP_FIND_LINKS", wheels)))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .stdin(Stdio::null())
         .process_group(0);

@@ -16,7 +16,6 @@ async fn seaweedfs() -> Result<(Shell, ObjectSite)> {
 }
 
 #[tokio::test]
-#[ignore = "needs SeaweedFS: scripts/test-long"]
 async fn a_late_write_is_refused_whatever_the_scope() -> Result<()> {
     let (mut shell, site) = seaweedfs().await?;
     story::play_with_expiry(&shell, &site).await?;
@@ -26,7 +25,6 @@ async fn a_late_write_is_refused_whatever_the_scope() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs SeaweedFS: scripts/test-long"]
 async fn a_sweep_spares_running_writes() -> Result<()> {
     let (mut shell, site) = seaweedfs().await?;
     sweep::spares_running_writes(&shell, &site).await?;
@@ -34,7 +32,6 @@ async fn a_sweep_spares_running_writes() -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "needs SeaweedFS: scripts/test-long"]
 async fn a_write_whose_answer_was_lost_is_found_and_not_made_twice() -> Result<()> {
     let (mut shell, site) = seaweedfs().await?;
     for error in [None, Some((500, "InternalError"))] {
@@ -69,7 +66,6 @@ async fn a_write_whose_answer_was_lost_is_found_and_not_made_twice() -> Result<(
 }
 
 #[tokio::test]
-#[ignore = "needs rclone: scripts/test-long"]
 async fn a_store_that_ignores_conditions_is_refused_by_name() -> Result<()> {
     let (mut shell, server) = (Shell::with_nodes(1).await?, S3Server::rclone().await?);
     let (endpoint, site) = (server.endpoint(), ObjectSite::bucket(server)?);

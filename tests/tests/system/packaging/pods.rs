@@ -18,7 +18,7 @@ use super::{DATA_DIR, PACKAGING, init, shell};
 async fn manifests() -> Result<Value> {
     const TO_JSON: &str = "import json, sys, yaml
 print(json.dumps({each['kind']: each for each in yaml.safe_load_all(open(sys.argv[1]))}))";
-    let mut python = Command::new(installed("venv/bin/python")?);
+    let mut python = Command::new(installed("python/venv/bin/python")?);
     python.args(["-c", TO_JSON, &format!("{PACKAGING}/kubernetes.yaml")]);
     run(&mut python).await?.json()
 }

@@ -34,13 +34,11 @@ struct ProxyProcess(Child);
 
 impl ProxyProcess {
     fn start(program: &str, arguments: &[&str], config: &Path) -> Result<Self> {
-        let in_sbin = Path::new("/usr/sbin").join(program);
-        let path = in_sbin.exists().then_some(in_sbin);
-        let mut command = Command::new(path.unwrap_or_else(|| program.into()));
+        let mut command = Command::new(program);
         let log = File::create(config.with_extension("log"))?;
         command.args(arguments).arg(config).stdin(Stdio::null());
         let child = command.stdout(log.try_clone()?).stderr(log).spawn();
-        let advice = || format!("starting {program}: run scripts/prerequisites");
+        let advice = || format!("starting {program}: run this with scripts/test");
         Ok(Self(child.with_context(advice)?))
     }
 

@@ -1,4 +1,4 @@
-//! The code that `run` uses on macOS, where it is no subreaper. `scripts/test-long` also runs the other
+//! The code that `run` uses on macOS, where it is no subreaper. `scripts/test versions` also runs the other
 //! tests of `run` that way.
 
 use anyhow::{Result, ensure};

@@ -1,17 +1,11 @@
-#!/usr/bin/env bash
+# shellcheck shell=bash
 # What the PostgreSQL guard costs: a certificate's first use, and admitted writes beside bare ones.
 # Starts its own cluster and PostgreSQL, with fsync and synchronous_commit on. Arguments: how many
 # other fences there are (0), rounds (7), and seconds for each kind of write in a round (3).
 set -euo pipefail
-cd "$(dirname "$0")/.."
 fences=${1:-0} rounds=${2:-7} seconds=${3:-3}
 
-if [[ -z ${EPOCHD_BIN:-} ]]; then
-    cargo build --release --locked --bin epochd --bin epochctl
-    EPOCHD_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/release/epochd")
-fi
-debian=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -1)
-PATH="$(dirname "$EPOCHD_BIN"):${EPOCHD_POSTGRES_BIN:-$debian}:$PATH"
+PATH=$EPOCHD_POSTGRES_BIN:$PATH
 work=$(mktemp -d)
 chmod 777 "$work"
 cd "$work"
@@ -23,7 +17,7 @@ trap '"${as_server[@]}" pg_ctl -s -D data -m immediate stop; jobs -p | xargs -r 
 "${as_server[@]}" pg_ctl -s -D data -l log -o "-h '' -k $work -p 5432" start
 export PGHOST=$work PGPORT=5432 PGUSER=bench PGDATABASE=postgres EPOCHCTL_ENDPOINTS=127.0.0.1:7700
 epochd dev --client-port 7700 --peer-port 7710 --admin-port 7720 2>dev.log &
-until grep -qs 'the cluster is ready' dev.log; do kill -0 $! && sleep 0.1; done
+until grep -qs 'the cluster is ready' dev.log; do kill -0 $!; sleep 0.1; done
 
 epochctl guard install --database postgresql:// >/dev/null 2>&1 \
     --pin "$(epochctl key pin --root epochd-data/root-key.json)"

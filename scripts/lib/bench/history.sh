@@ -1,19 +1,13 @@
-#!/usr/bin/env bash
+# shellcheck shell=bash
 # What the history of grants costs. Starts its own clusters.
-#   scripts/bench-history cost [PAIRS]      acquires beside a cluster at format 2, which has no history
-#   scripts/bench-history scale [FLAG...]   memory, disk and searches with 10 million events
+#   scripts/bench --of history cost [PAIRS]      acquires beside a cluster at format 2, which has no history
+#   scripts/bench --of history scale [FLAG...]   memory, disk and searches with 10 million events
 set -euo pipefail
-cd "$(dirname "$0")/.."
 if [[ ${1:-} != cost && ${1:-} != scale ]]; then
-    echo "usage: $0 cost [PAIRS] | scale [--help]" >&2
+    echo "usage: scripts/bench --of history cost [PAIRS] | scale [FLAG...]" >&2
     exit 2
 fi
-if [[ -z ${EPOCHD_BIN:-} ]]; then
-    cargo build --release --locked --bin epochd --bin epochctl
-    EPOCHD_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/release/epochd")
-fi
-export EPOCHD_BIN EPOCHCTL_BIN=${EPOCHD_BIN%/*}/epochctl
-[[ $1 == cost ]] || exec cargo run --locked --bin history-scale -- "${@:2}"
+[[ $1 == cost ]] || exec cargo run --locked --release --package epoch-tests --bin history-scale -- "${@:2}"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

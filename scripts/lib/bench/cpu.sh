@@ -1,20 +1,14 @@
-#!/usr/bin/env bash
-# Splits the nodes' CPU time for one acquire by part: scripts/cpu-by-part EPOCHD [CLIENTS]
-# EPOCHD needs symbols and frame pointers; crates/epochd/docs/scale.md says how to build it.
-# Needs perf, and epochctl on the PATH.
+# shellcheck shell=bash
+# Splits the nodes' CPU time for one acquire by part. It builds an epochd with symbols and frame pointers.
 set -euo pipefail
-if (($# < 1 || $# > 2)); then
-    echo "usage: scripts/cpu-by-part EPOCHD [CLIENTS]" >&2
-    exit 2
-fi
-for program in perf epochctl; do
-    command -v "$program" >/dev/null || { echo "$program is not on the PATH: install it" >&2 && exit 1; }
-done
+command -v perf >/dev/null || { echo "perf is not on the PATH: install it" >&2 && exit 1; }
+RUSTFLAGS=-Cforce-frame-pointers=yes cargo build --locked --profile profiling --package epochd
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 perf record --quiet -e cpu-clock -F 997 -g -o "$work/perf.data" -- epochctl bench acquire \
-    --epochd "$1" --clients "${2:-256}" --calls single --duration 6s --out "$work/report" >"$work/tables"
+    --epochd "$CARGO_TARGET_DIR/profiling/epochd" --clients "${1:-256}" --calls single \
+    --duration 6s --out "$work/report" >"$work/tables"
 total=$(awk '/^servers. CPU/ { gsub(",", ""); print $6; exit }' "$work/tables")
 
 # A sample belongs to the innermost frame that names a part. So allocating and copying count for

@@ -1,8 +1,8 @@
-#!/usr/bin/env bash
+# shellcheck shell=bash
 # Installs the two wheels into a fresh environment, and uses them with no Rust on the PATH. It prints
 # how long that takes. Give a folder with the wheels, or it builds them. Also runs on macOS.
 set -euo pipefail
-checkout=$(realpath "$(dirname "$0")/..")
+source "$(dirname "$0")/../../scripts/lib/common.sh"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -16,7 +16,8 @@ as_user() { env -i HOME="$work" PATH="$work/venv/bin" "$@"; }
 SECONDS=0
 "${EPOCHD_PYTHON:-python3}" -m venv venv
 as_user pip install --quiet --no-index --find-links "$wheels" 'epochd[programs]'
-venv/bin/pip install --quiet --disable-pip-version-check pytest pytest-xdist
+venv/bin/pip install --quiet --disable-pip-version-check --constraint "$checkout/tests/tools/requirements.txt" \
+    pytest pytest-xdist
 as_user pytest --quiet test_late_writer.py
 echo "from an empty folder to the end of the tests: $SECONDS s"
 as_user pytest --quiet -n 4 test_late_writer.py

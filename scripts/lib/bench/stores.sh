@@ -1,16 +1,10 @@
-#!/usr/bin/env bash
+# shellcheck shell=bash
 # What fencing costs a git push and a 1 GiB upload, beside plain ones in alternating order. Starts its own
-# cluster, git servers and SeaweedFS. Needs weed, rclone and GNU time; the first two may be in
-# EPOCHD_STORES_BIN. Arguments: rounds of pushes (41) and of uploads (5).
+# cluster, git servers and SeaweedFS. Needs GNU time. Arguments: rounds of pushes (41) and of uploads (5).
 set -euo pipefail
-cd "$(dirname "$0")/.."
 pushes=${1:-41} uploads=${2:-5}
 
-if [[ -z ${EPOCHD_BIN:-} ]]; then
-    cargo build --release --locked --bin epochd --bin epochctl
-    EPOCHD_BIN=$(realpath "${CARGO_TARGET_DIR:-target}/release/epochd")
-fi
-PATH="$(dirname "$EPOCHD_BIN"):$PATH${EPOCHD_STORES_BIN:+:$EPOCHD_STORES_BIN}"
+PATH=$EPOCHD_STORES_BIN:$PATH
 hash weed rclone time
 work=$(mktemp -d)
 cd "$work"
@@ -22,7 +16,7 @@ export AWS_{ACCESS_KEY_ID=bench,SECRET_ACCESS_KEY=bench,EC2_METADATA_DISABLED=tr
 export RCLONE_{CONFIG=/dev/null,S3_PROVIDER=SeaweedFS,S3_ENV_AUTH=true,S3_ENDPOINT=$AWS_ENDPOINT_URL}
 
 epochd dev --client-port 7700 --peer-port 7710 --admin-port 7720 2>dev.log &
-until grep -qs 'the cluster is ready' dev.log; do kill -0 $! && sleep 0.1; done
+until grep -qs 'the cluster is ready' dev.log; do kill -0 $!; sleep 0.1; done
 epochctl key bundle >bundles
 
 new_grant() {
@@ -66,7 +60,7 @@ class Backend(http.server.BaseHTTPRequestHandler):
 
 http.server.HTTPServer(("127.0.0.1", 7730), Backend).serve_forever()
 PYTHON
-until curl -s -o /dev/null -X OPTIONS 127.0.0.1:7730; do kill -0 $! && sleep 0.1; done
+until curl -s -o /dev/null -X OPTIONS 127.0.0.1:7730; do kill -0 $!; sleep 0.1; done
 
 for server in "path=$work" HTTP=http://127.0.0.1:7730; do
     for name in plain fenced hooked; do
@@ -106,7 +100,7 @@ report folder plain fenced
 mkdir seaweed
 weed server -dir=seaweed -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB=1024 \
     -volume.max=30 -master.port=7740 -volume.port=7741 -filer.port=7742 -s3 -s3.port=7743 -s3.port.iceberg=0 &>weed.log &
-until rclone -q copyto jwt :s3:bench/ready 2>/dev/null; do kill -0 $! && sleep 1; done
+until rclone -q copyto jwt :s3:bench/ready 2>/dev/null; do kill -0 $!; sleep 1; done
 # A new SeaweedFS stalls while it creates its volumes.
 rclone -q copyto large :s3:bench/plain
 for _ in $(seq "$uploads"); do

@@ -1,11 +1,10 @@
-#!/usr/bin/env bash
+# shellcheck shell=bash
 # What the gateway costs: reads beside nginx as a bare proxy, writes on SQLite, and one client's latency.
 # Starts its own cluster, and nginx as the upstream. The ledger is under TMPDIR: keep that on a real disk.
-# Usage: scripts/bench-gateway [--memory[=WRITES]] [ROUNDS [SECONDS]]
+# Usage: scripts/bench --of gateway [--memory[=WRITES]] [ROUNDS [SECONDS]]
 # It prints medians of ROUNDS (3), with SECONDS (5) for each measurement. --memory then writes on, up to
 # WRITES (a million), and prints the resident memory.
 set -euo pipefail
-cd "$(dirname "$0")/.."
 memory_writes=0
 case ${1:-} in
 --memory) memory_writes=1000000 && shift ;;
@@ -15,17 +14,8 @@ rounds=${1:-3} seconds=${2:-5} connections=64
 upstream=127.0.0.1:7730 proxy=127.0.0.1:7731 gateway=127.0.0.1:7732
 
 fail() { echo "$*" >&2 && exit 1; }
-[[ $memory_writes$rounds$seconds =~ ^[0-9]+$ ]] || fail "usage: $0 [--memory[=WRITES]] [ROUNDS [SECONDS]]"
-PATH=$PATH:/usr/sbin
-for program in wrk nginx jq curl python3; do
-    command -v $program >/dev/null || fail "$program is missing: apt-get install $program"
-done
-if [[ -z ${EPOCHD_BIN:-} ]]; then
-    cargo build --release --locked --bin epochd --bin epochctl --bin epoch-gateway
-fi
-epochd=$(realpath -e "${EPOCHD_BIN:-${CARGO_TARGET_DIR:-target}/release/epochd}")
-epochctl=$(realpath -e "${EPOCHCTL_BIN:-${epochd%/*}/epochctl}")
-epoch_gateway=$(realpath -e "${EPOCH_GATEWAY_BIN:-${epochd%/*}/epoch-gateway}")
+[[ $memory_writes$rounds$seconds =~ ^[0-9]+$ ]] || fail "usage: scripts/bench --of gateway [--memory[=WRITES]] [ROUNDS [SECONDS]]"
+epochd=$EPOCHD_BIN epochctl=$EPOCHCTL_BIN epoch_gateway=$EPOCH_GATEWAY_BIN
 work=$(mktemp -d)
 cd "$work"
 trap 'jobs -pr | xargs -r kill; wait; rm -r "$work"' EXIT

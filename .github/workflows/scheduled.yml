@@ -1,0 +1,75 @@
+# What takes too long for each change, or can fail without one.
+name: Scheduled
+
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The last entry is the rest of `long`, so a new tier cannot be forgotten here.
+        tiers: [soak, full-size, long --except soak --except full-size]
+    runs-on: ubuntu-24.04
+    # Some tools come from Debian, and the packages' tests boot containers of their own.
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged --volume /var/tmp
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # Some tests build earlier commits.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD"
+      - run: scripts/test ${{ matrix.tiers }}
+      - if: failure()
+        uses: actions/upload-artifact@v5
+        with:
+          name: failed-tests-${{ strategy.job-index }}
+          path: target/failed-tests
+
+  fuzz:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+      - run: scripts/fuzz 180
+      - if: failure()
+        uses: actions/upload-artifact@v5
+        with:
+          name: panics
+          path: target/fuzz/panics
+
+  newest-dependencies:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+      - run: cargo update
+      - run: scripts/tools --update
+      - run: git diff
+      - run: .ci/run
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/tools
+      - run: scripts/check --advisories

@@ -1,0 +1,18 @@
+# shellcheck shell=bash
+# Runs tests/src/bin/catch-up.rs in a network namespace of its own, whose loopback is as slow as RATE.
+set -euo pipefail
+if (($# == 0)); then
+    echo "usage: scripts/bench --of catch-up RATE [FLAG...]; RATE as tc takes it: 20mbit" >&2
+    exit 2
+fi
+cargo build --locked --release --package epoch-tests --bin catch-up
+export RATE="$1"
+shift
+# Smaller packets than loopback's 64 KiB, so that the rate is kept evenly.
+exec unshare --net bash -c '
+    set -e
+    ip link set lo mtu 1500 up
+    tc qdisc add dev lo root handle 1: htb default 1
+    tc class add dev lo parent 1: classid 1:1 htb rate "$RATE" quantum 60000
+    exec "$@"
+' catch-up "$CARGO_TARGET_DIR/release/catch-up" "$@"

@@ -1,0 +1,143 @@
+# shellcheck shell=bash
+# Runs tests side by side, each in a process of its own. Installing cargo-nextest would mean compiling
+# it. `cargo test` stops no test that hangs, and cannot give one test the whole machine.
+#
+# Invariant: a test counts as passed only if it ran and said so. One that hangs, or lacks a tool, fails.
+# No test is retried.
+
+# A light test takes one slot, a heavy one two, and one that runs alone takes all.
+SLOTS_PER_CORE=3
+slots=$(($(nproc) * SLOTS_PER_CORE))
+# A test that takes longer has hung.
+seconds_max=600
+is_captured=true
+
+passed=0
+failures=()
+declare -A is_installed
+
+# Creates $scratch, and has the end of this script stop all tests. A failed test's output stays in $1.
+start_runner() {
+    kept=$1
+    scratch=$(mktemp -d --tmpdir epochd-test.XXXXXX)
+    # Root's PostgreSQL runs as nobody.
+    chmod 711 "$scratch"
+    mkfifo "$scratch/results"
+    exec {results}<>"$scratch/results"
+    trap 'kill $(jobs -pr) 2>/dev/null || true; wait; rm -rf "$scratch"' EXIT
+    trap 'exit 130' INT
+    trap 'exit 143' TERM HUP
+    # Many systems start with 1,024, and some tests open more connections.
+    ulimit -Sn "$(ulimit -Hn)"
+}
+
+# Sets `weight` to the slots that the test $1 takes.
+weigh() {
+    case ${load_of[$1]} in
+    light) weight=1 ;;
+    heavy) weight=$((slots < 2 ? slots : 2)) ;;
+    alone) weight=$slots ;;
+    esac
+}
+
+# Kills what is left of the session $1, such as the servers of a test that was stopped.
+kill_session() {
+    local file
+    for file in $(grep -lsE "\) . [0-9]+ [0-9]+ $1 " /proc/[0-9]*/stat); do
+        kill -KILL "${file//[^0-9]/}" 2>/dev/null || true
+    done
+}
+
+# Runs the test $1 in a session of its own. Succeeds only if it passed. Call it in a subshell.
+run_one() {
+    local output=$scratch/$1 code=0 session
+    local command=("${program_of[$1]}" --exact "${1#*::}" --include-ignored --nocapture --color never)
+    [[ $1 != script::* ]] || command=(bash "${program_of[$1]}")
+    : >"$output"
+    # shellcheck disable=SC2086
+    use_tools ${tools_of[$1]}
+    cd "${folder_of[$1]}" || return
+    # `timeout` passes the signal on, and gives the test time to clean up.
+    trap 'kill $(jobs -pr) 2>/dev/null' INT TERM HUP
+    setsid timeout --kill-after 10 "$seconds_max" "${command[@]}" </dev/null &>>"$output" {results}>&- &
+    session=$!
+    if ! $is_captured; then
+        tail --pid "$session" --sleep-interval 0.1 --lines +1 --follow "$output" &
+    fi
+    wait "$session" || code=$?
+    until wait; do :; done
+    kill_session "$session"
+    ((code == 0)) || return 1
+    # A program also exits with 0 if it has no such test.
+    [[ $1 == script::* ]] || grep -q 'test result: ok. 1 passed' "$output"
+}
+
+# Runs the test $1 in the background, and writes its verdict, seconds and name to $results.
+start_one() {
+    {
+        SECONDS=0 verdict=ok
+        run_one "$1" || verdict=FAILED
+        [[ $verdict == ok ]] || ((SECONDS < seconds_max)) || verdict=HUNG
+        echo "$verdict $SECONDS $1" >&"$results"
+    } &
+}
+
+# Waits until a test ends, reports it, and gives its slots back to `free`.
+collect_one() {
+    local verdict seconds test weight
+    read -r -t $((seconds_max + 60)) -u "$results" verdict seconds test ||
+        fail "a test's result never came: was a process of the runner killed?"
+    weigh "$test"
+    free=$((free + weight))
+    printf '%-6s %4d s  %s\n' "$verdict" "$seconds" "$test"
+    if [[ $verdict == ok ]]; then
+        passed=$((passed + 1))
+        return
+    fi
+    local name=$test${variant:+ ($variant)}
+    failures+=("$name")
+    mkdir -p "$kept"
+    cp "$scratch/$test" "$kept/${name//::/.}.log"
+    ! $is_captured || tail --lines 200 "$scratch/$test" | sed 's/^/    /'
+}
+
+# Installs the tools of the test $1. Fails, and records why, if one cannot be installed.
+provide_for() {
+    local tool
+    for tool in ${tools_of[$1]}; do
+        if [[ -z ${is_installed[$tool]:-} ]]; then
+            is_installed[$tool]=true
+            "$checkout/scripts/tools" "$tool" </dev/null || is_installed[$tool]=false
+        fi
+        if ! ${is_installed[$tool]}; then
+            failures+=("$1 (not run: $tool could not be installed)")
+            return 1
+        fi
+    done
+}
+
+# Runs these tests in their order. Those that run alone come last, so that no core idles before them.
+run_tests() {
+    local test shared=() alone=() free=$slots weight
+    # The tests before these may have had another version of PostgreSQL.
+    local -x EPOCHD_TEST_POSTGRES_TEMPLATE=$scratch/postgres
+    rm -rf "$EPOCHD_TEST_POSTGRES_TEMPLATE"
+    for test; do
+        provide_for "$test" || continue
+        if [[ ${load_of[$test]} == alone ]]; then alone+=("$test"); else shared+=("$test"); fi
+    done
+    for test in "${shared[@]}" "${alone[@]}"; do
+        weigh "$test"
+        while ((free < weight)); do collect_one; done
+        free=$((free - weight))
+        start_one "$test"
+    done
+    while ((free < slots)); do collect_one; done
+}
+
+print_results() {
+    echo
+    ((${#failures[@]} == 0)) || printf 'FAILED %s\n' "${failures[@]}"
+    [[ ${#failures[@]} == 0 || ! -d $kept ]] || echo "The whole output of each is in $kept."
+    echo "$passed passed, ${#failures[@]} failed"
+}

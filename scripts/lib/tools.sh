@@ -1,0 +1,32 @@
+# shellcheck shell=bash
+# Using the tools that scripts/tools installs. Each has a folder in $tools, with its programs in bin/.
+
+tools=$target/tools
+
+# Sets the environment for installed tools. A choice that the caller has made stays.
+use_tools() {
+    local tool folder
+    for tool; do
+        # PostgreSQL's user may not be able to read the path through the build folder.
+        folder=$(realpath "$tools/$tool")
+        PATH=$folder/bin:$PATH
+        case $tool in
+        postgres*) export EPOCHD_POSTGRES_BIN=${EPOCHD_POSTGRES_BIN:-$folder/env/bin} ;;
+        s3) export EPOCHD_STORES_BIN=${EPOCHD_STORES_BIN:-$folder/bin} ;;
+        node) PATH=$tools/nodejs/bin:$PATH ;;
+        go) export GOPATH=$folder/root/usr/share/gocode ;;
+        esac
+    done
+}
+
+# Whether `epochctl` would find a PostgreSQL to start.
+has_postgres() {
+    [[ -n ${EPOCHD_POSTGRES_BIN:-} ]] || command -v initdb >/dev/null ||
+        compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null
+}
+
+# Installs tools, and uses them.
+need_tools() {
+    "$checkout/scripts/tools" "$@" || return
+    use_tools "$@"
+}

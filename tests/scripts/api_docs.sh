@@ -1,0 +1,3 @@
+# shellcheck shell=bash
+# The examples in the API docs.
+exec cargo test --workspace --locked --doc

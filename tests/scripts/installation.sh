@@ -1,0 +1,98 @@
+# shellcheck shell=bash
+# Installs, upgrades and removes the packages as install.md says, and logs in as identity.md says.
+# EPOCHD_PARTS chooses among the parts. EPOCHD_BIN chooses other programs: those in its folder.
+set -euo pipefail
+source "$(dirname "$0")/../../scripts/lib/common.sh"
+source "$checkout/scripts/lib/tools.sh"
+source "$checkout/crates/epochd/packaging/common.sh"
+source "$checkout/crates/epochd/packaging/toolchain.sh"
+
+# The oldest commit whose data an upgrade must keep.
+OLD_COMMIT=efe258c
+PARTS=(archive debian kubernetes identity)
+
+IFS=', ' read -ra parts <<<"${EPOCHD_PARTS:-${PARTS[*]}}"
+for part in "${parts[@]}"; do
+    is_among "$part" "${PARTS[@]}" || fail "EPOCHD_PARTS: '$part' is none of ${PARTS[*]}" 2
+done
+((EUID == 0)) || fail "it boots a container and creates network namespaces: run it as root"
+makes_packages() { [[ ${parts[*]} != identity ]]; }
+need iproute2 jq openssl
+! makes_packages || need curl debootstrap runc systemd-container
+
+if makes_packages; then
+    export_commit $OLD_COMMIT
+    # Only its behaviour matters, so the build need not be optimised.
+    (cd "$target/$OLD_COMMIT" && CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --target-dir target -p epochd -p epochctl)
+    old_binaries=$target/$OLD_COMMIT/target/debug
+fi
+if [[ -n ${EPOCHD_BIN:-} ]]; then
+    binaries=$(realpath -e "$(dirname "$EPOCHD_BIN")")
+else
+    use_build_tools "$target/package-tools"
+    target_oldest_system "$target/package-tools"
+    binaries=$(packaged_build)
+fi
+
+cgroups=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET) ||
+    fail "no cgroup2 file system is mounted, and systemd and runc need one"
+cgroup=$cgroups$(sed -n 's/^0:://p' /proc/self/cgroup)/epochd-test-package-$$
+# /tmp may be in memory, or forbid devices.
+work=$(mktemp -d --tmpdir=/var/tmp epochd-test-package.XXXXXX)
+clean_up() {
+    cd /
+    if [[ -d $cgroup ]]; then
+        echo 1 >"$cgroup/cgroup.kill"
+        while grep -q 'populated 1' "$cgroup/cgroup.events"; do sleep 0.1; done
+        find "$cgroup" -depth -type d -delete
+    fi
+    rm -rf --one-file-system "$work"
+}
+trap clean_up EXIT
+mkdir "$cgroup"
+
+if makes_packages; then
+    # The old commit has no gateway, so it is packaged with the new one.
+    mkdir "$work/old-binaries"
+    cp "$old_binaries"/{epochd,epochctl} "$binaries/epoch-gateway" "$work/old-binaries"
+    old_binaries=$(checked_binaries "$work/old-binaries")
+fi
+
+# Runs a part with its own mounts, processes, cgroups and network. All of them end with it.
+isolated() {
+    mkdir "$cgroup/$1"
+    (
+        echo $BASHPID >"$cgroup/$1/cgroup.procs"
+        export checkout binaries old_binaries
+        exec timeout --foreground --signal=KILL 10m \
+            unshare --mount --net --pid --cgroup --ipc --uts --mount-proc --kill-child \
+            bash "$checkout/tests/tests/system/packaging/$1.sh" </dev/null
+    )
+}
+
+# The old and the new package of one format, in old/ and new/.
+package_both() {
+    "$checkout/scripts/package" --binaries "$old_binaries" --version "0.0.0-$OLD_COMMIT" --out old "$1"
+    "$checkout/scripts/package" --binaries "$binaries" --out new "$1"
+}
+
+for part in "${parts[@]}"; do
+    mkdir "$work/$part"
+    cd "$work/$part"
+    case $part in
+    archive) "$checkout/scripts/package" --binaries "$binaries" --out . archive ;;
+    debian)
+        package_both deb
+        unshare --mount debootstrap --variant=minbase --include=systemd-sysv bookworm root >debootstrap.log ||
+            fail "debootstrap failed: $(tail -n 5 debootstrap.log)"
+        ;;
+    kubernetes)
+        package_both image
+        ;&
+    identity)
+        ln -s "$tools/kubernetes/env" tools
+        ;;
+    esac
+    isolated "$part" || fail "the part $part failed"
+done
+echo "passed: ${parts[*]}"
