@@ -107,6 +107,7 @@ pub(crate) struct RowReader {
 }
 
 impl RowReader {
+    #[cfg(any(test, feature = "checkpoint"))]
     pub(crate) fn open(file: Arc<dyn File>) -> Result<Self, DamageKind> {
         Self::new(HashedReader::of_file(file)?)
     }
