@@ -93,11 +93,13 @@ describe('a client', { concurrency: true }, () => {
   for (const action of ['hang', 'lose answer'] as const) {
     test(`tries only one of many dead connections (${action})`, async (t) => {
       const { proxy, behind } = await proxied(t);
-      await Promise.all(Array.from({ length: 5 }, () => behind.getRecord('a')));
+      await Promise.all(Array.from({ length: 5 }, () => behind.getRecord('before')));
       const dead = new Set<unknown>(proxy.requests.splice(0).map(({ socket }) => socket));
       proxy.rule = () => (dead.has(proxy.requests.at(-1)?.socket) ? action : 'pass');
-      await behind.getRecord('a');
-      assert.ok(proxy.requests.filter(({ socket }) => dead.has(socket)).length <= 1);
+      await behind.getRecord('after');
+      // If the first calls were slow, a retry of theirs may have reached the proxy after they ended.
+      const attempts = proxy.requests.filter(({ url }) => !url?.endsWith('=before'));
+      assert.ok(attempts.filter(({ socket }) => dead.has(socket)).length <= 1);
     });
   }
 
