@@ -8,6 +8,8 @@ TIERS_OF_ALL=(core cluster drills guards clients operations)
 # These have no tests of their own. Each repeats others, as repeats.sh says.
 REPEATING_TIERS=(full-size soak versions)
 TIERS_OF_LONG=(slow "${REPEATING_TIERS[@]}" packages)
+# In the long tiers, these crates' tests compute for far longer than optimising them takes.
+OPTIMISED_CRATES=(epoch-machine epoch-store)
 
 # A test is named after its program, as in epoch_core::scope::…, system::failover::… or script::wheels.
 # `tests` has them in the order of the table's rows, which is the order in which they start.
@@ -22,8 +24,9 @@ add_test() {
     folder_of[$1]=$3
 }
 
-# Reads the messages of `cargo build --message-format=json`, and adds the tests of each test program.
-add_built_tests() {
+# for_built_tests COMMAND: reads the messages of `cargo build --message-format=json`, and runs
+# `COMMAND NAME PROGRAM FOLDER` for each test of each test program.
+for_built_tests() {
     local message folder name program listing line
     local artifact='"manifest_path":"([^"]*)/Cargo.toml","target":\{[^}]*"name":"([^"]*)".*"executable":"([^"]*)"'
     while read -r message; do
@@ -31,9 +34,26 @@ add_built_tests() {
         folder=${BASH_REMATCH[1]} name=${BASH_REMATCH[2]} program=${BASH_REMATCH[3]}
         listing=$("$program" --list --format terse </dev/null) || fail "$program does not list its tests"
         while read -r line; do
-            [[ $line != *': test' ]] || add_test "$name::${line%: test}" "$program" "$folder"
+            [[ $line != *': test' ]] || "$1" "$name::${line%: test}" "$program" "$folder"
         done <<<"$listing"
     done < <(grep -E '"profile":\{[^}]*"test":true')
+}
+
+# replace_program NAME PROGRAM
+replace_program() {
+    program_of[$1]=$2
+}
+
+# If one of these tests is in an optimised crate, gives those crates' tests an optimised build.
+optimise_tests() {
+    local test is_needed=false
+    for test; do
+        ! is_among "${folder_of[$test]##*/crates/}" "${OPTIMISED_CRATES[@]}" || is_needed=true
+    done
+    $is_needed || return 0
+    cargo test --no-run --locked --profile long "${OPTIMISED_CRATES[@]/#/--package=}" \
+        --message-format=json-render-diagnostics >"$scratch/optimised"
+    for_built_tests replace_program <"$scratch/optimised"
 }
 
 add_script_tests() {
