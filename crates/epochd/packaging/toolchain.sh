@@ -9,7 +9,8 @@ OLDEST_MACOS=11.0
 # Installs requirements.txt into the folder $1, unless it is there, and puts it on the PATH.
 use_build_tools() {
     local wanted=${BASH_SOURCE[0]%/*}/requirements.txt
-    if ! cmp -s "$wanted" "$1/installed"; then
+    # The environment's Python is a link to the system's, which an upgrade may have removed.
+    if ! cmp -s "$wanted" "$1/installed" || [[ ! -x $1/bin/python3 ]]; then
         echo "installing build tools in $1" >&2
         python3 -m venv --clear "$1" >&2 || fail "this needs Python 3.10 or later, with its venv module"
         "$1/bin/pip" install --quiet --disable-pip-version-check --requirement "$wanted" >&2
