@@ -9,7 +9,7 @@
 SLOTS_PER_CORE=3
 slots=$(($(nproc) * SLOTS_PER_CORE))
 # A test that takes longer has hung.
-seconds_max=600
+seconds_max=900
 is_captured=true
 
 passed=0

@@ -1,7 +1,7 @@
 //! Runs `epochctl`, `epochd` and other programs.
 
 use std::ffi::OsStr;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
@@ -46,6 +46,16 @@ pub struct ProcessOutput {
     pub stdout: String,
     /// Its messages.
     pub stderr: String,
+}
+
+impl From<Output> for ProcessOutput {
+    fn from(output: Output) -> Self {
+        Self {
+            code: output.status.code(),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }
+    }
 }
 
 impl ProcessOutput {
@@ -119,12 +129,7 @@ impl Subprocess {
     /// That takes longer than [`wait::BOUND`].
     pub async fn output(self) -> Result<ProcessOutput> {
         let output = tokio::time::timeout(wait::BOUND, self.0.wait_with_output()).await;
-        let output = output.context("the process did not end")??;
-        Ok(ProcessOutput {
-            code: output.status.code(),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        })
+        Ok(output.context("the process did not end")??.into())
     }
 }
 
@@ -169,6 +174,18 @@ pub fn captured(command: &mut Command) -> &mut Command {
 pub async fn run(command: &mut Command) -> Result<ProcessOutput> {
     let output = Subprocess::spawn(captured(command))?.output().await;
     output.with_context(|| format!("running {command:?}"))
+}
+
+/// As [`run`], for a command such as a drill or a bench, whose work can outlast [`wait::BOUND`] on a
+/// busy machine. If it hangs, `scripts/test` stops the test.
+///
+/// # Errors
+/// It cannot be started.
+pub async fn run_long(command: &mut Command) -> Result<ProcessOutput> {
+    let output = captured(command).kill_on_drop(true).output().await;
+    Ok(output
+        .with_context(|| format!("running {command:?}"))?
+        .into())
 }
 
 /// Runs `epochctl` to its end.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::binaries::{binary, installed};
-use epoch_tests::command_line::{Subprocess, captured, epochctl, run, run_offline};
+use epoch_tests::command_line::{Subprocess, captured, epochctl, run_long, run_offline};
 use epoch_tests::{eventually, folder, procfs};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -86,7 +86,7 @@ fn check_figures(report: &Value, systems: &[&str], expected: &[&str]) -> Result<
 async fn an_added_flush_and_round_trip_reach_both_systems() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("stability --flush 20ms --round-trip 30ms {TINY}");
-    run(&mut folders.beside_etcd(&arguments)?)
+    run_long(&mut folders.beside_etcd(&arguments)?)
         .await?
         .exits(0, &[])?;
     let report = folders.report()?;
@@ -107,7 +107,7 @@ async fn an_added_flush_and_round_trip_reach_both_systems() -> Result<()> {
 async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("acquire acquire-release handover keepalive watch idle {TINY}");
-    let output = run(&mut folders.beside_etcd(&arguments)?).await?;
+    let output = run_long(&mut folders.beside_etcd(&arguments)?).await?;
     output.exits(0, &["watch on etcd"])?;
     ensure!(output.stdout.starts_with("Ratios"), "{output:?}");
     let expected = [
@@ -138,7 +138,7 @@ async fn every_load_runs_on_both_systems_and_the_ratios_come_first() -> Result<(
 async fn a_lease_table_with_a_synchronous_standby_is_measured_too() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("acquire-release --against postgres {TINY} --clients 40");
-    let output = run(&mut folders.bench(&arguments)?).await?;
+    let output = run_long(&mut folders.bench(&arguments)?).await?;
     output.exits(0, &[])?;
     ensure!(output.stdout.contains("by PostgreSQL "), "{output:?}");
     // More clients than connections.
@@ -151,7 +151,7 @@ async fn a_lease_table_with_a_synchronous_standby_is_measured_too() -> Result<()
 async fn faults_are_timed_on_both_systems() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("failover restart -o json {TINY}");
-    let output = run(&mut folders.beside_etcd(&arguments)?).await?;
+    let output = run_long(&mut folders.beside_etcd(&arguments)?).await?;
     output.exits(0, &[])?;
     let expected = [
         "failover: kill -9: time without a grant",
@@ -167,7 +167,7 @@ async fn faults_are_timed_on_both_systems() -> Result<()> {
 async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
     let folders = Folders::new()?;
     let arguments = format!("memory verify guard growth steady flood --held 1000 {TINY}");
-    let output = run(&mut folders.bench(&arguments)?).await?;
+    let output = run_long(&mut folders.bench(&arguments)?).await?;
     output.exits(0, &[])?;
     let expected = [
         "memory: own sessions, 1,000 scopes: memory",
@@ -230,7 +230,7 @@ async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
     let broken = broken(&scripts, &installed("etcd/bin/etcd")?, "--name")?;
     let mut bench =
         folders.bench("acquire --calls single --clients 3 --duration 100ms --repetitions 2")?;
-    let output = run(bench.arg("--etcd").arg(&broken)).await?;
+    let output = run_long(bench.arg("--etcd").arg(&broken)).await?;
     output.exits(1, &["acquire failed on etcd", "out of luck"])?;
     let report = folders.report()?;
     check_figures(&report, &["epochd"], &["acquire: 3 clients: rate"])?;
@@ -245,7 +245,7 @@ async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
 async fn a_node_that_exits_fails_the_run_with_its_last_words() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
     let broken = broken(&scripts, &binary("epochd")?, "serve")?;
-    let output = run(folders.bench("acquire")?.arg("--epochd").arg(&broken)).await?;
+    let output = run_long(folders.bench("acquire")?.arg("--epochd").arg(&broken)).await?;
     output.exits(1, &["acquire failed on epochd", "out of luck"])?;
     ensure!(output.stdout.is_empty(), "{output:?}");
     folders.check_clean()

@@ -7,12 +7,11 @@ mod planted;
 mod running;
 
 use std::path::Path;
-use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_drill::DRILLS;
 use epoch_tests::binaries::binary;
-use epoch_tests::command_line::{ProcessOutput, epochctl};
+use epoch_tests::command_line::{ProcessOutput, epochctl, run_long};
 use epoch_tests::ports::Ports;
 use epoch_tests::seed;
 use epoch_tests::setting::setting;
@@ -36,20 +35,6 @@ fn size(short: usize, long: usize) -> Result<usize> {
     Ok(if is_long { long } else { short })
 }
 
-/// Runs a drill to its end, which each of its steps bounds.
-async fn finished(command: &mut Command) -> Result<ProcessOutput> {
-    let output = command
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output()
-        .await?;
-    Ok(ProcessOutput {
-        code: output.status.code(),
-        stdout: String::from_utf8(output.stdout)?,
-        stderr: String::from_utf8(output.stderr)?,
-    })
-}
-
 /// The checks of the first drill in a result.
 fn checks(ran: &ProcessOutput) -> Result<Vec<Value>> {
     let checks = ran.json()?["drills"][0]["checks"].as_array().cloned();
@@ -60,7 +45,7 @@ async fn passes(drill: &str) -> Result<()> {
     let mut out = tempfile::tempdir()?;
     let mut command = on_own_cluster(drill, out.path())?;
     command.arg(format!("--rounds={}", setting("EPOCH_ROUNDS", 1)?));
-    let ran = finished(&mut command).await?;
+    let ran = run_long(&mut command).await?;
     // The history and the nodes' logs are the way to the cause.
     out.disable_cleanup(ran.code != Some(0));
     ran.exits(0, &[])?;

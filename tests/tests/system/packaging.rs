@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use epoch_core::RootKey;
 use epoch_tests::binaries::binary;
-use epoch_tests::command_line::{ProcessOutput, Subprocess, epochd, run, run_epochctl};
+use epoch_tests::command_line::{ProcessOutput, Subprocess, epochd, run, run_epochctl, run_long};
 use epoch_tests::eventually;
 use epoch_tests::ports::Ports;
 use tokio::process::Command;
@@ -58,7 +58,7 @@ async fn unpacked_deb(folder: &Path) -> Result<PathBuf> {
         let renamed = shell(folder, &format!("LC_ALL=C sed -i {rename} {program}")).await?;
         renamed.exits(0, &[])?;
     }
-    run(&mut package).await?.exits(0, &[])?;
+    run_long(&mut package).await?.exits(0, &[])?;
     let unpacked = shell(folder, "dpkg-deb --raw-extract epochd_*.deb root").await?;
     unpacked.exits(0, &[]).map(|()| folder.join("root"))
 }

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::Cluster;
-use epoch_tests::command_line::{ProcessOutput, Subprocess, captured};
+use epoch_tests::command_line::{ProcessOutput, Subprocess, captured, run_long};
 use epoch_tests::{eventually, token_hash};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::running::drill;
-use super::{finished, size};
+use super::size;
 
 /// `ops` may use the scopes under `drill/`, and `team` only those under `team/`.
 async fn closed_cluster() -> Result<Cluster> {
@@ -62,7 +62,7 @@ async fn begin(cluster: &Cluster, principal: &str, prefix: &str) -> Result<Subpr
 
 async fn refused(cluster: &Cluster, principal: &str, prefix: &str) -> Result<ProcessOutput> {
     let (mut command, out) = restart(cluster, principal, prefix)?;
-    let ran = finished(&mut command).await?;
+    let ran = run_long(&mut command).await?;
     ran.exits(3, &["changed nothing"])?;
     ensure!(!out.exists());
     Ok(ran)

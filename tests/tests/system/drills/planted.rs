@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result, ensure};
 use epoch_lab::planted::{Bug, VARIABLE};
 use epoch_tests::cluster::{array, text};
-use epoch_tests::command_line::run_offline;
+use epoch_tests::command_line::{run_long, run_offline};
 use serde_json::json;
 
-use super::{checks, finished, on_own_cluster};
+use super::{checks, on_own_cluster};
 
 const PAGE: &str = include_str!("../../../../crates/epochd/docs/assurance.md");
 
@@ -32,7 +32,7 @@ fn documented(bug: &str) -> Result<(&'static str, &'static str)> {
 )]
 async fn is_caught(bug: &str, (drill, name): (&str, &str)) -> Result<()> {
     let out = tempfile::tempdir()?;
-    let ran = finished(on_own_cluster(drill, out.path())?.env(VARIABLE, bug)).await?;
+    let ran = run_long(on_own_cluster(drill, out.path())?.env(VARIABLE, bug)).await?;
     ran.exits(1, &["FAILED"])?;
     let found = checks(&ran)?;
     let check = found

@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, number};
-use epoch_tests::command_line::{Subprocess, epochctl};
+use epoch_tests::command_line::{Subprocess, epochctl, run_long};
 use epoch_tests::{eventually, grants};
 use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::time::sleep;
-
-use super::finished;
 
 pub(super) fn drill(cluster: &Cluster, arguments: &[&str]) -> Result<(Command, PathBuf)> {
     let out = cluster.path().join(uuid::Uuid::new_v4().to_string());
@@ -39,7 +37,7 @@ async fn with_a_node_down_a_drill_says_so_and_changes_nothing() -> Result<()> {
     for name in ["all", "node-restart", "queue-storm"] {
         let (mut command, out) = drill(&cluster, &[name, "--restart-command", &touch])?;
         let parts = ["changed nothing", &format!("node {down} ("), "is down"];
-        finished(&mut command).await?.exits(6, &parts)?;
+        run_long(&mut command).await?.exits(6, &parts)?;
         ensure!(!out.exists() && !restarted.exists());
     }
     assert_eq!(cluster.leader().await?, leader);
@@ -59,7 +57,7 @@ async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> 
         &cluster,
         &["node-restart", "--restart-command", &ask, "-o", "json"],
     )?;
-    let running = tokio::spawn(async move { finished(&mut command).await });
+    let running = tokio::spawn(async move { run_long(&mut command).await });
     let mut restarted = Vec::new();
     for count in 1..=3 {
         eventually!(fs::read_to_string(&asked)?.matches('\n').count() == count);
@@ -109,7 +107,7 @@ async fn nodes_are_restarted_one_at_a_time_and_other_scopes_are_left_alone() -> 
         &cluster,
         &["node-restart,queue-storm", "--restart-command", &fails],
     )?;
-    let ran = finished(&mut command).await?;
+    let ran = run_long(&mut command).await?;
     ran.exits(1, &["no further drill"])?;
     ensure!(ran.stdout.contains("no such unit"), "{ran:?}");
     ensure!(!out.join("queue-storm.jsonl").exists());
@@ -138,7 +136,7 @@ async fn an_interrupted_storm_closes_its_sessions_and_a_wrong_restart_is_named()
     let asked = cluster.path().join("asked");
     let ask = format!("echo $DRILL_NODE >> {}", asked.display());
     let (mut command, _) = drill(&cluster, &["node-restart", "--restart-command", &ask])?;
-    let running = tokio::spawn(async move { finished(&mut command).await });
+    let running = tokio::spawn(async move { run_long(&mut command).await });
     eventually!(fs::read_to_string(&asked)?.ends_with('\n'));
     let wrong = cluster.all_but(fs::read_to_string(&asked)?.trim().parse()?)[0];
     cluster.terminate(wrong).await?;
@@ -162,11 +160,11 @@ async fn the_drills_gateway_gets_its_credentials_and_not_the_hosts_ledger() -> R
     let (mut command, _) = drill(&cluster, &["late-writer-gateway"])?;
     command.arg("--ca").arg(cluster.client_ca());
     command.env("EPOCH_LEDGER", &hosts_ledger);
-    finished(&mut command).await?.exits(0, &[])?;
+    run_long(&mut command).await?.exits(0, &[])?;
     ensure!(!hosts_ledger.exists());
 
     command.env("EPOCH_GATEWAY_BIN", cluster.path().join("missing"));
-    let ran = finished(&mut command).await?;
+    let ran = run_long(&mut command).await?;
     ran.exits(2, &["epoch-gateway was not found"])?;
     cluster.unharmed()
 }
@@ -174,7 +172,7 @@ async fn the_drills_gateway_gets_its_credentials_and_not_the_hosts_ledger() -> R
 /// What a short drill prints. It must pass.
 async fn printed(cluster: &Cluster, more: &[&str]) -> Result<String> {
     let (mut command, out) = drill(cluster, &["late-writer-sqlite", "--clients=2"])?;
-    let ran = finished(command.args(more)).await?;
+    let ran = run_long(command.args(more)).await?;
     ran.exits(0, &[])?;
     ensure!(fs::read_to_string(out.join("report.html"))?.contains("was not checked"));
     Ok(ran.stdout)
