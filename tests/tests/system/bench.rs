@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::binaries::{binary, installed};
-use epoch_tests::command_line::{Subprocess, captured, epochctl, run_long, run_offline};
+use epoch_tests::command_line::{Subprocess, captured, epochctl, run, run_long, run_offline};
 use epoch_tests::{eventually, folder, procfs};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -230,7 +230,7 @@ async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
     let broken = broken(&scripts, &installed("etcd/bin/etcd")?, "--name")?;
     let mut bench =
         folders.bench("acquire --calls single --clients 3 --duration 100ms --repetitions 2")?;
-    let output = run_long(bench.arg("--etcd").arg(&broken)).await?;
+    let output = run(bench.arg("--etcd").arg(&broken)).await?;
     output.exits(1, &["acquire failed on etcd", "out of luck"])?;
     let report = folders.report()?;
     check_figures(&report, &["epochd"], &["acquire: 3 clients: rate"])?;
@@ -245,7 +245,7 @@ async fn epochd_keeps_its_figures_if_only_etcd_fails() -> Result<()> {
 async fn a_node_that_exits_fails_the_run_with_its_last_words() -> Result<()> {
     let (folders, scripts) = (Folders::new()?, tempfile::tempdir()?);
     let broken = broken(&scripts, &binary("epochd")?, "serve")?;
-    let output = run_long(folders.bench("acquire")?.arg("--epochd").arg(&broken)).await?;
+    let output = run(folders.bench("acquire")?.arg("--epochd").arg(&broken)).await?;
     output.exits(1, &["acquire failed on epochd", "out of luck"])?;
     ensure!(output.stdout.is_empty(), "{output:?}");
     folders.check_clean()

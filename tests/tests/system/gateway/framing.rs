@@ -35,6 +35,7 @@ const CASES: &[(&str, &str, &str, u16)] = &[
     ("PUT /r/%31", "", "", 200),
     ("PUT /r/2", "", "", 401),
     ("GET /r/2", "", "", 200),
+    ("OPTIONS /r/2", "", "", 200),
     ("POST /unrouted", "", "", 403),
     ("POST /search", "", "any", 200),
     ("GET /trigger", "", "", 401),
