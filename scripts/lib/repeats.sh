@@ -49,10 +49,14 @@ repeat_soak() {
         'epoch_machine::*::promises::*' 'epoch_consensus::*::history::*' 'system::drills::+([a-z_])'
 }
 
+# This release's Python package must keep writing while its guard is upgraded.
+EARLIER_COMMIT=e51b367
+
 # The guards and the clients on the oldest or the newest ($1) PostgreSQL and Python. They go in pairs:
 # Python 3.9 gets Django 4.2, the last one that supports PostgreSQL 13.
 repeat_on() {
     local -x EPOCHD_POSTGRES_BIN='' EPOCHD_PYTHON=$tools/python-$1/venv/bin/python
+    local -x EPOCHD_RELEASE_PYTHON=$target/$EARLIER_COMMIT/venv/bin/python
     local prepare="prepare_versions $1"
     repeat "versions, $1" 'system::@(python|typescript|postgres)::*' 'system::conformance::!(outside::*)' \
         'system::manual::the_postgres*'
@@ -61,22 +65,16 @@ repeat_on() {
 prepare_versions() {
     "$checkout/scripts/tools" "postgres-$1" "python-$1" || return
     EPOCHD_POSTGRES_BIN=$(realpath "$tools/postgres-$1/env/bin")
-    install_client "$checkout" "$target/python-client" "$EPOCHD_PYTHON"
-}
-
-# An earlier release's package must keep writing while its guard is upgraded.
-repeat_beside_earlier_client() {
-    local commit=e51b367
-    local -x EPOCHD_RELEASE_PYTHON=$target/$commit/venv/bin/python
-    local prepare="prepare_earlier_client $commit"
-    repeat "versions, beside $commit" 'system::python::workers_go_on_unattended*'
+    install_client "$checkout" "$target/python-client" "$EPOCHD_PYTHON" || return
+    prepare_earlier_client
 }
 
 prepare_earlier_client() {
-    (export_commit "$1") || return
+    local sources=$target/$EARLIER_COMMIT
+    (export_commit $EARLIER_COMMIT) || return
     "$checkout/scripts/tools" uv cpython || return
-    "$tools/uv/bin/uv" venv --quiet --clear --python "$tools/cpython/env/bin/python" "$target/$1/venv" || return
-    install_client "$target/$1" "$target/$1/target" "$EPOCHD_RELEASE_PYTHON" 'psycopg[binary]'
+    "$tools/uv/bin/uv" venv --quiet --clear --python "$tools/cpython/env/bin/python" "$sources/venv" || return
+    install_client "$sources" "$sources/target" "$EPOCHD_RELEASE_PYTHON" 'psycopg[binary]'
 }
 
 # install_client SOURCES BUILD_FOLDER PYTHON [PACKAGE...]: builds and installs the Python package.
@@ -90,7 +88,6 @@ install_client() {
 repeat_versions() {
     repeat_on oldest
     repeat_on newest
-    repeat_beside_earlier_client
     local -x EPOCHD_IMITATE_MACOS=true
     repeat 'versions, as on macOS' 'system::run::*'
 }
