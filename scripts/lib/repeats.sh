@@ -49,7 +49,7 @@ repeat_soak() {
         'epoch_machine::*::promises::*' 'epoch_consensus::*::history::*' 'system::drills::+([a-z_])'
 }
 
-# This release's Python package must keep writing while its guard is upgraded.
+# The Python package of this earlier release must keep writing while its guard is upgraded.
 EARLIER_COMMIT=e51b367
 
 # The guards and the clients on the oldest or the newest ($1) PostgreSQL and Python. They go in pairs:

@@ -8,7 +8,7 @@ TIERS_OF_ALL=(core cluster drills guards clients operations)
 # These have no tests of their own. Each repeats others, as repeats.sh says.
 REPEATING_TIERS=(full-size soak versions)
 TIERS_OF_LONG=(slow "${REPEATING_TIERS[@]}" packages)
-# In the long tiers, these crates' tests do 40 times the work or more, and only compute.
+# In the long tiers, these crates' tests are bound by their own CPU time.
 OPTIMISED_CRATES=(epoch-machine epoch-store)
 
 # A test is named after its program, as in epoch_core::scope::…, system::failover::… or script::wheels.
