@@ -14,7 +14,7 @@ is_captured=true
 
 passed=0
 failures=()
-declare -A is_installed
+declare -A is_installed cause_of
 
 # Creates $scratch, and has the end of this script stop all tests. A failed test's output stays in $1.
 start_runner() {
@@ -82,6 +82,15 @@ start_one() {
     } &
 }
 
+# Prints the lines of the output $1 that most likely say why the test failed.
+print_cause() {
+    {
+        # The failed cases of a suite that pytest or Node.js ran.
+        grep -a -m5 -E '^ *(FAILED |ERROR \S+\.py|✖ |not ok )' "$1" || true
+        grep -a -m1 -A4 -E '^(Error: |thread .* panicked at )' "$1" || tail --lines 3 "$1"
+    } | sed -n '/./s/^/    /p' | cut -c1-300
+}
+
 # Waits until a test ends, reports it, and gives its slots back to `free`.
 collect_one() {
     local verdict seconds test weight
@@ -96,6 +105,7 @@ collect_one() {
     fi
     local name=$test${variant:+ ($variant)}
     failures+=("$name")
+    cause_of[$name]=$(print_cause "$scratch/$test")
     mkdir -p "$kept"
     cp "$scratch/$test" "$kept/${name//::/.}.log"
     ! $is_captured || tail --lines 200 "$scratch/$test" | sed 's/^/    /'
@@ -135,9 +145,14 @@ run_tests() {
     while ((free < slots)); do collect_one; done
 }
 
+# Repeats each failure's cause, because a CI service may keep only the last lines.
 print_results() {
+    local name
     echo
-    ((${#failures[@]} == 0)) || printf 'FAILED %s\n' "${failures[@]}"
+    for name in "${failures[@]}"; do
+        echo "FAILED $name"
+        [[ -z ${cause_of[$name]:-} ]] || echo "${cause_of[$name]}"
+    done
     [[ ${#failures[@]} == 0 || ! -d $kept ]] || echo "The whole output of each is in $kept."
     echo "$passed passed, ${#failures[@]} failed"
 }

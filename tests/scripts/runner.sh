@@ -50,7 +50,7 @@ expect 1 'may need no tool'
 
 table "${ROWS[@]}" "$REST"
 expect 0 '4 passed, 0 failed*Left out: cluster*scripts/test all*Left out: slow*scripts/test long'
-expect 1 'the cause*1 passed, 1 failed' passes panics
+expect 1 'the cause*FAILED planted::panics*the cause*1 passed, 1 failed' passes panics
 expect 1 'it ran' is_ignored --no-capture
 expect 1 '0 passed, 1 failed' exits_early
 expect 1 'not run: unknown could not be installed*4 passed, 1 failed' all --except cluster
