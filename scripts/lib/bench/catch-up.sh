@@ -1,10 +1,6 @@
 # shellcheck shell=bash
 # Runs tests/src/bin/catch-up.rs in a network namespace of its own, whose loopback is as slow as RATE.
 set -euo pipefail
-if (($# == 0)); then
-    echo "usage: scripts/bench --of catch-up RATE [FLAG...]; RATE as tc takes it: 20mbit" >&2
-    exit 2
-fi
 cargo build --locked --release --package epoch-tests --bin catch-up
 export RATE="$1"
 shift

@@ -14,7 +14,6 @@ rounds=${1:-3} seconds=${2:-5} connections=64
 upstream=127.0.0.1:7730 proxy=127.0.0.1:7731 gateway=127.0.0.1:7732
 
 fail() { echo "$*" >&2 && exit 1; }
-[[ $memory_writes$rounds$seconds =~ ^[0-9]+$ ]] || fail "usage: scripts/bench --of gateway [--memory[=WRITES]] [ROUNDS [SECONDS]]"
 epochd=$EPOCHD_BIN epochctl=$EPOCHCTL_BIN epoch_gateway=$EPOCH_GATEWAY_BIN
 work=$(mktemp -d)
 cd "$work"

@@ -3,10 +3,6 @@
 #   scripts/bench --of history cost [PAIRS]      acquires beside a cluster at format 2, which has no history
 #   scripts/bench --of history scale [FLAG...]   memory, disk and searches with 10 million events
 set -euo pipefail
-if [[ ${1:-} != cost && ${1:-} != scale ]]; then
-    echo "usage: scripts/bench --of history cost [PAIRS] | scale [FLAG...]" >&2
-    exit 2
-fi
 [[ $1 == cost ]] || exec cargo run --locked --release --package epoch-tests --bin history-scale -- "${@:2}"
 
 work=$(mktemp -d)
