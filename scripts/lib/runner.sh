@@ -84,11 +84,19 @@ start_one() {
 
 # Prints the lines of the output $1 that most likely say why the test failed.
 print_cause() {
+    local first='^(test .* \.\.\. )?Error: |^thread .* panicked at ' at
+    local last='^([Ss]tack backtrace:|note: run with)|FAILED$'
+    at=$(grep -a -n -E "$first" "$1" | tail --lines 1 | cut -d: -f1) || true
     {
-        # The failed cases of a suite that pytest or Node.js ran.
-        grep -a -m5 -E '^ *(FAILED |ERROR \S+\.py|✖ |not ok )' "$1" || true
-        grep -a -m1 -A4 -E '^(Error: |thread .* panicked at )' "$1" || tail --lines 3 "$1"
-    } | sed -n '/./s/^/    /p' | cut -c1-300
+        # What pytest and Node.js say of a suite's failed cases.
+        grep -a -m5 -E '^(E   |FAILED |ERROR \S+\.py)' "$1" || true
+        grep -a -m1 -A5 '^✖ failing tests:' "$1" || true
+        if [[ -n $at ]]; then
+            sed -n -E "$at,+9 { /$last/q; p }" "$1"
+        else
+            grep -a . "$1" | tail --lines 3 || true
+        fi
+    } | tr -d '\0' | sed -n -E '/./ { s/^(.{300}).*/\1/; s/^/    /p }'
 }
 
 # Waits until a test ends, reports it, and gives its slots back to `free`.

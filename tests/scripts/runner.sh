@@ -12,7 +12,7 @@ unset CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER
 printf '[package]\nname = "planted"\nedition = "2024"\n[workspace]\n' >Cargo.toml
 cat >src/lib.rs <<'END'
 #[test] fn passes() {}
-#[test] fn panics() { panic!("the cause") }
+#[test] fn panics() { println!("Error: an expected one\n\n\n\n\n\n\n\n\n\n"); panic!("the cause") }
 #[test] #[ignore] fn is_ignored() { panic!("it ran") }
 #[test] fn exits_early() { std::process::exit(0) }
 #[test] fn hangs() { loop { std::thread::park() } }
@@ -70,4 +70,10 @@ expect 1 'HUNG*0 passed, 1 failed' hangs
 
 for script in scripts/*; do
     [[ -d $script || $("$script" --help) == "usage: $script"* ]] || { echo "$script has no --help" && exit 1; }
+done
+for mistake in 'postgres 0 x' 'history cost 0' 'stores --quick' 'gateway --memory=x' 'catch-up --kill' 'cpu 1 2'; do
+    code=0
+    # shellcheck disable=SC2086
+    scripts/bench --of $mistake 2>/dev/null || code=$?
+    ((code == 2)) || { echo "scripts/bench --of $mistake exits with $code" && exit 1; }
 done
