@@ -1,13 +1,13 @@
 //! However often the leader changes, live sessions survive and dead ones expire within the
 //! documented bounds.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::Grant;
 use epoch_tests::clock::unix_ms;
-use epoch_tests::cluster::{Cluster, LeaderChange};
+use epoch_tests::cluster::{Cluster, LeaderChange, text};
 use epoch_tests::load::Load;
 use epoch_tests::raw_watch::RawWatch;
 use epoch_tests::setting::setting;
@@ -69,6 +69,31 @@ async fn expiries(mut watch: RawWatch, count: u64) -> Result<BTreeMap<String, u6
     Ok(expiries)
 }
 
+/// When any node has logged `message`, in milliseconds since 1970.
+fn logged_ms(cluster: &Cluster, message: &str) -> Result<Vec<u64>> {
+    let mut times = Vec::new();
+    for id in cluster.ids() {
+        let lines = cluster.log(id)?;
+        for line in lines.iter().filter(|line| line["message"] == message) {
+            let time = humantime::parse_rfc3339(text(line, "timestamp")?)?;
+            times.push(time.duration_since(UNIX_EPOCH)?.as_millis().try_into()?);
+        }
+    }
+    Ok(times)
+}
+
+/// The spans in which no leader served. Each begins when the test ends a leadership (`ended_ms`),
+/// or when a leader gives up because a restarted node is not back yet.
+fn leaderless_spans(cluster: &Cluster, mut ended_ms: Vec<u64>) -> Result<Vec<(u64, u64)>> {
+    ended_ms.extend(logged_ms(cluster, "no longer leading")?);
+    ended_ms.sort_unstable();
+    let served_ms = BTreeSet::from_iter(logged_ms(cluster, "serving")?);
+    let until = |from: u64| served_ms.range(from..).next().copied().unwrap_or(u64::MAX);
+    let mut spans = Vec::from_iter(ended_ms.into_iter().map(|from| (from, until(from))));
+    spans.dedup_by_key(|(_, until)| *until);
+    Ok(spans)
+}
+
 /// The leader changes every second or two, until the last dead session has expired.
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_sessions_expire_within_two_ttls_however_often_the_leader_changes() -> Result<()> {
@@ -79,7 +104,7 @@ async fn dead_sessions_expire_within_two_ttls_however_often_the_leader_changes()
     let load = Load::start(&cluster, 8, 1_000).await?;
     let live = live_grants(&cluster, 20).await?;
     let expiries = tokio::spawn(expiries(RawWatch::of(&cluster, "dead/").await?, dead));
-    let (mut opened, mut leaderless) = (Vec::new(), Vec::new());
+    let (mut opened, mut ended_ms) = (Vec::new(), Vec::new());
     // Twenty more changes take far longer than the bound.
     for (number, how) in (0..dead + 20).zip([Kill, Transfer, Terminate].into_iter().cycle()) {
         if number < dead {
@@ -90,14 +115,15 @@ async fn dead_sessions_expire_within_two_ttls_however_often_the_leader_changes()
         if expiries.is_finished() {
             break;
         }
-        let (old, from_ms) = (cluster.leader().await?, unix_ms());
+        let old = cluster.leader().await?;
+        ended_ms.push(unix_ms());
         cluster.change_leader(how).await?;
-        leaderless.push((from_ms, unix_ms()));
         if !cluster.is_running(old)? {
             cluster.start_node(old)?;
         }
     }
     let expiries = wait::bounded("the dead sessions have expired", expiries).await???;
+    let leaderless = leaderless_spans(&cluster, ended_ms)?;
     for (opened_ms, scope) in opened {
         let expired_ms = *expiries.get(&scope).context("no expiry")?;
         let overlap = |&(from, until)| expired_ms.min(until).saturating_sub(opened_ms.max(from));
