@@ -44,6 +44,8 @@ repeat_soak() {
     local -x EPOCH_STEPS=500000         # of the state machine, each promise checked
     local -x EPOCH_HISTORIES=300000     # of a peer that may have lost its log
     local -x EPOCH_CLUSTERS=50          # simulated whole, under random faults
+    # Its calls wait while a node replays its log, which grows with each round.
+    local also_alone=system::drills::rolled_back_node
     repeat "soak, EPOCH_SEED=$EPOCH_SEED" 'epochd::simulation::*' 'system::@(failover|alive|damage)::*' \
         'system::storage::*churned*' 'system::watch::every_watch*' 'epoch_store::*::@(damage|crashes)::*' \
         'epoch_machine::*::promises::*' 'epoch_consensus::*::history::*' 'system::drills::+([a-z_])'

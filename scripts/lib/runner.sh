@@ -11,6 +11,8 @@ slots=$(($(nproc) * SLOTS_PER_CORE))
 # A test that takes longer has hung.
 seconds_max=900
 is_captured=true
+# A pattern of the tests that need the machine with the current settings, whatever their rows say.
+also_alone=
 
 passed=0
 failures=()
@@ -31,13 +33,20 @@ start_runner() {
     ulimit -Sn "$(ulimit -Hn)"
 }
 
+runs_alone() {
+    # shellcheck disable=SC2053
+    [[ ${load_of[$1]} == alone || $1 == $also_alone ]]
+}
+
 # Sets `weight` to the slots that the test $1 takes.
 weigh() {
-    case ${load_of[$1]} in
-    light) weight=1 ;;
-    heavy) weight=$((slots < 2 ? slots : 2)) ;;
-    alone) weight=$slots ;;
-    esac
+    if runs_alone "$1"; then
+        weight=$slots
+    elif [[ ${load_of[$1]} == heavy ]]; then
+        weight=$((slots < 2 ? slots : 2))
+    else
+        weight=1
+    fi
 }
 
 # Kills what is left of the session $1, such as the servers of a test that was stopped.
@@ -142,7 +151,7 @@ run_tests() {
     rm -rf "$EPOCHD_TEST_POSTGRES_TEMPLATE"
     for test; do
         provide_for "$test" || continue
-        if [[ ${load_of[$test]} == alone ]]; then alone+=("$test"); else shared+=("$test"); fi
+        if runs_alone "$test"; then alone+=("$test"); else shared+=("$test"); fi
     done
     for test in "${shared[@]}" "${alone[@]}"; do
         weigh "$test"
