@@ -57,14 +57,19 @@ expect 1 'not run: unknown could not be installed*4 passed, 1 failed' all --exce
 expect 2 "'gaurds' is no tier" passes gaurds
 expect 2 'leaves no test' --except core
 cat >tests/scripts/stopped.sh <<'END'
-trap 'touch cleaned' EXIT
-# The parent of `timeout` is the runner's worker.
+# A builtin, because `timeout` sends its signal twice, and the second one would end a command.
+trap ': >cleaned; exit 1' TERM
+# The parent of `timeout` is the runner's worker. Each passes a signal on only once it waits.
 read -r _ _ _ worker _ <"/proc/$PPID/stat"
+for process in "$PPID" "$worker"; do
+    until [[ $(<"/proc/$process/stat") == *') S '* ]]; do :; done
+done
 kill -HUP "$worker"
-cat meeting
+cat meeting &
+wait
 END
 expect 1 '0 passed, 1 failed' stopped
-test -e cleaned
+[[ -e cleaned ]] || { echo 'a stopped test could not clean up' && exit 1; }
 sed -i 's/^seconds_max=.*/seconds_max=1/' scripts/lib/runner.sh
 expect 1 'HUNG*0 passed, 1 failed' hangs
 
