@@ -25,6 +25,8 @@ repeat() {
 # Every driver, framework and interleaving, where the other tiers take a sample.
 repeat_full-size() {
     local -x EPOCHD_LONG=1
+    # It starts 16 Python processes at once, and each writes 20 times a second.
+    local also_alone='system::python::workers_go_on_*'
     repeat full-size 'system::@(python|typescript|proxies|openapi)::*' 'system::conformance::*' \
         'system::git::late::*' 'system::objects::*late_write*' 'system::gateway::load::*' 'system::drills::check::*' \
         'system::identity::leases::*' 'system::audit::witness::*' 'system::drills::lock::a_second_*'
