@@ -12,7 +12,15 @@ import { admin, client, opened, server, subject } from './stage.js';
 type Work = (tx: Transaction) => Promise<unknown>;
 
 const LIMIT = { timeout: 120_000 };
-const TERMINATE = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE state LIKE 'idle in%'";
+// Waits until they have ended, which `pg_terminate_backend` itself can do only from PostgreSQL 14 on.
+const TERMINATE = `DO $$
+  DECLARE idle int[] := ARRAY(SELECT pid FROM pg_stat_activity WHERE state LIKE 'idle in%');
+  BEGIN
+    PERFORM pg_terminate_backend(pid) FROM unnest(idle) pid;
+    WHILE EXISTS (SELECT FROM pg_stat_activity WHERE pid = ANY (idle)) LOOP
+      PERFORM pg_sleep(0.02), pg_stat_clear_snapshot();
+    END LOOP;
+  END $$`;
 const TERMINATE_SELF = 'SELECT pg_terminate_backend(pg_backend_pid())';
 
 const WAYS: Record<string, (g: Grant, db: Db, work: Work) => Promise<unknown>> = {
