@@ -5,6 +5,7 @@
 # If there are any, the command in $prepare runs first.
 repeat() {
     local variant=$1 pattern test chosen=() count
+    [[ -z $also_alone || -n ${program_of[$also_alone]:-} ]] || fail "scripts/lib/repeats.sh: there is no test $also_alone"
     for pattern in "${@:2}"; do
         count=0
         for test in "${tests[@]}"; do
@@ -26,7 +27,7 @@ repeat() {
 repeat_full-size() {
     local -x EPOCHD_LONG=1
     # It starts 16 Python processes at once, and each writes 20 times a second.
-    local also_alone='system::python::workers_go_on_*'
+    local also_alone=system::python::workers_go_on_unattended_after_failovers_restores_and_upgrades
     repeat full-size 'system::@(python|typescript|proxies|openapi)::*' 'system::conformance::*' \
         'system::git::late::*' 'system::objects::*late_write*' 'system::gateway::load::*' 'system::drills::check::*' \
         'system::identity::leases::*' 'system::audit::witness::*' 'system::drills::lock::a_second_*'

@@ -11,7 +11,7 @@ slots=$(($(nproc) * SLOTS_PER_CORE))
 # A test that takes longer has hung.
 seconds_max=900
 is_captured=true
-# A pattern of the tests that need the machine with the current settings, whatever their rows say.
+# A test that needs the machine with the current settings, whatever its row says.
 also_alone=
 
 passed=0
@@ -34,8 +34,7 @@ start_runner() {
 }
 
 runs_alone() {
-    # shellcheck disable=SC2053
-    [[ ${load_of[$1]} == alone || $1 == $also_alone ]]
+    [[ ${load_of[$1]} == alone || $1 == "$also_alone" ]]
 }
 
 # Sets `weight` to the slots that the test $1 takes.
@@ -94,18 +93,18 @@ start_one() {
 # Prints the lines of the output $1 that most likely say why the test failed.
 print_cause() {
     local first='^(test .* \.\.\. )?Error: |^thread .* panicked at ' at
-    local last='^([Ss]tack backtrace:|note: run with)|FAILED$'
+    local last='^([Ss]tack backtrace:|note: run with)|(^|\.\.\. )FAILED$'
     at=$(grep -a -n -E "$first" "$1" | tail --lines 1 | cut -d: -f1) || true
     {
         # What pytest and Node.js say of a suite's failed cases.
         grep -a -m5 -E '^(E   |FAILED |ERROR \S+\.py)' "$1" || true
         grep -a -m1 -A5 '^✖ failing tests:' "$1" || true
         if [[ -n $at ]]; then
-            sed -n -E "$at,+9 { /$last/q; p }" "$1"
+            sed -n -E "$at,+15 { /$last/q; p }" "$1"
         else
             grep -a . "$1" | tail --lines 3 || true
         fi
-    } | tr -d '\0' | sed -n -E '/./ { s/^(.{300}).*/\1/; s/^/    /p }'
+    } | tr -d '\0' | LC_ALL=C sed -n -E '/./ { s/^(.{300}).*/\1/; s/^/    /p }'
 }
 
 # Waits until a test ends, reports it, and gives its slots back to `free`.
