@@ -102,7 +102,8 @@ async fn dead_sessions_expire_within_two_ttls_however_often_the_leader_changes()
     use LeaderChange::{Kill, Terminate, Transfer};
     let dead = setting("EPOCH_DEAD_HOLDERS", 2)?;
     let mut random = seed::rng(u64::MAX)?;
-    let mut cluster = Cluster::start().await?;
+    // A node is killed while another starts. So a start must not replay the log for a whole TTL.
+    let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "262144"]).await?;
     let load = Load::start(&cluster, 8, 1_000).await?;
     let live = live_grants(&cluster, 20).await?;
     let expiries = tokio::spawn(expiries(RawWatch::of(&cluster, "dead/").await?, dead));
