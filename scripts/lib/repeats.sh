@@ -47,11 +47,13 @@ repeat_soak() {
     local -x EPOCH_STEPS=500000         # of the state machine, each promise checked
     local -x EPOCH_HISTORIES=300000     # of a peer that may have lost its log
     local -x EPOCH_CLUSTERS=50          # simulated whole, under random faults
-    # Its calls wait while a node replays its log, which grows with each round.
-    local also_alone=system::drills::rolled_back_node
     repeat "soak, EPOCH_SEED=$EPOCH_SEED" 'epochd::simulation::*' 'system::@(failover|alive|damage)::*' \
         'system::storage::*churned*' 'system::watch::every_watch*' 'epoch_store::*::@(damage|crashes)::*' \
-        'epoch_machine::*::promises::*' 'epoch_consensus::*::history::*' 'system::drills::+([a-z_])'
+        'epoch_machine::*::promises::*' 'epoch_consensus::*::history::*' 'system::drills::!(rolled_back_node|*::*)'
+    # Its calls wait while two nodes start, one after the other, and each round adds to what they
+    # load. After eight rounds, unoptimised nodes take longer than a call's deadline.
+    local also_alone=system::drills::rolled_back_node
+    EPOCH_ROUNDS=4 repeat "soak, EPOCH_SEED=$EPOCH_SEED" "$also_alone"
 }
 
 # The Python package of this earlier release must keep writing while its guard is upgraded.
