@@ -184,7 +184,7 @@ fn promises_are_kept_and_without_any_one_rule_broken_as_documented() {
 }
 
 #[test]
-#[ignore = "takes minutes, and a release build"]
+#[ignore = "takes minutes: scripts/test slow runs it"]
 fn promises_are_kept_within_wider_bounds() {
     let late = ClusterBounds {
         ticks: 4,
