@@ -40,9 +40,11 @@ impl Protocol {
         self.leads() || self.leader_message_within(LEADER_LIVE)
     }
 
-    /// The leader that this node follows, while callers may still be directed to it.
+    /// The leader that this node follows, while callers may still be directed to it. A lost node
+    /// follows none, though it may have accepted a message before it learned of its loss.
     pub(crate) fn named_leader(&self) -> Option<NodeId> {
-        let is_named = self.leader_message_within(LEADER_NAMED);
+        let is_lost = self.rollback.own_loss().is_some();
+        let is_named = !is_lost && self.leader_message_within(LEADER_NAMED);
         self.followed.filter(|_| is_named).map(|it| it.node)
     }
 

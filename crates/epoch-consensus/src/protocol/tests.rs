@@ -235,6 +235,15 @@ fn a_lost_node_neither_leads_nor_campaigns() {
 }
 
 #[test]
+fn a_node_stops_naming_its_leader_when_it_learns_of_its_loss() {
+    let mut node = voter(1);
+    node.follows(2);
+    assert_eq!(node.named_leader(), Some(2));
+    node.rollback.mark_self_lost(3, &DiskPosition::default());
+    assert_eq!(node.named_leader(), None);
+}
+
+#[test]
 fn a_leaders_lease_is_shorter_if_it_was_found_down_after_its_last_message() {
     let mut node = voter(1);
     let before = node.now.boot;
