@@ -68,7 +68,13 @@ async fn silent_flood(
     };
     // Displaced, and so closed before their silence has timed out.
     let displaced = || metric("epochd_connections_closed_total", r#"cause="displaced""#);
-    eventually!(displaced().await? >= FLOOD - UNPROVEN_MAX);
+    eventually!({
+        // A full accept queue delays a connect by a second, so the first ones may have timed out.
+        for _ in 0..50 {
+            flood.push(connect(cluster, id).await?);
+        }
+        displaced().await? >= FLOOD - UNPROVEN_MAX
+    });
     ensure!(metric("epochd_connections_unproven", "").await? <= UNPROVEN_MAX);
     for number in 0..20 {
         let client = new_client(&cluster.addresses(id)?[0])?;

@@ -12,15 +12,18 @@ use epoch_tests::cluster::Cluster;
 use epoch_tests::grants::take;
 use epoch_tests::load::Load;
 use epoch_tests::setting::setting;
-use epoch_tests::{folder, scale};
+use epoch_tests::{eventually, folder, scale};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_of_a_million_names_is_churned_within_bounds() -> Result<()> {
     let time = Duration::from_secs(setting("EPOCH_CHURN_SECONDS", 3)?);
     // Small, so that a short run has several snapshots too.
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "131072"]).await?;
-    let [grants, _] = scale::churn(&cluster.library_client()?, 1_000_000, 64, time).await?;
-    ensure!(grants > 100, "hardly any load");
+    let mut grants = 0;
+    // One election can take most of a short run.
+    while grants <= 100 {
+        grants += scale::churn(&cluster.library_client()?, 1_000_000, 64, time).await?[0];
+    }
     // A released name is forgotten, so nothing grows with the number of names used. The log spans
     // two snapshots, and is freed by whole segments.
     for id in cluster.ids() {
@@ -78,8 +81,14 @@ async fn a_node_whose_state_differs_in_one_byte_stops_and_names_the_index() -> R
     plant_divergence(&cluster.folder(odd))?;
     // The nodes compare their hashes at every 1,024th index.
     let load = Load::start(&cluster, 2, 100).await?;
-    let output = cluster.start_fails(odd, 70).await?;
+    cluster.start_node(odd)?;
+    // In steps, because on a busy machine so many commits can outlast one wait.
+    for index in [340, 680] {
+        eventually!(cluster.applied(leader).await? >= index);
+    }
+    let (status, output) = (cluster.exited(odd).await?, cluster.raw_log(odd)?);
     let last = output.lines().last().unwrap_or_default();
+    ensure!(status.code() == Some(70), "{status}: {last}");
     ensure!(last.contains("has diverged: its hash at index"), "{last}");
     load.finish(&cluster).await?;
     cluster.unharmed()

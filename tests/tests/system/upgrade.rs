@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, LeaderChange, array};
 use epoch_tests::load::Load;
-use epoch_tests::{eventually, wait};
+use epoch_tests::{eventually, procfs, wait};
 use serde_json::json;
 
 /// Makes a node act as a version that also reads format 4.
@@ -80,9 +80,14 @@ async fn the_format_is_raised_under_load_once_every_node_is_upgraded() -> Result
             cluster.change_leader(LeaderChange::Transfer).await?;
         }
         let raise = ["version", "raise", "--to", "4"];
-        let refused = cluster.epochctl(&raise).await?.stderr;
-        let is_named = refused.contains(&format!("node {id} reads 1 to 3"));
-        ensure!(refused.contains("NOT_READY") && is_named, "{refused}");
+        // A node whose last ping is late is named as unreachable instead.
+        wait::until("the old node is named", async || {
+            let refused = cluster.epochctl(&raise).await?.stderr;
+            let is_named = refused.contains(&format!("node {id} reads 1 to 3"));
+            ensure!(refused.contains("NOT_READY") && is_named, "{refused}");
+            Ok(())
+        })
+        .await?;
         set_limits_and_restart(&mut cluster, id, "before").await?;
     }
     // Refused until the leader has a ping from each restarted node.
@@ -135,6 +140,8 @@ async fn a_node_that_is_too_old_for_a_log_entry_stops_and_says_so() -> Result<()
     // Paused right after a ping, the node counts as upgraded but misses the raise.
     let raised = wait::until("the format is raised", async || {
         cluster.pause(behind)?;
+        // Its other threads run on until one has taken the signal.
+        eventually!(procfs::is_stopped(cluster.pid(behind)?)?);
         let raise = json!({"format": 4});
         let raised = cluster
             .client(leader)?

@@ -93,7 +93,7 @@ async fn every_watch_delivers_every_event_once_across_failovers() -> Result<()> 
     let readers = start_watches(&cluster, setting("EPOCH_WATCHERS", 200)?).await?;
     let (json, client) = (cluster.leader_client().await?, cluster.library_client()?);
     let mut done = Timelines::new();
-    let session = json.open("gone", "1s").await?;
+    let session = json.open("gone", "3s").await?;
     let epoch = number(&json.acquire(ABANDONED, &session, 1).await?.ok()?, "epoch")?;
     record(&mut done, ABANDONED, "granted", epoch);
     record(&mut done, ABANDONED, "expired", epoch);

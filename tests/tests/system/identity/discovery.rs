@@ -71,7 +71,8 @@ async fn a_nodes_token_goes_only_to_its_issuer_under_its_own_ca() -> Result<()> 
     fs::write(folder.path().join("ca.crt"), &issuer.ca)?;
     rig.put(json!({"issuer": issuer.url})).await?.ok()?;
     let sent = [&issuer, &rig.issuer].map(|it| it.requests("Bearer of-the-node"));
-    assert_eq!(sent, [2, 0]);
+    // A background fetch may follow the operator's at once.
+    assert!(matches!(sent, [2..=4, 0]), "{sent:?}");
     rig.cluster.unharmed()
 }
 

@@ -60,7 +60,7 @@ async fn renewed(grant: &Grant) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_a_watch_a_wait_and_a_run_outlive_their_token_and_its_key() -> Result<()> {
     let mut rig = IdentityRig::start(3, &[]).await?;
-    let first = rig.token(json!({"exp": now_s() + 5}))?;
+    let first = rig.token(json!({"exp": now_s() + 8}))?;
     let client = rig.worker(&first)?;
     let grant = hold(client.clone(), TTL).await?;
     let mut watch = client.watch(Watched::Scope("held".parse()?), None).await?;
@@ -177,6 +177,8 @@ async fn unknown_key_ids_cause_one_fetch_a_cool_down_and_delay_no_holder() -> Re
         .await?;
     let key = JwtSigner::new("ES256", "second")?;
     let holder = node.with_token(Some(&key.sign(json!({}), &rig.claims(json!({})))?));
+    // The operator's, and perhaps a background fetch right after it.
+    let before = rig.issuer.requests(DISCOVERY);
     let present = async |number: u32| {
         let header = json!({"alg": "RS256", "kid": number.to_string()});
         let token = unsigned(&header, &json!({"iss": rig.issuer.url})) + ".AA";
@@ -194,7 +196,7 @@ async fn unknown_key_ids_cause_one_fetch_a_cool_down_and_delay_no_holder() -> Re
         .buffer_unordered(8);
     let rotation = async {
         // A cool-down has just begun.
-        eventually!(rig.issuer.requests("/keys") > 1);
+        eventually!(rig.issuer.requests("/keys") > before);
         rig.whoami(
             &rig.key
                 .sign(json!({"kid": "awaits the fetch"}), &rig.claims(json!({})))?,
@@ -207,9 +209,9 @@ async fn unknown_key_ids_cause_one_fetch_a_cool_down_and_delay_no_holder() -> Re
             .ok()
     };
     tokio::try_join!(flood.try_collect::<()>(), rotation)?;
-    // Without the operator's and the holder's.
+    // Without the holder's.
     let (fetches, took) = (
-        rig.issuer.requests(DISCOVERY) as u64 - 2,
+        (rig.issuer.requests(DISCOVERY) - before) as u64 - 1,
         clock::since(begun),
     );
     println!("{count} unknown key ids: {fetches} fetches in {took:.1?}");

@@ -122,7 +122,7 @@ async fn every_node_refuses_wrong_tokens_with_the_reason_and_logs_none() -> Resu
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_file_may_mix_kinds_and_each_key_keeps_its_restrictions() -> Result<()> {
     let mut rig = IdentityRig::start(1, &[]).await?;
-    let claims = rig.claims(json!({}));
+    let (claims, mut fetches) = (rig.claims(json!({})), None);
     for algorithm in ["PS384", "ES256", "ES384", "ES512", "EdDSA"] {
         let key = JwtSigner::new(algorithm, "k")?;
         for (changes, status) in [
@@ -139,12 +139,14 @@ async fn a_key_file_may_mix_kinds_and_each_key_keeps_its_restrictions() -> Resul
             rig.put(json!({"keys": format!("\u{feff}{set}\r\n")}))
                 .await?
                 .ok()?;
+            // Until the first key file, the node may also have fetched by itself.
+            fetches.get_or_insert_with(|| rig.issuer.requests("/keys"));
             for header in [json!({}), json!({"kid": null}), json!({"kid": ""})] {
                 let found = rig.whoami(&key.sign(header, &claims)?).await?;
                 assert_eq!(found.status, status, "{set}: {}", found.text);
             }
         }
     }
-    assert_eq!(rig.issuer.requests("/keys"), 1);
+    assert_eq!(Some(rig.issuer.requests("/keys")), fetches);
     rig.cluster.unharmed()
 }

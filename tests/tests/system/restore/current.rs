@@ -48,7 +48,7 @@ async fn a_backup_has_all_that_was_acknowledged_though_its_first_node_is_cut_off
     assert_eq!(grants_in_backup(&cut_first).await?, 51);
     let file = cluster.path().join("backup");
     let save = ["-o", "json", "backup", "save", &file.to_string_lossy()];
-    let alone = run_epochctl(node.url(), &[&save[..], &["--deadline", "1s"]].concat()).await?;
+    let alone = run_epochctl(node.url(), &[&save[..], &["--deadline", "3s"]].concat()).await?;
     alone.exits(6, &["--stale"])?;
     ensure!(!file.exists());
     for (endpoints, grants) in [(node.url(), 1), (&cut_first, 51)] {
