@@ -98,6 +98,8 @@ async fn any_node_tells_a_session_of_its_own_losses_without_the_read_verb() -> R
 
     // A node that is cut off would miss losses.
     operator.post("/v1/tokens/add", &added).await?.ok()?;
+    // The follower checks the stream's token against its own state.
+    cluster.agreed().await?;
     let mut cut_off = Losses::open(&worker, &worker.open("w", "10m").await?).await?;
     cluster.kill(other)?;
     cluster.kill(leader)?;

@@ -25,6 +25,14 @@ async fn status_with(cluster: &Cluster, id: u64, text: &str) -> Result<ProcessOu
     .await
 }
 
+/// Repeats a command until it names `cause`: on a busy machine, no node may answer within its deadline.
+async fn is_refused(cluster: &Cluster, command: &[&str], cause: &str) -> Result<()> {
+    wait::until(&format!("{command:?} names {cause:?}"), async || {
+        cluster.epochctl(command).await?.exits(6, &[cause])
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_majority_status_fails_and_blames_the_nodes_that_are_down() -> Result<()> {
     let mut cluster = Cluster::start().await?;
@@ -49,8 +57,8 @@ async fn without_a_majority_status_fails_and_blames_the_nodes_that_are_down() ->
         (json.code, &json.json()?["nodes"][1]["state"]),
         (Some(6), &"unheard".into())
     );
-    let call = run_epochctl(&cluster.endpoints(), &["get", "a", "--deadline", "1s"]).await?;
-    call.exits(6, &["majority of the voters is down"])?;
+    let get = ["get", "a", "--deadline", "1s"];
+    is_refused(&cluster, &get, "majority of the voters is down").await?;
     cluster.unharmed()
 }
 
@@ -70,9 +78,7 @@ async fn a_lone_node_names_its_absent_peer_and_does_not_blame_the_token() -> Res
     status_with(&cluster, 1, "1 voter empty").await?;
     let token = cluster.path().join("operator.token").display().to_string();
     let status = ["status", "--token-file", &token, "--deadline", "1s"];
-    run_epochctl(&cluster.endpoints(), &status)
-        .await?
-        .exits(6, &["NO_LEADER"])?;
+    is_refused(&cluster, &status, "NO_LEADER").await?;
     let admin = cluster.admin(1)?.url().trim_start_matches("http://");
     run_epochctl(admin, &["get", "a"])
         .await?

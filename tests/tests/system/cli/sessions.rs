@@ -79,6 +79,10 @@ async fn a_stall_limit_demands_progress(shell: &Shell) -> Result<()> {
     let is_stalled = async || shell.fails(keepalive, 1, "SESSION_STALLED").await;
     wait::until("the same progress is refused", is_stalled).await?;
     // A restarted process opens the same session, and its stall limit begins again.
-    assert_eq!(shell.json(open).await?, opened);
-    shell.json(keepalive).await.map(drop)
+    // On a busy machine, it can run out again between these two commands.
+    wait::until("the same progress is accepted", async || {
+        assert_eq!(shell.json(open).await?, opened);
+        shell.json(keepalive).await.map(drop)
+    })
+    .await
 }

@@ -43,7 +43,8 @@ async fn a_wait_ends_by_time_out_signal_cancellation_or_grant() -> Result<()> {
 }
 
 async fn a_revoke_ends_a_lock_delay(shell: &Shell, next: &str) -> Result<()> {
-    let short = shell.json("session open --holder short --ttl 1s").await?;
+    // The session must outlast the start of the next command.
+    let short = shell.json("session open --holder short --ttl 3s").await?;
     let short = text(&short, "session_id")?;
     shell
         .json(format!("acquire d --lock-delay 10m --session {short}"))

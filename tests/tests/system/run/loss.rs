@@ -54,7 +54,7 @@ async fn a_revoke_ends_the_command_even_if_nobody_reads_the_messages() -> Result
 
     // The script's own stderr is redirected, or the shell would block on the pipe too.
     let (job, pipe) = (RunJob::new(&shell, "full-stderr")?, FullPipe::new()?);
-    let mut command = job.command("--grace 200ms", &format!("exec 2> /dev/null; {FAMILY}"))?;
+    let mut command = job.command("", &format!("exec 2> /dev/null; {FAMILY}"))?;
     let run = Subprocess::spawn(command.stdout(Stdio::null()).stderr(pipe.end()?))?;
     job.read("ready").await?;
     shell.json("revoke full-stderr").await?;

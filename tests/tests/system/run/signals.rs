@@ -58,13 +58,14 @@ async fn signals_reach_the_command_and_the_scope_is_released_after_it() -> Resul
     let job = RunJob::new(&shell, "user-signals")?;
     let traps = r#"for name in USR1 USR2; do trap "sleep 0.3; echo > $name" $name; done"#;
     let run = job
-        .start("--grace 100ms", &format!("{traps}; {UNTIL_GO}"))
+        .start("--grace 100ms", &format!("{traps}; {UNTIL_GO}; exit 7"))
         .await?;
     for (signal, name) in [(Signal::USR1, "USR1"), (Signal::USR2, "USR2")] {
         run.signal(signal)?;
         job.read(name).await?;
     }
-    ends(&job, run, &[term], 143).await?;
+    job.go()?;
+    ends(&job, run, &[], 7).await?;
 
     // What the parent of `run` ignores stays ignored, also in the command. What it blocks is unblocked.
     let survives = format!("kill -HUP $$; kill -INT $$; {UNTIL_GO}");

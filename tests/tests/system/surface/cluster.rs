@@ -1,7 +1,7 @@
 //! What every node of a cluster serves: forwarded calls, status, health and metrics.
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_tests::cluster::{Cluster, number, text};
+use epoch_tests::cluster::{Cluster, array, number, text};
 use epoch_tests::{load, wait};
 
 use super::assert_fields;
@@ -45,7 +45,15 @@ async fn serves_calls(cluster: &Cluster, id: u64) -> Result<()> {
 
 async fn serves_status(cluster: &Cluster, id: u64) -> Result<()> {
     let client = cluster.client(id)?;
-    let status = client.cluster().await?;
+    // A peer that has been silent for half a second has fewer fields.
+    let status = wait::until("the node hears its peers and a leader", async || {
+        let status = client.cluster().await?;
+        let nodes = array(&status, "nodes")?.iter();
+        let heard = nodes.filter(|it| it["formats"].is_object() && it["round_trip_us"].is_u64());
+        ensure!(heard.count() >= 2 && status["leader"].is_u64(), "{status}");
+        Ok(status)
+    })
+    .await?;
     text(&status, "cluster_id").and(text(&status, "incarnation"))?;
     assert!(number(&status, "term")? > 0 && number(&status, "applied")? > 0);
     let nodes = status["nodes"].as_array().context("no nodes")?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, number};
-use epoch_tests::{folder, token_hash};
+use epoch_tests::{folder, token_hash, wait};
 use serde_json::json;
 
 use super::acquire_many;
@@ -123,7 +123,10 @@ async fn a_timeline_begins_with_the_raise_and_its_pages_have_each_grant_once() -
     let old = events.until("timeline", "at format 2").await?;
     tells(&old, "holder", &[&epochs[0]])?;
     let advice = between(&old, "<code>epochctl ", "<").flat_map(str::split_whitespace);
-    cluster.epochctl_ok(&Vec::from_iter(advice)).await?;
+    let advice = Vec::from_iter(advice);
+    // The leader refuses while a peer has been silent for half a second.
+    let raise = async || cluster.epochctl_ok(&advice).await;
+    wait::until("the format is raised", raise).await?;
     events.until("timeline", &epochs[0]).await?;
 
     let mut reissue = json!({"scope": "a", "session_id": session, "reissue": true});
