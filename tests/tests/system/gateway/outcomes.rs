@@ -1,5 +1,7 @@
 //! Each way in which a forwarded call can end, and how a doubt is resolved.
 
+use std::fs::{self, File};
+
 use anyhow::{Context as _, Result};
 use epoch_tests::cluster::text;
 use epoch_tests::grants::JsonGrant;
@@ -280,9 +282,13 @@ async fn a_gateway_is_paused_before_it_sends(site: &Site, other: &Gateway) -> Re
     ]);
     let (gateway, grant) = (site.ready(command).await?, site.grant("unsent").await?);
     let caller = gateway.write(&grant, "1").start();
-    eventually!(site.call("unsent").await?["state"] == "in_flight");
+    // The gateway gives up after 4 s, and listing its calls can take that long.
+    let (stream, _) = wait::bounded("it connects", listener.accept()).await??;
+    wait::bounded("its handshake begins", stream.peek(&mut [0])).await??;
     pause_between_commits(site, &gateway)?;
-    let upstream = Upstream::on(listener, Some(acceptor(&tls, &tls)?))?;
+    let tls = Some(acceptor(&tls, &tls)?);
+    let upstream = Upstream::on(listener, tls.clone())?;
+    upstream.adopt(stream, tls);
     other
         .write(&grant, "1")
         .answer_after(IN_FLIGHT)
@@ -295,19 +301,25 @@ async fn a_gateway_is_paused_before_it_sends(site: &Site, other: &Gateway) -> Re
     Ok(())
 }
 
-/// A process that is paused within a commit would keep SQLite's lock.
+/// A process that is paused within a commit would keep SQLite's lock. One that waits for that lock
+/// would keep its turn, which is a lock on the -wal file.
 fn pause_between_commits(site: &Site, gateway: &Gateway) -> Result<()> {
-    let sqlite = site
-        .postgres
-        .is_none()
-        .then(|| rusqlite::Connection::open(&site.ledger));
-    let sqlite = sqlite.transpose()?;
-    if let Some(sqlite) = &sqlite {
+    let _locks = if site.postgres.is_none() {
+        let turn = File::open(format!("{}-wal", site.ledger))?;
+        turn.lock()?;
+        let sqlite = rusqlite::Connection::open(&site.ledger)?;
         sqlite.execute_batch("BEGIN IMMEDIATE")?;
-    }
+        Some((sqlite, turn))
+    } else {
+        None
+    };
     gateway.signal(Signal::STOP)?;
-    while !procfs::is_stopped(gateway.pid()?)? {
-        std::thread::yield_now();
+    // A thread that has not stopped yet could still take a lock.
+    for thread in fs::read_dir(format!("/proc/{}/task", gateway.pid()?))? {
+        let id = thread?.file_name().to_string_lossy().parse()?;
+        while procfs::is_stopped(id).is_ok_and(|is_stopped| !is_stopped) {
+            std::thread::yield_now();
+        }
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_tests::wait;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -107,16 +107,21 @@ impl Upstream {
         let server = upstream.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (server, tls) = (server.clone(), tls.clone());
-                tokio::spawn(async move {
-                    match tls {
-                        Some(tls) => server.serve(Box::new(tls.accept(stream).await?)).await,
-                        None => server.serve(Box::new(stream)).await,
-                    }
-                });
+                server.adopt(stream, tls.clone());
             }
         });
         Ok(upstream)
+    }
+
+    /// Serves a connection in the background.
+    pub(super) fn adopt(&self, stream: TcpStream, tls: Option<TlsAcceptor>) {
+        let server = self.clone();
+        tokio::spawn(async move {
+            match tls {
+                Some(tls) => server.serve(Box::new(tls.accept(stream).await?)).await,
+                None => server.serve(Box::new(stream)).await,
+            }
+        });
     }
 
     async fn serve(&self, stream: Box<dyn Stream>) -> Result<()> {
