@@ -33,8 +33,17 @@ async fn at_every_await(
     mut write: impl AsyncFnMut(usize) -> Result<bool>,
 ) -> Result<()> {
     let busy = "SELECT query FROM pg_stat_activity WHERE usename = 'app' AND state <> 'idle'";
-    let mut polls = 1;
-    while !write(polls).await? {
+    let (mut polls, mut never_waited) = (1, 0);
+    loop {
+        if write(polls).await? {
+            if polls > 1 {
+                return Ok(());
+            }
+            // A server that preempts this process can have each answer ready before sqlx reads.
+            never_waited += 1;
+            ensure!(never_waited < 100, "the write never waited");
+            continue;
+        }
         wait::until("no transaction is open", async || {
             let rows = watcher.query(busy, &[]).await?;
             ensure!(rows.is_empty(), "after {polls} polls: {rows:?}");
@@ -43,8 +52,6 @@ async fn at_every_await(
         .await?;
         polls += 1;
     }
-    ensure!(polls > 1, "the write never waited");
-    Ok(())
 }
 
 #[test]
