@@ -94,20 +94,28 @@ def test_a_loss_sets_lost_and_raises_at_the_check_and_at_the_end(
 def test_a_stall_limit_ends_only_the_grant_that_makes_no_progress(
     client: epochd.Client, scope: str
 ) -> None:
-    with client.grant(f"{scope}/busy", ttl=2, stall_limit=1) as busy:
+    with client.grant(f"{scope}/busy", ttl=4, stall_limit=1) as busy:
         stalled = pytest.raises(epochd.GrantLost, match="progress")
-        with stalled, client.grant(scope, ttl=2, stall_limit=1) as stuck:
+        with stalled, client.grant(scope, ttl=4, stall_limit=1) as stuck:
             while not stuck.lost.wait("50ms"):
                 busy.progress()
 
 
 def test_closing_the_client_ends_its_grants_and_waits(scope: str) -> None:
+    # A scope that the close releases could go to the waiter before its wait is ended.
+    taken = f"{scope}/taken"
     client = epochd.connect()
-    with ThreadPoolExecutor(1) as pool, pytest.raises(epochd.GrantLost), client.grant(scope):
-        waiter = pool.submit(client.grant(scope, wait=PATIENCE).__enter__)
-        until(lambda: waiting_for(scope) == 1)
+    with (
+        ThreadPoolExecutor(1) as pool,
+        epochd.connect() as other,
+        other.grant(taken),
+        pytest.raises(epochd.GrantLost),
+        client.grant(scope),
+    ):
+        waiter = pool.submit(client.grant(taken, wait=PATIENCE).__enter__)
+        until(lambda: waiting_for(taken) == 1)
         client.close()
-        assert (holder_of(scope), waiting_for(scope)) == (None, 0)
+        assert (holder_of(scope), waiting_for(taken)) == (None, 0)
     with pytest.raises(epochd.UsageError, match="closed"):
         waiter.result()
     with pytest.raises(epochd.UsageError, match="closed"):

@@ -23,7 +23,7 @@ def held_under(prefix: str) -> int:
 def test_the_story_of_a_stopped_worker_whose_late_write_is_refused(
     workers: Workers, admin: psycopg.Connection[Any], scope: str, report_id: str, tmp_path: Path
 ) -> None:
-    a = workers.start("story_worker.py", "worker-a", report_id, "2s", str(tmp_path))
+    a = workers.start("story_worker.py", "worker-a", report_id, "4s", str(tmp_path))
     epoch_a = int(a.read_line())
     a.process.send_signal(signal.SIGSTOP)
 
@@ -48,7 +48,7 @@ def test_the_story_of_a_stopped_worker_whose_late_write_is_refused(
 def test_a_call_that_spins_with_the_interpreter_lock_keeps_its_grant(
     workers: Workers, scope: str
 ) -> None:
-    ttl, seconds = ("5", "30") if IS_LONG else ("2", "2.5")
+    ttl, seconds = ("5", "30") if IS_LONG else ("4", "5")
     worker = workers.start("spin.py", scope, ttl, seconds)
     epoch = int(worker.read_line())
     assert worker.read_line() == "still held"

@@ -220,6 +220,7 @@ def test_a_worker_paused_inside_copy_is_ended_and_learns_that_it_lost(
     paused = workers.start("pauses_in_copy.py", server.url("app"), scope)
     assert paused.read_line() == "copying"
     paused.process.send_signal(signal.SIGSTOP)
+    epochctl("revoke", scope)
     with psycopg.connect(server.url("app")) as db, client.grant(scope, wait=60, barriers=[db]):
         assert holder_of(scope) == "tester"
         paused.process.send_signal(signal.SIGCONT)

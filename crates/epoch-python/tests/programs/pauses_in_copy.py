@@ -9,7 +9,7 @@ import epochd
 url, scope = sys.argv[1:]
 try:
     with (
-        epochd.connect(ttl=1) as client,
+        epochd.connect(ttl="1h") as client,
         client.grant(scope) as g,
         psycopg.connect(url) as db,
         g.transaction(db),

@@ -4,7 +4,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { connect } from 'epochd';
 import { IS_LONG, Nodes, until } from '../support/cluster.js';
 
-const [KILLS, GRANTS, TTL_MS] = IS_LONG ? [10, 1000, 10_000] : [2, 50, 6000];
+const [KILLS, GRANTS] = IS_LONG ? [10, 1000] : [2, 50];
+const TTL_MS = 10_000;
 const nodes = await Nodes.start(3);
 const client = connect({ endpoints: nodes.endpoints, ttl: TTL_MS, deadline: '1m' });
 const leader = () => until(async () => (await nodes.get('/v1/cluster')).leader as number);

@@ -134,11 +134,11 @@ describe('grants', { concurrency: true }, () => {
   });
 
   test('a stall limit ends a grant without progress, but neither a wait nor one with progress', async (t) => {
-    const options = { ttl: '3s', stallLimit: '1s' };
+    const options = { ttl: '5s', stallLimit: '1s' };
     await using busy = await client.grant('busy', options);
     const timer = setInterval(() => busy.progress(), 100);
     t.after(() => clearInterval(timer));
-    const waiting = assert.rejects(client.grant('busy', { ...options, wait: '6s' }), { reason: 'WAIT_EXPIRED' });
+    const waiting = assert.rejects(client.grant('busy', { ...options, wait: '9s' }), { reason: 'WAIT_EXPIRED' });
     const stuck = await client.grant('stuck', { ...options, lockDelay: '10m' });
     assert.match((await lossOf(stuck)).message, /stall limit/);
     await until(async () => (await stateOf('stuck')).delayed);
@@ -191,8 +191,8 @@ describe('grants', { concurrency: true }, () => {
     const token = 'secret'.repeat(5);
     const quoting = (url: string, init: RequestInit) =>
       url.endsWith('record?scope=printed') ? Promise.reject(new Error(inspect(init))) : fetch(url, init);
-    await using other = connect({ endpoints, fetch: quoting, deadline: '3s' });
-    const withToken = connect({ endpoints, fetch: quoting, deadline: '3s', token });
+    await using other = connect({ endpoints, fetch: quoting, deadline: '6s' });
+    const withToken = connect({ endpoints, fetch: quoting, deadline: '6s', token });
     const g = await other.grant('printed');
     const failures = await Promise.allSettled([g.putRecord(''), withToken.getRecord('printed')]);
     await revoke(g);

@@ -61,7 +61,7 @@ describe('a client', { concurrency: true }, () => {
     const failure = { name: 'Unavailable', retryable: true, message: /web server answered 200.*no answer in time/ };
     await Promise.all([
       connect({ endpoints: [...broken, ...endpoints] }).withGrant('passed', () => undefined),
-      assert.rejects(connect({ endpoints: broken, deadline: '3s' }).grant('a'), failure),
+      assert.rejects(connect({ endpoints: broken, deadline: '6s' }).grant('a'), failure),
     ]);
   });
 
@@ -155,7 +155,7 @@ describe('a client', { concurrency: true }, () => {
   });
 
   test('that is cut off knows of its loss before a successor has the scope', async (t) => {
-    const { proxy, behind } = await proxied(t, { ttl: '3s' });
+    const { proxy, behind } = await proxied(t, { ttl: '6s' });
     const g = await behind.grant('cut off');
     const waiting = assert.rejects(behind.grant('cut off', { wait: '1h' }), { name: 'Unavailable' });
     await queued('cut off', 1);
@@ -179,7 +179,7 @@ describe('a client', { concurrency: true }, () => {
   });
 
   test('learns of a revoke from a node without the stream', async (t) => {
-    const { proxy, behind } = await proxied(t, { ttl: '4s' });
+    const { proxy, behind } = await proxied(t, { ttl: '10s' });
     proxy.rule = (path) => (path.endsWith('/losses') ? 404 : 'pass');
     const g = await behind.grant('older');
     await nodes.epochctl('revoke', 'older');

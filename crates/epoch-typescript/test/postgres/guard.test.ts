@@ -145,7 +145,7 @@ test('after a failover holders write on, former ones do not, and without the clu
   await sql(promoted.url('admin'), "SELECT epoch_guard.configure('skew', '5 min')");
   let isCutOff = false;
   const flaky: typeof fetch = (...values) => (isCutOff ? Promise.reject(new TypeError('cut off')) : fetch(...values));
-  await using holder = connect({ endpoints: nodes.endpoints, ttl: '2m', deadline: '2s', fetch: flaky });
+  await using holder = connect({ endpoints: nodes.endpoints, ttl: '2m', deadline: '5s', fetch: flaky });
   for (const driver of ['kysely/pg', 'drizzle/postgres']) {
     const [db, row] = [await opened(t, driver, promoted.url()), subject()];
     // The fence that would refuse it is lost with the old primary.

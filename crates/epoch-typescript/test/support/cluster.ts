@@ -1,9 +1,11 @@
 // Real nodes on free loopback ports, each a process that a test can stop or kill.
 
 import { type ChildProcess, execFile, spawn } from 'node:child_process';
+import { randomInt } from 'node:crypto';
+import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
-import { type AddressInfo, createServer } from 'node:net';
+import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -34,12 +36,28 @@ export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable
   throw new Error(`never true: ${probe.toString()}`, { cause });
 }
 
+/**
+ * Claims a block of 20 ports until the process ends, as `Ports` of epoch-drill does. They are below those
+ * that the kernel hands out, so no other socket takes one before its server listens.
+ */
 export async function freeAddresses(count: number): Promise<string[]> {
-  const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'));
-  await Promise.all(servers.map((server) => once(server, 'listening')));
-  const ports = servers.map((server) => (server.address() as AddressInfo).port);
-  await Promise.all(servers.map((server) => once(server.close(), 'close')));
-  return ports.map((port) => `127.0.0.1:${port}`);
+  for (let attempt = 1; ; attempt++) {
+    const first = 10_000 + 20 * randomInt(1095);
+    const ports = Array.from({ length: count }, (_, index) => first + index);
+    const claim = createSocket('udp4').unref();
+    try {
+      await once(claim.bind(first + 19, '127.0.0.1'), 'listening');
+      for (const port of ports) {
+        const server = createServer().listen(port, '127.0.0.1');
+        await once(server, 'listening');
+        await once(server.close(), 'close');
+      }
+      return ports.map((port) => `127.0.0.1:${port}`);
+    } catch (error) {
+      claim.close();
+      if (attempt === 200) throw error;
+    }
+  }
 }
 
 export class Nodes {
