@@ -1,9 +1,11 @@
 // Three real nodes with permissions, on free loopback ports.
 
 import { type ChildProcess, execFileSync, spawn } from 'node:child_process';
+import { randomInt } from 'node:crypto';
+import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { openSync, readFileSync } from 'node:fs';
-import { type AddressInfo, createServer } from 'node:net';
+import { createServer } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 export function setting(name: string): string {
@@ -25,12 +27,28 @@ export async function until<T>(probe: () => Promise<T>): Promise<T> {
   }
 }
 
+/**
+ * Claims a block of 20 ports until the process ends, as `Ports` of epoch-drill does. They are below those
+ * that the kernel hands out, so no other socket takes one before its server listens.
+ */
 async function freeAddresses(count: number): Promise<string[]> {
-  const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'));
-  await Promise.all(servers.map((server) => once(server, 'listening')));
-  const ports = servers.map((server) => (server.address() as AddressInfo).port);
-  await Promise.all(servers.map((server) => once(server.close(), 'close')));
-  return ports.map((port) => `127.0.0.1:${port}`);
+  for (let attempt = 1; ; attempt++) {
+    const first = 10_000 + 20 * randomInt(1095);
+    const ports = Array.from({ length: count }, (_, index) => first + index);
+    const claim = createSocket('udp4').unref();
+    try {
+      await once(claim.bind(first + 19, '127.0.0.1'), 'listening');
+      for (const port of ports) {
+        const server = createServer().listen(port, '127.0.0.1');
+        await once(server, 'listening');
+        await once(server.close(), 'close');
+      }
+      return ports.map((port) => `127.0.0.1:${port}`);
+    } catch (error) {
+      claim.close();
+      if (attempt === 200) throw error;
+    }
+  }
 }
 
 export class Cluster {
@@ -80,6 +98,16 @@ export class Cluster {
     const headers = { authorization: `Bearer ${token}` };
     const request = { method: 'POST', headers, body: JSON.stringify(body) };
     return fetch(`http://${this.addresses[0][0]}${path}`, request);
+  }
+
+  /** Waits for a scope until the process ends. An election ends each call, and so does `fetch` after 5 minutes. */
+  async keepWaiting(request: object): Promise<never> {
+    for (;;) {
+      await this.post('/v1/acquire', request)
+        .then((reply) => reply.text())
+        .catch(() => undefined);
+      await sleep(1000);
+    }
   }
 
   /** A call as the operator, repeated until it succeeds. */

@@ -39,8 +39,7 @@ export async function fill(cluster: Cluster): Promise<void> {
     const session_id = await open(cluster, `audit-${n}`);
     const request = { scope: invoice(number), session_id, request_id: 1 };
     await cluster.post('/v1/acquire', request);
-    // These wait until the cluster ends.
-    cluster.post('/v1/acquire', { ...request, request_id: 2, wait: '1h' }).catch(() => undefined);
+    void cluster.keepWaiting({ ...request, request_id: 2, wait: '1h' });
   }
 }
 

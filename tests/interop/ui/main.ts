@@ -6,7 +6,7 @@ import { readFileSync } from 'node:fs';
 import { type BrowserContextOptions, type Page, chromium } from 'playwright-core';
 
 import { flaws, pageBytes, tasksDuring, updates } from './checks.js';
-import { Cluster, setting } from './cluster.js';
+import { Cluster, setting, until } from './cluster.js';
 import { Churn, EVENTS_PER_SECOND, HOSTILE_SCOPE, ODD_SCOPES, SCOPES, fill } from './load.js';
 import { proxyFor } from './proxy.js';
 import { LONG_HOLDER, STORY, STORY_SCOPE, playStory } from './story.js';
@@ -156,12 +156,16 @@ await step("a free scope's page follows its holders, and says why each lost it",
   const ofLeader = await signIn(await visit({}, `${cluster.pageUrl(1)}?scope=${STORY_SCOPE}`));
   await lookUp(page, STORY_SCOPE);
   await inspect(page, 'scope-free');
+  // Only the leader knows of a stall, and the load may have caused an election.
+  await cluster.call('/v1/leader/transfer', { node: 1 });
   await playStory(cluster, () => ofLeader.locator('#verdict.stalled').waitFor());
   await ofLeader.close();
   await page.locator('#queue').getByText('2 waiting').waitFor();
   await page.locator('#holder').getByText(LONG_HOLDER).waitFor();
   await page.getByText('revoked by ops').waitFor();
-  assert.deepEqual(await page.locator('#timeline .tag').allInnerTexts(), STORY);
+  await until(async () => {
+    assert.deepEqual(await page.locator('#timeline .tag').allInnerTexts(), STORY);
+  });
   await inspect(page, 'scope');
   await page.getByRole('link', { name: 'Overview' }).click();
 });
@@ -238,8 +242,11 @@ await step('a frozen node is noticed, and the page recovers', async () => {
 });
 
 await step('the verdict and the order on a phone follow the loss of nodes', async () => {
-  await page.locator('#verdict.healthy').waitFor();
-  assert.equal(await orderOnPhone(page), 'verdict queues handovers scopes refusals nodes clock');
+  // The verdict of a node that has just woken can change more than once.
+  await until(async () => {
+    await page.locator('#verdict.healthy').waitFor();
+    assert.equal(await orderOnPhone(page), 'verdict queues handovers scopes refusals nodes clock');
+  });
   cluster.signal(3, 'SIGKILL');
   await page.locator('#verdict.degraded').waitFor();
   assert.match(await orderOnPhone(page), /^verdict nodes queues/);

@@ -35,7 +35,6 @@ export async function playStory(cluster: Cluster, whileStalled: () => Promise<vo
   await whileStalled();
   await hold(LONG_HOLDER, { stall_limit: '10m' });
   for (const holder of [LONG_HOLDER.replace('x2lqp', 'b8wzn'), 'ops/settler-6']) {
-    // These wait until the cluster ends.
-    cluster.post('/v1/acquire', await request(holder)).catch(() => undefined);
+    void cluster.keepWaiting(await request(holder));
   }
 }
