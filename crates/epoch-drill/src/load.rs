@@ -153,7 +153,8 @@ pub(crate) async fn held(caller: &Caller, prefix: &str) -> Result<BTreeMap<Strin
     }
 }
 
-async fn renew(session: RecordedSession, stop: CancellationToken) -> Result<()> {
+/// Sends keepalives until `stop`, and then a last one.
+pub(crate) async fn renew(session: RecordedSession, stop: CancellationToken) -> Result<()> {
     loop {
         let is_last = stop
             .run_until_cancelled(sleep(KEEPALIVE_INTERVAL))

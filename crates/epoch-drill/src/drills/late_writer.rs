@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use epoch_core::Reason;
+use tokio_util::sync::CancellationToken;
 
+use crate::load::renew;
 use crate::resource::Resource;
 use crate::run::Run;
 use crate::wait;
 
-/// Long enough for A's first writes, on a slow machine too.
 const STALLED_TTL: Duration = Duration::from_secs(3);
 const LATE: Option<Reason> = Some(Reason::EpochSuperseded);
 
@@ -29,18 +30,22 @@ pub(super) async fn gateway(run: &mut Run) -> Result<()> {
 }
 
 async fn every_order(run: &mut Run, mut resource: Resource) -> Result<()> {
-    let (a, b) = (
-        run.caller.open(STALLED_TTL).await?,
-        run.caller.open(wait::BOUND).await?,
-    );
-    let mut stale = Vec::new();
-    for (request_id, order) in (1..).zip(["new-first", "old-first", "barrier", "race"]) {
-        stale.push(a.acquire(&run.new_scope(order)?, request_id, None).await?);
-    }
-    // A new gateway asks the cluster at a grant's first write. After these, only its fence decides.
-    for grant in &stale {
-        resource.write_expecting(&a, grant, None).await?;
-    }
+    let b = run.caller.open(wait::BOUND).await?;
+    let a = run.caller.open(STALLED_TTL).await?;
+    let stall = CancellationToken::new();
+    let first_writes = async {
+        let mut grants = Vec::new();
+        for (request_id, order) in (1..).zip(["new-first", "old-first", "barrier", "race"]) {
+            grants.push(a.acquire(&run.new_scope(order)?, request_id, None).await?);
+        }
+        // A new gateway asks the cluster at a grant's first write. After these, only its fence decides.
+        for grant in &grants {
+            resource.write_expecting(&a, grant, None).await?;
+        }
+        stall.cancel();
+        Ok(grants)
+    };
+    let (stale, ()) = tokio::try_join!(first_writes, renew(a.clone(), stall.clone()))?;
     run.log.fault("holder A stalls, and B waits for its scopes");
     let mut pairs = Vec::new();
     for (request_id, old) in (1..).zip(stale) {
