@@ -1,6 +1,7 @@
 // The holds of this process that are not closed yet. Its end gives them back.
 
 import process from 'node:process';
+import { nowMs } from './clock.js';
 import type { Hold } from './hold.js';
 import { closeAtExit } from './keepalive/index.js';
 import { testHooks } from './test-hooks.js';
@@ -32,5 +33,5 @@ function releaseAtExit(): void {
   const sessions = holds.map((hold) => hold.session).filter((each) => each.isOpen && each.cluster.settings.wantsThread);
   closeAtExit(sessions.filter((each) => !each.wasLost).map((each) => each.address));
   // A later exit handler must not take its grant for held.
-  for (const hold of holds) hold.session.cell.lose('expired');
+  for (const hold of holds) hold.session.cell.lose('expired', nowMs());
 }

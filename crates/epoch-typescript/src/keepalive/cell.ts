@@ -45,8 +45,9 @@ export class LeaseCell {
     this.#store(CAUSE, LOSSES.indexOf(cause));
   }
 
-  lose(cause: Loss): void {
-    this.blame(cause);
+  /** Ends the lease for good. One that has already run out keeps its cause. */
+  lose(cause: Loss, nowMs: number): void {
+    this.blame(this.loss(nowMs) ?? cause);
     this.#store(END_MS, 0);
   }
 

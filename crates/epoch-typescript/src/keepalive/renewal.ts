@@ -143,7 +143,7 @@ export class Renewal implements Listener {
 
   #lose(cause: Loss): void {
     if (this.stopped.aborted) return;
-    this.#cell.lose(cause);
+    this.#cell.lose(cause, this.schedule.nowMs());
     this.schedule.lost(this.path);
   }
 }

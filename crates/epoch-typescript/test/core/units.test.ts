@@ -35,6 +35,17 @@ test('a lease ends a margin before its TTL, and a late answer never shortens it'
   assert.deepEqual([cell.loss(10_799), cell.loss(10_800)], [undefined, 'lapsed']);
 });
 
+test('a lease keeps the first cause of its loss', () => {
+  const lossAfterNoticeAt = (nowMs: number) => {
+    const cell = new LeaseCell();
+    cell.renew(0, 10_000);
+    cell.blame('stalled');
+    cell.lose('expired', nowMs);
+    return cell.loss(nowMs);
+  };
+  assert.deepEqual([lossAfterNoticeAt(9799), lossAfterNoticeAt(9800)], ['expired', 'stalled']);
+});
+
 test('a certificate is renewed after three quarters of its lifetime', () => {
   const certificate = `e30.${Buffer.from('{"iat":100,"exp":200}').toString('base64url')}.x`;
   assert.deepEqual([needsRenewal(certificate, 74_999), needsRenewal(certificate, 75_000)], [false, true]);
