@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::Cluster;
-use crate::procfs;
+use crate::{procfs, wait};
 
 impl Cluster {
     /// Starts every node that is down, and waits until all are ready.
@@ -38,7 +38,9 @@ impl Cluster {
         match how {
             LeaderChange::Transfer => {
                 let client = self.client(leader)?;
-                client.post("/v1/leader/transfer", &json!({})).await?.ok()?;
+                // Refused while the successors are slow to answer.
+                let transfer = async || client.post("/v1/leader/transfer", &json!({})).await?.ok();
+                wait::until("a transfer is accepted", transfer).await?;
             }
             LeaderChange::Terminate => ensure!(self.terminate(leader).await?.success()),
             LeaderChange::Kill => self.kill(leader)?,
