@@ -58,16 +58,22 @@ kill_session() {
 
 # Runs the test $1 in a session of its own. Succeeds only if it passed. Call it in a subshell.
 run_one() {
-    local output=$scratch/$1 code=0 session
+    local output=$scratch/$1 code=0 session niceness=0
     local command=("${program_of[$1]}" --exact "${1#*::}" --include-ignored --nocapture --color never)
     [[ $1 != script::* ]] || command=(bash "${program_of[$1]}")
+    command=(timeout --kill-after 10 "$seconds_max" "${command[@]}")
+    # With autogroups (see sched(7)), each session gets an equal share of the processor, so light tests
+    # would starve a heavy one's nodes. Niceness 3 halves a share. The kernel may refuse: that is no error.
+    [[ ${load_of[$1]} != light ]] || niceness=3
+    # shellcheck disable=SC2016
+    command=(sh -c 'echo "$0" 2>/dev/null >/proc/self/autogroup; exec "$@"' "$niceness" "${command[@]}")
     : >"$output"
     # shellcheck disable=SC2086
     use_tools ${tools_of[$1]}
     cd "${folder_of[$1]}" || return
     # `timeout` passes the signal on, and gives the test time to clean up.
     trap 'kill $(jobs -pr) 2>/dev/null' INT TERM HUP
-    setsid timeout --kill-after 10 "$seconds_max" "${command[@]}" </dev/null &>>"$output" {results}>&- &
+    setsid "${command[@]}" </dev/null &>>"$output" {results}>&- &
     session=$!
     if ! $is_captured; then
         tail --pid "$session" --sleep-interval 0.1 --lines +1 --follow "$output" &
