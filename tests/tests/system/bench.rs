@@ -164,17 +164,29 @@ async fn faults_are_timed_on_both_systems() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
+async fn the_shapes_that_fill_a_cluster_run_on_epochd_alone() -> Result<()> {
     let folders = Folders::new()?;
-    let arguments = format!("memory verify guard growth steady flood --held 1000 {TINY}");
+    let arguments = format!("memory growth --held 1000 {TINY}");
     let output = run_long(&mut folders.bench(&arguments)?).await?;
     output.exits(0, &[])?;
     let expected = [
         "memory: own sessions, 1,000 scopes: memory",
+        "growth: 1,000 scopes: relative rate",
+    ];
+    check_figures(&folders.report()?, &["epochd"], &expected)?;
+    folders.check_clean()
+}
+
+#[tokio::test]
+async fn the_remaining_shapes_run_on_epochd_alone() -> Result<()> {
+    let folders = Folders::new()?;
+    let arguments = format!("verify guard steady flood {TINY}");
+    let output = run_long(&mut folders.bench(&arguments)?).await?;
+    output.exits(0, &[])?;
+    let expected = [
         "verify: first use: time",
         "guard: SQLite, guarded: time",
         "guard: PostgreSQL, guarded: time",
-        "growth: 1,000 scopes: relative rate",
         "steady: 1s: follower 2",
         "steady: 1s: servers' CPU",
         "flood: beside 3 callers: p99 over the quiet one",
