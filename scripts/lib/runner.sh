@@ -13,6 +13,16 @@ seconds_max=900
 is_captured=true
 # A test that needs the machine with the current settings, whatever its row says.
 also_alone=
+# Runs its arguments. With autogroups (see sched(7)), each session gets an equal share of the processor,
+# so light tests would starve a heavy one's nodes. Niceness 3 halves a share. Without root, the kernel
+# accepts one such change in 100 ms.
+# shellcheck disable=SC2016
+WITH_HALF_A_SHARE='for _ in 1 2 3 4 5 6; do
+    [ -w /proc/self/autogroup ] || break
+    echo 3 2>/dev/null >/proc/self/autogroup && break
+    sleep 0.1
+done
+exec "$@"'
 
 passed=0
 failures=()
@@ -58,15 +68,11 @@ kill_session() {
 
 # Runs the test $1 in a session of its own. Succeeds only if it passed. Call it in a subshell.
 run_one() {
-    local output=$scratch/$1 code=0 session niceness=0
+    local output=$scratch/$1 code=0 session
     local command=("${program_of[$1]}" --exact "${1#*::}" --include-ignored --nocapture --color never)
     [[ $1 != script::* ]] || command=(bash "${program_of[$1]}")
     command=(timeout --kill-after 10 "$seconds_max" "${command[@]}")
-    # With autogroups (see sched(7)), each session gets an equal share of the processor, so light tests
-    # would starve a heavy one's nodes. Niceness 3 halves a share. The kernel may refuse: that is no error.
-    [[ ${load_of[$1]} != light ]] || niceness=3
-    # shellcheck disable=SC2016
-    command=(sh -c 'echo "$0" 2>/dev/null >/proc/self/autogroup; exec "$@"' "$niceness" "${command[@]}")
+    [[ ${load_of[$1]} != light ]] || command=(sh -c "$WITH_HALF_A_SHARE" sh "${command[@]}")
     : >"$output"
     # shellcheck disable=SC2086
     use_tools ${tools_of[$1]}
