@@ -7,6 +7,7 @@ use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 
 use crate::cluster::text;
+use crate::wait;
 
 /// The longest a single call may take.
 const CALL_BOUND: Duration = Duration::from_secs(15);
@@ -207,6 +208,26 @@ impl JsonClient {
     /// No response arrived.
     pub async fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<HttpResponse> {
         self.send(self.request("GET", path)?.query(query)).await
+    }
+
+    /// Transfers the leadership. Asks again while the leader finds no successor, as when one takes over
+    /// 300 ms to answer.
+    ///
+    /// # Errors
+    /// The transfer failed in another way, or no successor was found.
+    pub async fn transfer_leader(&self, request: &Value) -> Result<Value> {
+        let response = wait::until("the leader has a successor", async || {
+            let response = self.post("/v1/leader/transfer", request).await;
+            if let Ok(refused) = &response {
+                ensure!(
+                    refused.reason() != Some("INVALID_ARGUMENT"),
+                    "{}",
+                    refused.text
+                );
+            }
+            Ok(response)
+        });
+        response.await??.ok()
     }
 
     /// Opens a session, and returns its id.

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::Cluster;
-use crate::{procfs, wait};
+use crate::procfs;
 
 impl Cluster {
     /// Starts every node that is down, and waits until all are ready.
@@ -37,10 +37,7 @@ impl Cluster {
         let leader = self.leader().await?;
         match how {
             LeaderChange::Transfer => {
-                let client = self.client(leader)?;
-                // Refused while the successors are slow to answer.
-                let transfer = async || client.post("/v1/leader/transfer", &json!({})).await?.ok();
-                wait::until("a transfer is accepted", transfer).await?;
+                self.client(leader)?.transfer_leader(&json!({})).await?;
             }
             LeaderChange::Terminate => ensure!(self.terminate(leader).await?.success()),
             LeaderChange::Kill => self.kill(leader)?,

@@ -2,20 +2,12 @@
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, LeaderChange, array, number};
-use epoch_tests::json_client::JsonClient;
 use epoch_tests::load::Load;
-use epoch_tests::wait;
-use serde_json::{Value, json};
+use serde_json::json;
 
 const TRANSFER: &str = "/v1/leader/transfer";
 /// Logged after a transfer, and never after an election.
 const TRANSFERRED: &str = "the leadership was handed on";
-
-/// A transfer is refused if its successor takes more than 300 ms to answer.
-async fn transfer(client: &JsonClient, request: &Value) -> Result<Value> {
-    let attempt = async || client.post(TRANSFER, request).await?.ok();
-    wait::until("a transfer is accepted", attempt).await
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transfers_and_sigterm_move_the_leadership_under_load() -> Result<()> {
@@ -36,7 +28,7 @@ async fn transfers_and_sigterm_move_the_leadership_under_load() -> Result<()> {
     for to in [one, other, leader] {
         // A follower forwards the first call, and answers the second as the leader.
         let (client, request) = (cluster.client(to)?, json!({ "node": to }));
-        assert_eq!(transfer(client, &request).await?["leader"], to);
+        assert_eq!(client.transfer_leader(&request).await?["leader"], to);
         assert_eq!(
             client.post(TRANSFER, &request).await?.ok()?["transferred"],
             false
@@ -44,7 +36,7 @@ async fn transfers_and_sigterm_move_the_leadership_under_load() -> Result<()> {
         load.wait_for_grants(50).await?;
     }
     let client = cluster.client(leader)?;
-    let moved = transfer(client, &json!({})).await?;
+    let moved = client.transfer_leader(&json!({})).await?;
     assert_ne!(number(&moved, "leader")?, leader);
     load.finish(&cluster).await?;
     let audit = client.get("/v1/audit", &[]).await?.ok()?;

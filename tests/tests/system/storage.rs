@@ -19,11 +19,13 @@ async fn a_pool_of_a_million_names_is_churned_within_bounds() -> Result<()> {
     let time = Duration::from_secs(setting("EPOCH_CHURN_SECONDS", 3)?);
     // Small, so that a short run has several snapshots too.
     let mut cluster = Cluster::start_with(&["--snapshot-log-bytes", "131072"]).await?;
-    let mut grants = 0;
+    let client = cluster.library_client()?;
+    let [mut grants, _] = scale::churn(&client, 1_000_000, 64, time).await?;
     // One election can take most of a short run.
-    while grants <= 100 {
-        grants += scale::churn(&cluster.library_client()?, 1_000_000, 64, time).await?[0];
+    if grants <= 100 {
+        [grants, _] = scale::churn(&client, 1_000_000, 64, 2 * time).await?;
     }
+    ensure!(grants > 100, "hardly any load");
     // A released name is forgotten, so nothing grows with the number of names used. The log spans
     // two snapshots, and is freed by whole segments.
     for id in cluster.ids() {

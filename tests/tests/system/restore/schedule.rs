@@ -46,8 +46,7 @@ async fn followers_share_a_folder_outlast_its_failure_and_write_nothing_stale() 
     cluster.start_all().await?;
     let to_first = serde_json::json!({"node": 1});
     let leader = cluster.leader_client().await?;
-    // Refused if node 1 is slow to answer.
-    eventually!(leader.post("/v1/leader/transfer", &to_first).await?.status == 200);
+    leader.transfer_leader(&to_first).await?;
     eventually!(cluster.metric(2, FAILED).await? > 0);
     ensure!(cluster.metric(2, AGE).await? > 86_400);
     cluster.all_ready().await?;
