@@ -112,7 +112,7 @@ pub(crate) enum CtlCommand {
     Whoami,
     /// List operator actions or denied calls, newest first (for operators).
     Audit(audit::AuditArgs),
-    /// Say whether the cluster is healthy, and what to do. Exits with 6 without a leader.
+    /// Say whether the cluster is healthy, and what to do. Exits with 6 if nothing is granted.
     Status,
     /// List, add and remove the cluster's nodes (for operators).
     #[command(subcommand)]

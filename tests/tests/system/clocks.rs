@@ -113,6 +113,8 @@ async fn after_all_clocks_were_ten_years_ahead_grants_need_an_operators_statemen
         ensure!(clock["poisoned"] == true && clock["guards"] == false);
         ensure!(number(&clock, "ahead_ms")? > almost_ten_years_ms);
     }
+    let status = cluster.epochctl(&["status"]).await?;
+    status.exits(6, &["is not ready", "NOT_READY"])?;
 
     let root = format!("--root={}/root-key.json", cluster.path().display());
     let make = ["statement", "make", "clock", "--for", "1h", &root];

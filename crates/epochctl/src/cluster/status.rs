@@ -19,7 +19,7 @@ const SCREEN_COLUMNS: usize = 80;
 /// How long the leader has to give its own view. Followers still name one that has just failed.
 pub(super) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Shows one node's view. Fails without a leader.
+/// Shows one node's view. Fails if nothing is granted through that node.
 pub(crate) async fn status(cli: &Globals) -> CliResult {
     let mut status = best_view(cli).await?;
     if let Some(removal) = Removal::of(cli, &status).await {
@@ -30,13 +30,16 @@ pub(crate) async fn status(cli: &Globals) -> CliResult {
     let health = health.unwrap_or_else(|| health::assess(&status));
     status.health = Some(health.clone());
     cli.printer.result(&status, || text(&status, &health))?;
-    match (status.leader, health.findings.first()) {
-        (None, Some(outage)) => {
-            let message = format!("node {} has no leader: {}", status.node, outage.problem);
-            Err(CliError::refused(Reason::NoLeader, message).with_next_step(&outage.action))
-        }
-        _ => Ok(()),
-    }
+    let outage = health.findings.first();
+    let Some(outage) = outage.filter(|_| health.verdict == health::UNAVAILABLE) else {
+        return Ok(());
+    };
+    let (reason, state) = match status.leader {
+        None => (Reason::NoLeader, "has no leader"),
+        Some(_) => (Reason::NotReady, "is not ready"),
+    };
+    let message = format!("node {} {state}: {}", status.node, outage.problem);
+    Err(CliError::refused(reason, message).with_next_step(&outage.action))
 }
 
 /// With one endpoint, that node's view. With several, the leader's, because only the leader learns
