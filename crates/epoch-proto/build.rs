@@ -35,6 +35,7 @@ const OPTIONALS: &[&str] = &[
     "ScopeState.position",
     "ListRequest.page",
     "ListResponse.next_page",
+    "ListResponse.delayed",
     "StatusResponse.leader",
     "Node.flush_us",
     "Node.formats",

@@ -8,6 +8,8 @@ use epoch_machine::{State, StateEvent};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::Attempts;
+
 /// Learns what consensus does. Only `saving` may block.
 pub trait Host: Debug + Send + Sync {
     /// The entry at `index` was applied. `is_replay` if the log had it when this process started.
@@ -31,8 +33,9 @@ pub trait Host: Debug + Send + Sync {
 /// Connects to other nodes. The listener at the other end names this node as the
 /// [`Sender`](crate::Sender) of each request.
 pub trait Dialer: Debug + Send + Sync {
-    /// A channel that connects on first use, and accepts only `node` at the other end.
-    fn dial(&self, node: NodeId, endpoint: Endpoint) -> Channel;
+    /// A channel that connects on first use, and accepts only `node` at the other end. It
+    /// connects through `attempts`.
+    fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel;
 
     /// If a call failed because one side did not accept the other's identity, the reason.
     fn refusal(&self, status: &Status) -> Option<String>;

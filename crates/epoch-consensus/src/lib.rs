@@ -7,6 +7,7 @@
 //! - `protocol`: who may lead, vote and campaign, the clocks, and rollback detection. It does no I/O.
 //! - [`timing`]: every time-out, and the inequalities between them.
 //! - `peers`: messages to and from the other nodes.
+//! - `wire`: the bytes of Raft's values.
 //! - `storage`: the log, snapshots, and the small files of a data folder.
 //! - `state`: applying committed entries.
 //! - `openraft_09`: what openraft 0.9 lacks.
@@ -20,6 +21,8 @@ pub mod clock;
 mod consensus;
 pub mod drills;
 mod host;
+#[cfg(feature = "test-util")]
+mod inspection;
 mod members;
 mod openraft_09;
 mod os;
@@ -37,14 +40,18 @@ mod test_node;
 pub mod timing;
 mod types;
 mod view;
+mod wire;
 
 pub use consensus::{CommitError, Consensus, GROUP};
 pub use host::{Dialer, Host};
+#[cfg(feature = "test-util")]
+pub use inspection::{AppliedEntry, EntryId, Inspection};
 pub use members::{Addresses, ChangeError, ReplicationProgress};
 pub use openraft_09::leader_transfer::{HandOverError, NoSuccessor};
 #[cfg(feature = "test-util")]
 pub use os::Simulated;
 pub use os::{Worker, blocking};
+pub use peers::attempts::Attempts;
 pub use peers::identity::Sender;
 pub use peers::network::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES, Traffic};
 pub use peers::service::PeerServer;
@@ -58,6 +65,7 @@ pub use status::Figures;
 pub use storage::backup::BackupError;
 pub use storage::snapshots::StoredSnapshot;
 pub use view::{ClusterView, Member, ViewChanges};
+pub use wire::{WireError, fuzz_peer_message};
 
 /// Data folders on which no node runs.
 pub mod offline {

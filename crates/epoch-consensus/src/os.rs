@@ -23,6 +23,8 @@ pub struct Simulated {
     pub wall: Duration,
     /// How long a flush takes.
     pub flush: Duration,
+    /// Whether no flush ends.
+    pub disk_hangs: bool,
     /// How long a thread that is about to propose loses its core.
     pub stall: Duration,
     /// What the process draws as its id.
@@ -78,6 +80,9 @@ pub(crate) fn flushing<T: Send + 'static>(
 async fn wait_for_flush() {
     if let Some(machine) = simulated() {
         tokio::time::sleep(machine.flush).await;
+    }
+    while simulated().is_some_and(|machine| machine.disk_hangs) {
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 

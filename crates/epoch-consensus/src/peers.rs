@@ -1,5 +1,6 @@
 //! Messages to and from the other nodes.
 
+pub(crate) mod attempts;
 pub(crate) mod client;
 pub(crate) mod gossip;
 pub(crate) mod identity;
@@ -8,6 +9,7 @@ pub(crate) mod network;
 pub(crate) mod outages;
 mod ping;
 pub(crate) mod progress;
+mod reconnect;
 pub(crate) mod reports;
 pub(crate) mod service;
 pub(crate) mod snapshot_fetch;

@@ -2,7 +2,7 @@
 //! here reads a clock, does I/O or takes a lock.
 //!
 //! This file has what is known of the peers. `election` decides when this node campaigns, and
-//! `votes` when it has won. `leading` decides for how long it leads, and `following` for how long it
+//! `votes` when it has won. `leading` and `stuck` decide for how long it leads, and `following` for how long it
 //! keeps a leader. `pace` stretches the time-outs. `time` has the quiet second, `clocks` the estimate
 //! of real time, and `rollback` finds peers that have lost data.
 
@@ -12,6 +12,7 @@ mod following;
 mod leading;
 pub(crate) mod pace;
 pub(crate) mod rollback;
+mod stuck;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -30,12 +31,14 @@ use self::election::Vacancy;
 use self::leading::OwnLeadership;
 use self::pace::{OwnDisk, Samples};
 use self::rollback::{RollbackDetector, UntrustedPeer};
+use self::stuck::Work;
 use self::voters::Voters;
 use self::votes::OwnCampaign;
 use crate::clock::Reading;
 use crate::plant;
 use crate::timing::{ANSWER_VALID_FOR, DEFER_FOR, FLUSH_ASSUMED, IDLE_PING_AFTER, QUIET, Timing};
-use crate::types::{LogId, decode};
+use crate::types::LogId;
+use crate::wire::decode;
 
 /// One process's part in the protocol. All times are by its boot clock.
 #[derive(Debug)]
@@ -56,6 +59,7 @@ pub(crate) struct Protocol {
     /// When the last ping was sent that found a peer down.
     found_down: BTreeMap<NodeId, Duration>,
     leading: Option<OwnLeadership>,
+    work: Work,
     campaign: Option<OwnCampaign>,
     vacancy: Vacancy,
     /// The last leadership whose message this process has accepted.
@@ -90,6 +94,7 @@ struct PeerStatus {
     /// See [`Protocol::flush_without`].
     flush_without_me: Option<Duration>,
     slow_disk: bool,
+    stuck: bool,
     last_log_id: Option<LogId>,
 }
 
@@ -107,6 +112,8 @@ pub enum CannotLead {
     Clock,
     #[error("its disk is much slower than those of the other voters")]
     SlowDisk,
+    #[error("its entries or renewals do not reach a majority")]
+    Stuck,
 }
 
 /// Why a message is not sent, or its answer does not count.
@@ -140,6 +147,7 @@ impl Protocol {
             peers: BTreeMap::new(),
             found_down: BTreeMap::new(),
             leading: None,
+            work: Work::default(),
             campaign: None,
             vacancy: Vacancy::Start,
             followed: None,
@@ -191,6 +199,7 @@ impl Protocol {
                 None => Some(FLUSH_ASSUMED),
             },
             slow_disk: answer.slow_disk,
+            stuck: answer.stuck,
             last_log_id,
         };
         self.peers.insert(peer, status);
@@ -222,6 +231,7 @@ impl Protocol {
             Some(answer) if answer.quiet => Err(CannotLead::Quiet),
             Some(_) if self.rollback.is_lost(peer) => Err(CannotLead::Lost),
             Some(answer) if !answer.knows_time => Err(CannotLead::Clock),
+            Some(answer) if answer.stuck => Err(CannotLead::Stuck),
             Some(answer) if answer.slow_disk => Err(CannotLead::SlowDisk),
             Some(_) => Ok(()),
         }

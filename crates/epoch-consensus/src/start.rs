@@ -37,6 +37,7 @@ use crate::storage::retention::Retention;
 use crate::storage::snapshots::{self, SnapshotStore};
 use crate::timing::{CALL_WITHIN, Timing};
 use crate::types::{self, ProcessId, Raft};
+use crate::wire::WireError;
 use crate::{Addresses, Consensus, Dialer, GROUP, Host, SharedState, clock};
 
 /// Entries in one append at most. Each append costs a flush, so a follower with a slow disk needs many
@@ -107,7 +108,7 @@ pub enum StartError {
     )]
     Alone(u64),
     #[error("the newest state's log id and membership do not decode: replace the node")]
-    Meta(#[from] postcard::Error),
+    Meta(#[from] WireError),
     #[error(transparent)]
     Format(#[from] Unreadable),
     #[error("the log cannot be read")]
@@ -226,6 +227,7 @@ impl Consensus {
             self.send_heartbeats(),
             self.resign_when_due(),
             self.watch_followers(),
+            self.reconnect(),
             peers_file.persist(&self.peers.protocol, &*self.host)
         );
     }

@@ -32,6 +32,27 @@ impl Consensus {
         self.protocol().may_lead(leadership)
     }
 
+    /// Tells whether a majority has noted the renewals that were sent at the boot time `sent`.
+    pub fn on_renewals(&self, leadership: Leadership, sent: Duration, is_noted: bool) {
+        self.protocol().on_renewals(leadership, sent, is_noted);
+    }
+
+    /// Whether this node leads and cannot replicate, or has just given up such a leadership.
+    pub fn is_stuck(&self) -> bool {
+        self.protocol().is_stuck()
+    }
+
+    /// The peers to which this node, or a reachable peer, can open no new connection.
+    pub fn cannot_connect(&self, node: NodeId) -> Vec<NodeId> {
+        let is_reachable = self.is_reachable(node);
+        let reports = self.peers.reports.lock();
+        match reports.last_answer(node) {
+            _ if node == self.identity.me => reports.cannot_connect.clone(),
+            Some(answer) if is_reachable => answer.cannot_connect.clone(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Stretches a time-out that waits for round trips and flushes, by what they take now.
     pub fn stretch(&self, time_out: Duration) -> Duration {
         self.protocol().stretch(time_out)

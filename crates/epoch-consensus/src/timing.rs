@@ -194,6 +194,12 @@ pub(crate) const CAMPAIGN_WITHIN: Duration = ms(200);
 pub const OUTCOME_WITHIN: Duration = ms(5_000);
 /// openraft gives up an append or a request for a vote after this time. It has no other timer here.
 pub(crate) const CALL_WITHIN: Duration = ms(30_000);
+/// A leader is stuck if a commit, or the noting of renewals, makes no progress for this long, although its
+/// heartbeats are answered. It then leaves the lead to others for as long. Stretched, and doubled each time
+/// in a row, because a slow link looks the same.
+pub(crate) const STUCK_AFTER: Duration = ms(3_000);
+/// Apply lets other tasks and readers in after this time.
+pub(crate) const APPLY_SLICE: Duration = ms(2);
 /// How often a read looks whether the state has caught up with the commit index. It rarely has to.
 pub(crate) const APPLIED_POLL: Duration = ms(1);
 /// How long a new commit index waits for the next entries, which carry it anyway.
@@ -214,6 +220,8 @@ pub(crate) const FETCH_PAUSES: (Duration, Duration) = (ms(250), ms(5_000));
 
 /// For a TCP connection to one address, after the DNS lookup.
 pub const CONNECT_WITHIN: Duration = ms(500);
+/// An attempt to connect counts as failed after this time, although it goes on: a name server may be silent.
+pub(crate) const CONNECT_HANGS_AFTER: Duration = ms(1_000);
 /// For the TLS handshake: one round trip, and a moment for the signatures.
 pub const HANDSHAKE_WITHIN: Duration = ms(2_000);
 /// The interval and time-out of HTTP/2 keepalives. A partition breaks a connection silently, and

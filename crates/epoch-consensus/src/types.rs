@@ -5,12 +5,11 @@ use std::fmt;
 use bytes::Bytes;
 use epoch_core::NodeId;
 use epoch_machine::{ForeignLeadership, Leadership, Outcome};
-use openraft::AnyError;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::Addresses;
 use crate::storage::snapshots::StoredSnapshot;
+use crate::wire::DiskPositionForm;
 
 openraft::declare_raft_types!(
     /// One Raft group.
@@ -36,19 +35,17 @@ pub(crate) type RaftMetrics = openraft::RaftMetrics<NodeId, Addresses>;
 
 /// An encoded batch. The leader encodes it once; it is stored and sent as is, and decoded to be
 /// applied.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
-/// The outcomes of an applied entry; `None` for openraft's own entries. Never sent or stored:
-/// openraft only requires the serde traits.
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// The outcomes of an applied entry; `None` for openraft's own entries.
+#[derive(Debug, Default)]
 pub(crate) struct ApplyResult {
-    #[serde(skip)]
     pub(crate) outcomes: Option<Result<Vec<Outcome>, ForeignLeadership>>,
 }
 
 /// openraft's part of a snapshot's metadata.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct AppliedMeta {
     pub(crate) last_log_id: Option<LogId>,
     pub(crate) membership: StoredMembership,
@@ -77,7 +74,7 @@ impl ProcessId {
 ///
 /// Whether the vote is committed is ignored: a restarted leader reads its own as uncommitted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "DiskPositionForm", into = "DiskPositionForm")]
 pub(crate) struct DiskPosition {
     pub(crate) vote: Option<LeaderId>,
     pub(crate) last: Option<LogId>,
@@ -128,23 +125,6 @@ pub(crate) fn without_own_leadership(vote: Vote, me: NodeId) -> Vote {
         Vote::new(id.term, id.node_id)
     } else {
         vote
-    }
-}
-
-/// Encodes one of openraft's values for the log or a peer.
-pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes, AnyError> {
-    let encoded = postcard::to_stdvec(value);
-    encoded
-        .map(Bytes::from)
-        .map_err(|error| AnyError::new(&error))
-}
-
-/// The inverse of [`encode`]. Trailing bytes are an error.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, AnyError> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Ok(value),
-        Ok(_) => Err(AnyError::error("bytes follow the value")),
-        Err(error) => Err(AnyError::new(&error)),
     }
 }
 

@@ -58,6 +58,12 @@ bugs! {
     PointerOverwritten = "pointer-overwritten",
     /// A leader applies its own entries, and answers, before they are on its disk.
     AppliedBeforeFlush,
+    /// A leader whose own entry is not flushed yet announces an earlier leader's entry as committed.
+    EarlierTermCommitted,
+    /// A leader that cannot replicate keeps leading, and tries no other connection.
+    StuckLeaderStays,
+    /// A membership change counts every voter that answers pings and is not far behind.
+    HungVoterCounts,
     /// A follower expects its leader's disk to have all that it has sent.
     UnflushedAsLost,
     /// A vote counts from its arrival, however old it is.

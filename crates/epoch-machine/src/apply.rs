@@ -1,9 +1,13 @@
 //! Applying a batch: the only way in which a running node's state changes.
 
+mod allowance;
 mod checks;
 mod grants;
 mod history;
+mod sessions;
 
+use self::allowance::Allowance;
+pub(crate) use self::allowance::ENDS_PER_SESSION;
 pub use self::checks::RequestStatus;
 use epoch_core::{Epoch, Principal, Scope};
 use epoch_history::Appender;
@@ -11,10 +15,11 @@ use epoch_history::Appender;
 use crate::map::PREFETCH_KEYS;
 use crate::{
     Applied, AuditAction, Batch, Command, CommandError, CommandResult, Entry, ForeignLeadership,
-    GrantOrigin, Outcome, REMOVED_KEPT_MS, State, StateEvent, epoch_rule,
+    Format, GrantOrigin, Outcome, REMOVED_KEPT_MS, State, StateEvent, epoch_rule,
 };
 
-/// Most rows of each kind that one batch forgets, so that no batch takes long.
+/// Most rows of each kind that one batch forgets, so that no batch takes long. From format 4 on, it also
+/// forgets as many as its commands can leave behind.
 const FORGOTTEN_PER_BATCH_MAX: usize = 1_024;
 
 /// Applies the batch of a log entry.
@@ -29,13 +34,19 @@ pub fn apply(state: &mut State, entry: Entry, batch: &Batch) -> Result<Applied, 
     if state.origin.leadership != entry.leadership {
         state.origin = GrantOrigin::plain(entry.leadership);
     }
-    forget_old_rows(state);
+    let format = state.format();
+    let commands = batch.commands.iter().filter(|_| format >= Format::FOURTH);
+    forget_old_rows(
+        state,
+        FORGOTTEN_PER_BATCH_MAX + commands.map(Command::weight).sum::<usize>(),
+    );
 
     let mut cx = Applying {
         history: state.history().cloned().map(Appender::new),
         state,
         wall_ms: batch.wall_ms,
         is_poisoned: false,
+        allowance: Allowance::of(format),
         index: entry.index,
         offset: 0,
         grant_events: 0,
@@ -58,7 +69,7 @@ pub fn apply(state: &mut State, entry: Entry, batch: &Batch) -> Result<Applied, 
 }
 
 /// Removes the rows of free scopes and deleted records that replicated time has made needless.
-fn forget_old_rows(state: &mut State) {
+fn forget_old_rows(state: &mut State, most: usize) {
     let passed = |oldest: Option<&(Epoch, Scope)>, time_ms| {
         let (epoch, scope) = oldest?;
         epoch_rule::forgettable(*epoch, time_ms).then(|| scope.clone())
@@ -67,7 +78,7 @@ fn forget_old_rows(state: &mut State) {
         &mut state.rows,
         state.now_ms.saturating_sub(REMOVED_KEPT_MS),
     );
-    for _ in 0..FORGOTTEN_PER_BATCH_MAX {
+    for _ in 0..most {
         let free = passed(rows.scopes.index.free.first(), state.now_ms);
         let deleted = passed(rows.records.index.deleted.first(), deleted_before_ms);
         let free = free.and_then(|scope| rows.scopes.remove(&scope));
@@ -85,6 +96,7 @@ pub(crate) struct Applying<'a> {
     pub(crate) wall_ms: Option<u64>,
     /// Caches [`State::is_poisoned`], which may verify a signature: too slow for each epoch.
     is_poisoned: bool,
+    allowance: Allowance,
     pub(crate) index: u64,
     pub(crate) offset: u32,
     /// How many of the events so far are about grants.

@@ -53,6 +53,7 @@ pub struct Batch<C = Command> {
 pub struct EncodedCommand {
     bytes: Vec<u8>,
     format: Format,
+    weight: usize,
 }
 
 impl EncodedCommand {
@@ -60,6 +61,12 @@ impl EncodedCommand {
     #[must_use]
     pub fn size(&self) -> usize {
         self.bytes.len()
+    }
+
+    /// About how many grants it can make or end, and at least 1.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        self.weight
     }
 }
 
@@ -73,6 +80,7 @@ impl From<&Command> for EncodedCommand {
         Self {
             bytes: alone.encode_to_vec(),
             format: command.format(),
+            weight: command.weight(),
         }
     }
 }

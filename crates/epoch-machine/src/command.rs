@@ -20,6 +20,11 @@ pub(crate) trait CommandKind {
     fn scopes(&self) -> &[Scope] {
         &[]
     }
+
+    /// About how many grants it can make or end.
+    fn weight(&self) -> usize {
+        self.scopes().len().max(1)
+    }
 }
 
 /// Takes `file::Type` for each kind. The type's name is also its name in the proto's `Command`.
@@ -49,6 +54,10 @@ macro_rules! commands {
 
             pub(crate) fn scopes(&self) -> &[epoch_core::Scope] {
                 match self { $(Self::$kind(command) => command.scopes(),)* }
+            }
+
+            pub(crate) fn weight(&self) -> usize {
+                match self { $(Self::$kind(command) => command.weight(),)* }
             }
 
             pub(crate) fn format(&self) -> Format {

@@ -24,8 +24,11 @@ impl Format {
     /// It adds [`Verb::Metrics`](crate::Verb::Metrics), [identity rules](crate::IdentityRule) and the
     /// [history](crate::State::history).
     pub const THIRD: Self = Self(3);
+    /// A log entry ends a bounded part of a session, and [`Sweep`](crate::commands::Sweep) the rest. Lock
+    /// delays count against their principal's limit, and tenants have their own share of the audit log.
+    pub const FOURTH: Self = Self(4);
     /// The highest format that this version reads.
-    pub const NEWEST: Self = Self::THIRD;
+    pub const NEWEST: Self = Self::FOURTH;
     /// The next one, for drills only, to show that a cluster can be raised. It adds
     /// [`Limits::drill`](crate::Limits::drill), in commands and in rows.
     pub const DRILL: Self = Self(Self::NEWEST.0 + 1);

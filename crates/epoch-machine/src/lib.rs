@@ -117,6 +117,7 @@ pub mod commands {
     mod revoke_permission;
     mod rotate_keys;
     mod set_limits;
+    mod sweep;
     mod transfer;
     mod transfer_leader;
     mod write_record;
@@ -130,7 +131,7 @@ pub mod commands {
         revoke_permission::RevokePermission, rotate_keys::RotateKeys, set_limits::SetLimits,
         transfer::Transfer, transfer_leader::TransferLeader, write_record::WriteRecord,
         put_identity_rule::PutIdentityRule, put_issuer_keys::PutIssuerKeys,
-        remove_identity_rule::RemoveIdentityRule, begin_history::BeginHistory,
+        remove_identity_rule::RemoveIdentityRule, begin_history::BeginHistory, sweep::Sweep,
     }
 }
 

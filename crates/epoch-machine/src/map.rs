@@ -224,6 +224,7 @@ impl<K: MapKey> OrdSet<K> {
         self.0.iter_from(wanted).map(|(key, ())| key)
     }
 
+    #[cfg(test)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &K> {
         self.0.keys()
     }

@@ -28,6 +28,8 @@ pub struct IssuedGrant {
     pub holder: Holder,
     /// Its session.
     pub session: SessionId,
+    /// That session's holder key, which the certificate must name.
+    pub holder_key: Option<[u8; 32]>,
     /// The id of its acquire; `None` if it was transferred unasked.
     pub request_id: Option<RequestId>,
     /// Its log position.
@@ -56,14 +58,14 @@ pub enum Outcome {
     Closed {
         /// False when there was no such session.
         closed: bool,
-        /// Grants that ended with it.
+        /// Grants that end with it.
         ended: usize,
     },
     /// An Expire took effect, or found nothing to do.
     Expired {
         /// False when there was no such session.
         expired: bool,
-        /// Grants that ended with it.
+        /// Grants that end with it.
         ended: usize,
     },
     /// The session holds the scope.
@@ -371,8 +373,11 @@ pub enum CommandError {
     /// The principal has as many sessions as it may.
     #[error("the principal has as many sessions as it may have; close some")]
     PrincipalSessionLimit,
-    /// The principal has as many grants and waits as it may have grants.
-    #[error("the principal has as many grants, and waits for more, as it may have; release some")]
+    /// The principal has as many grants, waits and lock delays as it may have grants.
+    #[error(
+        "the principal has as many grants as it may have, counting its waits and lock delays; release \
+         some"
+    )]
     PrincipalGrantLimit,
     /// The principal has as many waits as it may.
     #[error("the principal has as many waits as it may have; cancel some")]

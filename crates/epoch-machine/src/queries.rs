@@ -1,6 +1,7 @@
 //! Reads that the API serves: scopes, sessions and paged lists. A page size of 0 counts as 1, since an
 //! empty page would have no position to continue from.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use epoch_core::{Epoch, Holder, Position, Principal, RequestId, Scope, SessionHash, SessionId};
@@ -13,6 +14,8 @@ use crate::{
 
 /// Most rows that one page looks at, so that a filter that rarely matches stays quick.
 const SCANNED_MAX: usize = 10_000;
+/// A session's page ends early once it has counted this many waits ahead of its own.
+const AHEAD_MAX: usize = 100_000;
 
 /// One page of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,9 +29,19 @@ pub struct Page<T, C> {
 impl<T, C> Page<T, C> {
     /// Takes rows as a cursor and, unless a filter drops the row, an item.
     fn of(rows: impl Iterator<Item = (C, Option<T>)>, limit: usize) -> Self {
+        Self::until(rows, limit, || false)
+    }
+
+    /// The same, but it also ends after its first item if `is_full`.
+    fn until(
+        rows: impl Iterator<Item = (C, Option<T>)>,
+        limit: usize,
+        is_full: impl Fn() -> bool,
+    ) -> Self {
         let (mut items, mut next) = (Vec::new(), None);
         for (scanned, (cursor, item)) in rows.enumerate() {
-            if items.len() == limit.max(1) || (scanned >= SCANNED_MAX && items.len() < scanned) {
+            let is_full = items.len() == limit.max(1) || (scanned > 0 && is_full());
+            if is_full || (scanned >= SCANNED_MAX && items.len() < scanned) {
                 return Self { items, next };
             }
             next = Some(cursor);
@@ -149,12 +162,13 @@ impl State {
 
     pub(crate) fn grant_of(&self, scope: &Scope, row: &ScopeRow) -> Option<IssuedGrant> {
         let held = row.held()?;
-        let (holder, session) = self.holder_of(held.session())?;
+        let session = self.rows.sessions.get(&held.session())?;
         Some(IssuedGrant {
             scope: scope.clone(),
             epoch: row.epoch,
-            holder,
-            session,
+            holder: session.holder.clone(),
+            session: held.session().with(session.open_id),
+            holder_key: session.holder_key,
             request_id: held.request_id,
             position: self.position(held.origin.leadership, held.index, held.offset),
             terms: held.origin.terms.clone(),
@@ -196,6 +210,23 @@ impl State {
         Page::of(rows, limit)
     }
 
+    /// The scopes that begin with `prefix` and are in their lock delay, in byte order.
+    #[must_use]
+    pub fn list_delayed(
+        &self,
+        prefix: &str,
+        after: Option<&Scope>,
+        limit: usize,
+    ) -> Page<ScopeState, Scope> {
+        let is_reached = |scope: &Scope| scope.as_str() >= prefix && Some(scope) > after;
+        let scopes = self.rows.scopes.index.delayed.iter_from(is_reached);
+        let scopes = scopes.take_while(|scope| scope.as_str().starts_with(prefix));
+        Page::of(
+            scopes.map(|scope| (scope.clone(), Some(self.scope(scope, 0)))),
+            limit,
+        )
+    }
+
     /// The current grants that a query of the history selects, by scope.
     #[must_use]
     pub fn held_grants(
@@ -223,9 +254,10 @@ impl State {
         last: Option<SessionKey>,
         limit: usize,
     ) -> Page<(SessionKey, &SessionState), SessionKey> {
-        let rows = self.rows.sessions.iter_from(|key| Some(*key) > last);
+        let is_listed = |row: &SessionState| row.ending.is_none() && wanted(row);
+        let rows = self.sessions_after(last);
         Page::of(
-            rows.map(|(key, row)| (*key, wanted(row).then_some((*key, row)))),
+            rows.map(|(key, row)| (key, is_listed(row).then_some((key, row)))),
             limit,
         )
     }
@@ -251,6 +283,7 @@ impl State {
             let cursor = SessionCursor::Grant(grant.request_id, grant.scope.clone());
             (cursor, Some(SessionItem::Grant(grant)))
         });
+        let counted = Cell::new(0);
         let waits = self
             .waits_of(id.into(), last_wait)
             .map(|(request_id, key)| {
@@ -258,6 +291,7 @@ impl State {
                     .queue(&key.scope)
                     .take_while(|(other, _)| *other < key)
                     .count();
+                counted.set(counted.get() + ahead);
                 let item = SessionItem::Wait {
                     scope: key.scope.clone(),
                     request_id,
@@ -265,7 +299,9 @@ impl State {
                 };
                 (SessionCursor::Wait(request_id), Some(item))
             });
-        Some(Page::of(grants.chain(waits), limit))
+        Some(Page::until(grants.chain(waits), limit, || {
+            counted.get() > AHEAD_MAX
+        }))
     }
 
     /// The permissions, by principal and prefix.

@@ -57,12 +57,16 @@ impl State {
         state.now_ms = self.now_ms.max(start.now_ms);
         state.rows.restore_from(&self.rows);
         for (scope, row) in self.rows.scopes.iter() {
-            let delay = match &row.status {
-                ScopeStatus::Free(delay) => *delay,
+            let status = match &row.status {
                 // Its holder may still be working.
-                ScopeStatus::Held(held) => held.origin.terms.lock_delay,
+                ScopeStatus::Held(held) => {
+                    let delay = held.origin.terms.lock_delay;
+                    let owner = self.delay_owner(held.session());
+                    ScopeStatus::Free(delay, owner.filter(|_| !delay.is_zero()))
+                }
+                free @ ScopeStatus::Free(..) => free.clone(),
             };
-            state.put_scope(scope, ScopeRow::free(row.epoch, delay));
+            state.put_scope(scope, ScopeRow { status, ..*row });
         }
         // Old nodes may still have valid TLS certificates. Marking them removed shuts them out.
         let mut gone = before.nodes();

@@ -112,8 +112,8 @@ milliseconds! {
 }
 
 impl LockDelay {
-    /// While the clocks allow no grant, a scope with waiters is delayed by this much at a time.
-    pub(crate) const OF_CLOCKS: Self = Self(1_000);
+    /// While no grant can be made, a scope with waiters is delayed by this much at a time.
+    pub(crate) const FOR_WAITERS: Self = Self(1_000);
 }
 
 /// Text that is shown with a grant: UTF-8, at most 1 KiB, any characters.

@@ -73,14 +73,26 @@ pub(crate) struct ListArgs {
     /// Only scopes of this holder.
     #[arg(long)]
     holder: Option<Holder>,
+    /// The scopes that are in their lock delay, instead of the held ones.
+    #[arg(long, conflicts_with = "holder")]
+    delayed: bool,
     #[command(flatten)]
     paging: PagingArgs,
 }
 
 impl ListArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
-        let holder = self.holder.as_ref().map_or("", Holder::as_str);
-        let all = list(&cli.client()?, &self.prefix, holder, self.paging).await?;
+        let request = v1::ListRequest {
+            prefix: self.prefix,
+            holder: self.holder.as_ref().map_or("", Holder::as_str).to_owned(),
+            delayed: self.delayed,
+            ..v1::ListRequest::default()
+        };
+        let all = list(&cli.client()?, request, self.paging).await?;
+        if self.delayed && !all.delayed() {
+            let why = "a node of an older version cannot list lock delays; upgrade every node";
+            return Err(CliError::refused(Reason::Unimplemented, why));
+        }
         cli.printer.result(&all, || {
             table(
                 &all.scopes,
@@ -98,23 +110,21 @@ impl ListArgs {
     }
 }
 
-/// Several pages as one answer. An empty `holder` matches all.
+/// Several pages as one answer.
 pub(crate) async fn list(
     client: &Client,
-    prefix: &str,
-    holder: &str,
+    request: v1::ListRequest,
     paging: PagingArgs,
 ) -> CliResult<v1::ListResponse> {
     let mut all = v1::ListResponse::default();
     let listed = paging.collect(async |limit, page| {
-        let (prefix, holder) = (prefix.to_owned(), holder.to_owned());
         let request = v1::ListRequest {
-            prefix,
             limit,
             page,
-            holder,
+            ..request.clone()
         };
         let page = client.list(request).await?;
+        all.delayed = page.delayed;
         if all.cursor.is_empty() {
             // Keep the first page's cursor, so that a watch misses nothing that happens meanwhile.
             all.cursor = page.cursor;

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use epoch_core::{Epoch, SessionId};
 use epoch_machine::{GrantEvent, GrantEventKind, SessionKey, StateEvent};
@@ -11,6 +12,12 @@ use tokio::sync::mpsc;
 /// The most unread notices of one stream. A stream that falls further behind is ended. Its client
 /// opens another, and learns of its losses from the replies to its keepalives.
 const UNREAD_MAX: usize = if cfg!(test) { 2 } else { 1_024 };
+
+/// The most streams that get one session's notices. Apply visits each, for each grant that the session loses.
+pub(crate) const STREAMS_OF_SESSION_MAX: usize = 64;
+
+/// The most subscriptions of an ended stream that are removed at once.
+const UNSUBSCRIBED_MAX: usize = 4_096;
 
 /// What a session has lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,19 +36,65 @@ pub(crate) struct Notices(Arc<Mutex<NoticeStreams>>);
 struct NoticeStreams {
     next: u64,
     senders: BTreeMap<u64, mpsc::Sender<Notice>>,
-    /// The session ids, by session and stream.
-    sessions: BTreeMap<(SessionKey, u64), SessionId>,
+    /// By session and stream.
+    sessions: BTreeMap<(SessionKey, u64), Subscribed>,
+    /// The same keys, by stream.
+    by_stream: BTreeSet<(u64, SessionKey)>,
+}
+
+#[derive(Debug)]
+enum Subscribed {
+    /// The stream's caller owns this session.
+    Owned(SessionId),
+    /// This node does not have the session yet, and the leader has not said whose it is. Nothing is sent.
+    Claimed { has_missed: bool },
 }
 
 impl NoticeStreams {
     fn send(&mut self, session: SessionKey, notice: impl Fn(SessionId) -> Notice) {
-        let own = (session, 0)..=(session, u64::MAX);
-        for ((_, stream), id) in self.sessions.range(own) {
+        for ((_, stream), subscribed) in self.sessions.range_mut((session, 0)..=(session, u64::MAX))
+        {
             let sender = self.senders.get(stream);
-            if sender.is_some_and(|sender| sender.try_send(notice(*id)).is_err()) {
-                self.senders.remove(stream);
+            match subscribed {
+                Subscribed::Claimed { has_missed } => *has_missed = true,
+                Subscribed::Owned(id)
+                    if sender.is_some_and(|it| it.try_send(notice(*id)).is_err()) =>
+                {
+                    self.senders.remove(stream);
+                }
+                Subscribed::Owned(_) => {}
             }
         }
+    }
+
+    /// Whether a session has the most subscribers without `stream`.
+    fn is_crowded(&self, session: SessionKey, stream: u64) -> bool {
+        let all = self.sessions.range((session, 0)..=(session, u64::MAX));
+        let mut others =
+            all.filter(|((_, other), it)| *other != stream && matches!(it, Subscribed::Owned(_)));
+        others.nth(STREAMS_OF_SESSION_MAX - 1).is_some()
+    }
+
+    fn end_session(&mut self, session: SessionKey) {
+        self.send(session, Notice::Session);
+        let is_owned = |_: &_, it: &mut Subscribed| matches!(it, Subscribed::Owned(_));
+        for ((_, stream), _) in self
+            .sessions
+            .extract_if((session, 0)..=(session, u64::MAX), is_owned)
+        {
+            self.by_stream.remove(&(stream, session));
+        }
+    }
+
+    /// Removes a piece of a stream's subscriptions. Returns whether there may be more.
+    fn unsubscribe(&mut self, stream: u64) -> bool {
+        let own = (stream, SessionKey::default())..(stream + 1, SessionKey::default());
+        let piece = self
+            .by_stream
+            .extract_if(own, |_| true)
+            .take(UNSUBSCRIBED_MAX);
+        let removed = piece.map(|(_, session)| self.sessions.remove(&(session, stream)));
+        removed.count() == UNSUBSCRIBED_MAX
     }
 }
 
@@ -58,7 +111,7 @@ impl Notices {
         }
         for event in events {
             match event {
-                StateEvent::SessionEnded { session, .. } => streams.send(*session, Notice::Session),
+                StateEvent::SessionEnded { session, .. } => streams.end_session(*session),
                 StateEvent::Grant(grant) => {
                     if let Some((session, epoch)) = lost(grant) {
                         let lost = |id| Notice::Grant(id, grant.scope.clone(), epoch, grant.kind);
@@ -90,10 +143,7 @@ impl Notices {
         let subscription = NoticeSubscription {
             notices: self.clone(),
             stream: streams.next,
-            subscribed: Mutex::new(SubscribedSessions {
-                sender: Some(sender),
-                sessions: BTreeSet::new(),
-            }),
+            sender: Mutex::new(Some(sender)),
         };
         (subscription, notices)
     }
@@ -116,53 +166,81 @@ fn lost(event: &GrantEvent) -> Option<(SessionKey, Epoch)> {
 pub(crate) struct NoticeSubscription {
     notices: Notices,
     stream: u64,
-    subscribed: Mutex<SubscribedSessions>,
-}
-
-#[derive(Debug)]
-struct SubscribedSessions {
     /// Kept here until the first session is added, so that a stream that wants no notices is never
     /// ended for missing one.
-    sender: Option<mpsc::Sender<Notice>>,
-    sessions: BTreeSet<SessionKey>,
+    sender: Mutex<Option<mpsc::Sender<Notice>>>,
 }
 
 impl NoticeSubscription {
-    fn subscribed(&self) -> MutexGuard<'_, SubscribedSessions> {
-        self.subscribed
+    /// Whether it gets this session's losses.
+    pub(crate) fn has(&self, session: &SessionId) -> bool {
+        let streams = self.notices.streams();
+        let subscribed = streams.sessions.get(&(session.into(), self.stream));
+        matches!(subscribed, Some(Subscribed::Owned(id)) if id == session)
+    }
+
+    /// Subscribes to the losses of a session that the stream's caller owns, unless too many streams have.
+    pub(crate) fn add(&self, session: SessionId) {
+        let (mut streams, key) = (self.register(&session), SessionKey::from(&session));
+        if streams.is_crowded(key, self.stream) {
+            streams.sessions.remove(&(key, self.stream));
+            streams.by_stream.remove(&(self.stream, key));
+            return;
+        }
+        let before = streams
+            .sessions
+            .insert((key, self.stream), Subscribed::Owned(session));
+        if matches!(before, Some(Subscribed::Claimed { has_missed: true })) {
+            streams.senders.remove(&self.stream);
+        }
+    }
+
+    /// Looks out for the losses of a session whose owner is not known yet, without sending any. If there is
+    /// one before [`Self::add`], that ends the stream.
+    pub(crate) fn claim(&self, session: &SessionId) {
+        let mut streams = self.register(session);
+        let entry = streams.sessions.entry((session.into(), self.stream));
+        entry.or_insert(Subscribed::Claimed { has_missed: false });
+    }
+
+    /// Withdraws such a claim.
+    pub(crate) fn withdraw(&self, session: &SessionId) {
+        let (mut streams, key) = (self.notices.streams(), SessionKey::from(session));
+        if matches!(
+            streams.sessions.get(&(key, self.stream)),
+            Some(Subscribed::Claimed { .. })
+        ) {
+            streams.sessions.remove(&(key, self.stream));
+            streams.by_stream.remove(&(self.stream, key));
+        }
+    }
+
+    fn register(&self, session: &SessionId) -> MutexGuard<'_, NoticeStreams> {
+        let sender = self
+            .sender
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Subscribes to this session's losses.
-    pub(crate) fn add(&self, session: SessionId) {
-        let key = SessionKey::from(&session);
-        let mut subscribed = self.subscribed();
-        if subscribed.sessions.insert(key) {
-            let mut streams = self.notices.streams();
-            if let Some(sender) = subscribed.sender.take() {
-                streams.senders.insert(self.stream, sender);
-            }
-            streams.sessions.insert((key, self.stream), session);
-        }
-    }
-
-    /// Unsubscribes from a session that does not exist.
-    pub(crate) fn remove(&self, session: &SessionId) {
-        let key = SessionKey::from(session);
-        if self.subscribed().sessions.remove(&key) {
-            self.notices.streams().sessions.remove(&(key, self.stream));
-        }
+            .take();
+        let mut streams = self.notices.streams();
+        streams
+            .senders
+            .extend(sender.map(|sender| (self.stream, sender)));
+        streams.by_stream.insert((self.stream, session.into()));
+        streams
     }
 }
 
 impl Drop for NoticeSubscription {
     fn drop(&mut self) {
-        let sessions = std::mem::take(&mut self.subscribed().sessions);
-        let mut streams = self.notices.streams();
-        streams.senders.remove(&self.stream);
-        for session in sessions {
-            streams.sessions.remove(&(session, self.stream));
+        let (notices, stream) = (self.notices.clone(), self.stream);
+        notices.streams().senders.remove(&stream);
+        if notices.streams().unsubscribe(stream) {
+            std::thread::spawn(move || {
+                while notices.streams().unsubscribe(stream) {
+                    // Apply waits for this lock.
+                    std::thread::sleep(Duration::from_millis(1));
+                }
+            });
         }
     }
 }
@@ -220,9 +298,11 @@ mod tests {
     fn a_stream_ends_if_it_may_have_missed_a_notice_and_leaves_nothing_behind() {
         let notices = Notices::default();
         let [mut slow, mut current, mut unsubscribed] = [(); 3].map(|()| notices.subscribe());
-        slow.0.add(id(1));
+        [1, 3, 4]
+            .into_iter()
+            .for_each(|index| slow.0.add(id(index)));
         current.0.add(id(2));
-        notices.publish(&vec![session_ended(1); UNREAD_MAX + 1]);
+        notices.publish(&[1, 3, 4].map(session_ended));
         assert!((0..UNREAD_MAX).all(|_| slow.1.try_recv().is_ok()));
         assert_eq!(slow.1.try_recv(), Err(Disconnected));
         assert_eq!(current.1.try_recv(), Err(Empty));
@@ -230,6 +310,38 @@ mod tests {
         assert_eq!(current.1.try_recv(), Err(Disconnected));
         assert_eq!(unsubscribed.1.try_recv(), Err(Empty));
         drop((slow, current));
-        assert!(notices.streams().sessions.is_empty());
+        let streams = notices.streams();
+        assert!(streams.sessions.is_empty() && streams.by_stream.is_empty());
+    }
+
+    #[test]
+    fn a_session_has_only_so_many_subscribers_at_a_time() {
+        let notices = Notices::default();
+        let mut all = Vec::from_iter((0..=STREAMS_OF_SESSION_MAX).map(|_| notices.subscribe().0));
+        all.iter().for_each(|it| it.add(id(1)));
+        let last = all.pop().unwrap();
+        assert!(all.iter().all(|it| it.has(&id(1))) && !last.has(&id(1)));
+        assert_eq!(notices.streams().by_stream.len(), all.len());
+        all.pop();
+        last.add(id(1));
+        assert!(last.has(&id(1)));
+    }
+
+    #[test]
+    fn a_claim_gets_no_notice_and_neither_it_nor_an_ended_session_is_kept() {
+        let notices = Notices::default();
+        let [mut refused, mut late, mut owner] = [(); 3].map(|()| notices.subscribe());
+        refused.0.claim(&id(1));
+        late.0.claim(&id(1));
+        owner.0.add(id(1));
+        notices.publish(&[session_ended(1)]);
+        refused.0.withdraw(&id(1));
+        assert_eq!(notices.streams().by_stream.len(), 1);
+        late.0.add(id(1));
+        let got = [&mut refused, &mut late, &mut owner].map(|it| it.1.try_recv());
+        assert_eq!(
+            got,
+            [Err(Empty), Err(Disconnected), Ok(Notice::Session(id(1)))]
+        );
     }
 }

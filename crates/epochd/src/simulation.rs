@@ -3,29 +3,47 @@
 //! Nodes, openraft, the log, gRPC and the clients are real. Time, the network and the disks are
 //! simulated. TLS and the checkpoint are left out.
 //!
-//! - `scenario`: the faults that a seed draws.
-//! - `world`: runs a scenario, a millisecond at a time.
+//! - `scenario`, `draw`: what happens in a run, and how a seed chooses it. `random`: runs many seeds.
+//! - `world`, `faults`, `outcome`: runs a scenario; its faults; what must hold after them.
 //! - `process`, `network`, `cluster`: a process with its own runtime; connections; nodes and disks.
 //! - `restore`: a new incarnation from a backup.
-//! - `workers`: the clients. `history`: what happened, and the checks of the promises.
-//! - `grant_history`: the check of each node's history of grants.
+//! - `workers`: users of the client library. `history`: what happened, and the checks of the promises.
+//! - `tenants`, `hoarder`, `probe`: clients that make single calls, through `caller`.
+//! - `operations`, `model`, `ledger`: the tenants' calls, what they should do, and the comparison.
+//! - `raft_rules`: Raft's own invariants. `grant_history`: the check of each node's history of grants.
 //! - `planted`: for each planted bug, a scenario that finds it.
 
+mod caller;
 mod cluster;
+mod draw;
+mod faults;
 mod grant_history;
 mod history;
+mod hoarder;
+mod ledger;
+mod model;
 mod network;
+mod operations;
+mod outcome;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod probe;
 mod process;
+mod raft_rules;
+mod random;
 mod restore;
 mod scenario;
+mod tenants;
 mod tests;
 mod workers;
 mod world;
 
 pub(crate) use history::observe;
 pub(crate) use process::panic_if_simulated;
+
+/// As in the program.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Simulated time, in milliseconds since the run began.
 type Millis = u64;

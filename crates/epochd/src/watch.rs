@@ -21,6 +21,8 @@ const SEARCHED_MAX: usize = 10_000;
 const BATCH_MAX: usize = 512;
 /// The most bytes of names in one batch: a connection that is not read holds a few batches.
 const BATCH_BYTES_MAX: usize = 64 << 10;
+/// A reader that is further behind takes turns with the others.
+const UNREAD_WITHOUT_TURN_MAX: usize = 64;
 /// If a node's readers together wake more often than this, each pauses between its reads. Many
 /// watches of a busy prefix would otherwise saturate the node.
 const READ_INTERVAL: Duration = Duration::from_micros(50);
@@ -99,6 +101,7 @@ struct EventRing {
     /// The last log index that was published or skipped.
     applied: u64,
     reads: Pacer,
+    turns: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Watches {
@@ -232,7 +235,15 @@ impl WatchReader {
             ahead: self.after.index > ring.applied,
         };
         let mut bytes = 0;
-        for event in ring.events.range(from..) {
+        let mut searched = ring.events.range(from..).take(SEARCHED_MAX);
+        if ring.events.len() - from > SEARCHED_MAX {
+            batch.cursor = searched
+                .clone()
+                .next_back()
+                .map_or(self.after, |it| it.cursor);
+            batch.more = true;
+        }
+        for event in &mut searched {
             if let Some(last) = batch.events.last()
                 && (batch.events.len() == BATCH_MAX || bytes >= BATCH_BYTES_MAX)
             {
@@ -248,6 +259,26 @@ impl WatchReader {
         drop(ring);
         self.after = batch.cursor;
         Ok(batch)
+    }
+
+    /// Before a read of many events: waits until the other readers of many have had their turns. Thousands
+    /// of them at once would keep the node's heartbeats and keepalives waiting.
+    pub(crate) async fn take_turn(&self) {
+        let turns = {
+            let ring = self.watches.ring();
+            let recent = ring.events.iter().nth_back(UNREAD_WITHOUT_TURN_MAX);
+            if recent.is_none_or(|event| event.cursor <= self.after) {
+                return;
+            }
+            Arc::clone(&ring.turns)
+        };
+        // In a task, because a stream that nobody reads is not polled, and would never end its turn.
+        let turn = tokio::spawn(async move {
+            let _turn = turns.lock().await;
+            // Meanwhile the previous reader runs, and the sockets are polled.
+            tokio::task::yield_now().await;
+        });
+        drop(turn.await);
     }
 
     /// Waits until the ring has an event after this reader's cursor. On a busy node, lets events

@@ -26,7 +26,7 @@ pub use self::mutate::mutate;
 pub type FuzzTarget = fn(&[u8]) -> bool;
 
 /// All targets by name.
-pub const TARGETS: [(&str, FuzzTarget); 24] = [
+pub const TARGETS: [(&str, FuzzTarget); 25] = [
     ("backup_name", stored::backup_name),
     ("batch", stored::batch),
     ("bundle", signed::bundle),
@@ -45,6 +45,7 @@ pub const TARGETS: [(&str, FuzzTarget); 24] = [
     }),
     ("key_offer", signed::key_offer),
     ("key_set", stored::key_set),
+    ("peer_message", epoch_consensus::fuzz_peer_message),
     ("pointer", stored::pointer),
     ("proc_receive", stored::proc_receive),
     ("proof", signed::proof),

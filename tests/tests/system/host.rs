@@ -131,9 +131,12 @@ async fn loss_streams_leave_half_of_the_connections_for_keepalives() -> Result<(
     let mut cluster = Cluster::init_nodes(1, &[])?;
     let node = serve(&cluster, &[]).await?;
     let client = cluster.client(1)?;
-    let path = format!("/v1/sessions/{}/losses", client.open("a", "1h").await?);
-    let mut open = Vec::new();
-    for _ in 0..576 / 2 {
+    let (mut open, mut path) = (Vec::new(), String::new());
+    for number in 0..576 / 2 {
+        // One session cannot have them all.
+        if number % 50 == 0 {
+            path = format!("/v1/sessions/{}/losses", client.open("a", "1h").await?);
+        }
         open.push(
             client
                 .request("GET", &path)?

@@ -1,6 +1,6 @@
 //! What earlier versions stored opens whole.
 //!
-//! `tests/samples/format-N.tar.gz` holds what the first version of format N wrote: the folders of three
+//! `tests/samples/format-N.tar.gz` holds what the first release of format N wrote: the folders of three
 //! nodes (snapshots, checkpoints and a log after them) that were stopped while a session waited, a
 //! backup, the root key, an operator's token, a guard's SQLite file, and the cluster's answers then.
 //! The nodes have their own loopback addresses (127.0.19.N), since a cluster keeps its addresses.
@@ -16,6 +16,7 @@ use epoch_guard::sqlite::SqliteGuard;
 use epoch_machine::Format;
 use epoch_tests::cluster::{Cluster, number, text};
 use epoch_tests::eventually;
+use epoch_tests::json_client::JsonClient;
 use epoch_tests::report::{Byline, Reports, pinned_guard};
 use serde_json::{Value, json};
 
@@ -26,7 +27,7 @@ const SCOPE: &str = "reports/note";
 #[tokio::test(flavor = "multi_thread")]
 async fn the_folders_the_backup_and_the_fences_of_every_format_open_whole() -> Result<()> {
     // One after the other, because they have the same addresses.
-    for format in 1..=Format::NEWEST.0 {
+    for format in 1..=Format::THIRD.0 {
         let opened = Box::pin(open_sample(format)).await;
         opened.with_context(|| format!("format {format}"))?;
     }
@@ -84,6 +85,12 @@ async fn open_sample(format: u8) -> Result<()> {
                 .await?;
                 assert_eq!(Value::from(stored), read("history.json")?["grants"]);
             }
+            raise_to_newest(client).await?;
+            client
+                .raw("DELETE", &format!("/v1/sessions/{session}"), "")
+                .await?
+                .ok()?;
+            assert_eq!(client.scope(SCOPE).await?["held"], false);
         }
     }
 
@@ -120,15 +127,21 @@ async fn check_identity(clusters: [&Cluster; 2], format: u8) -> Result<()> {
     Ok(())
 }
 
+async fn raise_to_newest(client: &JsonClient) -> Result<()> {
+    for format in 2..=Format::NEWEST.0 {
+        let raise = json!({"format": format});
+        eventually!(client.post("/v1/format/raise", &raise).await?.status == 200);
+    }
+    Ok(())
+}
+
 /// The history begins at the raise, and knows the stored grants that end afterwards.
 async fn raise_under_load(cluster: &Cluster, session: &str) -> Result<()> {
     let (client, is_raised) = (cluster.client(1)?, Cell::new(false));
     let refused = client.get("/v1/history", &[]).await?.text;
     ensure!(refused.contains("version raise --to 3"), "{refused}");
     let raise = async {
-        for format in [json!({"format": 2}), json!({"format": 3})] {
-            eventually!(client.post("/v1/format/raise", &format).await?.status == 200);
-        }
+        raise_to_newest(client).await?;
         is_raised.set(true);
         anyhow::Ok(())
     };

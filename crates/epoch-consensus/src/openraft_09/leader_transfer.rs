@@ -4,7 +4,7 @@
 //! log, it steps down and announces that. The successor campaigns at once, by the usual rules. If
 //! it does not win, an ordinary election follows.
 //!
-//! A leader with a slow disk transfers the leadership by itself, and waits for no write.
+//! A leader that has a slow disk, or cannot replicate, transfers the leadership by itself, and waits for no write.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -141,8 +141,8 @@ impl Consensus {
         taken.unwrap_or_else(|_elapsed| Err(not_taken("it did not win in time".to_owned())))
     }
 
-    /// Ends a leadership that another voter should have: this node's disk is slow, or it has removed
-    /// itself. Never returns.
+    /// Ends a leadership that another voter should have: this node's disk is slow, it cannot replicate, or it
+    /// has removed itself. Never returns.
     pub(crate) async fn resign_when_due(&self) {
         let (node, mut tick) = (self.identity.me, clock::ticks(self.timing.heartbeat()));
         loop {
@@ -153,21 +153,30 @@ impl Consensus {
             let view = self.view_now();
             if !view.members.contains_key(&node) && view.applied >= view.membership {
                 self.step_down(leadership).await;
-            } else if self.protocol().has_slow_disk()
+            } else if let Some(why) = self.why_resign(leadership)
                 && let Ok(to) = self.successor(None).await
             {
-                let flush = self.protocol().own_flush();
+                let flush_ms = clock::ms(self.protocol().own_flush());
                 tracing::warn!(
                     node,
                     to,
-                    flush_ms = clock::ms(flush),
-                    "this leader gives up its leadership: its disk is slow, and others are faster"
+                    flush_ms,
+                    "this leader gives up its leadership: {why}"
                 );
                 self.protocol().give_up(leadership);
                 // If this fails, an ordinary election follows.
                 drop(self.announce_successor(leadership, to).await);
             }
         }
+    }
+
+    fn why_resign(&self, leadership: Leadership) -> Option<&'static str> {
+        let (counted, progress) = (*self.peers.log.counted.borrow(), self.peers.progress.all());
+        let mut protocol = self.protocol();
+        let stuck = protocol.judge_work(leadership, counted, &progress);
+        stuck.or(protocol
+            .has_slow_disk()
+            .then_some("its disk is slow, and others are faster"))
     }
 
     /// Waits until `node` has every entry that is in this leader's log now.

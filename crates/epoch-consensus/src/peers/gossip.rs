@@ -7,7 +7,6 @@ use bytes::Bytes;
 use epoch_core::NodeId;
 use epoch_machine::{Format, Readable, StateHash};
 use epoch_proto::raft::{FormatRange, IndexHash, Introduction, Reached};
-use openraft::AnyError;
 use tokio::sync::watch;
 
 use crate::Host;
@@ -15,7 +14,8 @@ use crate::peers::reports::Reports;
 use crate::protocol::rollback::Handshake;
 use crate::shared_protocol::SharedProtocol;
 use crate::state::hashes::{SENT_MAX, StateHashes};
-use crate::types::{DiskPosition, ProcessId, decode, encode};
+use crate::types::{DiskPosition, ProcessId};
+use crate::wire::{WireError, decode, encode};
 
 /// Positions read from one message at most: as many as a cluster can have members.
 const REACHED_MAX: usize = epoch_core::BUNDLE_NODES_MAX;
@@ -35,7 +35,7 @@ pub(crate) struct Gossip {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IntroductionError {
     #[error("a position does not decode")]
-    DiskPosition(#[from] AnyError),
+    DiskPosition(#[from] WireError),
     #[error("a state hash is not 16 bytes long")]
     Hash,
     #[error("the range of readable formats is missing or invalid")]

@@ -6,8 +6,6 @@ use epoch_machine::Leadership;
 use epoch_proto::raft::peer_service_client::PeerServiceClient;
 use epoch_proto::raft::{Envelope, Reply};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -16,6 +14,7 @@ use crate::protocol::Forbidden;
 use crate::protocol::rollback::UntrustedPeer;
 use crate::shared_protocol::ProtocolNow;
 use crate::types::{LogId, ProcessId, TypeConfig, Vote, leadership, without_own_leadership};
+use crate::wire::{self, Wire, WireError};
 use crate::{clock, plant};
 
 /// Larger messages use the bulk connection, so that heartbeats never wait behind them.
@@ -34,7 +33,7 @@ pub(crate) enum PeerCallError {
     #[error("the peer cannot be reached")]
     Status(#[from] Box<Status>),
     #[error("a message does not encode or decode")]
-    Codec(#[from] postcard::Error),
+    Codec(#[from] WireError),
     #[error("the snapshot cannot be read")]
     Snapshot(#[from] std::io::Error),
     #[error("the call was cancelled")]
@@ -111,13 +110,13 @@ impl PeerLink {
         )
     }
 
-    async fn call<A: DeserializeOwned, F: Future<Output = Result<Reply, Status>>>(
+    async fn call<A: Wire, F: Future<Output = Result<Reply, Status>>>(
         &self,
-        request: &impl Serialize,
+        request: &impl Wire,
         call: impl FnOnce(PeerServiceClient<Channel>, Envelope) -> F,
     ) -> Result<(A, ProcessId), PeerCallError> {
         self.protocol().check_may_send(self.target)?;
-        let body = Bytes::from(postcard::to_stdvec(request)?);
+        let body = wire::encode(request)?;
         let traffic = if body.len() > QUICK_BYTES_MAX {
             Traffic::Bulk
         } else {
@@ -125,7 +124,7 @@ impl PeerLink {
         };
         let reply = call(self.client(traffic)?, self.envelope(body)).await;
         let reply = reply.map_err(Box::new)?;
-        Ok((postcard::from_bytes(&reply.body)?, ProcessId(reply.process)))
+        Ok((wire::decode(&reply.body)?, ProcessId(reply.process)))
     }
 
     /// The leadership that `vote` names, if this node may still send under it.
@@ -151,6 +150,10 @@ impl PeerLink {
         request.leader_commit = self.peers.log.committed();
         let (request, sent) = (&request, clock::boot());
         let leadership = self.leadership_of(&request.vote)?;
+        let acknowledged = self
+            .protocol()
+            .rollback
+            .acknowledged(self.target, *request.vote.leader_id());
         let append = |mut client: PeerServiceClient<_>, envelope: Envelope| async move {
             // Bulk data has its own connection.
             if envelope.body.len() > QUICK_BYTES_MAX {
@@ -167,7 +170,7 @@ impl PeerLink {
         };
         let (response, process) = self.call(request, append).await?;
         // Before openraft counts it.
-        self.remember(request, &response, process)?;
+        self.remember(request, acknowledged, &response, process)?;
         if let AppendEntriesResponse::HigherVote(vote) = response {
             self.protocol().give_up(leadership);
             return Ok(AppendEntriesResponse::HigherVote(self.received(vote)));
@@ -204,10 +207,12 @@ impl PeerLink {
         Ok(response)
     }
 
-    /// Passes what the answer says about the peer's log to rollback detection.
+    /// Passes what the answer says about the peer's log to rollback detection. `acknowledged` is how far
+    /// the peer had acknowledged the log when the request was sent.
     fn remember(
         &self,
         request: &AppendRequest,
+        acknowledged: Option<u64>,
         response: &AppendResponse,
         process: ProcessId,
     ) -> Result<(), UntrustedPeer> {
@@ -221,7 +226,7 @@ impl PeerLink {
                 detector.record(peer, process, vote, *matched)
             }
             AppendEntriesResponse::Conflict => match request.prev_log_id {
-                Some(prev) => detector.record_conflict(peer, process, vote, prev.index),
+                Some(prev) => detector.record_conflict(peer, process, acknowledged, prev.index),
                 None => detector.admit(peer, process),
             },
             AppendEntriesResponse::HigherVote(_) => detector.admit(peer, process),

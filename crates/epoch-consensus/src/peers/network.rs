@@ -8,7 +8,6 @@ use epoch_core::NodeId;
 use epoch_proto::raft::{Envelope, PingRequest, PingResponse, Reply};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::Dialer;
 use crate::peers::gossip::Gossip;
 use crate::peers::identity::NodeIdentity;
 use crate::peers::outages::Outages;
@@ -19,6 +18,7 @@ use crate::shared_protocol::SharedProtocol;
 use crate::storage::log_status::LogStatus;
 use crate::storage::snapshots::SnapshotStore;
 use crate::timing::{BULK_KEEPALIVE, KEEPALIVE};
+use crate::{Attempts, Dialer, plant};
 
 /// The largest message between nodes: what the log reads for one append, plus one entry.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 32 << 20;
@@ -33,6 +33,7 @@ pub(crate) fn connect(
     node: NodeId,
     address: &str,
     traffic: Traffic,
+    attempts: Attempts,
 ) -> Result<Channel, tonic::transport::Error> {
     let (interval, timeout) = traffic.keepalive();
     // The dialer adds TLS.
@@ -44,10 +45,11 @@ pub(crate) fn connect(
         .http2_keep_alive_interval(interval)
         .keep_alive_timeout(timeout)
         .keep_alive_while_idle(true);
-    Ok(dialer.dial(node, endpoint))
+    Ok(dialer.dial(node, endpoint, attempts))
 }
 
-/// What a connection carries. Urgent messages never share a connection with bulk traffic.
+/// What a connection carries. Each kind has its own, so that urgent messages never wait behind others.
+/// A kind whose connection cannot be opened shares that of [`Traffic::Peer`], which is always open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Traffic {
     /// Consensus and pings.
@@ -69,8 +71,23 @@ impl Traffic {
     }
 }
 
-/// Each channel with the address that it was made for.
-type Channels = BTreeMap<(NodeId, Traffic), (String, Channel)>;
+#[derive(Debug)]
+pub(crate) struct PeerChannel {
+    /// The address that it was made for.
+    address: String,
+    channel: Channel,
+    attempts: Attempts,
+}
+
+type Channels = BTreeMap<(NodeId, Traffic), PeerChannel>;
+
+/// The channel to use in place of `own`, if that cannot connect.
+fn detour<'a>(all: &'a Channels, node: NodeId, own: &PeerChannel) -> Option<&'a Channel> {
+    plant!(StuckLeaderStays => return None);
+    let shared = all.get(&(node, Traffic::Peer))?;
+    let is_needed = own.attempts.fails_beside(&shared.attempts) && shared.address == own.address;
+    is_needed.then_some(&shared.channel)
+}
 
 /// Connections to peers, and what their users share.
 #[derive(Debug, Clone)]
@@ -98,13 +115,29 @@ impl Peers {
         traffic: Traffic,
     ) -> Result<Channel, tonic::transport::Error> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((known, channel)) = channels.get(&(node, traffic))
-            && known == address
+        if let Some(own) = channels.get(&(node, traffic))
+            && own.address == address
         {
-            return Ok(channel.clone());
+            return Ok(detour(&channels, node, own).unwrap_or(&own.channel).clone());
         }
-        let channel = connect(&*self.dialer, node, address, traffic)?;
-        channels.insert((node, traffic), (address.to_owned(), channel.clone()));
+        let attempts = Attempts::default();
+        let channel = connect(&*self.dialer, node, address, traffic, attempts.clone())?;
+        let own = PeerChannel {
+            address: address.to_owned(),
+            channel: channel.clone(),
+            attempts,
+        };
+        channels.insert((node, traffic), own);
         Ok(channel)
+    }
+
+    /// The channels that cannot connect, and whose traffic takes a detour.
+    pub(crate) fn failing_channels(&self) -> Vec<(NodeId, Channel)> {
+        let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = channels.iter().map(|((node, _), own)| (*node, own));
+        let failing = all.filter(|(node, own)| detour(&channels, *node, own).is_some());
+        failing
+            .map(|(node, own)| (node, own.channel.clone()))
+            .collect()
     }
 }

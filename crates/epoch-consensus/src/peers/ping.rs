@@ -13,7 +13,8 @@ use crate::peers::network::Traffic;
 use crate::peers::outages::PingFailure;
 use crate::peers::service::internal;
 use crate::timing::{PING_INTERVAL, PING_WITHIN};
-use crate::types::{DiskPosition, ProcessId, decode, encode};
+use crate::types::{DiskPosition, ProcessId};
+use crate::wire::{decode, encode};
 use crate::{Consensus, Dialer, clock};
 
 impl Consensus {
@@ -153,6 +154,8 @@ impl Consensus {
             usual_flush_us: flushes.usual_time(now).map(clock::us),
             flush_without_you_us: protocol.flush_without(from).map(clock::us),
             slow_disk: protocol.has_slow_disk(),
+            stuck: protocol.is_stuck(),
+            cannot_connect: reports.cannot_connect.clone(),
             version: Some(crate::status::VERSION.to_owned()),
             history_findings: reports.history_findings.clone(),
             last_log_id: last_log_id.map_err(internal)?,

@@ -36,6 +36,14 @@ impl Progress {
         self.of(follower, |it| it.at)
     }
 
+    /// When each follower has last made progress.
+    pub(crate) fn all(&self) -> BTreeMap<NodeId, Duration> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter()
+            .filter_map(|(follower, it)| Some((*follower, it.at?)))
+            .collect()
+    }
+
     pub(crate) fn record_error(&self, follower: NodeId, why: String) {
         self.of(follower, |it| it.error = Some(why));
     }

@@ -26,6 +26,8 @@ pub(crate) struct KnownReports {
     pub(crate) saving: bool,
     /// The followers that this node, as leader, finds stalled.
     pub(crate) stalled: Vec<NodeId>,
+    /// The peers to which this node can open no new connection, although an old one works.
+    pub(crate) cannot_connect: Vec<NodeId>,
     /// Each peer's latest answer to a ping, and when it arrived.
     answers: BTreeMap<NodeId, (Duration, PingResponse)>,
     /// Each verified peer's latest introduction.

@@ -17,8 +17,6 @@ use epoch_proto::raft::{
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -28,6 +26,7 @@ use crate::peers::snapshot_receive::receive;
 use crate::peers::snapshot_send;
 use crate::protocol::rollback::UntrustedPeer;
 use crate::types::{self, LogId, ProcessId, RaftSnapshotMeta, Vote, without_own_leadership};
+use crate::wire::{self, Wire};
 use crate::{Consensus, PEER_MESSAGE_BYTES_MAX, Sender, plant};
 
 pub(crate) type SnapshotParts = Pin<Box<dyn Stream<Item = Result<SnapshotPart, Status>> + Send>>;
@@ -179,7 +178,7 @@ impl PeerServer {
         self.0.answer_ping(envelope, ping.introduction.as_ref())
     }
 
-    fn reply(&self, value: &impl Serialize) -> RpcResponse<Reply> {
+    fn reply(&self, value: &impl Wire) -> RpcResponse<Reply> {
         Ok(Response::new(Reply {
             body: encode(value)?,
             process: self.0.identity.process.0,
@@ -326,12 +325,12 @@ async fn run<T: Send + 'static>(
     tokio::spawn(work).await.map_err(internal)?
 }
 
-fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
-    types::decode(body).map_err(|error| Status::invalid_argument(format!("not a message: {error}")))
+fn decode<T: Wire>(body: &[u8]) -> Result<T, Status> {
+    wire::decode(body).map_err(|error| Status::invalid_argument(format!("not a message: {error}")))
 }
 
-pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes, Status> {
-    types::encode(value).map_err(|error| internal(format!("the answer does not encode: {error}")))
+pub(crate) fn encode(value: &impl Wire) -> Result<Bytes, Status> {
+    wire::encode(value).map_err(|error| internal(format!("the answer does not encode: {error}")))
 }
 
 pub(crate) fn raft_status(error: impl Display) -> Status {

@@ -15,7 +15,8 @@ use crate::peers::network::{PEER_MESSAGE_BYTES_MAX, Traffic, connect};
 use crate::peers::snapshot_receive::{ReceiveError, receive};
 use crate::storage::snapshots::{SnapshotStore, StoredSnapshot};
 use crate::timing::FETCH_PAUSES;
-use crate::types::{RaftSnapshotMeta, decode};
+use crate::types::RaftSnapshotMeta;
+use crate::wire::{self, WireError, decode};
 
 /// Unchanged failures are logged again after this many rounds: about every half minute.
 const ROUNDS_BETWEEN_REPORTS: u32 = 6;
@@ -30,7 +31,7 @@ enum SnapshotFetchError {
     #[error("{}", .0.message())]
     Status(#[from] Box<tonic::Status>),
     #[error("the request does not encode")]
-    Request(#[source] postcard::Error),
+    Request(#[source] WireError),
     #[error("its first message is not a snapshot's head")]
     Head,
     #[error("its snapshot reaches index {0} only")]
@@ -90,10 +91,17 @@ async fn fetch_from(
     snapshots: &SnapshotStore,
     at_least: u64,
 ) -> Result<StoredSnapshot, SnapshotFetchError> {
-    let mut client = PeerServiceClient::new(connect(dialer, peer, address, Traffic::Bulk)?)
-        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
-    let body = postcard::to_stdvec(&at_least).map_err(SnapshotFetchError::Request)?;
-    let envelope = identity.envelope(peer, body.into());
+    let channel = connect(
+        dialer,
+        peer,
+        address,
+        Traffic::Bulk,
+        crate::Attempts::default(),
+    )?;
+    let mut client =
+        PeerServiceClient::new(channel).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
+    let body = wire::encode(&at_least).map_err(SnapshotFetchError::Request)?;
+    let envelope = identity.envelope(peer, body);
     let parts = client.fetch_snapshot(envelope).await.map_err(Box::new)?;
     let mut parts = parts.into_inner();
     let first = parts.message().await.map_err(Box::new)?;

@@ -23,6 +23,13 @@ use crate::{Consensus, os};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SnapshotInbox(Arc<tokio::sync::Mutex<Option<PartialSnapshot>>>);
 
+#[cfg(feature = "test-util")]
+impl SnapshotInbox {
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.0.try_lock().is_ok_and(|partial| partial.is_none())
+    }
+}
+
 #[derive(Debug)]
 struct PartialSnapshot {
     from: NodeId,
@@ -230,7 +237,7 @@ mod tests {
             ..RaftSnapshotMeta::default()
         };
         let chunk = SnapshotChunk {
-            envelope: Some(link.envelope(encode(&(vote, &meta)).unwrap())),
+            envelope: Some(link.envelope(encode(&(vote, meta.clone())).unwrap())),
             file_bytes: 100,
             offset: 0,
             data: Bytes::from_static(b"EPOCH"),

@@ -3,7 +3,6 @@
 //! The leader sends chunks. Each is one call, whose answer says how much of the file the follower
 //! has. So an interrupted transfer resumes where it stopped, even if openraft restarts it.
 
-use bytes::Bytes;
 use epoch_core::NodeId;
 use epoch_proto::raft::{Envelope, SnapshotChunk, SnapshotPart, SnapshotProgress, snapshot_part};
 use openraft::raft::SnapshotResponse;
@@ -17,6 +16,7 @@ use crate::peers::service::SnapshotParts;
 use crate::storage::snapshots::StoredSnapshot;
 use crate::timing::{INSTALLING_FOR, RESEND_AFTER, RESUME_WITHIN};
 use crate::types::{ProcessId, RaftSnapshotMeta, TypeConfig, Vote};
+use crate::wire;
 
 impl PeerLink {
     /// Sends a snapshot, and returns once the peer has installed it.
@@ -25,7 +25,7 @@ impl PeerLink {
         vote: Vote,
         snapshot: Snapshot<TypeConfig>,
     ) -> Result<SnapshotResponse<NodeId>, PeerCallError> {
-        let body = Bytes::from(postcard::to_stdvec(&(vote, &snapshot.meta))?);
+        let body = wire::encode(&(vote, snapshot.meta.clone()))?;
         let stored = (*snapshot.snapshot).clone();
         let mut chunks = blocking(move || stored.chunks()).await??;
         let file_bytes = chunks.total_bytes();
@@ -92,7 +92,7 @@ impl PeerLink {
         answer: &[u8],
         process: ProcessId,
     ) -> Result<SnapshotResponse<NodeId>, PeerCallError> {
-        let response: SnapshotResponse<NodeId> = postcard::from_bytes(answer)?;
+        let response: SnapshotResponse<NodeId> = wire::decode(answer)?;
         if response.vote.leader_id() == vote.leader_id() {
             self.protocol().rollback.record(
                 self.target,
@@ -115,7 +115,7 @@ impl PeerLink {
         vote: Vote,
         snapshot: Snapshot<TypeConfig>,
     ) -> Result<SnapshotResponse<NodeId>, PeerCallError> {
-        let body = Bytes::from(postcard::to_stdvec(&(vote, &snapshot.meta))?);
+        let body = wire::encode(&(vote, snapshot.meta.clone()))?;
         let first = snapshot_part::Part::Envelope(self.envelope(body));
         let (parts, receiver) = tokio::sync::mpsc::channel(4);
         let link = self.clone();

@@ -88,8 +88,9 @@ impl Protocol {
     /// quiet second, without a leader and without a longer log. Any other campaign would fail, and
     /// its higher term would depose the leader as soon as the two can talk.
     ///
-    /// A node does not campaign in its quiet second, with a clock that is off, on a slow disk, or when
-    /// it is lost. If it does not know the time, it could issue no epoch, so it first defers to voters that do.
+    /// A node does not campaign in its quiet second, with a clock that is off, on a slow disk, just
+    /// after it was stuck, or when it is lost.
+    /// If it does not know the time, it could issue no epoch, so it first defers to voters that do.
     pub(crate) fn may_campaign(&mut self) -> bool {
         let time = self.time();
         let defers = time.known.is_none()
@@ -103,6 +104,7 @@ impl Protocol {
         };
         !self.is_quiet()
             && !self.has_slow_disk()
+            && !self.is_stuck()
             && time.agreement != ClockAgreement::Off
             && !defers
             && self.rollback.own_loss().is_none()
@@ -136,7 +138,10 @@ impl Protocol {
         let own = (self.disk.last_log_id, Reverse(self.me));
         // A voter that is down does not count, although its last answer is still recent.
         let before = self.able_voters().filter(|(voter, it)| {
-            (it.last_log_id, Reverse(*voter)) > own && !self.is_down(*voter) && !it.slow_disk
+            (it.last_log_id, Reverse(*voter)) > own
+                && !self.is_down(*voter)
+                && !it.slow_disk
+                && !it.stuck
         });
         let before = u32::try_from(before.count()).unwrap_or(u32::MAX);
         let turn = TURN.saturating_add(self.commit_time().saturating_mul(2));

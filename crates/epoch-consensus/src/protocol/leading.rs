@@ -31,6 +31,7 @@ impl Protocol {
             acknowledged: BTreeMap::new(),
             silent: false,
         });
+        self.work.begin_leadership();
         self.vacancy = Vacancy::Election(self.now.boot);
         self.campaigns = 0;
     }
@@ -93,6 +94,7 @@ impl Protocol {
             own.silent = true;
             self.vacancy = Vacancy::Election(self.now.boot);
             self.defers_since = self.now.boot;
+            self.end_work();
         }
     }
 

@@ -64,7 +64,7 @@ impl Flushes {
         (self.unfinished, self.since) = (self.unfinished.saturating_sub(1), now);
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.unfinished > 0
     }
 

@@ -217,19 +217,28 @@ impl RollbackDetector {
         }
     }
 
-    /// Records that a peer's process, under `vote`, lacks the entry at `index`. If it had
-    /// acknowledged that entry under the same vote, it is lost. openraft must not see that answer:
-    /// it would stop this leader for the follower's reverted log. Fails like [`Self::admit`].
+    /// The last index that a peer has acknowledged under `vote`.
+    pub(crate) fn acknowledged(&self, peer: NodeId, vote: LeaderId) -> Option<u64> {
+        let position = self.remembered.peers.get(&peer)?.position;
+        Some(position.last.filter(|_| position.vote == Some(vote))?.index)
+    }
+
+    /// Records that a peer's process lacks the entry at `index`. If it had [`acknowledged`] that entry
+    /// before it was asked, it is lost. openraft must not see that answer: it would stop this leader for the
+    /// follower's reverted log. Fails like [`Self::admit`].
+    ///
+    /// A later acknowledgement proves nothing: it may have overtaken this answer on another stream.
+    ///
+    /// [`acknowledged`]: Self::acknowledged
     pub(crate) fn record_conflict(
         &mut self,
         peer: NodeId,
         process: ProcessId,
-        vote: LeaderId,
+        acknowledged: Option<u64>,
         index: u64,
     ) -> Result<(), UntrustedPeer> {
         let known = self.verified(peer, process)?;
-        let acknowledged = known.position.last.map(|last| last.index);
-        if known.position.vote != Some(vote) || acknowledged < Some(index) {
+        if acknowledged < Some(index) {
             return Ok(());
         }
         known.lost = true;

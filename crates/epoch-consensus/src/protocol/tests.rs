@@ -5,9 +5,10 @@ use super::*;
 use crate::clock;
 use crate::test_node::{log_id, ms, new_detector};
 use crate::timing::{
-    LEADER_LIVE, LEASES_APART, SILENCE_AFTER, TURN, VOTE_COUNTS_FOR, VOTES_APART_MAX,
+    LEADER_LIVE, LEASES_APART, SILENCE_AFTER, STUCK_AFTER, TURN, VOTE_COUNTS_FOR, VOTES_APART_MAX,
 };
-use crate::types::{DiskPosition, encode};
+use crate::types::{DiskPosition, LeaderId};
+use crate::wire::encode;
 
 const TERM_1: Leadership = Leadership { term: 1, node: 1 };
 const TERM_2: Leadership = Leadership { term: 2, node: 1 };
@@ -439,5 +440,78 @@ fn only_an_idle_cluster_with_a_leader_skips_a_ping_and_never_two() {
         let mut node = settled();
         change(&mut node);
         assert!(node.is_ping_due(3), "change {number}");
+    }
+}
+
+/// How long a leader with an uncommitted entry leads, up to a minute, if its peers answer like this.
+fn resigns_after(
+    change: impl Fn(&mut PingResponse),
+    catches_up: bool,
+) -> (Protocol, Option<Duration>) {
+    resigns_in(1, voter(1), change, catches_up)
+}
+
+/// The same in a later term. The leadership's first entry is committed.
+fn resigns_in(
+    term: u64,
+    mut node: Protocol,
+    change: impl Fn(&mut PingResponse),
+    catches_up: bool,
+) -> (Protocol, Option<Duration>) {
+    let (begun, leadership) = (node.now.boot, Leadership { term, ..TERM_1 });
+    let entry = |index| Some(LogId::new(LeaderId::new(term, 1), index));
+    node.disk.last_log_id = entry(5);
+    assert!(node.may_lead(leadership));
+    while node.since(begun) < SECOND * 60 {
+        for peer in [2, 3] {
+            node.acknowledged_now(leadership, peer);
+            node.hears(peer, |it| {
+                (it.flush_us, it.flush_without_you_us) = (Some(0), Some(0));
+                change(it);
+            });
+        }
+        let progress = BTreeMap::from_iter(catches_up.then_some((2, node.now.boot)));
+        if node.judge_work(leadership, entry(4), &progress).is_some() {
+            let after = node.since(begun);
+            return (node, Some(after));
+        }
+        node.wait(ms(100));
+    }
+    (node, None)
+}
+
+#[test]
+fn a_leader_whose_entries_get_nowhere_resigns_and_lets_the_others_campaign_first() {
+    let (mut node, after) = resigns_after(|_| (), false);
+    assert_eq!(after, Some(STUCK_AFTER));
+    node.give_up(TERM_1);
+    let has_a_majority = |it: &mut PingResponse| it.flush_without_you_us = Some(0);
+    assert_eq!(node.campaigns_after(has_a_majority), STUCK_AFTER);
+}
+
+#[test]
+fn its_next_leadership_gets_twice_as_long() {
+    let (mut node, _) = resigns_after(|_| (), false);
+    node.give_up(TERM_1);
+    assert_eq!(resigns_in(2, node, |_| (), false).1, Some(STUCK_AFTER * 2));
+}
+
+#[test]
+fn it_stays_for_slow_disks_for_a_voter_that_catches_up_and_if_nobody_could_do_better() {
+    let hung = resigns_after(|it| it.flush_us = Some(60_000_000), false);
+    let catching_up = resigns_after(|_| (), true);
+    let needed = resigns_after(|it| it.flush_without_you_us = None, false);
+    let judged = [hung, catching_up, needed].map(|(node, after)| (after, node.is_stuck()));
+    assert_eq!(judged, [(None, false), (None, false), (None, true)]);
+}
+
+#[test]
+fn a_leader_whose_renewals_reach_no_majority_is_stuck_until_one_does() {
+    let mut node = voter(1);
+    assert!(node.may_lead(TERM_1));
+    for (is_noted, is_stuck) in [(false, true), (true, false)] {
+        node.on_renewals(TERM_1, node.now.boot - STUCK_AFTER, is_noted);
+        node.judge_work(TERM_1, None, &BTreeMap::new());
+        assert_eq!(node.is_stuck(), is_stuck);
     }
 }

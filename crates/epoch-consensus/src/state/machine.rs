@@ -15,10 +15,11 @@ use crate::state::shared::SharedState;
 use crate::storage::background::BackgroundWriter;
 use crate::storage::log_status::LogStatus;
 use crate::storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use crate::timing::APPLY_SLICE;
 use crate::types::{
     ApplyResult, LogEntry, LogId, RaftSnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
-use crate::{Host, plant};
+use crate::{Host, clock, plant};
 
 /// Owned by openraft's apply task.
 #[derive(Debug)]
@@ -47,6 +48,8 @@ impl StateMachine {
             }
             failed(ErrorSubject::Apply(entry.log_id), ErrorVerb::Read, &error)
         })?;
+        #[cfg(feature = "test-util")]
+        crate::AppliedEntry::record(entry);
         let index = entry.log_id.index;
         let outcomes = result.map(|result| {
             let applied = result?;
@@ -88,11 +91,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let entries = Vec::from_iter(entries);
         let last = entries.last().map(|entry| entry.log_id);
         plant!(AppliedBeforeFlush, self.log.flushed(last).await => ());
-        let mut replicated = self.state.write();
-        let applied = entries
-            .into_iter()
-            .map(|entry| self.apply_entry(&mut replicated, &entry));
-        applied.collect()
+        let (mut results, mut begun) = (Vec::with_capacity(entries.len()), clock::boot());
+        for entry in &entries {
+            // A node that catches up gets thousands at once.
+            if !results.is_empty() && clock::boot() >= begun + APPLY_SLICE {
+                tokio::task::yield_now().await;
+                begun = clock::boot();
+            }
+            results.push(self.apply_entry(&mut self.state.write(), entry)?);
+        }
+        Ok(results)
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {

@@ -1,7 +1,7 @@
 //! openraft's log storage, on top of `epoch_store::Log`.
 //!
 //! Writes block on the disk, so one thread owns the log and runs them in order. Reads bypass that
-//! thread. No write returns before its flush, with one exception: a leader's own entries. openraft
+//! thread. No write returns before its flush, with one exception: a leader's own batches. openraft
 //! sends entries only after their append has returned, so it is told at once that they are on disk.
 //! They still count only once they are: until then they are not applied, and no follower learns that
 //! they are committed.
@@ -15,11 +15,11 @@ use std::thread;
 use bytes::Bytes;
 use epoch_core::{NodeId, error_chain};
 use epoch_store::{Log, LogReader, LogWriteError};
+use openraft::entry::RaftPayload as _;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
     AnyError, ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError,
 };
-use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use crate::openraft_09::step_down::NOBODY;
@@ -27,9 +27,9 @@ use crate::os::{self, Worker};
 use crate::storage::log_status::LogStatus;
 use crate::timing::{DISK_FULL_PAUSE, UPKEEP_INTERVAL};
 use crate::types::{
-    DiskPosition, LogEntry, LogId, StorageError, TypeConfig, Vote, decode, encode,
-    without_own_leadership,
+    DiskPosition, LogEntry, LogId, StorageError, TypeConfig, Vote, without_own_leadership,
 };
+use crate::wire::{self, Wire};
 use crate::{Host, clock, drills, plant};
 
 /// Bytes read for one append to a follower. Bounded because on a slow network a message takes a
@@ -178,6 +178,14 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn encode(value: &impl Wire) -> Result<Bytes, AnyError> {
+    wire::encode(value).map_err(|error| AnyError::new(&error))
+}
+
+fn decode<T: Wire>(bytes: &[u8]) -> Result<T, AnyError> {
+    wire::decode(bytes).map_err(|error| AnyError::new(&error))
+}
+
 fn ended() -> AnyError {
     AnyError::error("the log's thread has ended")
 }
@@ -207,7 +215,7 @@ fn failed(subject: ErrorSubject<NodeId>, verb: ErrorVerb, error: AnyError) -> St
     StorageIOError::new(subject, verb, error).into()
 }
 
-fn decode_stored<T: DeserializeOwned>(
+fn decode_stored<T: Wire>(
     bytes: Option<Bytes>,
     subject: ErrorSubject<NodeId>,
 ) -> Result<Option<T>, StorageError> {
@@ -341,7 +349,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let failed = |error| failed(ErrorSubject::Logs, ErrorVerb::Write, error);
         let entries = Vec::from_iter(entries);
         let appending = self.appending(&entries).map_err(failed)?;
-        if self.leads() {
+        // openraft accepts the next change of members as soon as it has counted the last one.
+        let changes_members = entries.iter().any(|it| it.get_membership().is_some());
+        if self.leads() && !changes_members {
             let (unflushed, count) = (Arc::clone(&self.unflushed), entries.len());
             let host = Arc::clone(&self.host);
             lock(&unflushed).extend(entries);

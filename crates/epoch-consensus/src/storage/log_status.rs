@@ -1,10 +1,14 @@
 //! What the log has and does, for those who must not wait for openraft's core. That stands still
 //! during each flush, and its metrics with it.
 
+#[cfg(test)]
+mod model;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::watch;
 
+use crate::plant;
 use crate::protocol::pace::{Flushes, OwnDisk};
 use crate::types::{DiskPosition, LogId, Vote};
 
@@ -25,10 +29,10 @@ impl LogStatus {
         *self.position.borrow()
     }
 
-    /// The last entry that is known to be on the disks of a quorum.
+    /// An entry that no later leader can lack.
     pub(crate) fn committed(&self) -> Option<LogId> {
         let counted = *self.counted.borrow();
-        counted.min(self.on_disk().last)
+        durable(counted, self.on_disk().last)
     }
 
     /// Waits until this node's disk has `last`.
@@ -50,4 +54,15 @@ impl LogStatus {
             flushes: *self.flushes(),
         }
     }
+}
+
+/// The part of what openraft has `counted` that is committed, on a node whose disk ends at `on_disk`.
+///
+/// While a leader's disk ends at an earlier leader's entry, it knows of none. That entry is on a quorum,
+/// but a node with an entry of a term in between could still win and replace it: Figure 8 of the Raft
+/// paper.
+fn durable(counted: Option<LogId>, on_disk: Option<LogId>) -> Option<LogId> {
+    let flushed = counted.min(on_disk)?;
+    plant!(EarlierTermCommitted => return Some(flushed));
+    (flushed.leader_id == counted?.leader_id).then_some(flushed)
 }

@@ -6,12 +6,12 @@ use epoch_machine::{State, Unreadable};
 use epoch_store::LogReader;
 use epoch_store::snapshot::SnapshotMeta;
 use openraft::EntryPayload;
-use serde::de::DeserializeOwned;
 
 use crate::StartError;
 use crate::state::apply::Replicated;
 use crate::storage::snapshots::{applied_of, meta_of};
 use crate::types::{LogEntry, LogId, Vote};
+use crate::wire::{self, Wire, WireError};
 
 /// Bytes read from the log at once.
 const READ_BYTES: u64 = 4 << 20;
@@ -22,7 +22,7 @@ pub struct Replay(Replicated);
 
 impl Replay {
     /// Continues from the stored `state` that `meta` describes, or from before the first entry.
-    pub fn new(state: State, meta: Option<&SnapshotMeta>) -> Result<Self, postcard::Error> {
+    pub fn new(state: State, meta: Option<&SnapshotMeta>) -> Result<Self, WireError> {
         let applied = meta.map(applied_of).transpose()?.unwrap_or_default();
         Ok(Self(Replicated::new(state, applied)))
     }
@@ -33,7 +33,7 @@ impl Replay {
     }
 
     /// The state and its snapshot metadata.
-    pub fn finish(self) -> Result<(State, SnapshotMeta), postcard::Error> {
+    pub fn finish(self) -> Result<(State, SnapshotMeta), WireError> {
         Ok((self.0.state, meta_of(&self.0.applied)?))
     }
 
@@ -48,7 +48,7 @@ impl Replay {
             }
             for (index, bytes) in entries {
                 let undecodable = || format!("log entry {index} does not decode");
-                let entry: LogEntry = postcard::from_bytes(&bytes).with_context(undecodable)?;
+                let entry: LogEntry = wire::decode(&bytes).with_context(undecodable)?;
                 if Some(entry.log_id) < self.0.applied.last_log_id {
                     return Ok(());
                 }
@@ -69,7 +69,7 @@ pub(crate) fn check_formats(reader: &LogReader, index: Option<u64>) -> Result<()
         };
         next = last.saturating_add(1);
         for (_, bytes) in &entries {
-            if let Ok(entry) = postcard::from_bytes::<LogEntry>(bytes)
+            if let Ok(entry) = wire::decode::<LogEntry>(bytes)
                 && let EntryPayload::Normal(proposal) = &entry.payload
                 && let Err(error) =
                     epoch_machine::Batch::check_format(&proposal.0, epoch_store::readable())
@@ -101,8 +101,8 @@ pub fn describe_vote(bytes: &[u8]) -> String {
     })
 }
 
-fn describe<T: DeserializeOwned>(bytes: &[u8], show: impl FnOnce(T) -> String) -> String {
-    postcard::from_bytes(bytes).map_or_else(|error| format!("does not decode: {error}"), show)
+fn describe<T: Wire>(bytes: &[u8], show: impl FnOnce(T) -> String) -> String {
+    wire::decode(bytes).map_or_else(|error| format!("does not decode: {error}"), show)
 }
 
 #[cfg(test)]
@@ -111,7 +111,7 @@ mod tests {
 
     use super::*;
     use crate::test_node::{blank, empty_state, log_id};
-    use crate::types::encode;
+    use crate::wire::encode;
 
     #[test]
     fn entries_from_before_a_received_snapshot_are_not_applied_to_it() {

@@ -14,6 +14,7 @@ use crate::Bootstrap;
 use crate::storage::folder_owner::{OwnerCheck, OwnerError};
 use crate::storage::snapshots::{applied_of, meta_of};
 use crate::types::{AppliedMeta, LeaderId, LogId, StoredMembership};
+use crate::wire::{self, WireError};
 
 /// Why a restored node's folder was not written.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +29,7 @@ pub enum BeginError {
     #[error(transparent)]
     Snapshot(#[from] WriteSnapshotError),
     #[error("the log id or the membership does not encode")]
-    Codec(#[from] postcard::Error),
+    Codec(#[from] WireError),
 }
 
 /// Writes the folder of `seed`'s node: a snapshot of `state` at `index`, and a log that continues
@@ -54,12 +55,12 @@ pub fn write_restored_folder(
     let fs = RealFs::shared();
     let snapshots = folder.join("snapshots");
     snapshot::write(&fs, &snapshots, state, &meta_of(&applied)?, &mut || {})?;
-    log.purge_to(index, postcard::to_stdvec(&last)?.into())?;
+    log.purge_to(index, wire::encode(&last)?)?;
     Ok(())
 }
 
 /// The voters in a backup, with their addresses. During a membership change, the new voters.
-pub fn voters_of(backup: &SnapshotMeta) -> Result<BTreeMap<NodeId, Addresses>, postcard::Error> {
+pub fn voters_of(backup: &SnapshotMeta) -> Result<BTreeMap<NodeId, Addresses>, WireError> {
     let applied = applied_of(backup)?;
     let membership = applied.membership.membership();
     let voters = membership.get_joint_config().last().into_iter().flatten();

@@ -11,6 +11,7 @@ use openraft::storage::Snapshot;
 
 use crate::clock;
 use crate::types::{AppliedMeta, LogId, RaftSnapshotMeta, TypeConfig};
+use crate::wire::{self, WireError};
 
 /// Why a snapshot was not read, written or received.
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +21,7 @@ pub(crate) enum SnapshotError {
     #[error(transparent)]
     Write(#[from] WriteSnapshotError),
     #[error("the snapshot's log id and membership do not decode")]
-    Meta(#[from] postcard::Error),
+    Meta(#[from] WireError),
 }
 
 /// A snapshot file, with its state if that is already in memory.
@@ -37,7 +38,7 @@ impl StoredSnapshot {
         fs: &Arc<dyn FileSystem>,
         file: SnapshotFile,
         state: Option<State>,
-    ) -> Result<Self, postcard::Error> {
+    ) -> Result<Self, WireError> {
         let applied = applied_of(&file.meta)?;
         Ok(Self {
             fs: Arc::clone(fs),
@@ -76,17 +77,17 @@ impl From<StoredSnapshot> for Snapshot<TypeConfig> {
 }
 
 /// Decodes openraft's part of the metadata of a snapshot or checkpoint.
-pub(crate) fn applied_of(meta: &snapshot::SnapshotMeta) -> Result<AppliedMeta, postcard::Error> {
-    postcard::from_bytes(&meta.opaque)
+pub(crate) fn applied_of(meta: &snapshot::SnapshotMeta) -> Result<AppliedMeta, WireError> {
+    wire::decode(&meta.opaque)
 }
 
 /// The inverse of [`applied_of`].
-pub(crate) fn meta_of(applied: &AppliedMeta) -> Result<snapshot::SnapshotMeta, postcard::Error> {
+pub(crate) fn meta_of(applied: &AppliedMeta) -> Result<snapshot::SnapshotMeta, WireError> {
     let last = applied.last_log_id;
     Ok(snapshot::SnapshotMeta {
         index: last.map_or(0, |id| id.index),
         term: last.map_or(0, |id| id.leader_id.term),
-        opaque: postcard::to_stdvec(applied)?.into(),
+        opaque: wire::encode(applied)?,
     })
 }
 

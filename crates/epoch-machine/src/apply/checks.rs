@@ -158,11 +158,14 @@ impl State {
         )
     }
 
-    /// Waits count as grants here, so that a handover never takes a principal over its limit.
+    /// Waits count as grants here, so that a handover never takes a principal over its limit. So do
+    /// the lock delays that its sessions have left.
     pub(crate) fn check_grant_quota(&self, session: SessionKey, more: usize) -> Checked {
-        let (usage, limits) = self.quota(self.principal_of(session));
+        let principal = self.principal_of(session);
+        let (usage, limits) = self.quota(principal);
+        let delays = principal.map_or(0, |principal| self.delays_of(principal));
         ensure(
-            fits(usage.grants + usage.waits, more, limits.grants),
+            fits(usage.grants + usage.waits + delays, more, limits.grants),
             CommandError::PrincipalGrantLimit,
         )
     }

@@ -1,4 +1,4 @@
-//! The steps that several commands share: making and ending grants, waits and sessions.
+//! The steps that several commands share: making and ending grants and waits.
 
 use std::sync::Arc;
 
@@ -113,18 +113,29 @@ impl Applying<'_> {
 
     /// Frees a scope at `epoch`, and grants it to the first waiter if there is one.
     pub(crate) fn hand_over(&mut self, scope: &Scope, epoch: Epoch) {
-        let first = self.state.queue(scope).next().map(|(_, wait)| wait.clone());
+        // While no grant can be made yet, keep the scope for its waiters. Otherwise a newcomer would
+        // overtake them afterwards.
+        let reserve = |cx: &mut Self| cx.begin_delay(scope, epoch, LockDelay::FOR_WAITERS, None);
+        let first = loop {
+            let first = self.state.queue(scope).next().map(|(_, wait)| wait.clone());
+            let void = first
+                .as_ref()
+                .and_then(|wait| Some((wait, self.why_void(scope, wait)?)));
+            match void {
+                None => break first,
+                Some(_) if self.allowance.take_ends(1) == 0 => return reserve(self),
+                Some((wait, end)) => drop(self.end_wait(wait.session, wait.request_id, end)),
+            }
+        };
         let next = first.map(|wait| self.next_epoch(Some(epoch)).map(|next| (next, wait)));
-        // While the clocks allow no grant, keep the scope for its waiters. Otherwise a newcomer
-        // would overtake them afterwards.
         if let Some(Err(CommandError::ClockUntrusted | CommandError::ClockPoisoned)) = next {
-            return self.begin_delay(scope, epoch, LockDelay::OF_CLOCKS);
+            return reserve(self);
         }
         self.put_scope(scope, ScopeRow::free(epoch, LockDelay::default()));
         // If the epochs are exhausted, the waits just time out.
         if let Some(Ok((epoch, wait))) = next {
             self.end_wait(wait.session, wait.request_id, WaitEnd::Granted);
-            // It cannot fail: a waiting session is live.
+            // It cannot fail: the waiting session is live.
             drop(self.grant(
                 scope,
                 epoch,
@@ -136,8 +147,23 @@ impl Applying<'_> {
         }
     }
 
-    fn begin_delay(&mut self, scope: &Scope, epoch: Epoch, delay: LockDelay) {
-        self.put_scope(scope, ScopeRow::free(epoch, delay));
+    /// How a wait ends that may not be granted any more, but has been left in its queue.
+    fn why_void(&self, scope: &Scope, wait: &WaitRow) -> Option<WaitEnd> {
+        if !self.state.has(wait.session) {
+            return Some(WaitEnd::SessionEnded);
+        }
+        (!self.state.session_may_acquire(wait.session, scope)).then_some(WaitEnd::Cancelled)
+    }
+
+    pub(super) fn begin_delay(
+        &mut self,
+        scope: &Scope,
+        epoch: Epoch,
+        delay: LockDelay,
+        owner: Option<Principal>,
+    ) {
+        let status = ScopeStatus::Free(delay, owner);
+        self.put_scope(scope, ScopeRow { epoch, status });
         let scope = scope.clone();
         self.events.push(StateEvent::DelayBegun {
             scope,
@@ -178,60 +204,20 @@ impl Applying<'_> {
         Some(wait)
     }
 
-    /// Cancels the waits that permissions no longer allow: those of one principal, or of all.
+    /// Cancels the waits that permissions no longer allow: those of one principal, or of all. It looks at
+    /// as many as the allowance covers. The others are never granted, and end with their calls.
     pub(crate) fn end_forbidden_waits(&mut self, of: Option<&Principal>) {
         let state = &*self.state;
         if of.is_some_and(|principal| state.usage(principal).waits == 0) {
             return;
         }
-        let forbidden = state.rows.waits.iter().filter(|(key, wait)| {
+        let allowed = self.allowance.take_ends(state.rows.waits.len());
+        let forbidden = state.rows.waits.iter().take(allowed).filter(|(key, wait)| {
             (of.is_none() || state.principal_of(wait.session) == of)
                 && !state.session_may_acquire(wait.session, &key.scope)
         });
         for wait in Vec::from_iter(forbidden.map(|(_, wait)| wait.clone())) {
             self.end_wait(wait.session, wait.request_id, WaitEnd::Cancelled);
         }
-    }
-
-    /// Ends a session with all that it owns. Returns how many grants ended, if the session was live.
-    pub(crate) fn end_session(
-        &mut self,
-        session: SessionKey,
-        expired: bool,
-        stalled: bool,
-    ) -> Option<usize> {
-        let who = self.state.holder_of(session)?;
-        // Waits first, so that nothing is handed over to this session.
-        for request_id in Vec::from_iter(self.state.waits_of(session, None).map(|(id, _)| id)) {
-            self.end_wait(session, request_id, WaitEnd::SessionEnded);
-        }
-        let (kind, cause) = match expired {
-            true => (GrantEventKind::Expired, Cause::Ttl),
-            false => (GrantEventKind::Released, Cause::Closed),
-        };
-        let cause = if stalled { Cause::StallLimit } else { cause };
-        let scopes = self.state.grants_of(session, None);
-        let grants = Vec::from_iter(scopes.filter_map(|scope| self.state.held(scope)));
-        let count = grants.len();
-        for IssuedGrant {
-            scope,
-            epoch,
-            terms,
-            ..
-        } in grants
-        {
-            self.grant_ended(kind, &scope, epoch, Some((epoch, who.clone())), cause, None);
-            match expired && !terms.lock_delay.is_zero() {
-                true => self.begin_delay(&scope, epoch, terms.lock_delay),
-                false => self.hand_over(&scope, epoch),
-            }
-        }
-        for request_id in Vec::from_iter(self.state.spent_of(session)) {
-            self.state.rows.spent.remove(&(session, request_id));
-        }
-        self.state.rows.sessions.remove(&session);
-        self.events
-            .push(StateEvent::SessionEnded { session, expired });
-        Some(count)
     }
 }

@@ -2,7 +2,7 @@
 
 use epoch_core::SessionId;
 
-use crate::{Applying, CommandKind, CommandResult, Format, Outcome, stored_struct};
+use crate::{Applying, CommandKind, CommandResult, Ending, Format, Outcome, stored_struct};
 
 /// Closes a session, and ends its grants and waits.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,10 +20,15 @@ impl CommandKind for Close {
         Format::THIRD.if_used(self.stalled)
     }
 
+    fn weight(&self) -> usize {
+        crate::ENDS_PER_SESSION
+    }
+
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
+        let (expired, stalled) = (false, self.stalled);
         let is_live = cx.state.session(&self.session).is_some();
         let ended = is_live
-            .then(|| cx.end_session((&self.session).into(), false, self.stalled))
+            .then(|| cx.end_session((&self.session).into(), Ending { expired, stalled }))
             .flatten();
         Ok(Outcome::Closed {
             closed: ended.is_some(),

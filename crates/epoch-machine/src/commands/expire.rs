@@ -1,6 +1,8 @@
 //! Expiring a session.
 
-use crate::{Applying, CommandKind, CommandResult, Format, Outcome, SessionKey, stored_struct};
+use crate::{
+    Applying, CommandKind, CommandResult, Ending, Format, Outcome, SessionKey, stored_struct,
+};
 
 /// Ends a session whose lease has run out. The leader proposes it, by its own clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,8 +20,13 @@ impl CommandKind for Expire {
         Format::THIRD.if_used(self.stalled)
     }
 
+    fn weight(&self) -> usize {
+        crate::ENDS_PER_SESSION
+    }
+
     fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
-        let ended = cx.end_session(self.session, true, self.stalled);
+        let (expired, stalled) = (true, self.stalled);
+        let ended = cx.end_session(self.session, Ending { expired, stalled });
         Ok(Outcome::Expired {
             expired: ended.is_some(),
             ended: ended.unwrap_or(0),

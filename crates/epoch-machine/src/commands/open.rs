@@ -86,6 +86,7 @@ impl Open {
             principal: self.principal.clone(),
             holder_key: self.holder_key,
             forgotten: 0,
+            ending: None,
             owned: SessionTotals::default(),
         };
         cx.state.rows.sessions.put(key, session);

@@ -1,16 +1,17 @@
-//! The audit log: the latest actions of operators, including refused ones.
+//! The audit log: the latest actions of operators, including refused ones, and tenants' revokes.
 
 use std::sync::Arc;
 
 use epoch_core::{Principal, Reason};
 
+use crate::map::OrdSet;
 use crate::{
-    Format, LoadError, Loader, RowHasher, RowKind, State, Stored, keyed_row, stored_struct,
-    stored_value,
+    Format, LoadError, Loader, RowHasher, RowKind, State, Stored, TableIndex, keyed_row,
+    stored_struct, stored_value,
 };
 
-/// The newest audit records kept.
-pub const AUDIT_KEPT: u64 = if cfg!(test) { 32 } else { 1_024 };
+/// The newest audit records kept: so many of operators, and so many of tenants.
+pub const AUDIT_KEPT: usize = if cfg!(test) { 32 } else { 1_024 };
 /// Longest target, in bytes of UTF-8.
 pub const TARGET_BYTES_MAX: usize = 600;
 
@@ -31,6 +32,8 @@ pub struct AuditRecord {
     pub target: AuditTarget,
     /// Why it was refused, if it was.
     pub refused: Option<Reason>,
+    /// Whether its principal may not operate. Such records push out only each other.
+    pub by_tenant: bool,
 }
 
 macro_rules! audit_actions {
@@ -110,11 +113,11 @@ stored_value!(Option<Reason> as String, |reason| reason.map_or("", Reason::as_st
     let unknown = "this binary does not know the reason; use one that does";
     (!name.is_empty()).then(|| Reason::parse(&name).ok_or(unknown)).transpose()
 });
-stored_struct!(AuditRecord as AuditRow { number, time_ms, index, principal, action, target, refused });
+stored_struct!(AuditRecord as AuditRow { number, time_ms, index, principal, action, target, refused, by_tenant });
 
 impl RowKind for AuditRecord {
     keyed_row!(AuditRow, |row| -> u64 { row.number });
-    type Index = ();
+    type Index = AuditIndex;
     const SURVIVES_RESTORE: bool = true;
 
     fn key_bytes(number: &u64) -> Vec<u8> {
@@ -126,6 +129,10 @@ impl RowKind for AuditRecord {
         hasher.u64(self.index).principal(self.principal.as_ref());
         hasher.u32(self.action.store()).text(self.target.as_str());
         hasher.text(self.refused.map_or("", Reason::as_str));
+        // Only if it is set, so that the rows of earlier formats keep their hash.
+        if self.by_tenant {
+            hasher.flag(true);
+        }
     }
 
     fn load(self, number: u64, loader: &mut Loader) -> Result<(), LoadError> {
@@ -133,27 +140,58 @@ impl RowKind for AuditRecord {
     }
 
     fn check(state: &State) -> Result<(), LoadError> {
-        let span = state
-            .audit_numbers()
-            .map_or(0, |(oldest, newest)| newest - oldest);
-        LoadError::unless(span < AUDIT_KEPT, "too many audit records")
+        let mut shares = [false, true]
+            .into_iter()
+            .map(|it| state.rows.audit.index.share(it));
+        LoadError::unless(
+            shares.all(|it| it.len() <= AUDIT_KEPT),
+            "too many audit records",
+        )
     }
 
     fn format(&self) -> Format {
-        match self.action >= AuditAction::IdentityPut {
-            true => Format::THIRD,
-            false => Format::FIRST,
+        let of_action = Format::THIRD.if_used(self.action >= AuditAction::IdentityPut);
+        of_action.max(Format::FOURTH.if_used(self.by_tenant))
+    }
+}
+
+/// The numbers of the records.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct AuditIndex {
+    operators: OrdSet<u64>,
+    tenants: OrdSet<u64>,
+}
+
+impl AuditIndex {
+    fn share(&self, by_tenant: bool) -> &OrdSet<u64> {
+        if by_tenant {
+            &self.tenants
+        } else {
+            &self.operators
+        }
+    }
+
+    fn share_mut(&mut self, by_tenant: bool) -> &mut OrdSet<u64> {
+        if by_tenant {
+            &mut self.tenants
+        } else {
+            &mut self.operators
         }
     }
 }
 
-impl State {
-    /// The numbers of the oldest and the newest record.
-    pub(crate) fn audit_numbers(&self) -> Option<(u64, u64)> {
-        Some((self.rows.audit.first()?.0, self.rows.audit.last()?.0))
+impl TableIndex<AuditRecord> for AuditIndex {
+    fn add(&mut self, number: &u64, record: &AuditRecord) {
+        self.share_mut(record.by_tenant).insert(*number);
     }
 
-    /// Appends a record, and drops the oldest if there are too many.
+    fn remove(&mut self, number: &u64, record: &AuditRecord) {
+        self.share_mut(record.by_tenant).remove(number);
+    }
+}
+
+impl State {
+    /// Appends a record, and drops the oldest of its share if there are too many.
     pub(crate) fn add_audit(
         &mut self,
         index: u64,
@@ -162,9 +200,18 @@ impl State {
         target: &str,
         refused: Option<Reason>,
     ) {
-        let (oldest, newest) = self.audit_numbers().unwrap_or_default();
-        let number = newest.saturating_add(1);
-        if number - oldest >= AUDIT_KEPT {
+        // An operator may just have withdrawn its own permission.
+        let is_open_to_tenants = action == AuditAction::Revoke || refused.is_some();
+        let by_tenant =
+            is_open_to_tenants && !self.may_operate(by) && self.format() >= Format::FOURTH;
+        let number = self
+            .rows
+            .audit
+            .last()
+            .map_or(0, |(newest, _)| *newest)
+            .saturating_add(1);
+        let share = self.rows.audit.index.share(by_tenant);
+        if let Some(oldest) = share.first().copied().filter(|_| share.len() >= AUDIT_KEPT) {
             self.rows.audit.remove(&oldest);
         }
         let record = AuditRecord {
@@ -175,6 +222,7 @@ impl State {
             action,
             target: AuditTarget::cut(target),
             refused,
+            by_tenant,
         };
         self.rows.audit.put(number, record);
     }
@@ -195,6 +243,7 @@ pub(crate) mod tests {
             target: AuditTarget::cut("a"),
             principal: Some(principal("root")),
             refused: Some(Reason::PermissionDenied),
+            by_tenant: false,
         };
         AnyRow::Audit(7, record)
     }

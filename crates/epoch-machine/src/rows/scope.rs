@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use epoch_core::{Epoch, RequestId, Scope};
+use epoch_core::{Epoch, Principal, RequestId, Scope};
 
-use crate::map::OrdSet;
+use crate::map::{OrdMap, OrdSet};
 use crate::{
     DecodeError, Format, GrantTerms, Leadership, LoadError, Loader, LockDelay, RowHasher, RowKind,
     SessionKey, State, Stored, TEST_BOUND, TableIndex, epoch_rule, field, invalid, proto,
@@ -35,8 +35,9 @@ const _: () = assert!(size_of::<ScopeRow>() == 48);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ScopeStatus {
-    /// Nobody holds it. Unless the delay is 0, nobody can acquire it either.
-    Free(LockDelay),
+    /// Nobody holds it. Unless the delay is 0, nobody can acquire it either, and it counts against the
+    /// limit of the principal that has lost it.
+    Free(LockDelay, Option<Principal>),
     Held(CurrentGrant),
 }
 
@@ -86,14 +87,14 @@ impl CurrentGrant {
 
 impl ScopeRow {
     pub(crate) fn free(epoch: Epoch, delay: LockDelay) -> Self {
-        let status = ScopeStatus::Free(delay);
+        let status = ScopeStatus::Free(delay, None);
         Self { epoch, status }
     }
 
     pub(crate) fn held(&self) -> Option<&CurrentGrant> {
         match &self.status {
             ScopeStatus::Held(held) => Some(held),
-            ScopeStatus::Free(_) => None,
+            ScopeStatus::Free(..) => None,
         }
     }
 
@@ -104,14 +105,21 @@ impl ScopeRow {
     /// The lock delay, while it lasts.
     pub(crate) fn delay(&self) -> Option<LockDelay> {
         match self.status {
-            ScopeStatus::Free(delay) => Some(delay).filter(|delay| !delay.is_zero()),
+            ScopeStatus::Free(delay, _) => Some(delay).filter(|delay| !delay.is_zero()),
+            ScopeStatus::Held(_) => None,
+        }
+    }
+
+    fn delayed_for(&self) -> Option<&Principal> {
+        match &self.status {
+            ScopeStatus::Free(_, owner) => owner.as_ref(),
             ScopeStatus::Held(_) => None,
         }
     }
 
     /// Whether it is neither held nor in its lock delay.
     pub(crate) fn is_available(&self) -> bool {
-        self.status == ScopeStatus::Free(LockDelay::default())
+        self.status == ScopeStatus::Free(LockDelay::default(), None)
     }
 }
 
@@ -166,12 +174,18 @@ impl RowKind for ScopeRow {
             epoch: self.epoch.get(),
             held: self.held().map(Stored::store),
             lock_delay_ms: self.delay().map_or(0, LockDelay::ms),
+            delayed_for: self.delayed_for().map(Stored::store),
         }
     }
 
     fn from_message(row: proto::ScopeRow) -> Result<(Scope, Self), DecodeError> {
         let status = match field!(row.held) {
-            None => ScopeStatus::Free(field!(row.lock_delay_ms)),
+            _ if row.lock_delay_ms == 0 && row.delayed_for.is_some() => {
+                return Err(invalid(
+                    "a scope without a lock delay is delayed for a principal",
+                ));
+            }
+            None => ScopeStatus::Free(field!(row.lock_delay_ms), field!(row.delayed_for)),
             Some(held) if row.lock_delay_ms == 0 => ScopeStatus::Held(held),
             Some(_) => return Err(invalid("a held scope has a lock delay")),
         };
@@ -188,6 +202,10 @@ impl RowKind for ScopeRow {
         hasher.u64(self.epoch.get()).flag(self.held().is_some());
         let Some(held) = self.held() else {
             hasher.u64(self.delay().map_or(0, LockDelay::ms));
+            // No flag, so that the rows of earlier formats keep their hash.
+            if let Some(owner) = self.delayed_for() {
+                hasher.text(owner.as_str());
+            }
             return;
         };
         let GrantOrigin {
@@ -216,6 +234,10 @@ impl RowKind for ScopeRow {
         let old = loader.state.replace_scope(&scope, Some(self));
         old.map_or(Ok(()), |_| Err(LoadError::duplicate(&scope)))
     }
+
+    fn format(&self) -> Format {
+        Format::FOURTH.if_used(self.delayed_for().is_some())
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -226,10 +248,16 @@ pub(crate) struct ScopeIndex {
     pub(crate) free: OrdSet<(Epoch, Scope)>,
     /// Scopes in their lock delay.
     pub(crate) delayed: OrdSet<Scope>,
+    /// How many of them count against each principal. No entry is 0.
+    delays: OrdMap<Principal, u32>,
 }
 
 impl TableIndex<ScopeRow> for ScopeIndex {
     fn add(&mut self, scope: &Scope, row: &ScopeRow) {
+        if let Some(owner) = row.delayed_for() {
+            let delays = self.delays.get(owner).map_or(1, |delays| delays + 1);
+            self.delays.insert(owner.clone(), delays);
+        }
         let scope = scope.clone();
         match row.held() {
             Some(held) => self.grants.insert((held.session(), held.request_id, scope)),
@@ -239,6 +267,12 @@ impl TableIndex<ScopeRow> for ScopeIndex {
     }
 
     fn remove(&mut self, scope: &Scope, row: &ScopeRow) {
+        if let Some(owner) = row.delayed_for() {
+            match self.delays.get_mut(owner) {
+                Some(delays) if *delays > 1 => *delays -= 1,
+                Some(_) | None => drop(self.delays.remove(owner)),
+            }
+        }
         let scope = scope.clone();
         match row.held() {
             Some(held) => self
@@ -345,10 +379,31 @@ impl State {
 
     /// Every scope in its lock delay, with the epoch that expired.
     pub fn delays(&self) -> impl Iterator<Item = (Scope, Epoch, LockDelay)> {
-        self.rows.scopes.index.delayed.iter().filter_map(|scope| {
-            let row = self.rows.scopes.get(scope)?;
-            Some((scope.clone(), row.epoch, row.delay()?))
-        })
+        self.delays_after("")
+    }
+
+    /// Those whose names sort after `after`.
+    pub fn delays_after(&self, after: &str) -> impl Iterator<Item = (Scope, Epoch, LockDelay)> {
+        let delayed = &self.rows.scopes.index.delayed;
+        delayed
+            .iter_from(move |scope| scope.as_str() > after)
+            .filter_map(|scope| {
+                let row = self.rows.scopes.get(scope)?;
+                Some((scope.clone(), row.epoch, row.delay()?))
+            })
+    }
+
+    /// How many lock delays count against a principal's limit.
+    #[must_use]
+    pub fn delays_of(&self, principal: &Principal) -> u32 {
+        let delays = self.rows.scopes.index.delays.get(principal);
+        delays.copied().unwrap_or(0)
+    }
+
+    /// The principal against whose limit a session's lock delays count.
+    pub(crate) fn delay_owner(&self, session: SessionKey) -> Option<Principal> {
+        let owner = self.principal_of(session);
+        owner.filter(|_| self.format() >= Format::FOURTH).cloned()
     }
 
     /// The epoch that expired, if the scope is in its lock delay.
@@ -411,11 +466,27 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn the_owner_of_a_lock_delay_needs_format_4() {
+        let status = ScopeStatus::Free(LockDelay::from_ms(9_000).unwrap(), "b".parse().ok());
+        let row = AnyRow::Scope(
+            scope("a"),
+            ScopeRow {
+                epoch: epoch(2),
+                status,
+            },
+        );
+        assert!(row.encode().ends_with(b"\x20\xa8\x46\x2a\x01b"));
+        assert_eq!(AnyRow::decode(&row.encode(), Format::FOURTH).unwrap(), row);
+        AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
+    }
+
+    #[test]
     fn parts_that_contradict_each_other_are_refused() {
         let AnyRow::Scope(scope, row) = sample() else {
             unreachable!()
         };
-        let changes: [fn(&mut proto::ScopeRow); 3] = [
+        let changes: [fn(&mut proto::ScopeRow); 4] = [
+            |row| row.delayed_for = Some("a".to_owned()),
             |row| row.lock_delay_ms = 1,
             |row| row.held.as_mut().unwrap().before_epoch = 0,
             |row| row.held.as_mut().unwrap().before_session = None,

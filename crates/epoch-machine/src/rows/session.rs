@@ -1,11 +1,12 @@
-//! Live sessions, keyed by the log position of their open.
+//! Sessions, keyed by the log position of their open. One that has ended keeps its row until all that it
+//! owns is swept.
 
 use epoch_core::{GrantsDigest, Holder, OpenId, Principal, RequestId, SessionHash, SessionId};
 
 use crate::map::{Direct, MapKey, OrdMap, OrdSet};
 use crate::{
-    DecodeError, LoadError, Loader, RowHasher, RowKind, State, Stored, TEST_BOUND, TableIndex, Ttl,
-    Usage, field, proto, required, stored_struct,
+    DecodeError, Format, LoadError, Loader, RowHasher, RowKind, State, Stored, TEST_BOUND,
+    TableIndex, Ttl, Usage, field, proto, required, stored_struct, stored_value,
 };
 
 /// Most live sessions. It bounds memory.
@@ -64,7 +65,24 @@ impl Stored<Option<proto::SessionRef>> for SessionId {
     }
 }
 
-/// A live session.
+/// How a session has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ending {
+    pub(crate) expired: bool,
+    pub(crate) stalled: bool,
+}
+
+stored_value!(
+    Option<Ending> as u32,
+    |ending| ending.map_or(0, |it| 1 + u32::from(it.expired) + 2 * u32::from(it.stalled)),
+    |number| {
+        let (expired, stalled) = (matches!(number, 2 | 4), number > 2);
+        let ending = (number > 0).then_some(Ending { expired, stalled });
+        (number <= 4).then_some(ending).ok_or("unknown number")
+    }
+);
+
+/// A session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionState {
     /// Chosen by the client.
@@ -81,6 +99,8 @@ pub struct SessionState {
     pub holder_key: Option<[u8; 32]>,
     /// The highest forgotten request id, or 0.
     pub forgotten: u64,
+    /// `None` while it is live.
+    pub ending: Option<Ending>,
     /// Derived from other tables; neither stored nor hashed.
     pub owned: SessionTotals,
 }
@@ -95,6 +115,12 @@ pub struct SessionTotals {
     /// Queued acquires.
     pub waits: u32,
     pub(crate) spent: u32,
+}
+
+impl SessionTotals {
+    fn size(self) -> u32 {
+        self.grants.saturating_add(self.waits)
+    }
 }
 
 impl RowKind for SessionState {
@@ -113,6 +139,7 @@ impl RowKind for SessionState {
             stall_limit_ms: self.stall_limit.store(),
             principal: self.principal.store(),
             holder_key: self.holder_key.store(),
+            ending: self.ending.store(),
         }
     }
 
@@ -126,6 +153,7 @@ impl RowKind for SessionState {
             principal: field!(row.principal),
             holder_key: field!(row.holder_key),
             forgotten: forgotten.map_or(0, RequestId::get),
+            ending: field!(row.ending),
             owned: SessionTotals::default(),
         };
         Ok((field!(row.key), session))
@@ -145,24 +173,34 @@ impl RowKind for SessionState {
             .principal(self.principal.as_ref());
         hasher.flag(self.holder_key.is_some());
         hasher.bytes(self.holder_key.as_ref().map_or(&[], |key| key));
+        // No flag, so that the rows of earlier formats keep their hash.
+        if self.ending.is_some() {
+            hasher.u32(self.ending.store());
+        }
     }
 
     fn load(self, key: SessionKey, loader: &mut Loader) -> Result<(), LoadError> {
         let sessions = &mut loader.state.rows.sessions;
         let opened = (self.principal.clone(), self.open_id);
-        if sessions.index.open_ids.contains_key(&opened) {
+        if self.ending.is_none() && sessions.index.open_ids.contains_key(&opened) {
             return Err(LoadError::duplicate(&opened));
         }
         sessions.put_new(key, self)
+    }
+
+    fn format(&self) -> Format {
+        Format::FOURTH.if_used(self.ending.is_some())
     }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SessionIndex {
-    /// Each principal has its own open ids, so none can find another's session.
+    /// Of live sessions. Each principal has its own open ids, so none can find another's session.
     pub(crate) open_ids: OrdMap<(Option<Principal>, OpenId), SessionKey>,
-    /// By the first bytes of the session's public hash.
+    /// Live sessions, by the first bytes of their public hash.
     hashes: OrdSet<(u64, SessionKey)>,
+    /// The others, by how many grants and waits they have left.
+    ending: OrdSet<(u32, SessionKey)>,
     /// No entry for a principal without sessions.
     pub(crate) usage: OrdMap<Principal, Usage>,
 }
@@ -186,18 +224,24 @@ impl SessionIndex {
 
 impl TableIndex<SessionState> for SessionIndex {
     fn add(&mut self, key: &SessionKey, row: &SessionState) {
+        self.count(row, u32::saturating_add);
+        if row.ending.is_some() {
+            return self.ending.insert((row.owned.size(), *key));
+        }
         self.open_ids
             .insert((row.principal.clone(), row.open_id), *key);
         self.hashes
             .insert((hash_start(&key.with(row.open_id).hash()), *key));
-        self.count(row, u32::saturating_add);
     }
 
     fn remove(&mut self, key: &SessionKey, row: &SessionState) {
+        self.count(row, u32::saturating_sub);
+        if row.ending.is_some() {
+            return self.ending.remove(&(row.owned.size(), *key));
+        }
         self.open_ids.remove(&(row.principal.clone(), row.open_id));
         self.hashes
             .remove(&(hash_start(&key.with(row.open_id).hash()), *key));
-        self.count(row, u32::saturating_sub);
     }
 }
 
@@ -208,16 +252,47 @@ fn hash_start(hash: &SessionHash) -> u64 {
 impl State {
     /// Every live session.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionKey, &SessionState)> {
-        self.rows
-            .sessions
-            .iter()
-            .map(|(key, session)| (*key, session))
+        let all = self.sessions_after(None);
+        all.filter(|(_, session)| session.ending.is_none())
+    }
+
+    /// The sessions after `after`, with those that have ended and are not swept yet.
+    pub fn sessions_after(
+        &self,
+        after: Option<SessionKey>,
+    ) -> impl Iterator<Item = (SessionKey, &SessionState)> {
+        let later = self.rows.sessions.iter_from(move |key| Some(*key) > after);
+        later.map(|(key, session)| (*key, session))
+    }
+
+    /// Whether a session that has ended still owns rows.
+    #[must_use]
+    pub fn needs_sweep(&self) -> bool {
+        self.rows.sessions.index.ending.first().is_some()
+    }
+
+    /// Whether this session is such a one.
+    #[must_use]
+    pub fn is_ending(&self, id: &SessionId) -> bool {
+        let session = self.rows.sessions.get(&SessionKey::from(id));
+        session.is_some_and(|it| it.open_id == id.open_id && it.ending.is_some())
+    }
+
+    pub(crate) fn smallest_ending(&self) -> Option<(SessionKey, Ending)> {
+        let (_, key) = self.rows.sessions.index.ending.first()?;
+        Some((*key, self.rows.sessions.get(key)?.ending?))
+    }
+
+    pub(crate) fn owned_by(&self, key: SessionKey) -> SessionTotals {
+        let session = self.rows.sessions.get(&key);
+        session.map(|it| it.owned).unwrap_or_default()
     }
 
     /// Whether the session is live.
     #[must_use]
     pub fn has(&self, session: SessionKey) -> bool {
-        self.rows.sessions.contains_key(&session)
+        let session = self.rows.sessions.get(&session);
+        session.is_some_and(|it| it.ending.is_none())
     }
 
     /// A live session. The open id must match too: after a disk rollback, another session can have
@@ -225,10 +300,10 @@ impl State {
     #[must_use]
     pub fn session(&self, id: &SessionId) -> Option<&SessionState> {
         let session = self.rows.sessions.get(&SessionKey::from(id));
-        session.filter(|session| session.open_id == id.open_id)
+        session.filter(|it| it.open_id == id.open_id && it.ending.is_none())
     }
 
-    /// The holder and the full id of a live session.
+    /// The holder and the full id of a session, live or not.
     pub(crate) fn holder_of(&self, key: SessionKey) -> Option<(Holder, SessionId)> {
         let session = self.rows.sessions.get(&key)?;
         Some((session.holder.clone(), key.with(session.open_id)))
@@ -264,6 +339,10 @@ impl State {
         if let Some((session, index)) = self.rows.sessions.derived_mut(&key) {
             let before = session.owned;
             change(&mut session.owned);
+            if session.ending.is_some() {
+                index.ending.remove(&(before.size(), key));
+                index.ending.insert((session.owned.size(), key));
+            }
             let principal = session.principal.as_ref();
             if let Some(usage) = principal.and_then(|principal| index.usage.get_mut(principal)) {
                 usage.grants = (usage.grants + session.owned.grants).saturating_sub(before.grants);
@@ -289,6 +368,7 @@ pub(crate) mod tests {
             principal: Some(principal("agent")),
             holder_key: Some([0x33; 32]),
             forgotten: 4,
+            ending: None,
             owned: SessionTotals::default(),
         };
         AnyRow::Session(key(3, 1), session)
@@ -304,6 +384,26 @@ pub(crate) mod tests {
             "01000000000000000300000001",
             "e35b70bca9ad35e005c65cf79addb539",
         );
+    }
+
+    #[test]
+    fn the_ends_of_a_session_keep_their_numbers_and_need_format_4() {
+        let ends = [(false, false), (true, false), (false, true), (true, true)];
+        for ((expired, stalled), number) in ends.into_iter().zip(1..) {
+            let ending = Some(Ending { expired, stalled });
+            assert_eq!(ending.store(), number);
+            let AnyRow::Session(key, session) = sample() else {
+                unreachable!()
+            };
+            let row = AnyRow::Session(key, SessionState { ending, ..session });
+            assert!(
+                row.encode()
+                    .ends_with(&[0x48, u8::try_from(number).unwrap()])
+            );
+            assert_eq!(AnyRow::decode(&row.encode(), Format::FOURTH).unwrap(), row);
+            AnyRow::decode(&row.encode(), Format::THIRD).unwrap_err();
+        }
+        assert_invalid::<Option<Ending>, u32>([5]);
     }
 
     #[test]

@@ -4,8 +4,8 @@ use epoch_core::{RequestId, Scope};
 
 use crate::map::{Direct, MapKey, OrdMap};
 use crate::{
-    DecodeError, GrantTerms, LoadError, Loader, RowHasher, RowKind, ScopeRow, SessionKey, State,
-    Stored, TEST_BOUND, TableIndex, Wait, epoch_rule, field, proto,
+    DecodeError, Format, GrantTerms, LoadError, Loader, RowHasher, RowKind, ScopeRow, SessionKey,
+    State, Stored, TEST_BOUND, TableIndex, Wait, epoch_rule, field, proto,
 };
 
 /// Most waits for one scope.
@@ -111,7 +111,7 @@ impl RowKind for WaitRow {
                 LoadError::unless(taken || exhausted, "a session waits for a free scope")?;
                 let permitted = state.session_may_acquire(wait.session, scope);
                 LoadError::unless(
-                    permitted,
+                    permitted || state.format() >= Format::FOURTH,
                     "a session waits for a scope that it may not acquire",
                 )
             })
@@ -227,6 +227,19 @@ impl State {
             .by_request
             .get(&(session, request_id))?;
         Some(key.scope.clone())
+    }
+
+    /// The waits after `after`, by session and request id, with their full durations.
+    pub fn waits_after(
+        &self,
+        after: Option<(SessionKey, RequestId)>,
+    ) -> impl Iterator<Item = (SessionKey, RequestId, Wait)> {
+        let waits = &self.rows.waits;
+        let later = waits
+            .index
+            .by_request
+            .iter_from(move |id| Some(*id) > after);
+        later.filter_map(|((session, id), key)| Some((*session, *id, waits.get(key)?.wait)))
     }
 
     /// Every wait, with its full duration.

@@ -55,12 +55,12 @@ fn totals(state: &State) -> CheckResult {
         owned.entry(*session).or_default().spent += 1;
     }
     let mut usage: BTreeMap<&Principal, Usage> = BTreeMap::new();
-    for (key, session) in state.sessions() {
+    for (key, session) in state.sessions_after(None) {
         let totals = owned.remove(&key).unwrap_or_default();
         ensure!(session.owned == totals, "{session:?} miscounts");
         let is_full = totals.spent == SPENT_IDS_KEPT;
         ensure!(
-            is_full || session.forgotten == 0,
+            is_full || session.forgotten == 0 || session.ending.is_some(),
             "{session:?} forgot an id early"
         );
         if let Some(principal) = &session.principal {
@@ -80,7 +80,7 @@ fn totals(state: &State) -> CheckResult {
 
 /// The bounds that the loader does not check.
 fn bounds(state: &State) -> CheckResult {
-    let (counts, audit) = (state.counts(), state.rows.audit.keys());
+    let counts = state.counts();
     let within = counts.sessions <= SESSIONS_MAX
         && state.grants_and_delays() <= grants_max(state.format())
         && counts.waits <= WAITS_MAX
@@ -91,10 +91,15 @@ fn bounds(state: &State) -> CheckResult {
             .values()
             .all(|row| row.intents.len() <= INTENTS_KEPT);
     ensure!(within, "a limit is exceeded: {counts:?}");
-    let numbers = state
-        .audit_numbers()
+    // Each share keeps its newest records, so none is missing after the oldest of the full ones.
+    let audit = &state.rows.audit;
+    let oldest = [false, true].map(|by_tenant| audit.values().find(|it| it.by_tenant == by_tenant));
+    let from = oldest.into_iter().flatten().map(|it| it.number).max();
+    let numbers = from
+        .zip(audit.last())
         .into_iter()
-        .flat_map(|(oldest, newest)| oldest..=newest);
-    ensure!(audit.copied().eq(numbers), "the audit records have a gap");
+        .flat_map(|(from, (newest, _))| from..=*newest);
+    let kept = audit.keys().copied().filter(|number| Some(*number) >= from);
+    ensure!(kept.eq(numbers), "the audit records have a gap");
     Ok(())
 }

@@ -314,7 +314,7 @@ fn each_table_loads_up_to_its_bound_and_no_further() {
             |n, _| sample!(limits, Limits(at, _) => *at = principal(&name(n))),
         ),
         (
-            usize::try_from(AUDIT_KEPT).unwrap() - 1,
+            AUDIT_KEPT - 1,
             |n, _| sample!(audit, Audit(_, row) => row.number = n + 8),
         ),
         (BUNDLES_MAX - 1, |n, _| bundle_row(n + 2, 1)),

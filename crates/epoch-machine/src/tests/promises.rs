@@ -9,7 +9,8 @@ const STEPS_DEFAULT: u64 = 6 * STEPS_PER_RUN;
 const STEPS_PER_RUN: u64 = 2_000;
 
 /// The least number of each rare event in a million steps. A run without them proves little.
-const RARE_EVENTS_MIN: [(&str, u64); 5] = [
+const RARE_EVENTS_MIN: [(&str, u64); 6] = [
+    ("entries that leave a session half ended", 10_000),
     ("foreign batches", 10_000),
     ("rollbacks", 1_000),
     ("changes of clock trust", 1_000),

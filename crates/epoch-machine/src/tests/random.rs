@@ -57,6 +57,8 @@ pub(super) struct Workload {
     access: Option<u64>,
     /// Bundles, keys and statements.
     trust: Option<u64>,
+    /// Whether it runs at format 4, where sessions end in pieces.
+    pub(super) sweeps: bool,
 }
 
 impl Workload {
@@ -65,12 +67,19 @@ impl Workload {
     pub(super) const OPERATORS: Self = Self::new(Some(2), Some(3));
 
     const fn new(access: Option<u64>, trust: Option<u64>) -> Self {
-        Self { access, trust }
+        Self {
+            access,
+            trust,
+            sweeps: false,
+        }
     }
 
     pub(super) fn of_seed(seed: u64) -> Self {
         let every = |nth| seed.is_multiple_of(nth).then_some(12);
-        Self::new(every(3), every(2))
+        Self {
+            sweeps: seed % 2 == 1,
+            ..Self::new(every(3), every(2))
+        }
     }
 }
 
@@ -165,6 +174,9 @@ impl CommandSource {
         }
         if self.workload.access.is_some_and(|odds| random.one_in(odds)) {
             return operator_command(random);
+        }
+        if state.needs_sweep() && random.one_in(30) {
+            return crate::commands::Sweep.into();
         }
         match random.below(200) {
             0..20 => self.open(random),

@@ -52,12 +52,17 @@ pub(super) struct RandomRun<'a> {
 impl<'a> RandomRun<'a> {
     pub(super) fn new(seed: u64, workload: Workload, apply: ApplyFn<'a>) -> Self {
         let mut state = empty_state();
+        if workload.sweeps {
+            let format = crate::Format::FOURTH;
+            state.rows.format.put((), crate::FormatRow { format });
+        }
+        let replica = state.clone();
         state.track_changes();
         Self {
             apply,
             random: Random::new(seed),
             source: CommandSource::new(workload),
-            replica: empty_state(),
+            replica,
             oracle: Oracle::of(&state),
             shadow: Shadow::of(&state),
             state,
@@ -191,6 +196,9 @@ impl<'a> RandomRun<'a> {
         self.history.applied(&step);
         self.source.observe(&applied.events);
         self.now_ms_max = self.now_ms_max.max(self.state.now_ms());
+        if self.state.needs_sweep() {
+            self.count("entries that leave a session half ended");
+        }
         self.count_bundles(&before);
         for ((sent, command), outcome) in sent.into_iter().zip(batch.commands).zip(applied.outcomes)
         {

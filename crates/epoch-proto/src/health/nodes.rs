@@ -89,7 +89,24 @@ pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
         lacks_majority(status) && is_voter(node) && matches!(state(node), "unheard" | "empty")
     };
     let others = status.nodes.iter().filter(|node| !is_covered(node));
-    others.filter_map(of_node).collect()
+    let connections = status.nodes.iter().filter_map(connections_of);
+    others.filter_map(of_node).chain(connections).collect()
+}
+
+fn connections_of(node: &Node) -> Option<Finding> {
+    let peers = node
+        .cannot_connect
+        .iter()
+        .map(|peer| format!("node {peer}"));
+    let peers = Some(Vec::from_iter(peers).join(" and ")).filter(|it| !it.is_empty())?;
+    Some(finding(
+        "cannot_connect",
+        format!(
+            "node {} can open no new connection to {peers}, and has only its old ones",
+            node.id
+        ),
+        "check that host's firewall, name servers and open files; restart no node before that",
+    ))
 }
 
 fn of_node(node: &Node) -> Option<Finding> {

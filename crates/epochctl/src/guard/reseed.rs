@@ -41,7 +41,11 @@ impl ReseedArgs {
         // Get the floor before the list: a grant made in between is above the floor.
         let revoked = client.revoke(marker).await?;
         let epoch = revoked.epoch;
-        let listed = scope::list(client, prefix, "", PagingArgs::default()).await?;
+        let request = v1::ListRequest {
+            prefix: prefix.to_owned(),
+            ..v1::ListRequest::default()
+        };
+        let listed = scope::list(client, request, PagingArgs::default()).await?;
         let held = listed.scopes.iter().filter(|state| state.held);
         let grants = Vec::from_iter(held.map(|it| json!({"scope": it.scope, "epoch": it.epoch})));
         let count = grants.len();

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use epoch_core::{Holder, Principal, Reason, Scope, SessionId};
 use epoch_machine::{CommandError, State, Verb};
+use tokio::sync::SemaphorePermit;
 
 use super::rpcs::Rpc;
-use super::{Api, ApiError, Result};
+use super::{Api, ApiError, Credential, Result};
 
 /// How often, and how far apart, a follower checks a token that it may not have applied yet.
 const TOKEN_TRIES: u32 = 6;
@@ -120,11 +121,70 @@ impl Api {
         self.admit(rpc, target)
     }
 
-    /// Checks again the permission of an admitted stream. This does not count against a rate limit.
+    /// The same for a call that is answered from a current state. If `is_stale`, it is not.
+    pub(super) async fn admit_current(
+        &self,
+        rpc: Rpc,
+        target: AccessTarget<'_>,
+        is_stale: bool,
+    ) -> Result<AdmittedAs> {
+        if is_stale {
+            return self.admit_locally(rpc, target).await;
+        }
+        // The token or the permission may be in the entries that this node lacks.
+        let admitted = match self.has_credential() && !self.is_permitted(rpc, target) {
+            true => None,
+            false => Some(self.admit(rpc, target)?),
+        };
+        self.catch_up().await?;
+        match admitted {
+            Some(_) => self.readmit(rpc, target),
+            None => self.admit(rpc, target),
+        }
+    }
+
+    fn has_credential(&self) -> bool {
+        !matches!(self.credential, Credential::None | Credential::Malformed(_))
+    }
+
+    /// Passes an error on. A leader's denial needs a quorum first: a later leader may have allowed the call.
+    pub(super) async fn confirm_denial(&self, error: ApiError) -> ApiError {
+        let is_denial = matches!(
+            error.reason,
+            Reason::Unauthenticated | Reason::PermissionDenied
+        );
+        if is_denial
+            && self.has_credential()
+            && self.node.serving().is_some()
+            && let Err(unconfirmed) = self.node.reads.confirm().await
+        {
+            return unconfirmed.into();
+        }
+        error
+    }
+
+    /// Before an admitted read on the leader: confirms the leadership, and checks the caller again.
+    pub(super) async fn confirm_read(&self, rpc: Rpc, target: AccessTarget<'_>) -> Result<()> {
+        self.node.reads.confirm().await?;
+        self.readmit(rpc, target).map(drop)
+    }
+
+    /// The same for a read of many rows, which also waits for its turn.
+    pub(super) async fn confirm_scan(
+        &self,
+        rpc: Rpc,
+        target: AccessTarget<'_>,
+    ) -> Result<Option<SemaphorePermit<'_>>> {
+        self.node.reads.confirm().await?;
+        let turn = self.node.scans.acquire().await.ok();
+        self.readmit(rpc, target).map(|_| turn)
+    }
+
+    /// Checks again the permission of an admitted call. This does not count against a rate limit.
     pub(super) fn readmit(&self, rpc: Rpc, target: AccessTarget<'_>) -> Result<AdmittedAs> {
         let checked = self.check_permission(&self.node.state.read(), rpc, target);
-        if checked.is_err() {
-            self.check_jwt_still_valid()?;
+        if checked.is_err() && matches!(self.credential, Credential::Jwt { .. }) {
+            self.check_token_still_valid()?;
         }
         checked.map_err(|denial| self.record(denial, rpc, target))
     }

@@ -71,9 +71,7 @@ impl Api {
                 Outcome::Waiting if self.is_batched => return Err(may_queue()),
                 Outcome::Waiting => {
                     let wait = self.wait_in_queue(&scope, &session, request_id, &terms, wait);
-                    let grant = Box::pin(self.unless_stopping(wait)).await?;
-                    self.check_jwt_still_valid()?;
-                    break grant;
+                    break Box::pin(self.unless_stopping(wait)).await?;
                 }
                 other => return Err(unexpected(&other)),
             }
@@ -113,6 +111,12 @@ impl Api {
                 .state
                 .read()
                 .request(scope, session, request_id, terms);
+            // After the read, so that nothing is told that happened after the caller lost its access. The wait
+            // then keeps its place for a retry, and a grant stays unclaimed.
+            self.check_token_still_valid()?;
+            if requested.is_ok() {
+                self.readmit(rpcs::ACQUIRE, AccessTarget::Scope(scope))?;
+            }
             let ended = match requested {
                 Ok(RequestStatus::Waiting) => {
                     woken.await;

@@ -40,7 +40,7 @@ impl BatchService for Api {
         // A stranger gets no queue. Its single calls are denied and audited as usual.
         let caller = self.known_caller();
         let caller = caller.ok_or_else(|| send_alone("this credential has no permission"))?;
-        let permit = self.node.batch_quota.try_acquire(caller.as_ref());
+        let permit = self.node.quotas.batch_streams.try_acquire(caller.as_ref());
         let permit = permit.ok_or_else(|| send_alone("this node has too many streams of calls"))?;
         let share = self.connection.as_ref().map(|it| Arc::clone(&it.share));
         let stream = CallStream {

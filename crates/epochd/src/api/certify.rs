@@ -56,15 +56,10 @@ pub(super) async fn grant(
         position: plant!(WrongPosition, position => Position { index: node.state.read().index(), ..position }),
         grant: Some(holder),
     };
-    let holder_key = {
-        let state = node.state.read();
-        let session = state.session(&grant.session);
-        session.and_then(|session| session.holder_key)
-    };
     let mut claims = claims(node, &grant.scope, fence)?
         .with_audiences(audience.to_vec())
         .map_err(internal)?;
-    if let Some(key) = holder_key {
+    if let Some(key) = grant.holder_key {
         claims = claims.with_confirmation(Thumbprint::from_bytes(key));
     }
     sign(node, &claims, signatures).await

@@ -3,21 +3,21 @@
 use std::io;
 
 use bytes::Bytes;
-use epoch_core::Reason;
+use epoch_consensus::blocking;
+use epoch_core::{NodeId, Reason};
 use epoch_machine::Format;
 use epoch_machine::commands::{RaiseFormat, TransferLeader};
 use epoch_proto::v1;
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 
 use super::access::AccessTarget;
-use super::rpcs::Rpc;
 use super::{Api, ApiError, ReplyStream, Result, page, parse, rpcs};
 use crate::node::BACKUPS_MAX;
 
 /// Chunks of a backup, 256 KiB each, that are read ahead of the connection.
 const BACKUP_READ_AHEAD: usize = 4;
+const SUCCESSOR_ASKS: u32 = 4;
 
 impl Api {
     /// Any node answers, so that an operator sees each node's own view.
@@ -36,15 +36,13 @@ impl Api {
         Ok(self.node.status(admitted.await?.as_ref()))
     }
 
-    /// Waits until this node has all that the cluster has acknowledged, for an admitted call.
-    pub(super) async fn catch_up_for(&self, rpc: Rpc, target: AccessTarget<'_>) -> Result<()> {
+    /// Waits until this node has all that the cluster has acknowledged.
+    pub(super) async fn catch_up(&self) -> Result<()> {
         let asking = self.credential.forwarded_with(v1::StatusRequest {});
         self.node.catch_up(asking).await.map_err(|why| {
             let message = format!("this node may lack acknowledged writes: {why}");
             ApiError::new(why.reason(), message)
-        })?;
-        // The caller may have lost its permission in the entries that this node lacked.
-        self.readmit(rpc, target).map(drop)
+        })
     }
 
     pub(super) async fn transfer_leader(
@@ -54,7 +52,7 @@ impl Api {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::TRANSFER_LEADER, AccessTarget::Nothing)?;
         let wanted = (request.node != 0).then_some(request.node);
-        let node = self.node.consensus.successor(wanted).await?;
+        let node = self.find_successor(wanted).await?;
         if node == self.node.id {
             return Ok(v1::TransferLeaderResponse {
                 leader: node,
@@ -68,6 +66,16 @@ impl Api {
             leader: self.node.consensus.hand_over(node).await?,
             transferred: true,
         })
+    }
+
+    /// Asks the voters a few times, since a busy one may answer late.
+    async fn find_successor(&self, wanted: Option<NodeId>) -> Result<NodeId> {
+        for _ in 1..SUCCESSOR_ASKS {
+            if let Ok(node) = self.node.consensus.successor(wanted).await {
+                return Ok(node);
+            }
+        }
+        Ok(self.node.consensus.successor(wanted).await?)
     }
 
     pub(super) async fn raise_format(
@@ -131,7 +139,8 @@ impl Api {
         } else {
             forward_unless_leader!(self, request);
             self.admit(rpcs::AUDIT, AccessTarget::Nothing)?;
-            self.node.reads.confirm().await?;
+            self.confirm_read(rpcs::AUDIT, AccessTarget::Nothing)
+                .await?;
             let state = self.node.state.read();
             let page = state.audit(before, limit);
             let more = page.next.is_some();
@@ -160,19 +169,15 @@ impl Api {
     pub(super) async fn backup(
         &self,
         request: v1::BackupRequest,
-    ) -> Result<(u64, ReceiverStream<io::Result<Bytes>>)> {
-        self.admit_locally(rpcs::BACKUP, AccessTarget::Nothing)
+    ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
+        self.admit_current(rpcs::BACKUP, AccessTarget::Nothing, request.stale)
             .await?;
-        if !request.stale {
-            self.catch_up_for(rpcs::BACKUP, AccessTarget::Nothing)
-                .await?;
-        }
-        let Some(place) = self.node.backup_quota.try_acquire(None) else {
+        let Some(place) = self.node.quotas.backups.try_acquire(None) else {
             let why = format!("this node is sending {BACKUPS_MAX} backups already");
             return Err(ApiError::new(Reason::Overloaded, why));
         };
         let stored = self.node.consensus.backup().await?;
-        let opened = tokio::task::spawn_blocking(move || stored.chunks()).await;
+        let opened = blocking(move || stored.chunks()).await;
         let mut chunks = opened
             .map_err(io::Error::other)
             .flatten()
@@ -183,11 +188,21 @@ impl Api {
         let total_bytes = chunks.total_bytes();
         let (sender, receiver) = tokio::sync::mpsc::channel(BACKUP_READ_AHEAD);
         // Stops early if the caller disconnects.
-        tokio::task::spawn_blocking(move || {
+        tokio::spawn(async move {
             let _place = place;
-            chunks.all(|chunk| sender.blocking_send(chunk).is_ok())
+            while let Ok((Some(chunk), rest)) = blocking(move || (chunks.next(), chunks)).await
+                && sender.send(chunk).await.is_ok()
+            {
+                chunks = rest;
+            }
         });
-        Ok((total_bytes, ReceiverStream::new(receiver)))
+        let api = self.clone();
+        let chunks = ReceiverStream::new(receiver).map(move |chunk| {
+            // The permission may have been revoked meanwhile, or the token may have expired.
+            api.readmit(rpcs::BACKUP, AccessTarget::Nothing)?;
+            chunk.map_err(|error| ApiError::new(Reason::Internal, error))
+        });
+        Ok((total_bytes, chunks))
     }
 
     pub(super) async fn backup_stream(
@@ -200,7 +215,7 @@ impl Api {
                 data: data.into(),
                 total_bytes,
             }),
-            Err(error) => Err(Status::internal(error.to_string())),
+            Err(error) => Err(error.into()),
         })))
     }
 }

@@ -167,11 +167,8 @@ impl From<Unready> for ApiError {
 
 impl From<BackupError> for ApiError {
     fn from(error: BackupError) -> Self {
-        let reason = match error {
-            BackupError::Lost(_) | BackupError::Empty => Reason::NoLeader,
-            BackupError::Stopped => Reason::Internal,
-        };
-        Self::new(reason, error)
+        // In each case, another node can send one.
+        Self::new(Reason::NoLeader, error)
     }
 }
 

@@ -7,7 +7,7 @@ use epoch_proto::v1;
 
 use super::access::AccessTarget;
 use super::parse::InField as _;
-use super::{Api, Result, certify, page, parse, position, rpcs, unexpected};
+use super::{Api, ApiError, Result, certify, page, parse, position, rpcs, unexpected};
 use crate::watch;
 
 impl Api {
@@ -97,7 +97,8 @@ impl Api {
         let signatures = self.signer_count(request.signatures)?;
         forward_unless_leader!(self, request);
         self.admit_in(&session, rpcs::CERTIFY, AccessTarget::Scope(&scope))?;
-        self.node.reads.confirm().await?;
+        self.confirm_read(rpcs::CERTIFY, AccessTarget::Scope(&scope))
+            .await?;
         let grant = self
             .node
             .state
@@ -114,7 +115,8 @@ impl Api {
         let queue_limit = parse::rows("queue_limit", request.queue_limit)?;
         forward_unless_leader!(self, request);
         self.admit(rpcs::GET, AccessTarget::Scope(&scope))?;
-        self.node.reads.confirm().await?;
+        self.confirm_read(rpcs::GET, AccessTarget::Scope(&scope))
+            .await?;
         let state = self.node.state.read().scope(&scope, queue_limit);
         Ok(scope_state(state))
     }
@@ -122,22 +124,33 @@ impl Api {
     pub(super) async fn list(&self, request: v1::ListRequest) -> Result<v1::ListResponse> {
         let prefix = parse::prefix(&request.prefix)?;
         let holder = parse::holder_filter(&request.holder)?;
+        if request.delayed && holder.is_some() {
+            return Err(ApiError::field(
+                "holder",
+                "a scope in its lock delay has none: give a prefix",
+            ));
+        }
         let limit = parse::rows("limit", request.limit)?;
         let after = page::decode(request.page.as_deref())?;
         self.reserve_large_reply().await?;
         forward_unless_leader!(self, request);
         self.admit(rpcs::LIST, AccessTarget::Prefix(prefix))?;
-        self.node.reads.confirm().await?;
-        let _turn = self.node.scans.acquire().await;
+        let _turn = self
+            .confirm_scan(rpcs::LIST, AccessTarget::Prefix(prefix))
+            .await?;
         // Take the cursor before the read: a watch from it may repeat an event, but never misses
         // one.
         let index = self.node.consensus.view_now().applied;
         let state = self.node.state.read();
-        let found = state.list(prefix, holder.as_ref(), after.as_ref(), limit);
+        let found = match request.delayed {
+            true => state.list_delayed(prefix, after.as_ref(), limit),
+            false => state.list(prefix, holder.as_ref(), after.as_ref(), limit),
+        };
         Ok(v1::ListResponse {
             scopes: found.items.into_iter().map(scope_state).collect(),
             next_page: found.next.as_ref().map(page::encode),
             cursor: watch::end_of(index).to_string(),
+            delayed: request.delayed.then_some(true),
         })
     }
 }

@@ -53,12 +53,8 @@ impl Api {
         let limit = parse::rows("limit", request.limit)?;
         let page = page::decode(request.page.as_deref())?.unwrap_or(HistoryPage::Held(None));
         self.reserve_large_reply().await?;
-        self.admit_locally(rpcs::LIST_HISTORY, watches::target(&filter))
+        self.admit_current(rpcs::LIST_HISTORY, watches::target(&filter), request.stale)
             .await?;
-        if !request.stale {
-            self.catch_up_for(rpcs::LIST_HISTORY, watches::target(&filter))
-                .await?;
-        }
         self.require_history()?;
         let was_fetching = self.node.history.is_fetching();
         let reply = self.find_grants(&query, page, limit).await?;
@@ -130,7 +126,8 @@ impl Api {
     ) -> Result<v1::HistoryCheckpointResponse> {
         forward_unless_leader!(self, request);
         self.admit(rpcs::HISTORY_CHECKPOINT, ALL_SCOPES)?;
-        self.node.reads.confirm().await?;
+        self.confirm_read(rpcs::HISTORY_CHECKPOINT, ALL_SCOPES)
+            .await?;
         self.require_history()?;
         let signed = self.node.current_checkpoint().await;
         signed.ok_or_else(|| match self.node.why_unsigned() {
@@ -144,9 +141,8 @@ impl Api {
         request: v1::HistoryEntriesRequest,
     ) -> Result<v1::HistoryEntriesResponse> {
         self.reserve_large_reply().await?;
-        self.admit_locally(rpcs::HISTORY_ENTRIES, ALL_SCOPES)
+        self.admit_current(rpcs::HISTORY_ENTRIES, ALL_SCOPES, false)
             .await?;
-        self.catch_up_for(rpcs::HISTORY_ENTRIES, ALL_SCOPES).await?;
         self.require_history()?;
         let was_fetching = self.node.history.is_fetching();
         let reply = self

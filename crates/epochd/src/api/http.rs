@@ -257,6 +257,7 @@ async fn backup_file(api: Api, uri: Uri) -> Result<impl IntoResponse> {
     let (total_bytes, chunks) = api.count_refusal(backup.await)?;
     let content_type = [(header::CONTENT_TYPE, "application/octet-stream")];
     let length = [(header::CONTENT_LENGTH, total_bytes)];
+    let chunks = futures::TryStreamExt::map_err(chunks, |error| error.message);
     Ok((content_type, length, Body::from_stream(chunks)))
 }
 

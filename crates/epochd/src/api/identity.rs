@@ -81,7 +81,8 @@ impl Api {
         self.reserve_large_reply().await?;
         forward_unless_leader!(self, request);
         self.admit(rpcs::LIST_IDENTITY_RULES, AccessTarget::Nothing)?;
-        self.node.reads.confirm().await?;
+        self.confirm_read(rpcs::LIST_IDENTITY_RULES, AccessTarget::Nothing)
+            .await?;
         let known = self.node.state.read().identity();
         Ok(v1::ListIdentityRulesResponse {
             rules: known.rules().map(rule_message).collect(),

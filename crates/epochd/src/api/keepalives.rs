@@ -12,10 +12,12 @@ use futures::stream::{self, Stream, StreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::access::{AccessTarget, check_session_owner};
+use super::notified::Notified;
 use super::{Api, ApiError, ReplyStream, Result, parse, rpcs};
 use crate::clock;
 use crate::node::{Leases, RenewError, Renewal};
-use crate::notices::{Notice, NoticeSubscription};
+use crate::notices::Notice;
+use crate::quotas::QuotaPermit;
 
 /// Keepalives of one stream that are handled as one batch, if that many have arrived.
 const BATCH_MAX: usize = 512;
@@ -27,6 +29,7 @@ impl Api {
         &self,
         requests: tonic::Streaming<v1::KeepAliveRequest>,
     ) -> Result<ReplyStream<v1::KeepAliveResponse>> {
+        let permit = self.reserve_keepalive_stream()?;
         // End after the first decoding error, which tonic's stream would repeat forever.
         let requests = requests.scan(false, |ended, received| {
             let item = (!*ended).then_some(received);
@@ -34,39 +37,61 @@ impl Api {
             ready(item)
         });
         let (subscription, notices) = self.node.notices.subscribe();
-        let (api, subscription) = (self.clone(), Arc::new(subscription));
+        let (api, notified) = (self.clone(), Arc::new(Notified::new(subscription)));
+        let (receiver, of_receiver) = (self.clone(), Arc::clone(&notified));
         // Replies keep the order of the requests. A follower that forwards relies on that.
         let replies = in_batches(requests.map(|received| received.map(Keepalive::try_from)))
-            .map(move |batch| api.clone().stream_replies(batch, Arc::clone(&subscription)))
+            .map(move |batch| api.clone().stream_replies(batch, Arc::clone(&notified)))
             .buffered(BATCHES_IN_FLIGHT_MAX)
             .flat_map(stream::iter);
-        let notices = ReceiverStream::new(notices).map(|notice| Ok(notice_reply(notice)));
+        // The next stream has the client's current credential, or is refused.
+        let notices = ReceiverStream::new(notices)
+            .take_while(move |_| ready(of_receiver.may_deliver(&receiver)));
+        let notices = notices.map(|notice| Ok(notice_reply(notice)));
         let notices = notices.chain(stream::once(async { Err(missed_notice().into()) }));
         // The stream ends when the requests end, or with that error when the notices do.
         let replies = replies.map(Some).chain(stream::once(ready(None)));
         let all = stream::select(replies, notices.map(Some));
-        Ok(Box::pin(all.scan((), |(), reply| ready(reply))))
+        Ok(Box::pin(all.scan(permit, |_permit, reply| ready(reply))))
+    }
+
+    /// A follower's stream needs no place. Callers without a permission share a few, since this node may lag.
+    fn reserve_keepalive_stream(&self) -> Result<Option<QuotaPermit>> {
+        if self.forwarded {
+            return Ok(None);
+        }
+        let permit = match self.known_caller() {
+            Some(caller) => self
+                .node
+                .quotas
+                .keepalive_streams
+                .try_acquire(caller.as_ref()),
+            None => self.node.quotas.strangers_streams.try_acquire(None),
+        };
+        let why =
+            "this node is at its limit of keepalive streams, or this principal has half of them";
+        permit
+            .map(Some)
+            .ok_or_else(|| ApiError::new(Reason::Overloaded, why))
     }
 
     /// Answers one batch of a stream. A refusal is a reply; only a decoding error ends the stream.
     async fn stream_replies(
         self,
         batch: Vec<tonic::Result<Result<Keepalive>>>,
-        subscription: Arc<NoticeSubscription>,
+        notified: Arc<Notified>,
     ) -> Vec<tonic::Result<v1::KeepAliveResponse>> {
         let mut keepalives = Vec::with_capacity(batch.len());
-        let mut accept = |keepalive: Keepalive| {
-            let session = keepalive.session;
-            if keepalive.notify {
-                subscription.add(session);
-            }
-            keepalives.push(keepalive);
-            session
-        };
+        let mut accept = |keepalive: Keepalive| keepalives.push_mut(keepalive).session;
         let sessions: Vec<_> = batch
             .into_iter()
             .map(|received| received.map(|parsed| parsed.map(&mut accept)))
             .collect();
+        let wanted = keepalives
+            .iter()
+            .filter(|it| it.notify)
+            .map(|it| it.session);
+        let unsettled = notified.subscribe(&self, wanted);
         let mut results = self.renew_all(keepalives).await.into_iter();
         let replies = sessions.into_iter().map(|session| {
             // A malformed id is not echoed: it may be long, or part of a real one.
@@ -74,12 +99,11 @@ impl Api {
                 Ok(session) => (Some(session), results.next().unwrap_or_else(missing_reply)),
                 Err(malformed) => (None, Err(malformed)),
             };
-            Ok(self.count_refusal(result).unwrap_or_else(|error| {
-                if let (Some(session), Reason::SessionExpired) = (&session, error.reason) {
-                    subscription.remove(session);
-                }
-                refusal_reply(session, error)
-            }))
+            if let Some(session) = session.filter(|it| unsettled.contains(it)) {
+                notified.settle(&self, session, result.is_ok());
+            }
+            let result = self.count_refusal(result);
+            Ok(result.unwrap_or_else(|error| refusal_reply(session, error)))
         });
         replies.collect()
     }
@@ -112,7 +136,7 @@ impl Api {
         self.look_for_holders_key(sessions).await;
         let principal = match self.admit(rpcs::KEEP_ALIVE, AccessTarget::Nothing) {
             Ok(principal) => principal,
-            Err(error) => return refused(error),
+            Err(error) => return refused(Box::pin(self.confirm_denial(error)).await),
         };
         let Some(leadership) = self.node.serving() else {
             return refused(ApiError::not_leader());
@@ -137,6 +161,9 @@ impl Api {
             Ok(_) => return refused(ApiError::not_leader()),
             Err(error) => return refused(error.into()),
         }
+        if let Err(error) = self.readmit(rpcs::KEEP_ALIVE, AccessTarget::Nothing) {
+            return refused(error);
+        }
         let state = self.node.state.read();
         let mut queues = self.node.queues();
         let replies = keepalives
@@ -152,7 +179,7 @@ impl Api {
                     .grants
                     .map(|grants| grants != session.owned.digest);
                 if grants_differ == Some(false) {
-                    queues.claim_all(SessionKey::from(&id));
+                    queues.claim_all(SessionKey::from(&id), state.index());
                 }
                 Ok(v1::KeepAliveResponse {
                     session_id: keepalive.request.session_id,

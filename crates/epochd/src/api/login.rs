@@ -43,10 +43,10 @@ impl Api {
         }
     }
 
-    /// Ends a long call whose JWT is no longer valid, with a reason that clients of all versions
-    /// retry. The next call has the replaced token, or is refused.
-    pub(super) fn check_jwt_still_valid(&self) -> Result<()> {
-        if !matches!(self.credential, Credential::Jwt { .. }) {
+    /// Ends a call whose token is no longer valid, with a reason that clients of all versions retry. The next
+    /// call has the replaced token, or is refused.
+    pub(super) fn check_token_still_valid(&self) -> Result<()> {
+        if self.credential.token_hash().is_none() {
             return Ok(());
         }
         let checked = self.authenticate(&self.node.state.read());

@@ -13,7 +13,7 @@ use super::access::{AccessTarget, check_session_owner};
 use super::keepalives::{missed_notice, notice_reply, refusal_reply};
 use super::rpcs::LOSSES;
 use super::{Api, ApiError, Result, parse};
-use crate::notices::{Notice, NoticeSubscription};
+use crate::notices::{Notice, NoticeSubscription, STREAMS_OF_SESSION_MAX};
 use crate::quotas::QuotaPermit;
 
 /// How often an idle stream sends a line, so that proxies keep it and clients notice a dead node.
@@ -34,23 +34,29 @@ impl Api {
         session: &str,
     ) -> Result<impl Stream<Item = KeepAliveResponse> + Send + use<>> {
         let session = parse::session_id(session)?;
-        let caller = self.admit_locally(LOSSES, AccessTarget::Nothing).await?;
+        // A lagging node would take a new session for an expired one.
+        let caller = self
+            .admit_current(LOSSES, AccessTarget::Nothing, false)
+            .await?;
         let connection = self.connection.as_ref();
         let Some(permit) = connection.and_then(|it| it.reserve_loss_stream(caller.as_ref())) else {
             let why =
                 "this node is at its limit of loss streams, or this principal has half of them";
             return Err(ApiError::new(Reason::WatchLimit, why));
         };
-        // Before the checks, so that nothing can happen unreported between them and the stream.
-        let (subscription, notices) = self.node.notices.subscribe();
-        subscription.add(session);
-        // A lagging node would take a new session for an expired one.
-        self.catch_up_for(LOSSES, AccessTarget::Nothing).await?;
+        // With this lock, nothing can happen unreported between the checks and the stream.
         let state = self.node.state.read();
         check_session_owner(&state, caller.as_ref(), &session)?;
         state
             .session(&session)
             .ok_or(CommandError::SessionExpired)?;
+        let (subscription, notices) = self.node.notices.subscribe();
+        subscription.add(session);
+        if !subscription.has(&session) {
+            let why =
+                format!("this session has {STREAMS_OF_SESSION_MAX} streams on this node already");
+            return Err(ApiError::new(Reason::WatchLimit, why));
+        }
         let losses = LossStream {
             api: self.clone(),
             session,

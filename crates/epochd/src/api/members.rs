@@ -33,7 +33,8 @@ impl Api {
     pub(super) async fn members(&self, request: v1::MembersRequest) -> Result<v1::MembersResponse> {
         forward_unless_leader!(self, request);
         self.admit(rpcs::MEMBERS, AccessTarget::Nothing)?;
-        self.node.reads.confirm().await?;
+        self.confirm_read(rpcs::MEMBERS, AccessTarget::Nothing)
+            .await?;
         let consensus = &self.node.consensus;
         let progress = consensus.progress().ok_or_else(ApiError::not_leader)?;
         let member = |(id, member): (NodeId, Member)| {
@@ -172,7 +173,8 @@ impl Api {
         if let Some(old) = replaces {
             voters.remove(&old);
         }
-        self.check_majority(&voters).await?;
+        let newcomer = (!known.voter).then_some(node);
+        self.check_majority(&voters, newcomer).await?;
         if let Some(old) = replaces {
             self.step_down_if_leader(old).await?;
         }
@@ -184,6 +186,8 @@ impl Api {
         if let Some(old) = replaces {
             self.check_signers_without(old)?;
         }
+        // Again, because that may have taken seconds.
+        self.check_majority(&voters, newcomer).await?;
         self.node.consensus.set_voters(voters).await?;
         if let Some(old) = replaces {
             self.expel(by, old).await?;
@@ -204,7 +208,7 @@ impl Api {
             if voters.is_empty() {
                 return Err(ApiError::field("node", "it is the only one that votes"));
             }
-            self.check_majority(&voters).await?;
+            self.check_majority(&voters, None).await?;
             self.check_signers_without(node)?;
             self.step_down_if_leader(node).await?;
             self.node.consensus.set_voters(voters).await?;
@@ -290,21 +294,30 @@ impl Api {
         Ok(())
     }
 
-    /// Checks that a majority of `voters` replicates the log. Being reachable is not enough: a node
-    /// with a rolled-back disk is reachable. Only contact during this call counts, because a node
-    /// may just have died.
-    async fn check_majority(&self, voters: &BTreeSet<NodeId>) -> Result<()> {
-        let consensus = &self.node.consensus;
-        let since = clock::boot();
+    /// Checks that a majority of `voters` stores new entries, and `newcomer` too. Being reachable or up to
+    /// date is not enough: so is a node whose disk hangs. If a change counted on it, no entry could be
+    /// committed any more, not even one that undoes the change.
+    async fn check_majority(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        newcomer: Option<NodeId>,
+    ) -> Result<()> {
+        let (consensus, since) = (&self.node.consensus, clock::boot());
+        let probe = self.node.commit_probe().await?;
+        let probe =
+            epoch_consensus::plant!(HungVoterCounts, probe => probe.saturating_sub(LAG_MAX));
         let follows = |id: &NodeId| {
-            let Some(progress) = consensus.progress() else {
-                return false;
-            };
-            let matched = progress.matched.get(id);
-            let near =
-                matched.is_some_and(|matched| matched.saturating_add(LAG_MAX) >= progress.last);
-            *id == self.node.id || near && consensus.answered_since(*id, since)
+            let matched = consensus
+                .progress()
+                .and_then(|it| it.matched.get(id).copied());
+            *id == self.node.id || matched >= Some(probe) && consensus.answered_since(*id, since)
         };
+        if let Some(node) = newcomer
+            && !eventually(&self.node, || follows(&node)).await
+        {
+            let why = format!("node {node} does not store new entries: check its disk");
+            return Err(ApiError::new(Reason::NotReady, why));
+        }
         let following = || voters.iter().filter(|id| follows(id)).count();
         if eventually(&self.node, || following() * 2 > voters.len()).await {
             return Ok(());
@@ -312,7 +325,7 @@ impl Api {
         let (following, all) = (following(), voters.len());
         let why = format!(
             "only {following} of the {all} nodes that would vote follow the log: the cluster would \
-             lose its quorum"
+             lose its quorum. `epochctl status` names the others"
         );
         Err(ApiError::new(Reason::NotReady, why))
     }

@@ -39,6 +39,7 @@ mod lockout;
 mod login;
 mod losses;
 mod members;
+mod notified;
 mod openapi;
 mod page;
 mod parse;
@@ -144,11 +145,42 @@ impl Api {
             connection.share.count_command();
         }
         self.node.commands.fetch_add(1, Ordering::Relaxed);
-        let proposing = self.node.proposer.propose(command, urgency);
-        match self.step("commit", proposing).await? {
+        let outcome = match command {
+            Command::RemoveToken(_)
+            | Command::PutIdentityRule(_)
+            | Command::RemoveIdentityRule(_)
+            | Command::GrantPermission(_)
+            | Command::RevokePermission(_) => Box::pin(self.change_access(command)).await?,
+            _ => {
+                let passing = match self.credential.token_hash() {
+                    Some(_) => Some(self.node.access_gate.pass().await),
+                    None => None,
+                };
+                self.check_token_still_valid()?;
+                let proposing = self.node.proposer.propose(command, urgency);
+                drop(passing);
+                self.step("commit", proposing).await?
+            }
+        };
+        match outcome {
             Outcome::Refused(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),
         }
+    }
+
+    /// Proposes a command that may end another caller's access. It has a task of its own, so that the gate
+    /// stays closed if the operator hangs up.
+    async fn change_access(&self, command: Command) -> Result<Outcome> {
+        let api = self.clone();
+        let changing = tokio::spawn(async move {
+            let _closed = api.node.access_gate.close().await;
+            api.check_token_still_valid()?;
+            let outcome = api.node.proposer.propose(command, Urgency::Now).await;
+            api.node.wake_waiting_calls();
+            Ok(outcome?)
+        });
+        let changed = async { changing.await.unwrap_or_else(|_| Err(ApiError::stopping())) };
+        self.step("commit", changed).await
     }
 
     /// Proposes an operator's command, and returns whether it changed anything.

@@ -144,7 +144,8 @@ impl Api {
         self.reserve_large_reply().await?;
         forward_unless_leader!(self, request);
         self.admit(rpcs::LIST_PERMISSIONS, AccessTarget::Nothing)?;
-        self.node.reads.confirm().await?;
+        self.confirm_read(rpcs::LIST_PERMISSIONS, AccessTarget::Nothing)
+            .await?;
         let state = self.node.state.read();
         let mut principals = state.principals(after.as_ref(), limit + 1);
         let more = principals.len() > limit;

@@ -97,7 +97,8 @@ impl Api {
         let scope = parse::scope(&request.scope)?;
         forward_unless_leader!(self, request);
         self.admit(rpcs::GET_RECORD, AccessTarget::Scope(&scope))?;
-        self.node.reads.confirm().await?;
+        self.confirm_read(rpcs::GET_RECORD, AccessTarget::Scope(&scope))
+            .await?;
         let state = self.node.state.read();
         let record = state.record(&scope);
         let found = record.and_then(|record| Some((record, record.value.as_ref()?)));

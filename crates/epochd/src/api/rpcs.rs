@@ -11,6 +11,7 @@ use axum::routing::{delete, get, post, put};
 use epoch_machine::Verb::{Acquire, Operate, Read, Revoke};
 use epoch_proto::batch;
 use epoch_proto::v1::*;
+use futures::TryFutureExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::codegen::BoxFuture;
@@ -126,7 +127,8 @@ macro_rules! rpcs {
 
             fn handle(self, api: &Api) -> impl Future<Output = Result<$reply>> + Send {
                 let series = latency::series($rpc, &self);
-                api.timed(series, api.traced($rpc, Api::$handler(api, self)))
+                let handling = api.timed(series, api.traced($rpc, Api::$handler(api, self)));
+                handling.or_else(move |error| async move { Err(Box::pin(api.confirm_denial(error)).await) })
             }
 
             async fn send(request: Request<Self>, to: Channel) -> tonic::Result<Response<$reply>> {

@@ -1,5 +1,7 @@
 //! Sessions: opening, closing and reading them.
 
+use std::time::Duration;
+
 use epoch_core::{Holder, OpenId, Thumbprint};
 use epoch_machine::commands::{Close, Open};
 use epoch_machine::{CommandError, Outcome, Page, SessionItem, SessionKey, SessionState, Ttl};
@@ -11,6 +13,9 @@ use super::keepalives::renew;
 use super::parse::InField as _;
 use super::{Api, ApiError, Result, page, parse, position, rpcs, unexpected};
 use crate::clock;
+
+/// How often a Close looks whether its session has been swept.
+const SWEPT_POLL: Duration = Duration::from_millis(20);
 
 impl Api {
     pub(super) async fn open(&self, mut request: v1::OpenRequest) -> Result<v1::Session> {
@@ -83,10 +88,16 @@ impl Api {
             return Ok(v1::CloseResponse { closed: false });
         }
         let stalled = self.node.has_stalled((&session).into());
-        match self.propose(Close { session, stalled }).await? {
-            Outcome::Closed { closed, .. } => Ok(v1::CloseResponse { closed }),
-            other => Err(unexpected(&other)),
+        let closed = match self.propose(Close { session, stalled }).await? {
+            Outcome::Closed { closed, .. } => closed,
+            other => return Err(unexpected(&other)),
+        };
+        // The reply says that its scopes are free, and a large session takes many log entries.
+        while self.node.state.read().is_ending(&session) {
+            self.node.serving().ok_or_else(ApiError::not_leader)?;
+            tokio::time::sleep(SWEPT_POLL).await;
         }
+        Ok(v1::CloseResponse { closed })
     }
 
     pub(super) async fn get_session(
@@ -99,8 +110,9 @@ impl Api {
         self.reserve_large_reply().await?;
         forward_unless_leader!(self, request);
         self.admit_in(&id, rpcs::GET_SESSION, AccessTarget::Nothing)?;
-        self.node.reads.confirm().await?;
-        let _turn = self.node.scans.acquire().await;
+        let _turn = self
+            .confirm_scan(rpcs::GET_SESSION, AccessTarget::Nothing)
+            .await?;
         let state = self.node.state.read();
         let session = state.session(&id).ok_or(CommandError::SessionExpired)?;
         let items = state
@@ -152,8 +164,9 @@ impl Api {
         self.reserve_large_reply().await?;
         forward_unless_leader!(self, request);
         let principal = self.admit(rpcs::LIST_SESSIONS, AccessTarget::Nothing)?;
-        self.node.reads.confirm().await?;
-        let _turn = self.node.scans.acquire().await;
+        let _turn = self
+            .confirm_scan(rpcs::LIST_SESSIONS, AccessTarget::Nothing)
+            .await?;
         let state = self.node.state.read();
         // Only an operator sees other principals' sessions.
         let owner = principal.filter(|who| !state.may_operate(Some(who)));

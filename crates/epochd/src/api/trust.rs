@@ -35,11 +35,8 @@ impl Api {
 
     /// Any node answers.
     pub(super) async fn keys(&self, request: v1::KeysRequest) -> Result<v1::KeysResponse> {
-        self.admit_locally(rpcs::KEYS, AccessTarget::Nothing)
+        self.admit_current(rpcs::KEYS, AccessTarget::Nothing, !request.current)
             .await?;
-        if request.current {
-            self.catch_up_for(rpcs::KEYS, AccessTarget::Nothing).await?;
-        }
         let state = self.node.state.read();
         let current = state.bundle().ok_or_else(no_bundle)?;
         let keys = state

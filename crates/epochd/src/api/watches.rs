@@ -46,16 +46,17 @@ impl Api {
     ) -> Result<impl Stream<Item = Result<v1::WatchResponse>> + Send + use<>> {
         let filter = filter(&request.scope, &request.prefix)?;
         let after = parse::optional("after", request.after.as_deref())?;
-        let caller = self.admit_locally(rpcs::WATCH, target(&filter)).await?;
+        // On a lagging node, "now" would lie before writes that the caller has seen. A watch that resumes needs
+        // no current state, unless this one would deny it.
+        let is_stale = after.is_some() && self.is_permitted(rpcs::WATCH, target(&filter));
+        let caller = self
+            .admit_current(rpcs::WATCH, target(&filter), is_stale)
+            .await?;
         self.node.leader()?;
-        let Some(permit) = self.node.watch_quota.try_acquire(caller.as_ref()) else {
+        let Some(permit) = self.node.quotas.watches.try_acquire(caller.as_ref()) else {
             let why = "this node is at its limit of watches, or this principal has half of them";
             return Err(ApiError::new(Reason::WatchLimit, why));
         };
-        if after.is_none() {
-            // On a lagging node, "now" would lie before writes that the caller has seen.
-            self.catch_up_for(rpcs::WATCH, target(&filter)).await?;
-        }
         let call = WatchCall {
             api: self.clone(),
             reader: self.node.watches.watch(filter, after),
@@ -118,6 +119,7 @@ impl WatchCall {
                 () = &mut self.progress => self.is_due = true,
                 () = self.reader.changed() => {}
             }
+            self.reader.take_turn().await;
             let batch = self.reader.read();
             let batch = batch.map_err(|gone| ApiError::new(Reason::WatchCompacted, gone))?;
             // The permission may have been revoked meanwhile, or the token may have expired.

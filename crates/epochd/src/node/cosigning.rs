@@ -185,13 +185,10 @@ fn is_granted(state: &State, claims: &Claims) -> bool {
     let (Some(named), Some(grant)) = (claims.grant(), state.held(claims.scope())) else {
         return false;
     };
-    let holder_key = state
-        .session(&grant.session)
-        .and_then(|session| session.holder_key);
     claims.incarnation() == state.incarnation()
         && claims.epoch() == grant.epoch
         && claims.position() == grant.position
         && named.holder == grant.holder
         && named.hash == GrantHash::of(&grant.session, grant.request_id)
-        && claims.confirmation() == holder_key.map(Thumbprint::from_bytes)
+        && claims.confirmation() == grant.holder_key.map(Thumbprint::from_bytes)
 }

@@ -4,11 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Keys that one tick returns at most, so that they fit into one batch.
+use super::pieces::discard;
+
+/// Keys whose ends are being proposed at most. They fit into one batch.
 pub(crate) const DUE_MAX: usize = 1_024;
 
 #[derive(Debug, Clone, Copy)]
 struct KeyDeadline {
+    /// Without the pauses.
     at: Duration,
     /// Its end has been proposed, and cannot be withdrawn.
     ending: bool,
@@ -20,6 +23,10 @@ pub(crate) struct Deadlines<K> {
     /// Ordered by time, without those that are ending.
     due: BTreeSet<(Duration, K)>,
     last_tick: Duration,
+    /// All pauses since the beginning. They are added to every deadline.
+    paused: Duration,
+    /// How many keys were returned by a tick, and are not settled yet.
+    unsettled: usize,
 }
 
 impl<K> Default for Deadlines<K> {
@@ -28,32 +35,45 @@ impl<K> Default for Deadlines<K> {
             all: BTreeMap::new(),
             due: BTreeSet::new(),
             last_tick: Duration::ZERO,
+            paused: Duration::ZERO,
+            unsettled: 0,
         }
     }
 }
 
-impl<K: Ord + Clone> Deadlines<K> {
+impl<K: Ord + Clone + Send + 'static> Deadlines<K> {
     /// Clears all deadlines, and counts pauses from `now`.
     pub(crate) fn begin(&mut self, now: Duration) {
-        *self = Self {
-            last_tick: now,
-            ..Self::default()
-        };
+        let rows = self.all.len();
+        discard(std::mem::take(self), rows);
+        self.last_tick = now;
     }
 
     /// The key's deadline, and whether it is ending.
     pub(crate) fn get(&self, key: &K) -> Option<(Duration, bool)> {
         let deadline = self.all.get(key)?;
-        Some((deadline.at, deadline.ending))
+        Some((deadline.at + self.paused, deadline.ending))
     }
 
     /// Sets the key's deadline, replacing any earlier one.
     pub(crate) fn set(&mut self, key: K, at: Duration) {
-        let ending = false;
+        let (at, ending) = (at.saturating_sub(self.paused), false);
         if let Some(old) = self.all.insert(key.clone(), KeyDeadline { at, ending }) {
             self.due.remove(&(old.at, key.clone()));
         }
         self.due.insert((at, key));
+    }
+
+    /// Sets a deadline as it was at the beginning, so that all pauses since are added to it. One that is
+    /// later, or ending, stays.
+    pub(crate) fn load(&mut self, key: K, at: Duration) {
+        let at = at + self.paused;
+        if self
+            .get(&key)
+            .is_none_or(|(known, ending)| known < at && !ending)
+        {
+            self.set(key, at);
+        }
     }
 
     /// The keys from `first` on, in order.
@@ -76,14 +96,12 @@ impl<K: Ord + Clone> Deadlines<K> {
         let gap = now.saturating_sub(self.last_tick);
         self.last_tick = now;
         let paused = (gap > gap_max).then_some(gap);
-        if let Some(gap) = paused {
-            self.extend(gap);
-        }
+        self.paused += paused.unwrap_or_default();
         let mut due = Vec::new();
-        while due.len() < DUE_MAX
+        while self.unsettled + due.len() < DUE_MAX
             && let Some((at, key)) = self.due.pop_first()
         {
-            if at > now {
+            if at + self.paused > now {
                 self.due.insert((at, key));
                 break;
             }
@@ -92,6 +110,7 @@ impl<K: Ord + Clone> Deadlines<K> {
             }
             due.push(key);
         }
+        self.unsettled += due.len();
         (due, paused)
     }
 
@@ -99,6 +118,7 @@ impl<K: Ord + Clone> Deadlines<K> {
     /// unless they have a new deadline by now. If not, they are due again at once, and stay marked
     /// as ending, because the proposal may still take effect.
     pub(crate) fn settle(&mut self, keys: &[K], took_effect: bool) {
+        self.unsettled = self.unsettled.saturating_sub(keys.len());
         for key in keys {
             match self.all.get(key) {
                 Some(deadline) if !took_effect => drop(self.due.insert((deadline.at, key.clone()))),
@@ -106,14 +126,6 @@ impl<K: Ord + Clone> Deadlines<K> {
                 Some(_) | None => {}
             }
         }
-    }
-
-    fn extend(&mut self, gap: Duration) {
-        for deadline in self.all.values_mut() {
-            deadline.at += gap;
-        }
-        let due = std::mem::take(&mut self.due);
-        self.due = due.into_iter().map(|(at, key)| (at + gap, key)).collect();
     }
 }
 
@@ -141,6 +153,31 @@ mod tests {
         assert_eq!(deadlines.tick(ms(500), GAP_MAX).0, [""; 0]);
         deadlines.settle(&["early"], false);
         assert_eq!(deadlines.tick(ms(600), GAP_MAX).0, ["early"]);
+    }
+
+    #[test]
+    fn no_more_keys_are_due_while_a_full_batch_is_unsettled() {
+        let mut deadlines = Deadlines::default();
+        (0..=DUE_MAX).for_each(|key| deadlines.set(key, ms(0)));
+        let (first, _) = deadlines.tick(ms(0), ms(1));
+        assert_eq!(
+            (first.len(), deadlines.tick(ms(0), ms(1)).0.len()),
+            (DUE_MAX, 0)
+        );
+        deadlines.settle(&first, true);
+        assert_eq!(deadlines.tick(ms(0), ms(1)).0, [DUE_MAX]);
+    }
+
+    #[test]
+    fn a_deadline_that_is_loaded_late_gets_the_pauses_and_shortens_none() {
+        let mut deadlines = Deadlines::default();
+        deadlines.tick(ms(500), ms(1));
+        deadlines.set("renewed", ms(900));
+        for key in ["renewed", "loaded"] {
+            deadlines.load(key, ms(100));
+        }
+        let found = ["renewed", "loaded"].map(|key| deadlines.get(&key).unwrap().0);
+        assert_eq!(found, [ms(900), ms(600)]);
     }
 
     #[test]

@@ -16,9 +16,9 @@ use crate::watch::Watches;
 
 #[derive(Debug)]
 pub(super) struct NodeHost {
-    /// Events with their log index. Unbounded, because the timer task always drains it, also on a
+    /// Events with their log index, or `None` after a snapshot. Unbounded, because the timer task always drains it, also on a
     /// follower.
-    pub(super) timers: mpsc::UnboundedSender<(u64, StateEvent)>,
+    pub(super) timers: mpsc::UnboundedSender<(u64, Option<StateEvent>)>,
     pub(super) watches: Watches,
     pub(super) history: Arc<NodeHistory>,
     pub(super) notices: Notices,
@@ -54,7 +54,7 @@ impl Host for NodeHost {
                 StateEvent::Grant(grant) => grants.push(grant),
                 StateEvent::Logged(blocks) => self.history.append(blocks),
                 // The timer task is gone only when the node stops.
-                other => drop(self.timers.send((index, other))),
+                other => drop(self.timers.send((index, Some(other)))),
             }
         }
         self.watches.publish(index, grants);
@@ -65,6 +65,7 @@ impl Host for NodeHost {
         self.history.append(vec![Block::new(edge)]);
         self.watches.skip_to(index);
         self.notices.end_all();
+        drop(self.timers.send((index, None)));
     }
 
     fn saving(&self) {

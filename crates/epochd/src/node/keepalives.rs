@@ -7,9 +7,9 @@ use epoch_machine::Leadership;
 use tokio::sync::{mpsc, watch};
 
 use super::Node;
-use super::leadership_checks::{CheckError, CheckSender, LeadershipChecks, QUEUE_MAX, check};
+use super::leadership_checks::{CheckError, CheckSender, LeadershipChecks, check};
 use super::note_sequence::SentNotes;
-use super::renewal_service;
+use super::renewal_notes;
 use super::renewals::{RenewalTimes, SILENCE_MAX};
 use crate::clock;
 use crate::pacer::Pacer;
@@ -18,6 +18,8 @@ use crate::pacer::Pacer;
 const INTERVAL: Duration = Duration::from_millis(20);
 /// This many cost more than their check, so waiting for more would save little.
 const FULL_BATCH: usize = 512;
+/// A note takes no more callers once it has this many renewals.
+const NOTE_MAX: usize = 16_384;
 /// Without keepalives the leader sends an empty note this often: well within [`SILENCE_MAX`].
 const IDLE: Duration = Duration::from_millis(200);
 const _: () = assert!(2 * IDLE.as_millis() <= SILENCE_MAX.as_millis());
@@ -42,10 +44,17 @@ pub(super) async fn run(
     loop {
         tokio::select! {
             biased;
-            _ = queue.recv_many(&mut asked, QUEUE_MAX) => {}
+            _ = queue.recv_many(&mut asked, 1) => {}
             // A new leader sends its first note at once, because it may not last.
             _ = serving.changed() => {}
             () = clock::next_tick(IDLE) => {}
+        }
+        let mut count: usize = asked.iter().map(|(renewed, _)| renewed.len()).sum();
+        while count < NOTE_MAX
+            && let Ok(next) = queue.try_recv()
+        {
+            count += next.0.len().max(1);
+            asked.push(next);
         }
         let (renewed, callers): (Vec<_>, Vec<_>) = asked.drain(..).unzip();
         let renewed = renewed.concat();
@@ -75,7 +84,12 @@ async fn confirm(
     is_asked: bool,
 ) -> Result<Leadership, CheckError> {
     let leadership = (*serving.borrow()).ok_or(CheckError::NotLeader)?;
-    let noting = renewal_service::note(node, leadership, sent, renewed);
+    let noting = async {
+        let begun = clock::boot();
+        let is_noted = renewal_notes::note(node, leadership, sent, renewed).await;
+        node.consensus.on_renewals(leadership, begun, is_noted);
+        is_noted
+    };
     let checking = async {
         match is_asked {
             true => check(&node.consensus, serving).await,

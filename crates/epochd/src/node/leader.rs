@@ -3,15 +3,15 @@
 //! A leadership serves only once an empty batch of its own is applied and the state has a trust
 //! bundle. Leaderships are compared by the whole leader id, never by role or term alone.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_consensus::plant;
-use epoch_machine::{Leadership, Outcome, SessionKey};
+use epoch_machine::{Leadership, Outcome};
 
-use super::renewals::NoteSource;
-use super::{Node, renewal_service};
+use super::Node;
+use super::recall::{Recall, Recalled};
+use super::takeover::Takeover;
 use crate::{clock, fatal};
 
 /// A leader that cannot serve yet steps down once no voter has made progress for this long, plus
@@ -79,7 +79,7 @@ fn stop_serving(node: &Node) {
 
 /// Prepares a new leadership and starts serving, or steps down.
 async fn start_serving(node: Arc<Node>, leadership: Leadership) {
-    let recall = renewal_service::Recall::begin(&node, leadership);
+    let recall = Recall::begin(&node, leadership);
     tokio::select! {
         () = establish(&node, leadership) => {}
         () = wait_for_standstill(&node) => {
@@ -99,37 +99,24 @@ async fn start_serving(node: Arc<Node>, leadership: Leadership) {
     if !still_leads(&node, leadership) {
         return;
     }
-    let known = plant!(ForgetfulLeader, recall.finish(&node).await => BTreeMap::new());
-    serve(&node, leadership, &known);
-    finish_change(&node, leadership).await;
+    let recalled = plant!(ForgetfulLeader, recall.finish(&node).await => None);
+    if let Some(takeover) = serve(&node, leadership, recalled) {
+        tokio::join!(takeover.finish(&node), finish_change(&node, leadership));
+    }
 }
 
-/// Starts the timers and serves, unless the leadership has ended. `known` has the sessions' last
-/// renewals.
-fn serve(node: &Node, leadership: Leadership, known: &BTreeMap<SessionKey, Duration>) {
+/// Starts the timers and serves, unless the leadership has ended.
+fn serve(node: &Node, leadership: Leadership, recalled: Option<Recalled>) -> Option<Takeover> {
     // `stop_serving` takes this lock too, so it cannot come between the check and the start.
     let mut renewals = node.renewals();
     if !still_leads(node, leadership) {
-        return;
+        return None;
     }
-    let source = NoteSource {
-        leadership,
-        membership: node.consensus.view_now().membership,
-    };
-    {
-        let state = node.state.read();
-        let now = clock::boot();
-        let sessions = || state.sessions();
-        let renewed = sessions().map(|(key, _)| (key, known.get(&key).copied().unwrap_or(now)));
-        renewals.lead(source, renewed.collect());
-        let leases = sessions().map(|(key, session)| (key, session.ttl, known.get(&key).copied()));
-        node.leases().begin(leadership, now, leases);
-        node.queues().begin(state.index(), now, state.waits());
-        node.delays().begin(now, state.delays());
-    }
+    let takeover = Takeover::begin(node, &mut renewals, leadership, recalled);
     node.serving.send_replace(Some(leadership));
     node.metrics.is_leader.set(1.0);
     tracing::info!(node = node.id, term = leadership.term, "serving");
+    Some(takeover)
 }
 
 /// Completes a change of voters that the previous leader left half done. Until then, majorities of

@@ -5,7 +5,7 @@ use epoch_machine::Leadership;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Waiting callers at most.
-pub(super) const QUEUE_MAX: usize = 65_536;
+const QUEUE_MAX: usize = 65_536;
 
 /// Why leadership was not confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

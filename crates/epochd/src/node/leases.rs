@@ -8,6 +8,7 @@ use epoch_consensus::plant;
 use epoch_machine::{Leadership, SessionKey, StateEvent, Ttl};
 
 use super::deadlines::Deadlines;
+use super::pieces::discard;
 
 /// Added to the full TTL that a new leader gives each session.
 pub(crate) const NEW_LEADER_GRACE: Duration = Duration::from_secs(1);
@@ -47,38 +48,39 @@ struct ProgressMark {
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     leadership: Option<Leadership>,
+    begun: Duration,
     deadlines: Deadlines<SessionKey>,
     /// For sessions with a stall limit that were renewed under this leadership.
     progress: BTreeMap<SessionKey, ProgressMark>,
 }
 
 impl Leases {
-    /// Starts a leadership at `now`, with each session's last renewal if that is known.
-    ///
-    /// A session gets its full TTL plus a second, so that its holder can find this leader. But
-    /// frequent elections must not keep a dead holder's session alive, so it ends at most one and a
-    /// half TTLs after its last renewal. Both bounds honour every acknowledged keepalive.
-    pub(crate) fn begin(
-        &mut self,
-        leadership: Leadership,
-        now: Duration,
-        sessions: impl Iterator<Item = (SessionKey, Ttl, Option<Duration>)>,
-    ) {
+    /// Starts a leadership at `now`. Its sessions follow by [`Self::load`].
+    pub(crate) fn begin(&mut self, leadership: Leadership, now: Duration) {
         self.end();
-        self.leadership = Some(leadership);
+        (self.leadership, self.begun) = (Some(leadership), now);
         plant!(WokenLeaderExpires, self.deadlines.begin(now) => ());
-        for (session, ttl, renewed) in sessions {
-            let ttl = ttl_of(ttl);
-            let full = plant!(HastyLeader, now + ttl + NEW_LEADER_GRACE => now + ttl / 2);
-            let deadline = renewed.map_or(full, |renewed| full.min(renewed + ttl + ttl / 2));
-            plant!(WokenLeaderExpires => if self.deadlines.get(&session).is_some() { continue });
-            self.deadlines.set(session, deadline);
-        }
+    }
+
+    /// Adds a session from before this leadership, with its last renewal if that is known.
+    ///
+    /// It gets its full TTL plus a second, so that its holder can find this leader. But frequent elections
+    /// must not keep a dead holder's session alive, so it ends at most one and a half TTLs after its last
+    /// renewal. Both bounds honour every acknowledged keepalive.
+    pub(crate) fn load(&mut self, session: SessionKey, ttl: Ttl, renewed: Option<Duration>) {
+        let (begun, ttl) = (self.begun, ttl_of(ttl));
+        let full = plant!(HastyLeader, begun + ttl + NEW_LEADER_GRACE => begun + ttl / 2);
+        let deadline = renewed.map_or(full, |renewed| full.min(renewed + ttl + ttl / 2));
+        plant!(WokenLeaderExpires => if self.deadlines.get(&session).is_some() { return });
+        self.deadlines.load(session, deadline);
     }
 
     pub(crate) fn end(&mut self) {
         plant!(WokenLeaderExpires => return self.leadership = None);
-        *self = Self::default();
+        self.leadership = None;
+        self.deadlines.begin(Duration::ZERO);
+        let rows = self.progress.len();
+        discard(std::mem::take(&mut self.progress), rows);
     }
 
     /// The time left of a session's lease.
@@ -223,8 +225,9 @@ mod tests {
 
     /// A leader that took over at 10 s, with one session whose TTL is 1 s.
     fn leases(renewed: Option<u64>) -> Leases {
-        let (mut leases, sessions) = (Leases::default(), [(SESSION, ttl(1_000), renewed.map(ms))]);
-        leases.begin(LEADERSHIP, ms(10_000), sessions.into_iter());
+        let mut leases = Leases::default();
+        leases.begin(LEADERSHIP, ms(10_000));
+        leases.load(SESSION, ttl(1_000), renewed.map(ms));
         leases
     }
 
@@ -244,8 +247,8 @@ mod tests {
     fn a_leadership_inherits_no_deadline_from_an_earlier_one() {
         let mut leases = leases(Some(9_200));
         let later = Leadership { term: 5, node: 1 };
-        let sessions = [(SESSION, ttl(1_000), Some(ms(10_000)))];
-        leases.begin(later, ms(10_000), sessions.into_iter());
+        leases.begin(later, ms(10_000));
+        leases.load(SESSION, ttl(1_000), Some(ms(10_000)));
         assert_eq!(expiry(&mut leases), Some(11_500));
     }
 
@@ -272,7 +275,7 @@ mod tests {
             new,
         };
         let mut leases = Leases::default();
-        leases.begin(LEADERSHIP, ms(10_000), std::iter::empty());
+        leases.begin(LEADERSHIP, ms(10_000));
         leases.on_event(&opened(true), ms(10_000));
         leases.on_event(&opened(false), ms(10_500));
         assert_eq!(expiry(&mut leases), Some(11_000));

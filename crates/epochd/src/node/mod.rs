@@ -1,5 +1,6 @@
 //! One node: consensus, and the leader's work on top of it.
 
+mod access_gate;
 mod deadlines;
 mod denials;
 mod foundation;
@@ -12,7 +13,12 @@ mod leadership_checks;
 mod leases;
 mod lock_delays;
 mod note_sequence;
+mod pieces;
+mod recall;
+mod renewal_messages;
+mod renewal_notes;
 mod renewal_service;
+mod takeover;
 
 mod clock_status;
 mod cosigning;
@@ -27,11 +33,12 @@ pub(crate) mod test_values;
 mod timers;
 mod trust;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
-use epoch_consensus::{CommitError, Config, Consensus, PeerStreams, SharedState, Traffic};
+use epoch_consensus::{CommitError, Config, Consensus, PeerStreams, SharedState, Tasks, Traffic};
 use epoch_core::NodeId;
 use epoch_machine::{Batch, Command, ForeignLeadership, Leadership, Outcome, SessionKey};
 use epoch_proto::raft::vouch_service_client::VouchServiceClient;
@@ -55,6 +62,7 @@ use crate::settings::Settings;
 use crate::traces::Traces;
 use crate::watch::Watches;
 
+use access_gate::AccessGate;
 pub(crate) use denials::Denials;
 pub(crate) use foundation::Foundation;
 pub(crate) use history::HistoryServer;
@@ -78,7 +86,11 @@ pub(crate) use status::role;
 pub(crate) const WATCHES_MAX: usize = 10_000;
 /// Streams of batched calls on one node at most. Further clients make single calls.
 const BATCH_STREAMS_MAX: usize = 1_024;
-/// Backups that one node sends at once, at most. Each holds a file and a thread.
+/// Two for each connection that a node can have.
+const KEEPALIVE_STREAMS_MAX: usize = 32_768;
+/// Keepalive streams whose callers have no permission.
+const STRANGERS_STREAMS_MAX: usize = 1_024;
+/// Backups that one node sends at once, at most. Each holds a file.
 pub(crate) const BACKUPS_MAX: usize = 16;
 
 /// Everything that the services of one node share.
@@ -96,6 +108,7 @@ pub(crate) struct Node {
     pub(crate) metrics: Metrics,
     pub(crate) traces: Traces,
     pub(crate) proposer: Proposer,
+    pub(crate) access_gate: AccessGate,
     /// How many commands callers have proposed here.
     pub(crate) commands: AtomicU64,
     /// Leadership checks for reads.
@@ -106,15 +119,17 @@ pub(crate) struct Node {
     pub(crate) history: Arc<NodeHistory>,
     /// Notifies keepalive streams of lost grants.
     pub(crate) notices: Notices,
-    pub(crate) watch_quota: Quota,
-    pub(crate) batch_quota: Quota,
-    pub(crate) backup_quota: Quota,
+    pub(crate) quotas: Quotas,
     /// Serializes reads of many rows, so that they cannot starve heartbeats.
     pub(crate) scans: Semaphore,
     leases: Mutex<Leases>,
     /// If both are needed, lock this before the state.
     renewals: Mutex<RenewalTable>,
     notes: PeerStreams<NoteRequest, NoteResponse>,
+    /// The peers that are being sent the renewals of all sessions, or the lock delays.
+    filling: Mutex<BTreeSet<NodeId>>,
+    /// Held while ended sessions are being swept.
+    sweeping: Arc<tokio::sync::Mutex<()>>,
     queues: Mutex<Queues>,
     delays: Mutex<LockDelays>,
     /// Held during a membership change: one at a time.
@@ -126,6 +141,28 @@ pub(crate) struct Node {
     /// Cancelled when the node stops.
     pub(crate) stopping: CancellationToken,
     _lock: FolderLock,
+}
+
+/// How many long calls of each kind a node serves at once.
+#[derive(Debug)]
+pub(crate) struct Quotas {
+    pub(crate) watches: Quota,
+    pub(crate) batch_streams: Quota,
+    pub(crate) keepalive_streams: Quota,
+    pub(crate) strangers_streams: Quota,
+    pub(crate) backups: Quota,
+}
+
+impl Quotas {
+    fn new() -> Self {
+        Self {
+            watches: Quota::new(WATCHES_MAX),
+            batch_streams: Quota::new(BATCH_STREAMS_MAX),
+            keepalive_streams: Quota::new(KEEPALIVE_STREAMS_MAX),
+            strangers_streams: Quota::new(STRANGERS_STREAMS_MAX),
+            backups: Quota::new(BACKUPS_MAX),
+        }
+    }
 }
 
 impl Node {
@@ -184,19 +221,20 @@ impl Node {
             metrics,
             traces,
             proposer,
+            access_gate: AccessGate::default(),
             commands: AtomicU64::new(0),
             reads,
             keepalives,
             watches,
             history,
             notices,
-            watch_quota: Quota::new(WATCHES_MAX),
-            batch_quota: Quota::new(BATCH_STREAMS_MAX),
-            backup_quota: Quota::new(BACKUPS_MAX),
+            quotas: Quotas::new(),
             scans: Semaphore::new(1),
             leases: Mutex::default(),
             renewals: Mutex::new(RenewalTable::new(begun)),
             notes: PeerStreams::default(),
+            filling: Mutex::default(),
+            sweeping: Arc::default(),
             queues: Mutex::default(),
             delays: Mutex::default(),
             members: tokio::sync::Mutex::default(),
@@ -206,24 +244,31 @@ impl Node {
             _lock: lock,
         });
         let (consensus, metrics) = (|| node.consensus.clone(), node.metrics.clone());
-        let proposing = proposer::run(consensus(), is_serving.clone(), proposals, metrics.clone());
+        let proposing = proposer::run(consensus(), is_serving.clone(), proposals, metrics);
         let checking = leadership_checks::run(consensus(), is_serving.clone(), read_queue);
         let renewing = keepalives::run(Arc::clone(&node), is_serving, keepalive_queue);
         let own_tasks = [
-            ("metrics", metrics.keep_bounded().boxed()),
-            ("leader", leader::run(Arc::clone(&node)).boxed()),
-            ("clock status", clock_status::run(Arc::clone(&node)).boxed()),
-            ("trust", trust::run(Arc::clone(&node)).boxed()),
-            ("history", history::run(Arc::clone(&node)).boxed()),
             ("timers", timers::run(Arc::clone(&node), events).boxed()),
             ("proposer", proposing.boxed()),
             ("read checks", checking.boxed()),
             ("keepalives", renewing.boxed()),
         ];
-        for (name, task) in consensus_tasks.into_iter().chain(own_tasks) {
+        let all_tasks = consensus_tasks.into_iter().chain(node.upkeep());
+        for (name, task) in all_tasks.chain(own_tasks) {
             tasks.spawn(run_until(stop.clone(), name, task));
         }
         Ok(node)
+    }
+
+    /// The tasks that serve no queue.
+    fn upkeep(self: &Arc<Self>) -> Tasks {
+        vec![
+            ("metrics", self.metrics.clone().keep_bounded().boxed()),
+            ("leader", leader::run(Arc::clone(self)).boxed()),
+            ("clock status", clock_status::run(Arc::clone(self)).boxed()),
+            ("trust", trust::run(Arc::clone(self)).boxed()),
+            ("history", history::run(Arc::clone(self)).boxed()),
+        ]
     }
 
     /// Commits a batch of the leader's own, past the proposer's queue. It is void under any other
@@ -240,6 +285,18 @@ impl Node {
             commands,
         };
         self.consensus.write(&batch.encoded()).await
+    }
+
+    /// Commits an empty batch. Returns a log index that no node had on disk before this call.
+    pub(crate) async fn commit_probe(&self) -> Result<u64, ProposeError> {
+        let leadership = self.serving().ok_or(ProposeError::NotLeader)?;
+        match self.commit(leadership, Vec::new()).await {
+            Ok(Ok(_)) => Ok(self.state.read().index()),
+            Ok(Err(ForeignLeadership)) | Err(CommitError::NotLeader) => {
+                Err(ProposeError::NotLeader)
+            }
+            Err(CommitError::Unknown) => Err(ProposeError::Unknown),
+        }
     }
 
     pub(crate) fn write_load(&self) -> WriteLoad {
@@ -289,7 +346,8 @@ impl Node {
     /// Whether a leader after `leadership` serves, and has sent this node the renewals of all
     /// sessions.
     pub(crate) fn is_succeeded(&self, leadership: Leadership) -> bool {
-        self.renewals().leadership() > Some(leadership)
+        let renewals = self.renewals();
+        renewals.leadership() > Some(leadership) && renewals.is_whole()
     }
 
     fn renewals(&self) -> MutexGuard<'_, RenewalTable> {

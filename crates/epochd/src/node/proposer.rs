@@ -19,8 +19,9 @@ use crate::metrics::Metrics;
 
 /// Most queued commands. More are refused at once, rather than after their callers have given up.
 const QUEUE_MAX: usize = 16_384;
-/// Commands in one batch at most: offsets stay small, and applying one batch stays short.
-const BATCH_COMMANDS_MAX: usize = 4_096;
+/// The commands of one batch [weigh](EncodedCommand::weight) at most this: offsets stay small, and applying
+/// one batch stays short.
+const BATCH_WEIGHT_MAX: usize = 4_096;
 
 /// How long commands that are in no hurry wait for one that is.
 const PATIENCE: Duration = Duration::from_millis(1);
@@ -70,13 +71,21 @@ impl Proposer {
         (Self(sender), receiver)
     }
 
-    /// Encodes a command, and waits until it is committed and applied.
-    pub(crate) async fn propose(&self, command: Command, urgency: Urgency) -> ProposeResult {
+    /// Encodes a command, and queues it at once. The result waits until it is committed and applied.
+    pub(crate) fn propose(
+        &self,
+        command: Command,
+        urgency: Urgency,
+    ) -> impl Future<Output = ProposeResult> + use<> {
         let (caller, outcome) = oneshot::channel();
-        match self.0.try_send(((&command).into(), caller, urgency)) {
-            Ok(()) => outcome.await.unwrap_or(Err(ProposeError::Unknown)),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(ProposeError::Overloaded),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(ProposeError::NotLeader),
+        let queued = self.0.try_send(((&command).into(), caller, urgency));
+        let queued = queued.map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
+            mpsc::error::TrySendError::Closed(_) => ProposeError::NotLeader,
+        });
+        async move {
+            queued?;
+            outcome.await.unwrap_or(Err(ProposeError::Unknown))
         }
     }
 }
@@ -107,7 +116,7 @@ pub(super) async fn run(
         left.splice(0..0, voided);
         let within = consensus.least_commit_time() / RETURN_PART;
         if left.is_empty() && within >= *RETURN_WITHIN.start() {
-            let expected = (queue.len() + callers).min(BATCH_COMMANDS_MAX);
+            let expected = (queue.len() + callers).min(BATCH_WEIGHT_MAX);
             let returning = async {
                 while left.len() < expected && queue.recv_many(&mut left, expected).await > 0 {}
             };
@@ -142,9 +151,9 @@ fn gather(
     queue: &mut mpsc::Receiver<QueuedCommand>,
 ) -> Vec<QueuedCommand> {
     let mut room = BATCH_BYTES_MAX - BATCH_HEAD_BYTES_MAX;
-    let mut batch = Vec::new();
+    let (mut batch, mut weight) = (Vec::new(), 0);
     let mut earlier = std::mem::take(left).into_iter();
-    while batch.len() < BATCH_COMMANDS_MAX {
+    while weight < BATCH_WEIGHT_MAX {
         let Some(next) = earlier.next().or_else(|| queue.try_recv().ok()) else {
             break;
         };
@@ -154,6 +163,7 @@ fn gather(
             break;
         }
         room = room.saturating_sub(next.0.size());
+        weight += next.0.weight();
         batch.push(next);
     }
     left.extend(earlier);

@@ -2,6 +2,7 @@
 //! attached to it. The queues themselves are replicated; this is only in the leader's memory.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tokio::sync::Notify;
 
 use super::Node;
 use super::deadlines::Deadlines;
+use super::pieces::{PIECE, discard};
 use crate::clock;
 
 /// How long a wait, or the grant that it led to, is kept for a disconnected caller.
@@ -26,6 +28,13 @@ struct Callers {
     wake: Arc<Notify>,
 }
 
+impl Drop for Callers {
+    /// Any calls that are left have lost their leader.
+    fn drop(&mut self) {
+        self.wake.notify_waiters();
+    }
+}
+
 /// Waits under one leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
@@ -37,33 +46,47 @@ pub(crate) struct Queues {
     /// When each wait or unclaimed grant without an attached call is given up.
     pub(super) abandoned: Deadlines<WaitId>,
     callers: BTreeMap<WaitId, Callers>,
+    /// The log index up to which a session knows all its grants, if it had unclaimed ones.
+    claimed: BTreeMap<SessionKey, u64>,
 }
 
 impl Queues {
-    /// Starts a leadership at `now` with the waits at log index `index`. Every wait's time-out
-    /// starts over, and its caller must reattach to this node.
-    pub(crate) fn begin(
-        &mut self,
-        index: u64,
-        now: Duration,
-        waits: impl Iterator<Item = (SessionKey, RequestId, Wait)>,
-    ) {
+    /// Starts a leadership at `now`, after log index `index`. Its waits follow by [`Self::load`].
+    pub(crate) fn begin(&mut self, index: u64, now: Duration) {
         self.end();
         self.leads = true;
         self.begun_at = index;
         self.deadlines.begin(now);
         self.abandoned.begin(now);
-        for (session, request_id, wait) in waits {
-            self.begun((session, request_id), wait, now);
+    }
+
+    /// Adds a wait, unless it is known. Its time-out starts over, and its caller must reattach to this node.
+    pub(crate) fn load(&mut self, id: WaitId, wait: Wait, now: Duration) {
+        if self.deadlines.get(&id).is_none() {
+            self.begun(id, wait, now);
         }
     }
 
     /// Ends the leadership, and wakes the attached calls so that they look for the next leader.
     pub(crate) fn end(&mut self) {
-        for callers in self.callers.values() {
-            callers.wake.notify_waiters();
-        }
-        *self = Self::default();
+        self.leads = false;
+        self.deadlines.begin(Duration::ZERO);
+        self.abandoned.begin(Duration::ZERO);
+        self.claimed.clear();
+        let rows = self.callers.len();
+        discard(std::mem::take(&mut self.callers), rows);
+    }
+
+    /// Wakes a piece of the attached calls, those after `after`. Returns where to go on.
+    fn wake_after(&self, after: Option<WaitId>) -> Option<WaitId> {
+        let later = self.callers.range((
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ));
+        let piece = later
+            .take(PIECE)
+            .inspect(|(_, callers)| callers.wake.notify_waiters());
+        piece.fold(None, |_, (id, _)| Some(*id))
     }
 
     fn begun(&mut self, id: WaitId, wait: Wait, now: Duration) {
@@ -85,12 +108,10 @@ impl Queues {
                 wait,
                 ..
             } => {
-                let id = (*session, *request_id);
                 // Its call may have attached first and set the deadline.
-                if self.deadlines.get(&id).is_none() {
-                    self.begun(id, *wait, now);
-                }
+                self.load((*session, *request_id), *wait, now);
             }
+            StateEvent::SessionEnded { session, .. } => drop(self.claimed.remove(session)),
             StateEvent::WaitEnded {
                 session,
                 request_id,
@@ -157,16 +178,17 @@ impl Queues {
         !ending
     }
 
-    /// Records that a session knows of all its grants.
-    pub(crate) fn claim_all(&mut self, session: SessionKey) {
-        let first = (session, RequestId::FIRST);
-        let own = self.abandoned.from(&first);
-        let own = own.take_while(|(other, _)| *other == session);
-        // A wait that still has a deadline has not been granted.
-        let granted = own.filter(|id| self.deadlines.get(id).is_none()).copied();
-        for id in granted.collect::<Vec<_>>() {
-            self.claim(&id);
+    /// Records that a session knows of all its grants up to log index `index`.
+    pub(crate) fn claim_all(&mut self, session: SessionKey, index: u64) {
+        let first = self.abandoned.from(&(session, RequestId::FIRST)).next();
+        if first.is_some_and(|(other, _)| *other == session) {
+            self.claimed.insert(session, index);
         }
+    }
+
+    /// Whether [`Self::claim_all`] has covered the grant that was made at log index `index`.
+    pub(super) fn is_claimed(&self, session: SessionKey, index: u64) -> bool {
+        self.claimed.get(&session) >= Some(&index)
     }
 
     /// Returns the waits that timed out, and those that their callers abandoned.
@@ -174,6 +196,20 @@ impl Queues {
         let (over, _) = self.deadlines.tick(now, gap_max);
         let (gone, _) = self.abandoned.tick(now, gap_max);
         (over, gone)
+    }
+}
+
+impl Node {
+    /// Has every waiting call check its credential and its permission again.
+    pub(crate) fn wake_waiting_calls(self: &Arc<Self>) {
+        let node = Arc::clone(self);
+        tokio::spawn(async move {
+            let mut after = None;
+            while let Some(last) = { node.queues().wake_after(after) } {
+                after = Some(last);
+                tokio::task::yield_now().await;
+            }
+        });
     }
 }
 
@@ -250,7 +286,7 @@ mod tests {
 
     fn queues() -> Queues {
         let mut queues = Queues::default();
-        queues.begin(3, s(100), std::iter::empty());
+        queues.begin(3, s(100));
         queues
     }
 
@@ -322,17 +358,16 @@ mod tests {
     }
 
     #[test]
-    fn claiming_all_grants_affects_neither_open_waits_nor_other_sessions() {
-        let waiting = (ID.0, RequestId::new(2).unwrap());
-        let other = (SessionKey { index: 8, ..ID.0 }, RequestId::FIRST);
-        let mut queues = queues();
-        for id in [ID, waiting, other] {
-            let _wake = queues.attach(id, minute(), s(100));
-            queues.detach(id, false, s(100));
-        }
+    fn claiming_all_grants_affects_neither_later_grants_nor_other_sessions() {
+        let other = SessionKey { index: 8, ..ID.0 };
+        let mut queues = disconnected(100);
         queues.on_event(4, &ended(WaitEnd::Granted), s(101));
-        queues.claim_all(ID.0);
-        assert_eq!(queues.tick(s(150), GAP_MAX), (vec![], vec![waiting, other]));
+        queues.claim_all(ID.0, 4);
+        let claimed = [(ID.0, 4), (ID.0, 5), (other, 4)];
+        assert_eq!(
+            claimed.map(|(it, index)| queues.is_claimed(it, index)),
+            [true, false, false]
+        );
     }
 
     #[test]
@@ -363,7 +398,8 @@ mod tests {
     #[test]
     fn a_new_leader_gives_waits_their_whole_time_and_callers_ten_seconds_to_come() {
         let mut queues = queues();
-        queues.begin(3, s(200), [(ID.0, ID.1, minute())].into_iter());
+        queues.begin(3, s(200));
+        queues.load(ID, minute(), s(200));
         assert_eq!(queues.tick(s(209), GAP_MAX), (vec![], vec![]));
         assert_eq!(queues.tick(s(210), GAP_MAX), (vec![], vec![ID]));
         queues.abandoned.settle(&[ID], false);

@@ -28,6 +28,10 @@ pub(crate) enum Unready {
     /// This node cannot forward calls.
     #[error("the leader, node {0}, does not answer this node")]
     Unreachable(NodeId),
+    #[error(
+        "the leader, node {0}, cannot get its writes or renewals to a majority: check its network"
+    )]
+    Stuck(NodeId),
     /// A certificate needs its issue time.
     #[error("the leader does not know the time: no majority of the clocks agrees")]
     TimeUnknown,
@@ -47,7 +51,7 @@ impl Unready {
     pub(crate) fn reason(self) -> Reason {
         match self {
             Self::Quiet | Self::Lost | Self::NoLeader | Self::NoMajority => Reason::NoLeader,
-            Self::Unreachable(_) | Self::NobodySigns => Reason::NoQuorum,
+            Self::Unreachable(_) | Self::Stuck(_) | Self::NobodySigns => Reason::NoQuorum,
             Self::TimeUnknown => Reason::ClockUntrusted,
             Self::TimeAhead => Reason::ClockPoisoned,
         }
@@ -63,11 +67,14 @@ impl Node {
             let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
             match self.consensus.could_lead(leader, answered) {
                 Ok(()) | Err(CannotLead::SlowDisk) => {}
+                Err(CannotLead::Stuck) => return Err(Unready::Stuck(leader)),
                 Err(CannotLead::Clock) => return Err(Unready::TimeUnknown),
                 Err(CannotLead::Silent | CannotLead::Quiet | CannotLead::Lost) => {
                     return Err(Unready::Unreachable(leader));
                 }
             }
+        } else if self.consensus.is_stuck() {
+            return Err(Unready::Stuck(leader));
         } else if time.known.is_none() {
             return Err(Unready::TimeUnknown);
         }

@@ -4,8 +4,12 @@
 //! asks a majority, and so learns of every acknowledged one: a dead holder's session does not start
 //! over with each leader. Notes are kept in memory only, so a restarted node reports when it
 //! started.
+//!
+//! The renewals of many sessions travel in pieces. A node that lacks some of them answers a new leader as if
+//! it had just restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::Duration;
 
 use epoch_core::NodeId;
@@ -13,6 +17,7 @@ use epoch_machine::{Leadership, SessionKey, StateEvent};
 
 use super::Node;
 use super::note_sequence::{CompleteSpan, NoteSequence, ReceivedNotes};
+use super::pieces::{PIECE, discard};
 
 /// A serving leader sends a note at least this often.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
@@ -37,6 +42,17 @@ pub(crate) enum NoteResult {
     Superseded,
 }
 
+/// How far a node has the renewals of all sessions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Filling {
+    /// The number of the note that began the pieces. Those that were read for an earlier process differ in it.
+    pub(crate) begun_by: u64,
+    /// The last session received.
+    pub(crate) after: Option<SessionKey>,
+}
+
+type Renewed = BTreeMap<SessionKey, Duration>;
+
 /// What one node remembers. Times are by its own `CLOCK_BOOTTIME`.
 #[derive(Debug, Clone)]
 pub(crate) struct RenewalTable {
@@ -54,7 +70,11 @@ pub(crate) struct RenewalTable {
     prompt: Option<(Duration, Duration)>,
     received: ReceivedNotes,
     /// Never earlier than the true times.
-    renewed: BTreeMap<SessionKey, Duration>,
+    renewed: Renewed,
+    /// `Some` while it lacks sessions.
+    filling: Option<Filling>,
+    /// What the previous leadership had noted, until the new leader has recalled it.
+    previous: Option<(NoteSource, Renewed)>,
 }
 
 impl RenewalTable {
@@ -68,6 +88,8 @@ impl RenewalTable {
             prompt: None,
             received: ReceivedNotes::default(),
             renewed: BTreeMap::new(),
+            filling: None,
+            previous: None,
         }
     }
 
@@ -95,15 +117,13 @@ impl RenewalTable {
         led.find(|led| !is_own(*led) || Some(*led) <= self.leadership())
     }
 
-    /// This node starts to serve, with the last renewal of every session.
-    pub(crate) fn lead(&mut self, source: NoteSource, renewed: BTreeMap<SessionKey, Duration>) {
-        if self.oldest > Some(source.leadership) {
-            // That leadership has ended already, and must not replace what a later one has noted.
-            return;
+    /// This node starts to serve. The last renewal of every session follows by [`Self::fill_own`].
+    pub(crate) fn lead(&mut self, source: NoteSource) {
+        // A leadership that has ended already must not replace what a later one has noted.
+        if self.oldest <= Some(source.leadership) {
+            self.adopt(source);
+            self.filling = Some(Filling::default());
         }
-        self.oldest = Some(source.leadership);
-        self.source = Some(source);
-        self.renewed = renewed;
     }
 
     /// Notes the leader's own renewals. Returns false if this node no longer leads as `source`.
@@ -142,16 +162,89 @@ impl RenewalTable {
             if !whole {
                 return NoteResult::WantsWhole;
             }
-            self.oldest = Some(source.leadership);
-            self.source = Some(source);
-            self.prompt = None;
-            self.received = ReceivedNotes::default();
-            self.renewed.clear();
+            self.adopt(source);
+        }
+        if whole && self.source == Some(source) {
+            self.complete();
         }
         self.track_source(sent, now);
         self.received.record(sequence, whole, now);
         self.merge(renewed);
         NoteResult::Yes
+    }
+
+    /// The note of this `number` announces that the renewals of all sessions follow in pieces.
+    pub(crate) fn begin_pieces(&mut self, source: NoteSource, number: u64) {
+        if self.oldest <= Some(source.leadership) && self.source < Some(source) {
+            self.adopt(source);
+            self.filling = Some(Filling {
+                begun_by: number,
+                after: None,
+            });
+        }
+    }
+
+    /// Takes the piece that continues at `at`. It reaches up to the session `last`; `None` is the end.
+    pub(crate) fn fill(
+        &mut self,
+        source: NoteSource,
+        at: Filling,
+        renewed: &[(SessionKey, Duration)],
+        last: Option<SessionKey>,
+    ) {
+        if self.oldest > Some(source.leadership)
+            || (self.source, self.filling) != (Some(source), Some(at))
+        {
+            return;
+        }
+        self.merge(renewed);
+        match last {
+            Some(_) => self.filling = Some(Filling { after: last, ..at }),
+            None => self.complete(),
+        }
+    }
+
+    /// The leader's own next piece, from its recall.
+    pub(crate) fn fill_own(
+        &mut self,
+        leadership: Leadership,
+        renewed: &[(SessionKey, Duration)],
+        is_last: bool,
+    ) {
+        if self.leadership() == Some(leadership) {
+            self.merge(renewed);
+            is_last.then(|| self.complete());
+        }
+    }
+
+    pub(crate) fn filling(&self) -> Option<Filling> {
+        self.filling
+    }
+
+    /// Whether it has the renewals of all sessions.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.filling.is_none()
+    }
+
+    /// Starts over with a new source.
+    fn adopt(&mut self, source: NoteSource) {
+        let replaced = self
+            .source
+            .replace(source)
+            .map(|it| (it, std::mem::take(&mut self.renewed)));
+        self.renewed.clear();
+        let needless = match replaced {
+            Some((before, _)) if before.leadership == source.leadership => replaced,
+            _ => std::mem::replace(&mut self.previous, replaced),
+        };
+        free(needless);
+        (self.oldest, self.prompt) = (Some(source.leadership), None);
+        self.received = ReceivedNotes::default();
+    }
+
+    fn complete(&mut self) {
+        self.filling = None;
+        free(self.previous.take());
     }
 
     /// Estimates when the source was last alive. A note may be delayed, for example while this
@@ -194,9 +287,42 @@ impl RenewalTable {
         self.renewed.iter().map(|(key, at)| (*key, *at)).collect()
     }
 
+    /// The next piece of the renewals that `source` has noted, and whether there are more. `None` if this
+    /// node no longer has them.
+    pub(crate) fn page(
+        &self,
+        source: NoteSource,
+        after: Option<SessionKey>,
+    ) -> Option<(RenewalTimes, bool)> {
+        let current = self
+            .source
+            .filter(|_| self.is_whole())
+            .map(|it| (it, &self.renewed));
+        let previous = self.previous.as_ref().map(|(it, renewed)| (*it, renewed));
+        let (_, renewed) = current
+            .into_iter()
+            .chain(previous)
+            .find(|(it, _)| *it == source)?;
+        let mut later = renewed.range((
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ));
+        let page = later
+            .by_ref()
+            .take(PIECE)
+            .map(|(key, at)| (*key, *at))
+            .collect();
+        Some((page, later.next().is_some()))
+    }
+
     /// Answers a new leader on behalf of `node`, this node, and refuses older leaders from now on.
     /// Returns `None` if there is a later leadership.
-    pub(crate) fn recall(&mut self, node: NodeId, leadership: Leadership) -> Option<RecallAnswer> {
+    pub(crate) fn recall(
+        &mut self,
+        node: NodeId,
+        leadership: Leadership,
+        now: Duration,
+    ) -> Option<RecallAnswer> {
         if self.oldest > Some(leadership) {
             return None;
         }
@@ -205,15 +331,25 @@ impl RenewalTable {
             Some(source) if source.node == node => Some(CompleteSpan::ALL),
             _ => self.received.complete(),
         };
+        let source = self.source.filter(|_| self.is_whole());
+        let (renewed, has_more) = source
+            .and_then(|it| self.page(it, None))
+            .unwrap_or_default();
         Some(RecallAnswer {
             node,
-            source: self.source,
-            begun: self.begun,
+            source,
+            begun: if self.is_whole() { self.begun } else { now },
             source_alive: self.source_alive,
-            complete,
-            renewed: self.whole(),
+            complete: complete.filter(|_| self.is_whole()),
+            renewed,
+            has_more,
         })
     }
+}
+
+fn free(table: Option<(NoteSource, Renewed)>) {
+    let rows = table.as_ref().map_or(0, |(_, renewed)| renewed.len());
+    discard(table, rows);
 }
 
 impl Node {
@@ -238,7 +374,9 @@ pub(crate) struct RecallAnswer {
     pub(crate) source_alive: Duration,
     /// Which notes of the source it is sure to have.
     pub(crate) complete: Option<CompleteSpan>,
+    /// One page, in order.
     pub(crate) renewed: RenewalTimes,
+    pub(crate) has_more: bool,
 }
 
 impl RecallAnswer {

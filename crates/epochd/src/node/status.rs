@@ -27,6 +27,7 @@ impl Node {
             tls_certificates: self.tls_certificates(*id),
             round_trip_us: consensus.round_trip_to(*id).map(clock::us),
             flush_us: consensus.usual_flush_of(*id).map(clock::us),
+            cannot_connect: consensus.cannot_connect(*id),
             version: consensus.version_of(*id),
             history_findings: consensus
                 .history_findings(*id)

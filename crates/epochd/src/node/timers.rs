@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use epoch_consensus::clock::next_tick;
 use epoch_consensus::plant;
-use epoch_machine::commands::{EndDelay, EndWait, Expire, Release};
+use epoch_machine::commands::{EndDelay, EndWait, Expire, Release, Sweep};
 use epoch_machine::{Command, Leadership, SessionKey, StateEvent};
 use tokio::sync::mpsc;
 
 use super::Node;
+use super::lock_delays::DelayId;
+use super::pieces::rest;
 use super::queues::WaitId;
 use crate::clock;
 
@@ -22,12 +24,18 @@ const IDLE_TICK: Duration = Duration::from_millis(100);
 const GAP_MAX: Duration = Duration::from_millis(250);
 
 /// Never returns.
-pub(super) async fn run(node: Arc<Node>, mut events: mpsc::UnboundedReceiver<(u64, StateEvent)>) {
+pub(super) async fn run(
+    node: Arc<Node>,
+    mut events: mpsc::UnboundedReceiver<(u64, Option<StateEvent>)>,
+) {
     let mut tick = std::pin::pin!(next_tick(TICK));
     loop {
         tokio::select! {
             biased;
-            Some((index, event)) = events.recv() => on_event(&node, index, &event),
+            Some((index, event)) = events.recv() => match event {
+                Some(event) => on_event(&node, index, &event),
+                None => node.delays().on_skip(),
+            },
             () = &mut tick => {
                 end_due(&node);
                 tick.set(next_tick(if has_timers(&node) { TICK } else { IDLE_TICK }));
@@ -39,7 +47,7 @@ pub(super) async fn run(node: Arc<Node>, mut events: mpsc::UnboundedReceiver<(u6
 fn has_timers(node: &Node) -> bool {
     node.serving().is_some() && {
         let state = node.state.read();
-        state.sessions().next().is_some() || state.delays().next().is_some()
+        state.counts().sessions > 0 || state.delays().next().is_some()
     }
 }
 
@@ -60,7 +68,7 @@ fn end_due(node: &Arc<Node>) {
     let now = clock::boot();
     let sessions = node.leases().tick(now, GAP_MAX);
     let (waits, abandoned) = node.queues().tick(now, GAP_MAX);
-    let scopes = node.delays().tick(now, GAP_MAX);
+    let delays = node.delays().tick(now, GAP_MAX);
     let spawn = |what: DueTimers| {
         if !what.is_empty() {
             tokio::spawn(end(Arc::clone(node), leadership, what));
@@ -69,7 +77,27 @@ fn end_due(node: &Arc<Node>) {
     spawn(DueTimers::Sessions(sessions));
     spawn(DueTimers::Waits(waits));
     spawn(DueTimers::Abandoned(abandoned));
-    spawn(DueTimers::LockDelays(scopes));
+    spawn(DueTimers::LockDelays(delays));
+    if node.state.read().needs_sweep()
+        && let Ok(alone) = Arc::clone(&node.sweeping).try_lock_owned()
+    {
+        let node = Arc::clone(node);
+        tokio::spawn(async move {
+            sweep(&node, leadership).await;
+            drop(alone);
+        });
+    }
+}
+
+/// Ends what ended sessions still own, a log entry at a time.
+async fn sweep(node: &Node, leadership: Leadership) {
+    while node.serving() == Some(leadership) && node.state.read().needs_sweep() {
+        let begun = clock::boot();
+        if node.commit(leadership, vec![Sweep.into()]).await.is_err() {
+            return;
+        }
+        rest(begun).await;
+    }
 }
 
 /// Timers of one kind that have run out.
@@ -81,7 +109,7 @@ enum DueTimers {
     /// Waits that their callers abandoned, granted or not.
     Abandoned(Vec<WaitId>),
     /// Lock delays that are over.
-    LockDelays(Vec<epoch_core::Scope>),
+    LockDelays(Vec<DelayId>),
 }
 
 impl DueTimers {
@@ -89,7 +117,7 @@ impl DueTimers {
         match self {
             Self::Sessions(sessions) => sessions.is_empty(),
             Self::Waits(waits) | Self::Abandoned(waits) => waits.is_empty(),
-            Self::LockDelays(scopes) => scopes.is_empty(),
+            Self::LockDelays(delays) => delays.is_empty(),
         }
     }
 
@@ -115,23 +143,26 @@ impl DueTimers {
             // An unclaimed grant is released.
             Self::Abandoned(waits) => waits
                 .iter()
-                .map(|wait| match node.state.read().granted(wait.0, wait.1) {
-                    Some(grant) => Command::Release(Release {
+                .filter_map(|wait| {
+                    let Some(grant) = node.state.read().granted(wait.0, wait.1) else {
+                        return Some(end_wait(wait));
+                    };
+                    let is_claimed = node.queues().is_claimed(wait.0, grant.position.index);
+                    (!is_claimed).then_some(Command::Release(Release {
                         scope: grant.scope,
                         session: grant.session,
                         epoch: grant.epoch,
                         unclaimed: is_logged,
-                    }),
-                    None => end_wait(wait),
+                    }))
                 })
                 .collect(),
-            Self::LockDelays(scopes) => scopes
-                .iter()
-                .filter_map(|scope| {
-                    let (scope, epoch) = (scope.clone(), node.state.read().delay(scope)?);
-                    Some(Command::EndDelay(EndDelay { scope, epoch }))
-                })
-                .collect(),
+            // The epoch is the timer's own: the scope may be in a later delay by now.
+            Self::LockDelays(delays) => {
+                let delays = delays.iter().cloned();
+                delays
+                    .map(|(scope, epoch)| EndDelay { scope, epoch }.into())
+                    .collect()
+            }
         }
     }
 
@@ -140,7 +171,7 @@ impl DueTimers {
             Self::Sessions(sessions) => node.leases().settle(leadership, sessions, took_effect),
             Self::Waits(waits) => node.queues().deadlines.settle(waits, took_effect),
             Self::Abandoned(waits) => node.queues().abandoned.settle(waits, took_effect),
-            Self::LockDelays(scopes) => node.delays().settle(scopes, took_effect),
+            Self::LockDelays(delays) => node.delays().settle(delays, took_effect),
         }
     }
 }

@@ -5,14 +5,14 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use epoch_consensus::{Addresses, Simulated};
+use epoch_consensus::{Addresses, Inspection, Simulated};
 use epoch_core::{
     BundleKey, ClusterId, FirstTerms, Incarnation, NodeId, RootKey, SigningKey, Verifier,
     VerifyingKey,
 };
 use epoch_machine::Format;
 use epoch_store::recovery::StorePaths;
-use epoch_store::{FileSystem as _, FolderLock, SimFs};
+use epoch_store::{DiskFault, FileSystem as _, FolderLock, Repeat, SimFs};
 use tempfile::TempDir;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -27,12 +27,15 @@ use crate::api::ClientService;
 use crate::clock;
 use crate::connections::{Http2Limits, serve};
 use crate::node::{Foundation, Keys, Node};
-use crate::seed::{FirstTrust, Seed};
+use crate::seed::{FirstOperator, FirstTrust, Seed};
 use crate::settings::{NodeArgs, Storage, TraceArgs, Tuning};
 use crate::tls::PeerName;
+use crate::token::hash_of_token;
 
 pub(super) const INCARNATION: Incarnation = Incarnation(Uuid::from_u128(2));
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(1));
+/// The operator's name, and also its token.
+pub(super) const OPERATOR: &str = "root";
 const FOLDER: &str = "/data";
 /// The wall clock and the boot clock when a run begins.
 pub(super) const FIRST_WALL: Duration = Duration::from_secs(1_800_000_000);
@@ -43,11 +46,12 @@ const STORAGE: Storage = Storage {
     log_segment_bytes: 16 << 10,
 };
 
+/// Only names in the simulated network. Clients send a token in plaintext only to loopback.
 pub(super) fn addresses(node: NodeId) -> Addresses {
     Addresses {
-        client: format!("node-{node}:7600"),
-        peer: format!("node-{node}:7610"),
-        admin: format!("node-{node}:7620"),
+        client: format!("127.0.0.{node}:7600"),
+        peer: format!("127.0.0.{node}:7610"),
+        admin: format!("127.0.0.{node}:7620"),
     }
 }
 
@@ -60,7 +64,7 @@ pub(super) fn root_key() -> RootKey {
 }
 
 /// The seeds of a new cluster.
-pub(super) fn seeds(size: NodeId) -> impl Iterator<Item = Seed> {
+pub(super) fn seeds(size: NodeId, has_operator: bool) -> impl Iterator<Item = Seed> {
     let key = |node| BundleKey {
         node,
         key: signing_key(node).verifying_key().clone(),
@@ -74,7 +78,10 @@ pub(super) fn seeds(size: NodeId) -> impl Iterator<Item = Seed> {
     let bundle = root_key().sign_first(terms, (1..=size).map(key).collect());
     let trust = FirstTrust {
         bundle: bundle.unwrap(),
-        operator: None,
+        operator: has_operator.then(|| FirstOperator {
+            principal: OPERATOR.parse().unwrap(),
+            token: hash_of_token(OPERATOR),
+        }),
     };
     let nodes: BTreeMap<_, _> = (1..=size).map(|node| (node, addresses(node))).collect();
     (1..=size).map(move |node| {
@@ -96,6 +103,11 @@ pub(super) struct NodeMachine {
     keys: TempDir,
     pub(super) disk: SimFs,
     pub(super) flush: Millis,
+    pub(super) disk_hangs: bool,
+    /// Whether this process may have seen its disk fail.
+    pub(super) may_have_failed: bool,
+    /// The node as of its last step.
+    pub(super) seen: Inspection,
     pub(super) stall: Millis,
     pub(super) clock_ahead_ms: i64,
     /// How much faster than real time both clocks run, in parts per million.
@@ -118,6 +130,9 @@ impl NodeMachine {
             keys,
             disk,
             flush,
+            disk_hangs: false,
+            may_have_failed: false,
+            seen: Inspection::default(),
             stall: 0,
             clock_ahead_ms: 0,
             drift_ppm: 0,
@@ -150,6 +165,7 @@ impl NodeMachine {
             boot: FIRST_BOOT + elapsed,
             wall: Duration::from_millis(wall_ms) + elapsed,
             flush: Duration::from_millis(self.flush),
+            disk_hangs: self.disk_hangs,
             stall: Duration::from_millis(self.stall),
             random: self.process_id,
         };
@@ -178,6 +194,20 @@ impl NodeMachine {
     /// Ends the process. `disk` is what the next one finds.
     pub(super) fn crash(&mut self, disk: SimFs) {
         (self.process, self.node, self.disk) = (None, Arc::default(), disk);
+        (self.may_have_failed, self.seen) = Default::default();
+    }
+
+    /// Ends its faults.
+    pub(super) fn heal(&mut self, flush: Millis) {
+        (self.flush, self.disk_hangs, self.stall, self.clock_ahead_ms) = (flush, false, 0, 0);
+        self.disk
+            .fail_at(u64::MAX / 2, DiskFault::Broken, Repeat::Once);
+    }
+
+    /// All disk operations fail, from the one of this number on.
+    pub(super) fn fail_disk(&mut self, fault: DiskFault, first: u64) {
+        self.disk.fail_at(first, fault, Repeat::Forever);
+        self.may_have_failed = true;
     }
 
     /// A copy of the disk, as a snapshot of its volume would be.
@@ -209,9 +239,8 @@ async fn run(foundation: Foundation, network: Network, started: Arc<OnceLock<Arc
     let mut settings = args.settings().unwrap();
     settings.storage = STORAGE;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-    let node = Node::start(foundation, &settings, &tasks, &stop)
-        .await
-        .unwrap();
+    let node = Node::start(foundation, &settings, &tasks, &stop).await;
+    let node = node.unwrap_or_else(|error| crate::fatal::stop(&format!("{error:#}")));
     let own = addresses(node.id);
     let listen = |address| UnboundedReceiverStream::new(network.listen(node.id, address));
 

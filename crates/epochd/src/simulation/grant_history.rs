@@ -1,4 +1,5 @@
-//! Checks a node's history of grants against its state, and against what the workers saw.
+//! Checks a node's history of grants against its state, and against what the library's
+//! workers saw.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +8,7 @@ use epoch_history::{Block, Cause, Entry, Query, Scopes};
 use epoch_lab::LoggedGrant;
 
 use super::history::History;
+use super::workers;
 use crate::node::Node;
 
 /// What a worker knows of one grant.
@@ -76,6 +78,9 @@ pub(super) fn check(node: &Node, seen: &History, may_forget: bool) -> Result<usi
             Entry::Granted { grant, .. } => (grant, None),
             Entry::Ended(ended) => (ended.grant, Some(ended.cause)),
         };
+        if !listed.scope.starts_with(workers::PREFIX) {
+            continue;
+        }
         let is_restored = cause == Some(Cause::Restore);
         let grant = applied.get(&(is_restored, listed.scope.to_string(), listed.epoch));
         let grant = *grant.ok_or_else(|| format!("invents {listed:?}"))?;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use epoch_client::Session;
-use epoch_consensus::StateRead;
+use epoch_consensus::{AppliedEntry, StateRead};
 use epoch_core::{
     Advance, Fence, Holder, Incarnation, NodeId, Scope, SessionHash, Verifier, decide_advance,
 };
@@ -14,12 +14,19 @@ use epoch_lab::{
     AnsweredGrant, KeepaliveAck, LoggedGrant, ObservedExpiry, committed_before_seen, no_early_loss,
     unique_and_rising,
 };
-use epoch_machine::{GrantEventKind, Leadership, SessionKey, StateEvent, StateHash};
+use epoch_machine::{Batch, GrantEventKind, Leadership, SessionKey, StateEvent, StateHash};
 
 use super::Millis;
 use super::cluster::{FIRST_WALL, INCARNATION};
 use super::grant_history::Receipt;
+use super::ledger::Ledger;
+use super::probe::Probes;
+use super::raft_rules::RaftRules;
+use super::workers;
 use crate::clock;
+
+/// More grants than this must not end in one log entry.
+const ENDS_MAX: usize = 1_200;
 
 thread_local! {
     static HISTORY: RefCell<Option<History>> = const { RefCell::new(None) };
@@ -27,6 +34,13 @@ thread_local! {
 
 #[derive(Debug, Default)]
 pub(super) struct History {
+    pub(super) raft: RaftRules,
+    pub(super) ledger: Ledger,
+    pub(super) probes: Probes,
+    /// The operator's last backup.
+    pub(super) backup: Option<Vec<u8>>,
+    /// The rare states that this run has reached.
+    pub(super) reached: BTreeSet<String>,
     /// Acquires that returned a grant. Workers do not know their request ids.
     pub(super) answered: Vec<AnsweredGrant>,
     /// The grants that workers have acquired or adopted.
@@ -51,8 +65,6 @@ pub(super) struct History {
     pub(super) restored: Option<Incarnation>,
     /// How often a node has applied an expiry.
     pub(super) expiries: usize,
-    /// Each node's own leadership, as of its last step.
-    leading: BTreeMap<NodeId, Leadership>,
     /// The node that began to lead last, and whether it has granted since.
     newest_leader: (NodeId, bool),
     /// Whether a node has applied a grant in this step that none had before.
@@ -72,6 +84,9 @@ pub(crate) fn observe(events: &[StateEvent]) {
     HISTORY.with_borrow_mut(|history| {
         if let Some(history) = history {
             events.iter().for_each(|event| history.applied(event));
+            let ends = |it: &&StateEvent| matches!(it, StateEvent::Grant(it) if it.ended.is_some());
+            let ends = events.iter().filter(ends).count();
+            assert!(ends <= ENDS_MAX, "one log entry ends {ends} grants");
         }
     });
 }
@@ -82,8 +97,42 @@ pub(super) fn with<T>(visit: impl FnOnce(&mut History) -> T) -> T {
 }
 
 impl History {
+    pub(super) fn reach(&mut self, state: &str) {
+        self.reached.insert(state.to_owned());
+    }
+
+    /// Checks an entry that `node` has applied. If it is the first, the model runs the entry too.
+    pub(super) fn on_entry(
+        &mut self,
+        node: NodeId,
+        entry: &AppliedEntry,
+        now: Millis,
+    ) -> Result<(), String> {
+        let is_first = self.raft.on_applied(node, entry.id)?;
+        let Some(batch) = entry.batch.as_ref().filter(|_| is_first) else {
+            return Ok(());
+        };
+        let batch = Batch::decode(batch, epoch_store::readable()).unwrap();
+        if batch.leadership != entry.id.leadership {
+            self.reach("a void batch");
+            return Ok(());
+        }
+        if batch.wall_ms.is_none() {
+            self.reach("a batch without the time");
+        }
+        self.ledger.apply(entry.id.index, batch, now)
+    }
+
+    /// A new incarnation begins, from the backup at `index`.
+    pub(super) fn on_restore(&mut self, index: u64, now: Millis) {
+        self.reach("a restore");
+        self.raft = RaftRules::default();
+        self.ledger.restore(index, now);
+    }
+
     fn applied(&mut self, event: &StateEvent) {
         match event {
+            StateEvent::Grant(event) if !event.scope.as_str().starts_with(workers::PREFIX) => {}
             StateEvent::SessionEnded {
                 session,
                 expired: true,
@@ -117,12 +166,10 @@ impl History {
     pub(super) fn check_leader(
         &mut self,
         node: NodeId,
-        leading: Option<Leadership>,
+        [before, leading]: [Option<Leadership>; 2],
         now: Millis,
         has_rollback: bool,
     ) -> Result<(), String> {
-        let before = self.leading.remove(&node);
-        self.leading.extend(leading.map(|it| (node, it)));
         if let Some(begun) = leading.filter(|_| leading != before) {
             self.newest_leader = (node, false);
             // Terms repeat after a rollback of a majority.
@@ -234,6 +281,7 @@ impl History {
     /// Certificates have random ids, and request ids follow the real clock.
     pub(super) fn forget_what_varies(&mut self) {
         self.certificates.clear();
+        self.backup = None;
         self.hashes.clear();
     }
 

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use epoch_consensus::Dialer;
 use epoch_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
+use epoch_consensus::{Attempts, Dialer};
 use epoch_core::NodeId;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead as _, AsyncWrite as _, DuplexStream, ReadBuf, duplex};
@@ -42,6 +42,12 @@ pub(super) struct Links {
     pub(super) cut: BTreeSet<(MachineId, MachineId)>,
     /// Machines without power.
     pub(super) off: BTreeSet<MachineId>,
+    /// Machines that can open no connection, and whether an attempt waits for its time-out.
+    pub(super) cannot_connect: BTreeMap<MachineId, bool>,
+    /// More than this from a node to another in one step stalls the connection.
+    pub(super) write_bytes_max: BTreeMap<MachineId, usize>,
+    /// The machines at which something has arrived.
+    woken: Vec<MachineId>,
     listeners: BTreeMap<String, (MachineId, mpsc::UnboundedSender<Accepted>)>,
     connections: Vec<[ConnectionEnd; 2]>,
 }
@@ -53,6 +59,8 @@ struct ConnectionEnd {
     is_readable: Arc<Readable>,
     /// What this machine has sent, and when it arrives. Empty bytes close the connection.
     in_flight: VecDeque<(Millis, Vec<u8>)>,
+    /// Nothing more arrives from this machine.
+    is_stalled: bool,
 }
 
 struct Readable(AtomicBool);
@@ -72,8 +80,9 @@ impl Network {
         self.now.load(Relaxed)
     }
 
-    /// Sends what the machines have written, and delivers what is due at `now`.
-    pub(super) fn step(&self, now: Millis, random: &mut fastrand::Rng) {
+    /// Sends what the machines have written, and delivers what is due at `now`. Returns the
+    /// receivers.
+    pub(super) fn step(&self, now: Millis, random: &mut fastrand::Rng) -> Vec<MachineId> {
         self.now.store(now, Relaxed);
         let mut links = self.links();
         let mut connections = std::mem::take(&mut links.connections);
@@ -81,6 +90,30 @@ impl Network {
             links.carry(one, other, now, random) && links.carry(other, one, now, random)
         });
         links.connections = connections;
+        std::mem::take(&mut links.woken)
+    }
+
+    /// Resets or stalls one of a node's connections to other nodes.
+    pub(super) fn break_one(&self, node: NodeId, resets: bool, random: &mut fastrand::Rng) {
+        let mut links = self.links();
+        let own = links
+            .connections
+            .iter()
+            .enumerate()
+            .filter(|(_, [one, other])| {
+                one.machine < workers::FIRST && [one.machine, other.machine].contains(&node)
+            });
+        let Some(chosen) = random.choice(Vec::from_iter(own.map(|(number, _)| number))) else {
+            return;
+        };
+        if resets {
+            let ends = links.connections.remove(chosen);
+            links.woken.extend(ends.map(|end| end.machine));
+        } else {
+            links.connections[chosen]
+                .iter_mut()
+                .for_each(|end| end.is_stalled = true);
+        }
     }
 
     /// The port is closed once the receiver is dropped.
@@ -97,6 +130,11 @@ impl Network {
 
     pub(super) async fn connect(self, from: MachineId, to: Uri) -> io::Result<DuplexStream> {
         let address = to.authority().unwrap().as_str();
+        let cannot_connect = self.links().cannot_connect.get(&from).copied();
+        if let Some(is_silent) = cannot_connect {
+            sleep(Duration::from_secs(is_silent.into())).await;
+            return Err(io::ErrorKind::AddrNotAvailable.into());
+        }
         let listener = self.links().listeners.get(address).cloned();
         let (to, accept) = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
         self.round_trip(from, to).await;
@@ -107,12 +145,14 @@ impl Network {
                 stream,
                 is_readable: Arc::new(Readable(AtomicBool::new(true))),
                 in_flight: VecDeque::new(),
+                is_stalled: false,
             };
             (socket, end)
         });
         let accepted = accept.send((far, from));
         accepted.map_err(|_closed| io::ErrorKind::ConnectionRefused)?;
         self.links().connections.push([from_end, to_end]);
+        self.links().woken.push(to);
         Ok(near)
     }
 
@@ -140,25 +180,30 @@ impl Links {
 
     /// Moves bytes in one direction. Returns whether the connection is still open.
     fn carry(
-        &self,
+        &mut self,
         from: &mut ConnectionEnd,
         to: &mut ConnectionEnd,
         now: Millis,
         random: &mut fastrand::Rng,
     ) -> bool {
         // Drawn once, so that the size of a message changes nothing.
-        let mut jitter = None;
+        let (mut jitter, mut written) = (None, 0);
         while from.is_readable.0.load(Relaxed) {
             let Some(bytes) = from.read() else { break };
             // It was written in the last step, so a millisecond has passed already.
             let delay = self.delay(from.machine, to.machine).saturating_sub(1);
             let arrives = now + delay + *jitter.get_or_insert_with(|| random.u64(0..=self.jitter));
+            written += bytes.len();
+            let bytes_max = self.write_bytes_max.get(&from.machine);
+            from.is_stalled |=
+                to.machine < workers::FIRST && bytes_max.is_some_and(|max| written > *max);
             from.in_flight.push_back((arrives, bytes));
         }
         while let Some((arrives, bytes)) = from.in_flight.front() {
-            if *arrives > now || self.is_cut(from.machine, to.machine) {
+            if *arrives > now || from.is_stalled || self.is_cut(from.machine, to.machine) {
                 break;
             }
+            self.woken.push(to.machine);
             if bytes.is_empty() {
                 return false;
             }
@@ -195,15 +240,15 @@ impl std::fmt::Debug for SimDialer {
 }
 
 impl Dialer for SimDialer {
-    fn dial(&self, node: NodeId, endpoint: Endpoint) -> Channel {
+    fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel {
         let (network, me) = (self.0.clone(), self.1);
         endpoint.connect_with_connector_lazy(tower::service_fn(move |uri| {
             let network = network.clone();
-            async move {
+            attempts.clone().run(async move {
                 let stream = timeout(CONNECT_WITHIN, network.clone().connect(me, uri)).await??;
                 timeout(HANDSHAKE_WITHIN, network.round_trip(me, node)).await?;
                 io::Result::Ok(TokioIo::new(stream))
-            }
+            })
         }))
     }
 

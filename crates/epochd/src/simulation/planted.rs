@@ -11,10 +11,9 @@ use super::scenario::FaultKind::{
     TransferLeader,
 };
 use super::scenario::Target::{All, Leader, Node, Worker};
-use super::scenario::{Fault, Pace, Scenario};
+use super::scenario::{Fault, NEVER, Pace, Scenario};
 use super::world::run;
 
-const NEVER: Millis = Millis::MAX;
 const DEPOSED: &str = "grants after its successor";
 const EARLY_LOSS: &str = "P6 no early loss";
 
@@ -82,7 +81,7 @@ bugs! {
         scenario
     };
 
-    applied_before_flush: AppliedBeforeFlush, "differs", scenario(4_000, [
+    applied_before_flush: AppliedBeforeFlush, "Raft is broken", scenario(4_000, [
         Isolate.of(Node(3), 1_900..2_300),
         SlowDisk(5_000).of(Node(1), 2_000..2_300),
         PowerCut.of(Node(1), 2_300..2_400),

@@ -8,7 +8,12 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::Millis;
 
+/// Precedes the reason of a node that stops itself.
+pub(super) const STOPS: &str = "it stops: ";
+
 thread_local! {
+    /// Whether a task has run in the current step.
+    static HAS_RUN: Cell<bool> = const { Cell::new(false) };
     static IS_SIMULATED: Cell<bool> = const { Cell::new(false) };
     /// The first panic of the current step.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
@@ -16,7 +21,7 @@ thread_local! {
 
 /// A simulated node must not exit the test's process.
 pub(crate) fn panic_if_simulated(why: &str) {
-    assert!(!IS_SIMULATED.get(), "{why}");
+    assert!(!IS_SIMULATED.get(), "{STOPS}{why}");
 }
 
 /// Dropping it is a crash: no task runs again.
@@ -25,6 +30,10 @@ pub(super) struct Process {
     /// The time that its runtime has reached.
     reached: Millis,
     pub(super) paused_until: Millis,
+    /// Whether something has arrived for it.
+    pub(super) is_woken: bool,
+    /// How long it is left alone after its last step, unless it is woken.
+    rest: Millis,
 }
 
 impl Process {
@@ -38,6 +47,8 @@ impl Process {
         // Without this, `select!` and `watch` draw at random, and a run does not repeat.
         #[cfg(tokio_unstable)]
         builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+        #[cfg(tokio_unstable)]
+        builder.on_before_task_poll(|_| HAS_RUN.set(true));
         #[cfg(not(tokio_unstable))]
         eprintln!("RUSTFLAGS lacks --cfg tokio_unstable, so process {seed} will not repeat");
         let runtime = builder.enable_time().start_paused(true).build().unwrap();
@@ -46,14 +57,22 @@ impl Process {
             runtime,
             reached: now,
             paused_until: 0,
+            is_woken: true,
+            rest: 0,
         }
     }
 
-    /// Runs all that is due at `now`. Fails with the message of a task's panic.
-    pub(super) fn step(&mut self, now: Millis) -> Result<(), String> {
-        if now < self.paused_until {
-            return Ok(());
-        }
+    /// Whether it needs a step at `now`.
+    pub(super) fn is_due(&self, now: Millis) -> bool {
+        now >= self.paused_until && now >= self.reached + if self.is_woken { 0 } else { self.rest }
+    }
+
+    /// Runs all that is due at `now`, and returns whether there was anything. Fails with the message of
+    /// a task's panic.
+    ///
+    /// tokio does not tell when its next timer fires. So an idle process rests for longer and longer, up
+    /// to `slack`, and its timers may be that late.
+    pub(super) fn step(&mut self, now: Millis, slack: Millis) -> Result<bool, String> {
         let pause = Duration::from_millis(now - self.reached);
         self.reached = now + 1;
         IS_SIMULATED.set(true);
@@ -65,7 +84,14 @@ impl Process {
             tokio::time::sleep(Duration::from_millis(1)).await;
         });
         IS_SIMULATED.set(false);
-        PANIC.take().map_or(Ok(()), Err)
+        let has_run = HAS_RUN.take() || cfg!(not(tokio_unstable));
+        self.rest = if has_run {
+            0
+        } else {
+            slack.min(self.rest * 4 + 2)
+        };
+        self.is_woken = false;
+        PANIC.take().map_or(Ok(has_run), Err)
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::Parser;
 use epoch_store::SimFs;
+use epoch_store::snapshot::Backup;
 
 use super::cluster::{NodeMachine, root_key};
 use crate::offline::restore::{self, RestoreArgs};
@@ -16,13 +17,18 @@ struct CommandLine {
     args: RestoreArgs,
 }
 
-/// The machines of a new incarnation, from the newest snapshot on `disk`.
-pub(super) fn restore(disk: &SimFs) -> Vec<(Seed, NodeMachine)> {
+pub(super) fn newest_snapshot(disk: &SimFs) -> Vec<u8> {
     let is_snapshot = |file: &Path| file.parent().is_some_and(|it| it.ends_with("snapshots"));
     let newest = disk.files().into_iter().filter(|it| is_snapshot(it)).max();
+    disk.read(&newest.expect("no snapshot")).unwrap()
+}
+
+/// The log index of a backup, and the machines of a new incarnation from it.
+pub(super) fn restore(bytes: Vec<u8>) -> (u64, Vec<(Seed, NodeMachine)>) {
     let folder = tempfile::tempdir().unwrap();
     let [backup, root, out] = ["backup", "root", "out"].map(|name| folder.path().join(name));
-    fs::write(&backup, disk.read(&newest.expect("no snapshot")).unwrap()).unwrap();
+    fs::write(&backup, bytes).unwrap();
+    let index = Backup::named(&backup).unwrap().meta.index;
     fs::write(&root, root_key().to_json().unwrap()).unwrap();
     let flag = Path::new;
     let words = [
@@ -38,5 +44,8 @@ pub(super) fn restore(disk: &SimFs) -> Vec<(Seed, NodeMachine)> {
         let seed = Seed::read(folder).unwrap();
         (seed.clone(), NodeMachine::from_folder(seed, folder))
     };
-    created.folders.iter().map(|it| machine(it)).collect()
+    (
+        index,
+        created.folders.iter().map(|it| machine(it)).collect(),
+    )
 }

@@ -3,15 +3,13 @@
 use std::ops::Range;
 
 use epoch_core::NodeId;
+use epoch_store::DiskFault;
 
 use super::Millis;
 use super::workers::Work;
 
-/// Random faults begin and end between these times.
-const FAULTS: Range<Millis> = 3_000..18_000;
-/// The round trips and flush times that a seed picks from.
-const ROUND_TRIPS: &[Millis] = &[0, 0, 0, 2, 20, 80, 150, 250];
-const FLUSHES: &[Millis] = &[0, 0, 2, 2, 10, 100, 400, 1_200];
+/// The end of a fault that stays.
+pub(super) const NEVER: Millis = Millis::MAX;
 
 /// How slow the network and all disks are.
 #[derive(Debug, Clone, Copy, Default)]
@@ -22,13 +20,30 @@ pub(super) struct Pace {
 }
 
 /// Chosen when its fault begins.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
     Leader,
     Node(NodeId),
     /// All nodes.
     All,
     Worker(u64),
+    /// The fault waits for the next node that reaches this moment. Each moment sets off one fault.
+    At(Moment),
+}
+
+/// When a fault does the most harm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Moment {
+    /// It has just won an election.
+    Elected,
+    /// It leads, and has sent an entry that it has not flushed.
+    Sent,
+    /// It leads, and a follower has an entry on disk that it has not flushed.
+    Overtaken,
+    /// It is receiving or installing a snapshot.
+    Installing,
+    /// It has just learned that the voters are being changed.
+    Joint,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -39,7 +54,8 @@ pub(super) enum FaultKind {
     PowerCut,
     /// The disk is copied now. At the fault's end the node restarts on that copy.
     Rollback,
-    /// As `Rollback`, but all nodes are restored from the newest snapshot in that copy.
+    /// At the fault's end, all nodes are restored from the operator's last backup before it, or else
+    /// from the newest snapshot on this disk.
     Restore,
     Pause,
     /// A thread that is about to propose loses its core for this long.
@@ -50,13 +66,29 @@ pub(super) enum FaultKind {
     Cut(NodeId),
     /// Nothing that it sends to the other nodes arrives.
     Mute,
+    /// One of its connections is reset.
+    ResetConnection,
+    /// One of its connections carries nothing ever again.
+    StallConnection,
+    /// Its old connections work, but it can open no new one. An attempt fails at once, or times out.
+    NoNewConnections {
+        is_silent: bool,
+    },
+    /// A connection to another node hangs once it sends this many bytes at a time, as with a wrong MTU.
+    LosesLargeWrites(usize),
     SlowDisk(Millis),
+    /// No flush ends.
+    HungDisk,
+    /// Disk operations fail. If the node stops for that, it is started again at the fault's end.
+    FailingDisk(DiskFault),
     ClockJump(i64),
     /// For all nodes, until the next one.
     Pace(Pace),
     TransferLeader,
     /// An operator replaces it by a new node.
     Replace,
+    /// An operator removes it.
+    Remove,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +108,15 @@ impl FaultKind {
             target,
         }
     }
+
+    /// Whether a node with this fault can store and acknowledge no entry at all.
+    pub(super) fn disables(self) -> bool {
+        use FaultKind::{FailingDisk, HungDisk, Isolate, Kill, Mute, Pause, PowerCut};
+        matches!(
+            self,
+            Kill | PowerCut | Pause | Isolate | Mute | HungDisk | FailingDisk(_)
+        )
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -83,11 +124,21 @@ pub(super) struct Scenario {
     pub(super) seed: u64,
     pub(super) nodes: NodeId,
     pub(super) pace: Pace,
+    /// Users of the client library.
     pub(super) workers: u64,
     pub(super) work: Work,
+    /// Users of the whole API. With any, the cluster has permissions, and an operator who changes them.
+    pub(super) tenants: u64,
+    /// Whether a client holds more scopes than one log entry may end.
+    pub(super) has_hoarder: bool,
     pub(super) faults: Vec<Fault>,
-    /// The run lasts until then, and further until a new acquire has been granted.
+    /// The run lasts until then, and further until a new acquire has been granted. Aimed faults end by
+    /// then.
     pub(super) ends: Millis,
+    /// Whether every kind of call must work again after that, and each node's status be true.
+    pub(super) is_probed: bool,
+    /// How late the timers of an idle process may fire.
+    pub(super) slack: Millis,
     /// A session must have expired by then.
     pub(super) expiry_by: Option<Millis>,
     /// Whether a node may stop because its leader lacks what it has applied.
@@ -108,139 +159,43 @@ impl Scenario {
                 scopes: 0,
                 reads: 0,
                 from: 0,
-                until: Millis::MAX,
+                until: NEVER,
             },
+            tenants: 0,
+            has_hoarder: false,
             faults: Vec::new(),
             ends,
+            is_probed: false,
+            slack: 0,
             expiry_by: None,
             may_contradict: false,
         }
     }
 
-    pub(super) fn draw(seed: u64) -> Self {
-        let random = &mut fastrand::Rng::with_seed(seed);
-        let nodes = pick(random, &[3, 3, 5]);
-        let workers = random.u64(2..=4);
-        // Each of these is withstood only alone: see the promises.
-        let rare = random.u8(0..4);
-        let mut faults: Vec<_> = (0..random.u8(2..=8))
-            .map(|_| draw_fault(random, nodes, workers, rare == 0))
-            .collect();
-        let last = match rare {
-            1 => Some(FaultKind::Replace),
-            2 => Some(FaultKind::ClockJump(pick(
-                random,
-                &[-7_200_000, -700, 700, 7_200_000],
-            ))),
-            _ => None,
-        };
-        faults.extend(last.map(|kind| Fault {
-            kind,
-            target: draw_node(random, nodes),
-            ..draw_fault(random, nodes, workers, false)
-        }));
-        faults.sort_by_key(|fault| fault.at);
-        let (pace, ttl) = (draw_pace(random), pick(random, &[2_000, 4_000, 10_000]));
-        let scenario = Self {
-            seed,
-            nodes,
-            pace,
-            workers,
-            work: Work {
-                ttl,
-                hold: pick(random, &[100, 300]),
-                scopes: random.u64(1..=4),
-                reads: 4 * (seed % 2),
-                from: 0,
-                until: Millis::MAX,
-            },
-            faults,
-            ends: FAULTS.end,
-            expiry_by: None,
-            may_contradict: rare == 0,
-        };
-        // A shorter session could not even be opened and used.
-        let ttl = ttl.max(scenario.commit_time() * 8);
-        Self {
-            work: Work {
-                ttl,
-                ..scenario.work
-            },
-            ..scenario
-        }
-    }
-
-    /// A round trip and a flush, once the faults are over.
+    /// A round trip and a flush, once the passing faults are over.
     pub(super) fn commit_time(&self) -> Millis {
-        let mut paces = self.faults.iter().filter_map(|fault| match fault.kind {
-            FaultKind::Pace(pace) => Some(pace),
+        let paces = self.faults.iter().filter_map(|fault| match fault.kind {
+            FaultKind::Pace(pace) => Some((fault.at, pace)),
             _ => None,
         });
-        let last = paces.next_back().unwrap_or(self.pace);
+        let last = paces.max_by_key(|(at, _)| *at).map_or(self.pace, |it| it.1);
         last.round_trip + last.jitter * 2 + last.flush
+    }
+
+    fn has(&self, is_wanted: impl Fn(FaultKind) -> bool) -> bool {
+        self.faults.iter().any(|fault| is_wanted(fault.kind))
     }
 
     /// Whether acknowledged entries can be lost within one incarnation.
     pub(super) fn may_forget(&self) -> bool {
-        let mut faults = self.faults.iter();
-        faults.any(|fault| matches!(fault.kind, FaultKind::Rollback))
+        self.has(|kind| matches!(kind, FaultKind::Rollback))
     }
 
     pub(super) fn has_rollback(&self) -> bool {
-        let mut faults = self.faults.iter();
-        faults.any(|fault| matches!(fault.kind, FaultKind::Rollback | FaultKind::Restore))
+        self.has(|kind| matches!(kind, FaultKind::Rollback | FaultKind::Restore))
     }
-}
 
-fn pick<T: Copy>(random: &mut fastrand::Rng, choices: &[T]) -> T {
-    choices[random.usize(0..choices.len())]
-}
-
-fn draw_pace(random: &mut fastrand::Rng) -> Pace {
-    Pace {
-        round_trip: pick(random, ROUND_TRIPS),
-        jitter: pick(random, &[0, 1, 10]),
-        flush: pick(random, FLUSHES),
-    }
-}
-
-fn draw_node(random: &mut fastrand::Rng, nodes: NodeId) -> Target {
-    match random.bool() {
-        true => Target::Leader,
-        false => Target::Node(random.u64(1..=nodes)),
-    }
-}
-
-fn draw_fault(random: &mut fastrand::Rng, nodes: NodeId, workers: u64, rolls_back: bool) -> Fault {
-    let node = draw_node(random, nodes);
-    let some = pick(random, &[node, node, node, Target::All]);
-    let worker = Target::Worker(random.u64(0..workers));
-    let (kind, target) = match random.u8(0..13) {
-        0..4 if rolls_back => (FaultKind::Rollback, some),
-        0 | 4 => (FaultKind::Kill, some),
-        1 => (FaultKind::PowerCut, some),
-        2 | 5 => (FaultKind::Pause, some),
-        12 => (FaultKind::Stall(pick(random, &[100, 3_000])), node),
-        3 => (FaultKind::Isolate, node),
-        6 => (FaultKind::Cut(random.u64(1..=nodes)), node),
-        7 => (FaultKind::Mute, node),
-        8 => (
-            FaultKind::SlowDisk(pick(random, &[100, 1_000, 5_000])),
-            some,
-        ),
-        9 => (FaultKind::Pace(draw_pace(random)), Target::All),
-        10 => (FaultKind::TransferLeader, Target::Leader),
-        _ => (
-            pick(random, &[FaultKind::Pause, FaultKind::Isolate]),
-            worker,
-        ),
-    };
-    let longest = pick(random, &[100, 1_000, 6_000]);
-    let lasts = random.u64(1..longest);
-    Fault {
-        at: random.u64(FAULTS.start..FAULTS.end - lasts),
-        lasts,
-        kind,
-        target,
+    pub(super) fn changes_members(&self) -> bool {
+        self.has(|kind| matches!(kind, FaultKind::Replace | FaultKind::Remove))
     }
 }

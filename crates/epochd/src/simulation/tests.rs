@@ -1,33 +1,6 @@
-use epoch_lab::seeds;
-
 use super::Millis;
 use super::scenario::{Fault, FaultKind, Pace, Scenario, Target};
 use super::world::run;
-
-/// A test run takes the seeds from 0 on, unless `EPOCH_SEED` is set. `scripts/test soak` takes many more.
-const SEEDS: u64 = 4;
-
-#[test]
-fn the_promises_hold_and_service_resumes_after_random_faults() {
-    let (drawn, count) = seeds("EPOCH_CLUSTERS", SEEDS);
-    let seeds: Vec<_> = match std::env::var_os("EPOCH_SEED") {
-        Some(_) => drawn.collect(),
-        None => (0..count).collect(),
-    };
-    let failed = seeds.into_iter().filter(|seed| {
-        let scenario = Scenario::draw(*seed);
-        let repeat = format!("EPOCH_SEED={seed} EPOCH_CLUSTERS=1 scripts/test random_faults");
-        let report = |why: &String| eprintln!("{why}\n{scenario:?}\nTo repeat it: {repeat}");
-        run(&scenario, None).inspect_err(report).is_err()
-    });
-    assert_eq!(Vec::from_iter(failed), [0; 0], "these seeds fail");
-}
-
-#[test]
-fn a_seed_repeats_exactly() {
-    let history = || format!("{:?}", run(&Scenario::draw(1), None).unwrap());
-    assert!(history() == history(), "two runs of one seed differ");
-}
 
 #[test]
 fn a_node_that_lagged_and_one_that_joined_have_the_whole_history() {

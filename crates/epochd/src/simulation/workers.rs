@@ -11,7 +11,8 @@ use futures::future::join_all;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::cluster::addresses;
+use super::caller::Caller;
+use super::cluster::{OPERATOR, addresses};
 use super::grant_history::{Receipt, Release};
 use super::network::Network;
 use super::{MachineId, Millis, history};
@@ -19,6 +20,8 @@ use crate::seed::{JoinToken, Seed};
 
 /// The first machine that is no node.
 pub(super) const FIRST: MachineId = 100;
+/// The workers' scopes begin with this.
+pub(super) const PREFIX: &str = "work/";
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// What each worker does.
@@ -36,13 +39,15 @@ pub(super) struct Work {
     pub(super) until: Millis,
 }
 
-fn connect(network: &Network, machine: MachineId, nodes: NodeId) -> Client {
+fn connect(caller: &Caller) -> Client {
+    let (network, machine, nodes) = (&caller.network, caller.machine, caller.nodes);
     let (links, time) = (network.clone(), network.clone());
     let options = Options {
         clock: Clock::given(move || time.now()),
         connector: Some(Connector::new(move |uri| {
             links.clone().connect(machine, uri)
         })),
+        token: caller.is_guarded.then(|| OPERATOR.parse().unwrap()),
         ..Options::default()
     };
     let endpoint = |node: NodeId| {
@@ -55,9 +60,14 @@ fn connect(network: &Network, machine: MachineId, nodes: NodeId) -> Client {
 }
 
 /// Works in one session after another, forever.
-pub(super) async fn work(network: Network, machine: MachineId, nodes: NodeId, work: Work) {
-    let client = connect(&network, machine, nodes);
-    let holder: Holder = format!("wk-{machine}").parse().unwrap();
+pub(super) async fn work(caller: Caller, work: Work) {
+    let (
+        client,
+        Caller {
+            network, machine, ..
+        },
+    ) = (connect(&caller), caller);
+    let holder: Holder = format!("{OPERATOR}/{machine}").parse().unwrap();
     // A session that the cluster has not ended yet is taken over, as by a restarted worker.
     let open_id = OpenId(Uuid::from_u64_pair(machine, 1));
     loop {
@@ -108,7 +118,7 @@ async fn take_a_scope(
         0 => (fastrand::u64(..), 0),
         shared => (fastrand::u64(0..shared), fastrand::u64(0..2) * 2_000),
     };
-    let scope = Scope::parse(&format!("work/{name}")).unwrap();
+    let scope = Scope::parse(&format!("{PREFIX}{name}")).unwrap();
     let (sent, hash) = (network.now(), session.hash());
     history::with(|it| *it.acquires.entry((hash, scope.clone())).or_default() += 1);
     let request = session.request(&scope).wait(Duration::from_millis(wait));
@@ -165,8 +175,8 @@ fn note(grant: &Grant, release: Release) -> LoggedGrant {
 }
 
 /// Asks the leader to hand over. It may refuse.
-pub(super) async fn transfer_leader(network: Network, machine: MachineId, nodes: NodeId) {
-    let client = connect(&network, machine, nodes);
+pub(super) async fn transfer_leader(caller: Caller) {
+    let client = connect(&caller);
     drop(
         client
             .transfer_leader(v1::TransferLeaderRequest { node: 0 })
@@ -175,14 +185,9 @@ pub(super) async fn transfer_leader(network: Network, machine: MachineId, nodes:
 }
 
 /// Replaces a voter by a new node, which the world starts from the seed in `joining`.
-pub(super) async fn replace(
-    network: Network,
-    machine: MachineId,
-    (nodes, old): (NodeId, NodeId),
-    joining: Arc<Mutex<Option<Seed>>>,
-) {
-    let client = connect(&network, machine, nodes);
-    let mut expected = nodes + 1;
+pub(super) async fn replace(caller: Caller, old: NodeId, joining: Arc<Mutex<Option<Seed>>>) {
+    let client = connect(&caller);
+    let mut expected = caller.nodes + 1;
     let added = loop {
         let new = addresses(expected);
         let request = v1::AddMemberRequest {
@@ -214,4 +219,18 @@ pub(super) async fn replace(
     while client.promote_member(request).await.is_err() {
         sleep(RETRY_AFTER).await;
     }
+    history::with(|it| it.reach("a member that is replaced"));
+}
+
+/// Removes a voter, as soon as the cluster agrees.
+pub(super) async fn remove(caller: Caller, node: NodeId) {
+    let client = connect(&caller);
+    while client
+        .remove_member(v1::RemoveMemberRequest { node })
+        .await
+        .is_err()
+    {
+        sleep(RETRY_AFTER).await;
+    }
+    history::with(|it| it.reach("a member that is removed"));
 }

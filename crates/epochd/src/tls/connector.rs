@@ -4,8 +4,8 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use epoch_consensus::Dialer;
 use epoch_consensus::timing::{CONNECT_WITHIN, HANDSHAKE_WITHIN};
+use epoch_consensus::{Attempts, Dialer};
 use epoch_core::NodeId;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -25,9 +25,13 @@ use crate::connections::Coalescing;
 type PeerStream = TokioIo<Coalescing<TlsStream<TcpStream>>>;
 
 impl Dialer for PeerTls {
-    fn dial(&self, node: NodeId, endpoint: Endpoint) -> Channel {
+    fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel {
         let tls = self.clone();
-        endpoint.connect_with_connector_lazy(PeerConnector { tls, node })
+        endpoint.connect_with_connector_lazy(PeerConnector {
+            tls,
+            node,
+            attempts,
+        })
     }
 
     fn refusal(&self, status: &Status) -> Option<String> {
@@ -40,6 +44,7 @@ impl Dialer for PeerTls {
 struct PeerConnector {
     tls: PeerTls,
     node: NodeId,
+    attempts: Attempts,
 }
 
 impl PeerConnector {
@@ -78,6 +83,6 @@ impl Service<Uri> for PeerConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        Box::pin(self.clone().connect(uri))
+        Box::pin(self.attempts.clone().run(self.clone().connect(uri)))
     }
 }

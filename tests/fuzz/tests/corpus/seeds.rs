@@ -49,6 +49,16 @@ pub(crate) fn all() -> Vec<Seed> {
         seed("backup_name", "refused-leap", backup("20261231T235960Z")),
         seed("cluster_name", "valid-header", name.to_string()),
         seed("cluster_name", "refused-half", cluster.to_string()),
+        seed(
+            "peer_message",
+            "valid-append",
+            b"\x07\x02\x01\0\x01\x07\x02\x09\x01\x03EPB\0",
+        ),
+        seed(
+            "peer_message",
+            "refused-cut",
+            b"\x07\x02\x01\0\x01\x07\x02\x09\x01\x03EP",
+        ),
         seed("text_file", "valid-utf16", b"\xff\xfeo\0k\0\r\0\n\0"),
         seed("text_file", "refused-surrogate", b"\xfe\xff\xd8\0\0k"),
         seed(

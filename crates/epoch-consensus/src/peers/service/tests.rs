@@ -24,6 +24,7 @@ async fn ask_for_vote(node: &TestNode, asking: &TestNode) -> Result<(), Status> 
         node.id,
         &node.addresses.peer,
         Traffic::Peer,
+        crate::Attempts::default(),
     )
     .unwrap();
     let answer = PeerServiceClient::new(channel).vote(envelope).await;
@@ -78,6 +79,7 @@ async fn a_message_from_another_node_than_its_certificate_names_is_refused() {
             1,
             &one.addresses.peer,
             Traffic::Peer,
+            crate::Attempts::default(),
         )
         .unwrap();
         let ping = PingRequest {

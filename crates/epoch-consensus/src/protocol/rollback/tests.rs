@@ -155,8 +155,19 @@ fn a_conflict_from_before_a_peer_had_the_entry_is_no_loss() {
     let (mut detector, peer) = acquainted();
     let gossiped = at(3, 10);
     detector.record_gossip(PEER, peer.process(), gossiped);
-    let late = detector.record_conflict(PEER, peer.process(), vote(3, ME), 10);
+    let acknowledged = detector.acknowledged(PEER, vote(3, ME));
+    let late = detector.record_conflict(PEER, peer.process(), acknowledged, 10);
     assert_eq!(late, Ok(()));
+}
+
+#[test]
+fn neither_is_one_that_an_acknowledgement_has_overtaken() {
+    let (mut detector, peer) = acquainted();
+    acknowledge(&mut detector, &peer, at(3, 9));
+    let when_asked = detector.acknowledged(PEER, vote(3, 1));
+    acknowledge(&mut detector, &peer, at(3, 10));
+    let late = detector.record_conflict(PEER, peer.process(), when_asked, 10);
+    assert_eq!((late, detector.is_lost(PEER)), (Ok(()), false));
 }
 
 #[test]
@@ -222,7 +233,8 @@ fn a_conflict_below_what_was_acknowledged_under_the_same_vote_is_a_loss() {
     let record_conflict = |voted: LeaderId, index: u64| {
         let (mut detector, peer) = acquainted();
         acknowledge(&mut detector, &peer, at(3, 10));
-        let verdict = detector.record_conflict(PEER, peer.process(), voted, index);
+        let acknowledged = detector.acknowledged(PEER, voted);
+        let verdict = detector.record_conflict(PEER, peer.process(), acknowledged, index);
         assert_eq!(detector.is_lost(PEER), verdict.is_err());
         verdict
     };

@@ -288,8 +288,8 @@ pub(super) fn ignores_limits(step: &mut Mutation<'_>) {
 
 pub(super) fn drops_an_audit_record(step: &mut Mutation<'_>) {
     step.apply();
-    if let Some((_, before)) = step.before.audit_numbers()
-        && let Some((_, newest)) = step.state.audit_numbers()
+    if let Some(before) = step.before.rows.audit.last().map(|(number, _)| *number)
+        && let Some(newest) = step.state.rows.audit.last().map(|(number, _)| *number)
         && newest > before
     {
         step.state.rows.audit.remove(&newest);

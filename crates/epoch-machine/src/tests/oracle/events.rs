@@ -56,6 +56,13 @@ impl EventModel {
             checked.map_err(|why| format!("{why}: {event:?}"))?;
         }
         self.queues.retain(|_, queue| !queue.is_empty());
+        let holders = self.grants.values().map(|grant| grant.1);
+        let mut owners = holders.chain(self.queues.values().flatten().map(|id| id.0));
+        let is_left = owners.any(|owner| !self.sessions.contains(&owner));
+        ensure!(
+            !is_left || step.after.needs_sweep(),
+            "an ended session still holds or waits"
+        );
         ensure!(*self == Self::of(step.after), "they add up to {self:?}");
         Ok(())
     }
@@ -72,9 +79,6 @@ impl EventModel {
             }
             StateEvent::SessionEnded { session, .. } => {
                 ensure!(self.sessions.remove(session), "no such session");
-                let holds = self.grants.values().any(|grant| grant.1 == *session);
-                let waits = self.queues.values().flatten().any(|id| id.0 == *session);
-                ensure!(!holds && !waits, "it still holds or waits");
             }
             StateEvent::Logged(_) => {
                 ensure!(next.is_none(), "it is not the last event");
@@ -122,7 +126,7 @@ impl EventModel {
                 let is_first = self.delays.insert(scope.clone(), *epoch).is_none();
                 // While the leader cannot grant, short delays reserve the scope for its queue.
                 let has_queue = self.queues.get(scope).is_some_and(|all| !all.is_empty());
-                let reserved = *delay == LockDelay::OF_CLOCKS && has_queue;
+                let reserved = *delay == LockDelay::FOR_WAITERS && has_queue;
                 ensure!((expired && is_first) || reserved, "nothing expired");
             }
             StateEvent::DelayEnded { scope } => {

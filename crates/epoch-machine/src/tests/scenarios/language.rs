@@ -217,6 +217,7 @@ impl SessionNames {
             "permit" | "forbid" | "add-token" | "remove-token" | "set-limits" => {
                 operator_command(&mut line)?
             }
+            "sweep" => crate::commands::Sweep.into(),
             "begin-history" => crate::commands::BeginHistory.into(),
             "raise-format" => Command::RaiseFormat(RaiseFormat {
                 to: Format(byte(line.word("a format")?)?),

@@ -7,7 +7,7 @@ use super::script::Scenario;
 use super::text::{seconds, stall, stamp};
 use super::trust;
 use crate::tests::{CheckResult, named};
-use crate::{ScopeState, SessionItem};
+use crate::{ScopeState, SessionItem, SessionKey, SessionState};
 
 impl Scenario {
     /// The output of a line, or `None` if the line is not a query.
@@ -26,6 +26,10 @@ impl Scenario {
                 let holder = named("holder", holder)?;
                 let prefix = line.optional("prefix").unwrap_or("");
                 let page = state.list(prefix, holder.as_ref(), None, 100);
+                page.items.iter().map(|scope| self.scope(scope)).collect()
+            }
+            "delayed" => {
+                let page = state.list_delayed(line.optional("prefix").unwrap_or(""), None, 100);
                 page.items.iter().map(|scope| self.scope(scope)).collect()
             }
             "scope" => vec![self.scope(&state.scope(&line.scope()?, 100))],
@@ -65,8 +69,10 @@ impl Scenario {
 
     fn scope(&self, scope: &ScopeState) -> String {
         let name = |hash| {
-            let session = self.machine.state.session_by_hash(&hash);
-            self.names.name(session.unwrap())
+            let mut sessions = self.machine.state.sessions_after(None);
+            let has_hash =
+                |(key, row): &(SessionKey, &SessionState)| key.with(row.open_id).hash() == hash;
+            self.names.name(sessions.find(has_hash).unwrap().0)
         };
         let mut words = vec![format!("{}:", scope.scope)];
         match &scope.held {

@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use epoch_consensus::Addresses;
@@ -136,7 +136,7 @@ async fn a_recall_that_outlasts_its_leadership_does_not_stop_the_next() {
     let later = |node: &Node| node.serving().filter(|it| *it > ended);
     let (_, current) = cluster.wait_for(later).await;
 
-    serve(node, ended, &BTreeMap::new());
+    assert!(serve(node, ended, None).is_none());
 
     assert_eq!(node.serving(), Some(current));
     cluster.stop().await;

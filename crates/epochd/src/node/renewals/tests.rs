@@ -43,7 +43,7 @@ fn of_three(asked: &BTreeSet<NodeId>) -> bool {
 }
 
 fn from(node: NodeId, renewals: &mut RenewalTable) -> RecallAnswer {
-    renewals.recall(node, next(4)).unwrap()
+    renewals.recall(node, next(4), ms(9_000)).unwrap()
 }
 
 #[test]
@@ -73,10 +73,10 @@ fn notes_that_arrive_late_never_make_a_renewal_earlier() {
 #[test]
 fn once_a_new_leader_has_asked_nothing_is_noted_for_an_older_one() {
     let mut renewals = noted_at(20);
-    assert!(renewals.recall(1, next(4)).is_some());
+    assert!(renewals.recall(1, next(4), ms(9_000)).is_some());
     let noted = renewals.note(FIRST, SEQUENCE, false, &[(SESSION, ms(30))], at(30));
     assert_eq!(noted, NoteResult::Superseded);
-    assert!(renewals.recall(1, next(3)).is_none());
+    assert!(renewals.recall(1, next(3), ms(9_000)).is_none());
 }
 
 #[test]
@@ -161,7 +161,8 @@ fn a_restart_renews_nothing_if_a_follower_has_every_note_from_before_it() {
 #[test]
 fn a_restart_renews_nothing_if_the_last_leader_answers() {
     let mut leader = RenewalTable::new(ms(0));
-    leader.lead(FIRST, BTreeMap::from([(SESSION, ms(1_000))]));
+    leader.lead(FIRST);
+    leader.fill_own(FIRST.leadership, &[(SESSION, ms(1_000))], true);
     assert!(leader.note_own(FIRST, &[], ms(1_200)));
     assert_eq!(beside_a_restarted_node(from(3, &mut leader)), ms(1_000));
 }
@@ -196,11 +197,11 @@ fn a_node_passes_over_its_own_leaderships_that_never_served() {
     let other = elected(noted_at(20), Leadership { term: 4, node: 1 });
     assert_eq!(other.last_to_serve(&led), Some(next(7)));
 
-    renewals.lead(source(5), BTreeMap::new());
+    renewals.lead(source(5));
     assert_eq!(renewals.last_to_serve(&led), Some(next(5)));
-    renewals.lead(source(7), BTreeMap::new());
+    renewals.lead(source(7));
     // A leadership that starts serving late does not hide a later one.
-    renewals.lead(source(5), BTreeMap::new());
+    renewals.lead(source(5));
     assert_eq!(renewals.last_to_serve(&led), Some(next(7)));
 }
 
@@ -238,4 +239,57 @@ fn a_renewal_counts_that_was_noted_under_a_membership_that_was_never_committed()
     let answers = [from(1, &mut one), from(2, &mut other)];
     let renewed = last_renewed(&answers, of_three, FIRST, ms(2_000));
     assert_eq!(renewed[&SESSION], ms(2_000));
+}
+
+#[test]
+fn a_node_answers_as_if_just_restarted_until_it_has_every_piece_in_order() {
+    let (mut renewals, start) = (
+        RenewalTable::new(ms(0)),
+        Filling {
+            begun_by: 1,
+            after: None,
+        },
+    );
+    renewals.begin_pieces(FIRST, 1);
+    assert_eq!(
+        renewals.note(FIRST, SEQUENCE, false, &[], at(10)),
+        NoteResult::Yes
+    );
+    let second = Filling {
+        after: Some(SESSION),
+        ..start
+    };
+    for stale in [
+        second,
+        Filling {
+            begun_by: 0,
+            ..start
+        },
+    ] {
+        renewals.fill(FIRST, stale, &[], None);
+    }
+    renewals.fill(FIRST, start, &[(SESSION, ms(5))], Some(SESSION));
+    let early = from(1, &mut renewals.clone());
+    assert_eq!(
+        (early.source, early.begun, early.renewed),
+        (None, ms(9_000), vec![])
+    );
+    renewals.fill(FIRST, second, &[(OTHER, ms(6))], None);
+    let answer = from(1, &mut renewals);
+    assert_eq!((answer.source, answer.renewed.len()), (Some(FIRST), 2));
+}
+
+#[test]
+fn a_new_leader_can_recall_later_pages_after_its_first_note() {
+    let mut renewals = RenewalTable::new(ms(0));
+    let all = [1, 2, 3].map(|index| (SessionKey { index, ..SESSION }, ms(index)));
+    renewals.note(FIRST, SEQUENCE, true, &all, at(10));
+    let first = from(1, &mut renewals);
+    assert_eq!((&first.renewed[..], first.has_more), (&all[..2], true));
+    renewals.begin_pieces(source(4), 1);
+    assert_eq!(
+        renewals.page(FIRST, Some(all[1].0)),
+        Some((vec![all[2]], false))
+    );
+    assert_eq!(renewals.page(source(4), None), None);
 }

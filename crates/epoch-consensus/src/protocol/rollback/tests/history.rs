@@ -373,9 +373,10 @@ impl<'a> PeerHistory<'a> {
             ToDetector::Conflict(append) => {
                 if self.awaited.take_if(|it| *it == append.number).is_some() {
                     let index = append.prev.map_or(0, |prev| prev.index);
-                    let _verdict = self
-                        .detector
-                        .record_conflict(PEER, process, append.vote, index);
+                    let acknowledged = self.detector.acknowledged(PEER, append.vote);
+                    let _verdict =
+                        self.detector
+                            .record_conflict(PEER, process, acknowledged, index);
                     self.coverage.conflicts += 1;
                 }
             }

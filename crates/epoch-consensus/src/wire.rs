@@ -1,0 +1,71 @@
+//! The bytes of Raft's values, between peers and on disk.
+//!
+//! They are the postcard encoding of the structs in `forms`. openraft's own types have no serde
+//! implementation in this build, so no upgrade of it can change a byte.
+
+mod forms;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub(crate) use self::forms::DiskPositionForm;
+
+/// A value that is sent or stored.
+pub(crate) trait Wire {
+    /// What is encoded in its place.
+    type Form: Serialize + DeserializeOwned;
+
+    fn to_form(&self) -> Self::Form;
+    fn from_form(form: Self::Form) -> Self;
+}
+
+/// Why one of Raft's values does not encode or decode.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum WireError {
+    #[error(transparent)]
+    Malformed(#[from] postcard::Error),
+    #[error("bytes follow the value")]
+    Trailing,
+}
+
+pub(crate) fn encode(value: &impl Wire) -> Result<Bytes, WireError> {
+    Ok(postcard::to_stdvec(&value.to_form())?.into())
+}
+
+pub(crate) fn decode<T: Wire>(bytes: &[u8]) -> Result<T, WireError> {
+    match postcard::take_from_bytes(bytes)? {
+        (form, []) => Ok(T::from_form(form)),
+        _ => Err(WireError::Trailing),
+    }
+}
+
+/// For fuzzing: whether the bytes are one of the peers' messages.
+///
+/// # Panics
+/// A message that was accepted does not survive being encoded and decoded again.
+#[doc(hidden)]
+#[must_use]
+pub fn fuzz_peer_message(input: &[u8]) -> bool {
+    use epoch_core::NodeId;
+    use openraft::raft::{VoteRequest, VoteResponse};
+
+    use crate::peers::link::{AppendRequest, AppendResponse};
+    use crate::types::{DiskPosition, RaftSnapshotMeta, Vote};
+
+    fn accepts<T: Wire>(input: &[u8]) -> bool {
+        let again = |bytes: &[u8]| decode::<T>(bytes).and_then(|value| encode(&value)).ok();
+        let once = again(input);
+        assert_eq!(once.as_deref().and_then(again), once);
+        once.is_some()
+    }
+    accepts::<AppendRequest>(input)
+        | accepts::<AppendResponse>(input)
+        | accepts::<VoteRequest<NodeId>>(input)
+        | accepts::<VoteResponse<NodeId>>(input)
+        | accepts::<(Vote, RaftSnapshotMeta)>(input)
+        | accepts::<DiskPosition>(input)
+}

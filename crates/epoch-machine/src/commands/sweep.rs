@@ -1,0 +1,41 @@
+//! Ending what ended sessions still own.
+
+use crate::{Applying, CommandKind, CommandResult, DecodeError, Format, Outcome, Stored, proto};
+
+/// Ends as many grants, waits and request ids of ended sessions as one log entry may. The leader proposes
+/// it while [there are any](crate::State::needs_sweep).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sweep;
+
+impl Stored<proto::Sweep> for Sweep {
+    fn store(&self) -> proto::Sweep {
+        proto::Sweep {}
+    }
+
+    fn parse_stored(_empty: proto::Sweep) -> Result<Self, DecodeError> {
+        Ok(Self)
+    }
+}
+
+impl CommandKind for Sweep {
+    fn apply(&self, cx: &mut Applying<'_>) -> CommandResult {
+        let changed = cx.state.needs_sweep();
+        cx.sweep();
+        Ok(Outcome::Done { changed })
+    }
+
+    fn format(&self) -> Format {
+        Format::FOURTH
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::golden::assert_command;
+
+    #[test]
+    fn the_stored_form_never_changes() {
+        assert_command(Sweep, "2203f20100");
+    }
+}
