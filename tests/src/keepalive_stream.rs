@@ -41,15 +41,20 @@ impl RawKeepalives {
         response.context("the stream has ended")
     }
 
-    /// Sends a keepalive. The next response must be its acknowledgement.
-    pub async fn renew(&mut self, session: &str, notify: bool) -> Result<()> {
+    /// Sends a keepalive, and returns the next response.
+    pub async fn send(&mut self, session: &str, notify: bool) -> Result<KeepAliveResponse> {
         let request = KeepAliveRequest {
             session_id: session.to_owned(),
             notify,
             ..KeepAliveRequest::default()
         };
         self.requests.send(request).await?;
-        let ack = self.next().await?;
+        self.next().await
+    }
+
+    /// Sends a keepalive. The next response must be its acknowledgement.
+    pub async fn renew(&mut self, session: &str, notify: bool) -> Result<()> {
+        let ack = self.send(session, notify).await?;
         ensure!(ack.ttl.is_some() && ack.lost.is_empty(), "{ack:?}");
         Ok(())
     }

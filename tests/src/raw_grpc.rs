@@ -123,9 +123,22 @@ pub async fn call(
     request: Bytes,
     token: Option<&str>,
 ) -> Result<std::result::Result<Bytes, Status>> {
+    call_slowly(channel, name, std::future::ready(request), token).await
+}
+
+/// As [`call`]. The headers are sent before `request` is awaited.
+///
+/// # Errors
+/// The request cannot be sent.
+pub async fn call_slowly(
+    channel: &Channel,
+    name: &str,
+    request: impl Future<Output = Bytes> + Send + 'static,
+    token: Option<&str>,
+) -> Result<std::result::Result<Bytes, Status>> {
     let (service, method) = name.split_once('.').context("not Service.Method")?;
     let path = format!("/epochd.v1.{service}/{method}").parse()?;
-    let mut request = Request::new(tokio_stream::once(request));
+    let mut request = Request::new(futures::stream::once(request));
     if let Some(token) = token {
         let bearer = format!("Bearer {token}").parse()?;
         request.metadata_mut().insert("authorization", bearer);

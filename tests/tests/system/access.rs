@@ -2,13 +2,19 @@
 
 mod batched;
 mod every_call;
+mod removed_token;
+mod streams;
+
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_tests::cluster::{Cluster, number, text};
+use epoch_tests::cluster::{Cluster, array, number, text};
 use epoch_tests::json_client::JsonClient;
-use epoch_tests::{token_hash, wait};
+use epoch_tests::{eventually, token_hash, wait};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 fn token(principal: &str) -> String {
     format!("epochd_{principal}_secret")
@@ -62,6 +68,27 @@ impl Tenants {
             .cluster
             .client(node)?
             .with_token(Some(&token(principal))))
+    }
+
+    /// Gives a principal a second token, and waits until every node has it.
+    async fn add_spare_token(&self, principal: &str) -> Result<String> {
+        let spare = token(&format!("{principal}_spare"));
+        let add = json!({"principal": principal, "label": "spare", "hash": token_hash(&spare)});
+        self.client(1, "ops")?
+            .post("/v1/tokens/add", &add)
+            .await?
+            .ok()?;
+        self.cluster.agreed().await?;
+        Ok(spare)
+    }
+
+    async fn remove_spare_token(&self, principal: &str) -> Result<()> {
+        let remove = json!({"principal": principal, "label": "spare"});
+        self.client(1, "ops")?
+            .post("/v1/tokens/remove", &remove)
+            .await?
+            .ok()
+            .map(drop)
     }
 }
 
@@ -126,5 +153,71 @@ async fn a_permission_revoked_under_load_ends_at_the_same_entry_on_every_node() 
     }
     // Acquires were proposed before the revoke and applied after it: all nodes must agree on them.
     tenants.cluster.stop_and_compare().await?;
+    tenants.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenants_revokes_push_no_operators_action_out_of_the_audit_log() -> Result<()> {
+    let mut tenants = Tenants::start(1).await?;
+    let (operator, tenant) = (tenants.client(1, "ops")?, &tenants.client(1, "neighbour")?);
+    let grant = json!({"principal": "neighbour", "prefix": "b/", "verbs": ["revoke"]});
+    operator.post("/v1/permissions/grant", &grant).await?.ok()?;
+    let of_operators = async || {
+        let (mut all, mut page) = (Vec::new(), None::<String>);
+        loop {
+            let query = Vec::from_iter(page.as_deref().map(|page| ("page", page)));
+            let listed = operator.get("/v1/audit", &query).await?.ok()?;
+            let records = array(&listed, "records")?.iter();
+            all.extend(records.filter(|it| it["action"] != "revoke").cloned());
+            page = listed["next_page"].as_str().map(str::to_owned);
+            if page.is_none() {
+                return anyhow::Ok(all);
+            }
+        }
+    };
+    let before = of_operators().await?;
+    ensure!(before.len() > 10, "{before:?}");
+    let revoke = async |number| {
+        let revoke = json!({"scope": format!("b/{number}")});
+        tenant.post("/v1/revoke", &revoke).await?.ok().map(drop)
+    };
+    stream::iter(0..1_030)
+        .map(Ok)
+        .try_for_each_concurrent(32, revoke)
+        .await?;
+    assert_eq!(of_operators().await?, before);
+    tenants.cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_whose_operator_hangs_up_still_ends_the_tokens_calls() -> Result<()> {
+    let mut tenants = Tenants::start(1).await?;
+    let spare = tenants.add_spare_token("owner").await?;
+    tenants.cluster.kill(1)?;
+    tenants.cluster.make_bendable()?;
+    tenants.cluster.start_all().await?;
+    let (cluster, owner) = (&tenants.cluster, tenants.client(1, "owner")?);
+    let session = owner.open("owner/2", "1h").await?;
+    let acquire = json!({"scope": "a/held", "session_id": session, "request_id": 1, "wait": "1h"});
+    let waiter = owner.with_token(Some(&spare));
+    let remove = async {
+        eventually!(owner.scope("a/held").await?["waiting"] == 1);
+        cluster.slow_disk(1, 1_000)?;
+        let is_removed = async || {
+            let _hung_up = timeout(
+                Duration::from_millis(200),
+                tenants.remove_spare_token("owner"),
+            )
+            .await;
+            waiter
+                .get("/v1/whoami", &[])
+                .await?
+                .is_problem(401, "UNAUTHENTICATED")
+        };
+        eventually!(cluster.log_count(1, "the flushes of this process are delayed")? > 0);
+        wait::until("the token is removed", is_removed).await
+    };
+    let (waited, ()) = tokio::try_join!(waiter.post("/v1/acquire", &acquire), remove)?;
+    waited.is_problem(401, "UNAUTHENTICATED")?;
     tenants.cluster.unharmed()
 }

@@ -1,10 +1,10 @@
 //! Adding and removing nodes under load.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, array, number};
 use epoch_tests::eventually;
 use epoch_tests::load::Load;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The members, as the leader lists them.
 async fn members(cluster: &Cluster) -> Result<Vec<Value>> {
@@ -44,4 +44,32 @@ async fn three_nodes_become_five_and_three_again_under_load() -> Result<()> {
     let ids = members.iter().map(|member| number(member, "id"));
     assert_eq!(ids.collect::<Result<Vec<_>>>()?, cluster.ids());
     cluster.stop_and_compare().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_change_counts_on_a_voter_whose_disk_hangs() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    cluster.make_bendable()?;
+    cluster.start_all().await?;
+    let [leader, hung, well] = cluster.roles().await?;
+    cluster.agreed().await?;
+    cluster.slow_disk(hung, 3_600_000)?;
+    eventually!(cluster.log_count(hung, "the flushes of this process are delayed")? > 0);
+    let client = cluster.client(leader)?;
+    let remove = async |node| {
+        client
+            .post("/v1/members/remove", &json!({"node": node}))
+            .await
+    };
+    let refused = remove(well).await?;
+    ensure!(
+        refused.text.contains("would lose its quorum"),
+        "{refused:?}"
+    );
+    assert_eq!(members(&cluster).await?.len(), 3);
+    remove(hung).await?.ok()?;
+    let session = client.open("worker", "1m").await?;
+    client.acquire("scope", &session, 1).await?.ok()?;
+    cluster.kill(hung)?;
+    cluster.unharmed()
 }

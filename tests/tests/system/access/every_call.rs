@@ -1,10 +1,11 @@
 //! Every call in the API's table, made by each kind of caller who must not get at the owner's scope.
 
 use anyhow::{Context as _, Result};
+use bytes::Bytes;
 use epoch_core::{BundleKey, ClusterId, FirstTerms, Incarnation, RootKey, VerifyingKey};
 use epoch_proto::{reason_of, v1};
 use epoch_tests::caller::channel;
-use epoch_tests::cluster::text;
+use epoch_tests::cluster::{array, text};
 use epoch_tests::json_client::JsonClient;
 use epoch_tests::raw_grpc;
 use prost::Message as _;
@@ -12,7 +13,7 @@ use serde_json::{Map, Value, json};
 use tonic::transport::Channel;
 use uuid::Uuid;
 
-use super::{Tenants, token};
+use super::{Tenants, removed_token, streams, token};
 use crate::api_table::{ApiRow, rows};
 
 /// The reason for which a call is denied to a principal, or `None` if it is allowed.
@@ -132,27 +133,59 @@ async fn over_grpc(
     row: &ApiRow,
     values: &Value,
 ) -> Result<DenialShown> {
-    let request = raw_grpc::request(&row.call, pick(values, row.fields().iter()).into())?;
-    Ok(
-        match raw_grpc::call(channel, &row.call, request, token).await? {
-            // A keepalive is refused in a message, not by a status.
-            Ok(message) if row.call == "SessionService.KeepAlive" => {
-                let response = v1::KeepAliveResponse::decode(message)?;
-                let message = response.message.unwrap_or_default();
-                response.reason.map(|reason| (0, reason, message))
-            }
-            Ok(_message) => None,
-            Err(status) => {
-                let reason =
-                    reason_of(&status).with_context(|| format!("{}: {status}", row.call))?;
-                Some((
-                    status.code().into(),
-                    reason.to_string(),
-                    status.message().to_owned(),
-                ))
-            }
-        },
-    )
+    let answer = raw_grpc::call(channel, &row.call, grpc_request(row, values)?, token);
+    denial_in(row, answer.await?)
+}
+
+pub(super) fn grpc_request(row: &ApiRow, values: &Value) -> Result<Bytes> {
+    raw_grpc::request(&row.call, pick(values, row.fields().iter()).into())
+}
+
+pub(super) fn denial_in(row: &ApiRow, answer: tonic::Result<Bytes>) -> Result<DenialShown> {
+    Ok(match answer {
+        // A keepalive is refused in a message, not by a status.
+        Ok(message) if row.call == "SessionService.KeepAlive" => {
+            let response = v1::KeepAliveResponse::decode(message)?;
+            let message = response.message.unwrap_or_default();
+            response.reason.map(|reason| (0, reason, message))
+        }
+        Ok(_message) => None,
+        Err(status) => {
+            let reason = reason_of(&status).with_context(|| format!("{}: {status}", row.call))?;
+            Some((
+                status.code().into(),
+                reason.to_string(),
+                status.message().to_owned(),
+            ))
+        }
+    })
+}
+
+/// What the calls in the table could change.
+async fn all_that_is_stored(tenants: &Tenants) -> Result<Vec<Value>> {
+    let (operator, mut stored) = (tenants.client(1, "ops")?, Vec::new());
+    for (path, field) in [
+        ("scopes", "scopes"),
+        ("permissions", "principals"),
+        ("identity", "rules"),
+        ("bundle", "bundles"),
+    ] {
+        let listed = operator.get(&format!("/v1/{path}"), &[]).await?.ok()?;
+        stored.push(array(&listed, field)?.clone().into());
+    }
+    let sessions = operator.get("/v1/sessions", &[]).await?.ok()?;
+    stored.extend(
+        array(&sessions, "sessions")?
+            .iter()
+            .map(|it| it["session"].clone()),
+    );
+    stored.push(
+        operator
+            .get("/v1/record", &[("scope", "a/held")])
+            .await?
+            .body,
+    );
+    Ok(stored)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,7 +196,7 @@ async fn every_call_is_denied_alike_whether_or_not_its_subject_exists() -> Resul
     let leader = tenants.cluster.leader().await?;
     let follower = tenants.cluster.client(tenants.cluster.all_but(leader)[0])?;
     let channel = &channel(tenants.cluster.client(leader)?.url())?;
-    let rows = &rows()?;
+    let (rows, before) = (&rows()?, all_that_is_stored(&tenants).await?);
     let check = async |principal: Option<&str>| {
         let token = principal.map(token);
         let (client, token) = (&follower.with_token(token.as_deref()), token.as_deref());
@@ -203,7 +236,12 @@ async fn every_call_is_denied_alike_whether_or_not_its_subject_exists() -> Resul
             "{principal} {path}"
         );
     }
-    let state = tenants.client(1, "owner")?.scope("a/held").await?;
-    assert_eq!(state["epoch"], tenants.epoch, "a denied call had an effect");
+    removed_token::ends_every_call(&tenants, rows, existing).await?;
+    assert_eq!(
+        all_that_is_stored(&tenants).await?,
+        before,
+        "a denied call had an effect"
+    );
+    streams::tell_only_those_who_still_have_access(&tenants).await?;
     tenants.cluster.unharmed()
 }
