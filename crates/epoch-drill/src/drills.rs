@@ -3,6 +3,7 @@
 
 mod clocks;
 mod disks;
+mod large_session;
 mod late_writer;
 mod maintenance;
 mod partitions;
@@ -10,6 +11,7 @@ mod processes;
 mod queue_storm;
 mod restart_command;
 mod rollbacks;
+mod stuck_leader;
 
 use std::time::Duration;
 
@@ -99,6 +101,10 @@ pub const DRILLS: &[Drill] = &[
         "Cuts off random nodes for short times"),
     own!("far-regions", Proxied, partitions::far_regions,
         "Delays all links by 250 ms, kills the leader"),
+    own!("stuck-leader", Proxied, stuck_leader::run,
+        "Lets only the leader's small messages through"),
+    own!("large-session", Plain, large_session::expires,
+        "Lets a session with 300,000 scopes expire"),
     own!("full-disk", Plain, disks::full,
         "Makes the leader's writes fail"),
     own!("slow-disk", Plain, disks::slow,

@@ -32,7 +32,8 @@ const ROOT_KEY: &str = "root-key.json";
 /// cluster kills them, and removes the folder.
 #[derive(Debug)]
 pub struct LocalCluster {
-    epochd: PathBuf,
+    /// The program of the nodes that are started from now on.
+    pub epochd: PathBuf,
     folder: TempDir,
     ports: Ports,
     /// Extra arguments of every `epochd serve`.

@@ -81,6 +81,8 @@ drills! {
     partition_one_way,
     partition_flapping,
     far_regions,
+    stuck_leader,
+    large_session,
     full_disk,
     slow_disk,
     throttled_disks,

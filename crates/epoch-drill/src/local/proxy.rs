@@ -16,6 +16,8 @@ use super::{LocalCluster, sockets};
 
 /// Reads that a proxy has delayed, in one direction of a connection.
 const DELAYED_MAX: usize = 256;
+/// More than any heartbeat or handshake.
+const SMALL_BYTES_MAX: usize = 8_000;
 
 /// What a proxy forwards. It holds back the rest until that may pass or the connection is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub enum Pass {
     Slowly(u32),
     /// Everything, with this round trip.
     Far(Duration),
+    /// Everything up to the first large write, as on a path that loses large packets.
+    SmallWrites,
     /// Nothing. Connections stay open.
     Nothing,
 }
@@ -60,6 +64,8 @@ struct Rules {
     all: Pass,
     /// Exceptions, by the id of the calling process.
     from: BTreeMap<u32, Pass>,
+    /// The process whose new connections are closed at once.
+    refused: Option<u32>,
     /// Traffic that contains this text changes the rules to [`Pass::Requests`].
     trigger: Option<&'static str>,
 }
@@ -70,6 +76,7 @@ impl From<Pass> for Rules {
         Self {
             all,
             from,
+            refused: None,
             trigger: None,
         }
     }
@@ -168,6 +175,15 @@ impl Proxies {
         Ok(())
     }
 
+    /// Refuses the connections that node `from` opens from now on, for as long.
+    pub fn refuse_new(&self, cluster: &LocalCluster, from: u64) -> Result<()> {
+        let pid = cluster.pid(from)?;
+        for proxy in self.proxies.values() {
+            proxy.rules.send_modify(|rules| rules.refused = Some(pid));
+        }
+        Ok(())
+    }
+
     /// Closes all open connections. The traffic that was held back is lost.
     pub fn cut(&self) {
         for proxy in self.proxies.values() {
@@ -190,10 +206,15 @@ impl Proxy {
     /// Forwards until one side closes, or until a cut. If the node is down, the client sees its
     /// connection close.
     async fn forward(self, client: TcpStream, mut cut: watch::Receiver<()>) -> Result<()> {
+        let caller = sockets::Caller::new(client.peer_addr()?, client.local_addr()?);
+        let refused = self.rules.borrow().refused;
+        // One look can miss the socket.
+        if refused.is_some_and(|pid| (0..3).any(|_| caller.is(pid))) {
+            return Ok(());
+        }
         let node = TcpStream::connect(&self.node).await?;
         node.set_nodelay(true)?;
         client.set_nodelay(true)?;
-        let caller = sockets::Caller::new(client.peer_addr()?, client.local_addr()?);
         let ((from_node, to_node), (from_client, to_client)) =
             (node.into_split(), client.into_split());
         tokio::select! {
@@ -249,7 +270,8 @@ impl Proxy {
                 let Rules { all, from, .. } = rules.borrow_and_update().clone();
                 let exception = from.into_iter().find(|(pid, _)| caller.is(*pid));
                 let pass = exception.map_or(all, |(_, pass)| pass);
-                if pass != opposite && pass != Pass::Nothing {
+                let is_too_large = pass == Pass::SmallWrites && read > SMALL_BYTES_MAX;
+                if pass != opposite && pass != Pass::Nothing && !is_too_large {
                     break pass;
                 }
                 rules.changed().await?;

@@ -11,8 +11,10 @@ use tempfile::TempDir;
 use super::ports::Ports;
 use super::{LocalCluster, LocalNode, ROOT_KEY};
 
-/// A block of ports has room for this many nodes.
-const NODES_MAX: u16 = 5;
+/// One more than a cluster accepts.
+const NODES_MAX: u16 = 10;
+/// A block of ports has room for this many nodes. Further ones get another loopback address.
+const NODES_PER_HOST: u16 = 5;
 const FOLDER_PREFIX: &str = "epochd-local-";
 
 /// Runs a command, which must succeed. Returns its stdout.
@@ -159,6 +161,7 @@ impl LocalCluster {
 
     fn addresses_at(&self, slot: u16) -> [String; 3] {
         let first = [self.ports.client(), self.ports.peer(), self.ports.admin()];
-        first.map(|first| format!("127.0.0.1:{}", first + slot))
+        let host = slot / NODES_PER_HOST;
+        first.map(|first| format!("127.0.{host}.1:{}", first + slot % NODES_PER_HOST))
     }
 }
