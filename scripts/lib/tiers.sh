@@ -7,9 +7,11 @@
 TIERS_OF_ALL=(core cluster drills guards clients operations)
 # These have no tests of their own. Each repeats others, as repeats.sh says.
 REPEATING_TIERS=(full-size soak versions)
-TIERS_OF_LONG=(slow "${REPEATING_TIERS[@]}" packages)
+TIERS_OF_LONG=(slow optimised "${REPEATING_TIERS[@]}" packages)
 # In the long tiers, these crates' tests are bound by their own CPU time.
-OPTIMISED_CRATES=(epoch-machine epoch-store)
+OPTIMISED_CRATES=(epoch-machine epoch-store epochd)
+# A cluster must roll from this commit, and back.
+RELEASE_COMMIT=67c571e
 
 # A test is named after its program, as in epoch_core::scope::…, system::failover::… or script::wheels.
 # `tests` has them in the order of the table's rows, which is the order in which they start.
@@ -52,8 +54,22 @@ optimise_tests() {
     done
     $is_needed || return 0
     cargo test --no-run --locked --profile long "${OPTIMISED_CRATES[@]/#/--package=}" \
+        --lib --features epochd/planted-bugs \
         --message-format=json-render-diagnostics >"$scratch/optimised"
     for_built_tests replace_program <"$scratch/optimised"
+}
+
+# run_on_release_builds TEST...: EPOCHD_BIN, EPOCHCTL_BIN and EPOCHD_RELEASE_BIN save their builds.
+run_on_release_builds() {
+    [[ -n ${EPOCHD_BIN:-} && -n ${EPOCHCTL_BIN:-} ]] || cargo build --release --locked -p epochd -p epochctl
+    local -x EPOCHD_BIN=${EPOCHD_BIN:-$target/release/epochd} EPOCHCTL_BIN=${EPOCHCTL_BIN:-$target/release/epochctl}
+    if [[ -z ${EPOCHD_RELEASE_BIN:-} && $* == *::rolling::* ]]; then
+        local sources=$target/$RELEASE_COMMIT
+        export_commit $RELEASE_COMMIT
+        (cd "$sources" && CARGO_TARGET_DIR=target cargo build --release --locked -p epochd)
+        local -x EPOCHD_RELEASE_BIN=$sources/target/release/epochd
+    fi
+    run_tests "$@"
 }
 
 add_script_tests() {

@@ -106,7 +106,8 @@ impl Cluster {
         self.local.forget(id).await
     }
 
-    fn of(local: LocalCluster) -> Result<Self> {
+    /// The tests' view of a cluster that is seeded.
+    pub fn of(local: LocalCluster) -> Result<Self> {
         let nodes = local
             .ids()
             .into_iter()

@@ -1,0 +1,215 @@
+//! The limits of what the replicated state holds.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use epoch_client::Client;
+use epoch_proto::v1::{
+    AcquireManyRequest, CloseRequest, DeleteRecordRequest, Grant, KeysRequest, OpenRequest,
+    PutRecordRequest,
+};
+use epoch_tests::cluster::Cluster;
+use epoch_tests::setting::setting;
+use epoch_tests::{clock, eventually, scale};
+use serde_json::json;
+
+use super::raw_streams::RawStreams;
+use super::{BYSTANDERS, Rig, for_each, is_over_limit};
+
+const SESSIONS: u64 = 1_000_000;
+const GRANTS: u64 = 8_000_000;
+const SCOPES_PER_CALL: u64 = 64;
+const LOCK_DELAY: Duration = Duration::from_hours(24);
+
+async fn open_for(client: &Client, ttl: Duration) -> Result<String> {
+    let request = OpenRequest {
+        holder: "tenant".to_owned(),
+        ttl: Some(ttl.try_into()?),
+        ..OpenRequest::default()
+    };
+    Ok(client.open(request).await?.session_id)
+}
+
+/// Acquires the scopes with these numbers, each with a lock delay.
+async fn acquire_range(
+    client: &Client,
+    session: &str,
+    numbers: std::ops::Range<u64>,
+) -> Result<Vec<Grant>> {
+    let request = AcquireManyRequest {
+        request_id: numbers.start + 1,
+        scopes: numbers.map(|number| format!("held/{number}")).collect(),
+        session_id: session.to_owned(),
+        lock_delay: Some(LOCK_DELAY.try_into()?),
+        ..AcquireManyRequest::default()
+    };
+    Ok(client.acquire_many(request).await?.grants)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_that_expire_in_the_same_second() -> Result<()> {
+    const SAMPLE: u32 = 20_000;
+    let mut rig = Rig::start().await?;
+    let (client, begun) = (&rig.client.clone(), clock::boot());
+    for_each(SAMPLE.into(), 512, async |_| {
+        open_for(client, Duration::from_secs(1)).await
+    })
+    .await?;
+    // Twice as long as the opens will take.
+    let filling = clock::since(begun) / SAMPLE * u32::try_from(2 * SESSIONS)?;
+    rig.until("epochd_sessions", BYSTANDERS).await?;
+    let end = clock::boot() + filling;
+    for_each(SESSIONS - BYSTANDERS, 512, async |_| {
+        open_for(client, end.saturating_sub(clock::boot())).await
+    })
+    .await?;
+    is_over_limit(open_for(client, filling).await)?;
+    rig.passed("1,000,000 sessions are open").await?;
+    tokio::time::sleep(end.saturating_sub(clock::boot())).await;
+    rig.passed("their TTL has passed").await?;
+    rig.change_leader().await?;
+    rig.until("epochd_sessions", BYSTANDERS).await?;
+    rig.passed("they have ended").await?;
+    rig.change_leader_and_restart().await
+}
+
+/// It also overruns the events kept for watches.
+#[tokio::test(flavor = "multi_thread")]
+async fn grants_of_one_session_that_expires_and_leaves_lock_delays() -> Result<()> {
+    let (mut rig, all) = (Rig::start().await?, setting("EPOCH_GRANTS", GRANTS)?);
+    let (client, count) = (&rig.client.clone(), all - BYSTANDERS);
+    let session = &open_for(client, Duration::from_secs(10)).await?;
+    let fill = for_each(count.div_ceil(SCOPES_PER_CALL), 16, async |call| {
+        let first = call * SCOPES_PER_CALL;
+        if call % 64 == 0 {
+            let renew = format!("/v1/sessions/{session}/keepalive");
+            rig.cluster
+                .client(1)?
+                .post(&renew, &json!({}))
+                .await?
+                .ok()?;
+        }
+        acquire_range(client, session, first..count.min(first + SCOPES_PER_CALL)).await
+    });
+    fill.await?;
+    if all == GRANTS {
+        is_over_limit(acquire_range(client, session, count..count + 1).await)?;
+    }
+    rig.passed(&format!("{all} grants are held")).await?;
+    rig.change_leader().await?;
+    rig.until("epochd_grants_held", BYSTANDERS).await?;
+    rig.passed("they have expired, and their lock delays run")
+        .await?;
+    rig.change_leader_and_restart().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_ids_of_sessions_that_close_together() -> Result<()> {
+    const CLOSING: u64 = 128;
+    let mut rig = Rig::start().await?;
+    let (client, mut sessions) = (&rig.client.clone(), Vec::new());
+    for _ in 0..CLOSING {
+        sessions.push(scale::open(client, "tenant").await?);
+    }
+    let session = |number| anyhow::Ok(&sessions[usize::try_from(number % CLOSING)?]);
+    let cycle = async |number| {
+        let (scope, session) = (format!("spent/{number}"), session(number)?);
+        let epoch = scale::acquire(client, &scope, session, number / CLOSING + 1).await?;
+        scale::release(client, &scope, session, epoch).await
+    };
+    for_each(CLOSING * 1_030, 512, cycle).await?;
+    rig.passed("each session remembers 1,024 request ids")
+        .await?;
+    let close = async |number| {
+        let session_id = session(number)?.clone();
+        Ok(client.close(CloseRequest { session_id }).await?)
+    };
+    for_each(CLOSING, 512, close).await?;
+    rig.until("epochd_sessions", BYSTANDERS).await?;
+    rig.change_leader_and_restart().await
+}
+
+/// With them, a backup is too large to be sent to a caller that does not read.
+#[tokio::test(flavor = "multi_thread")]
+async fn records_and_backups_being_sent() -> Result<()> {
+    const BACKUPS: u64 = 16;
+    let mut rig = Rig::start().await?;
+    let client = &rig.client.clone();
+    let (session, mut written) = (&scale::open(client, "tenant").await?, Vec::new());
+    let put = async |grant: Grant| {
+        let request = PutRecordRequest {
+            scope: grant.scope.clone(),
+            epoch: grant.epoch,
+            session_id: session.clone(),
+            value: rand::random::<[u8; 64]>().repeat(64),
+            intent_id: Some("put".to_owned()),
+            ..PutRecordRequest::default()
+        };
+        client.record_put(request).await?;
+        anyhow::Ok((grant.scope, grant.epoch))
+    };
+    for first in (0..).step_by(64) {
+        let grants = acquire_range(client, session, first..first + 64).await?;
+        let all = futures::future::try_join_all(grants.into_iter().map(&put)).await;
+        let Ok(all) = all else {
+            is_over_limit(all)?;
+            break;
+        };
+        written.extend(all);
+    }
+    ensure!(written.len() > 60_000, "only {} records fit", written.len());
+    rig.passed("the records fill 256 MiB").await?;
+    let mut backups = RawStreams::to(&rig.cluster.addresses(rig.leader())?[0]).await?;
+    assert_eq!(
+        backups.get_until_refused("/v1/backup", BACKUPS).await?,
+        BACKUPS
+    );
+    rig.passed("16 backups are being sent").await?;
+    drop(backups);
+    let delete = async |number| {
+        let (scope, epoch) = written[usize::try_from(number)?].clone();
+        let request = DeleteRecordRequest {
+            scope,
+            epoch,
+            session_id: session.clone(),
+            ..DeleteRecordRequest::default()
+        };
+        Ok(client.record_delete(request).await?)
+    };
+    for_each(written.len().try_into()?, 4_096, delete).await?;
+    rig.passed("the records are deleted").await?;
+    rig.change_leader_and_restart().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members() -> Result<()> {
+    let mut rig = Rig::on(Cluster::start().await?, &[]).await?;
+    for _ in 4..=9 {
+        let id = rig.cluster.join().await?;
+        rig.cluster.start_node(id)?;
+        let promote = ["member", "promote", &id.to_string()];
+        eventually!(rig.cluster.epochctl(&promote).await?.code == Some(0));
+    }
+    let tenth = ["member", "add", &rig.cluster.free_addresses()?.join(",")];
+    let refused = rig.cluster.epochctl(&tenth).await?;
+    ensure!(
+        refused.code != Some(0) && refused.stderr.contains('9'),
+        "{refused:?}"
+    );
+    rig.passed("nine members vote").await?;
+    for id in 4..=9 {
+        rig.cluster
+            .epochctl_ok(&["member", "remove", &id.to_string()])
+            .await?;
+        rig.cluster.forget(id).await?;
+        // Otherwise too few of the bundle's keys would be left to sign the next one.
+        let keys = rig.client.keys(KeysRequest::default()).await?.keys;
+        for key in keys.iter().filter(|key| key.node == id) {
+            rig.cluster
+                .epochctl_ok(&["key", "retire", "--", &key.kid])
+                .await?;
+        }
+    }
+    rig.passed("six are removed").await?;
+    rig.change_leader_and_restart().await
+}

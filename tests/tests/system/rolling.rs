@@ -1,0 +1,95 @@
+//! A cluster rolls from the last release to this version and back, under load.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use epoch_drill::local::LocalCluster;
+use epoch_tests::binaries::binary;
+use epoch_tests::cluster::Cluster;
+use epoch_tests::load::Load;
+use epoch_tests::{eventually, scale};
+use serde_json::json;
+
+const BYSTANDERS: usize = 100;
+/// More sessions than fit one message between the nodes of this version.
+const IDLE_SESSIONS: u64 = 20_000;
+
+/// Restarts each node with `program`. After each, every node leads once.
+async fn roll(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<()> {
+    program.clone_into(&mut cluster.epochd);
+    for id in cluster.ids() {
+        ensure!(cluster.terminate(id).await?.success());
+        cluster.start_all().await?;
+        for next in cluster.ids() {
+            cluster
+                .leader_client()
+                .await?
+                .transfer_leader(&json!({"node": next}))
+                .await?;
+            load.wait_for_grants(200).await?;
+        }
+        for node in cluster.clients() {
+            let status = node.cluster().await?;
+            ensure!(
+                status["rollback"].is_null() && status["format"] == 3,
+                "{status}"
+            );
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_release_is_upgraded_and_downgraded_without_an_alarm_or_a_lost_session()
+-> Result<()> {
+    let old =
+        std::env::var_os("EPOCHD_RELEASE_BIN").context("scripts/test sets EPOCHD_RELEASE_BIN")?;
+    let (old, new) = (PathBuf::from(old), binary("epochd")?);
+    let mut cluster = Cluster::of(LocalCluster::init(&old, 3, &[])?)?
+        .started()
+        .await?;
+    let client = cluster.library_client()?;
+    crate::limits::for_each(IDLE_SESSIONS, 256, async |_| {
+        scale::open(&client, "idle").await
+    })
+    .await?;
+    let mut bystanders = Vec::new();
+    for number in 0..BYSTANDERS {
+        let session = client
+            .open_session(&"bystander".parse()?, Duration::from_secs(3))
+            .await?;
+        bystanders.push(
+            session
+                .acquire(&format!("bystander/{number}").parse()?)
+                .await?,
+        );
+    }
+    let mut load = Load::start(&cluster, 8, 200).await?;
+    for program in [&new, &old, &new] {
+        roll(&mut cluster, &mut load, program).await?;
+    }
+    eventually!(
+        cluster
+            .epochctl_ok(&["version", "raise"])
+            .await?
+            .contains("format 4")
+    );
+    load.wait_for_grants(200).await?;
+    crate::history::agrees(&cluster, &load.finish(&cluster).await?).await?;
+    for grant in bystanders {
+        assert_eq!(grant.loss(), None);
+        ensure!(grant.release().await?);
+    }
+    for id in cluster.ids() {
+        let errors = Vec::from_iter(
+            cluster
+                .log(id)?
+                .into_iter()
+                .filter(|it| it["level"] == "ERROR"),
+        );
+        ensure!(errors.is_empty(), "node {id}: {errors:?}");
+        ensure!(cluster.metric(id, "epochd_sessions").await? >= IDLE_SESSIONS);
+    }
+    cluster.stop_and_compare().await
+}
