@@ -62,7 +62,7 @@ impl Protocol {
         if !self.may_lead(leadership) {
             return None;
         }
-        let (now, within) = (self.now.boot, self.stuck_after());
+        let (now, within) = (self.now.boot, self.resigns_after());
         if counted.is_some_and(|it| types::leadership(&it.leader_id) == leadership) {
             self.work.committed_since.get_or_insert(now);
         }
@@ -84,14 +84,18 @@ impl Protocol {
             .map(|entry| (entry, now)));
         self.work.awaited =
             awaited.map(|(entry, since)| (entry, since.max(self.explained(entry, progress))));
-        let is_long_ago = |since: Option<Duration>| since.is_some_and(|it| now >= it + within);
-        let why = if is_long_ago(self.work.awaited.map(|(_, since)| since)) {
-            Some("no entry reaches a majority")
-        } else {
-            is_long_ago(self.work.unnoted_since).then_some("no renewal reaches a majority")
-        };
-        self.work.is_stuck = why.is_some();
-        why.filter(|_| self.has_rival())
+        // Earlier failures put off the resignation, but not the report.
+        self.work.is_stuck = self.stalled_for(self.stretch(STUCK_AFTER)).is_some();
+        self.stalled_for(within).filter(|_| self.has_rival())
+    }
+
+    /// What has stood still for this long.
+    fn stalled_for(&self, time: Duration) -> Option<&'static str> {
+        let is_long_ago = |since: Option<Duration>| since.is_some_and(|it| self.since(it) >= time);
+        if is_long_ago(self.work.awaited.map(|(_, since)| since)) {
+            return Some("no entry reaches a majority");
+        }
+        is_long_ago(self.work.unnoted_since).then_some("no renewal reaches a majority")
     }
 
     /// The last time at which slow disks, or a voter that catches up, explained the wait for `entry`.
@@ -115,7 +119,7 @@ impl Protocol {
         advanced.max().unwrap_or_default()
     }
 
-    fn stuck_after(&self) -> Duration {
+    fn resigns_after(&self) -> Duration {
         self.stretch(STUCK_AFTER.saturating_mul(1 << self.work.failures.min(DOUBLINGS_MAX)))
     }
 

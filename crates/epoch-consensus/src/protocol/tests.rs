@@ -497,6 +497,17 @@ fn its_next_leadership_gets_twice_as_long() {
 }
 
 #[test]
+fn its_next_leadership_is_reported_as_stuck_just_as_soon() {
+    let (mut node, _) = resigns_after(|_| (), false);
+    node.give_up(TERM_1);
+    let next = Leadership { term: 2, ..TERM_1 };
+    assert!(node.may_lead(next) && !node.is_stuck());
+    node.on_renewals(next, node.now.boot - STUCK_AFTER, false);
+    assert_eq!(node.judge_work(next, None, &BTreeMap::new()), None);
+    assert!(node.is_stuck());
+}
+
+#[test]
 fn it_stays_for_slow_disks_for_a_voter_that_catches_up_and_if_nobody_could_do_better() {
     let hung = resigns_after(|it| it.flush_us = Some(60_000_000), false);
     let catching_up = resigns_after(|_| (), true);
