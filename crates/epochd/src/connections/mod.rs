@@ -6,7 +6,7 @@
 //! been idle longest, so that strangers cannot lock out real clients. Proven ones never
 //! fill a listener either, so that a health probe always gets in.
 //!
-//! - [`mod@serve`]: HTTP on each connection. [`coalesce`] joins its writes.
+//! - [`mod@serve`]: HTTP on each connection. [`coalesce`] joins its writes, and [`executor`] runs its calls.
 //! - [`budget`]: how many sockets each listener may have.
 //! - [`table`]: which connections are open, and which to close.
 //! - [`share`]: how many of a connection's batched calls run at once.
@@ -15,6 +15,7 @@
 
 mod budget;
 mod coalesce;
+mod executor;
 mod large_reply;
 mod reply_body;
 mod serve;

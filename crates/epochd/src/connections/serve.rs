@@ -12,7 +12,7 @@ use epoch_consensus::PEER_WINDOW_BYTES;
 use epoch_machine::WAITS_MAX;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 use tonic::body::Body;
 
 use super::Coalescing;
+use super::executor::CallExecutor;
 use crate::node::WATCHES_MAX;
 
 /// The most concurrent calls on one connection. HTTP/2 silently delays calls beyond this, so it
@@ -58,8 +59,8 @@ impl Http2Limits {
         reset_streams_max: usize::MAX,
     };
 
-    fn server(self) -> Builder<TokioExecutor> {
-        let mut server = Builder::new(TokioExecutor::new());
+    fn server(self) -> Builder<CallExecutor> {
+        let mut server = Builder::new(CallExecutor::default());
         // With a timer, a request's headers must arrive within 30 s.
         server.http1().timer(TokioTimer::new());
         server

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_proto::v1::{AcquireRequest, CloseRequest, OpenRequest, WhoAmIRequest};
+use epoch_proto::v1::{AcquireRequest, CloseRequest, OpenRequest};
 use epoch_tests::scale;
 use epoch_tests::setting::setting;
 use futures::future::try_join_all;
@@ -97,10 +97,11 @@ async fn watches_and_other_streams() -> Result<()> {
         (listener, "/epochd.v1.SessionService/KeepAlive", 32_768),
         (admin, "/ui/events", 32),
     ] {
-        let open = all
-            .push_mut(RawStreams::to(address).await?)
-            .get_until_refused(path, limit)
-            .await?;
+        let streams = all.push_mut(RawStreams::to(address).await?);
+        if address == listener {
+            streams.prove().await?;
+        }
+        let open = streams.get_until_refused(path, limit).await?;
         // The bystanders and this test's client may have a few.
         ensure!(
             (limit - BYSTANDERS - 2..=limit).contains(&open),
@@ -120,10 +121,8 @@ async fn connections() -> Result<()> {
     let (address, mut open) = (&rig.cluster.addresses(rig.leader())?[0], Vec::new());
     // More than may be proven, so the last ones displace each other.
     for _ in 0..client_sockets()? {
-        let connection = open.push_mut(RawStreams::to(address).await?);
-        connection
-            .send("/epochd.v1.IdentityService/WhoAmI", &WhoAmIRequest {})
-            .await?
+        open.push_mut(RawStreams::to(address).await?)
+            .prove()
             .await?;
     }
     rig.passed(&format!("{} connections were opened", open.len()))

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use bytes::{BufMut as _, Bytes};
+use epoch_proto::v1::WhoAmIRequest;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{Request, Response};
@@ -56,6 +57,12 @@ impl RawStreams {
         request.encode(&mut framed)?;
         body.send_data(framed.into(), true)?;
         Ok(response)
+    }
+
+    /// Makes one call, so that the limits of unproven connections no longer apply.
+    pub(super) async fn prove(&self) -> Result<()> {
+        let call = self.send("/epochd.v1.IdentityService/WhoAmI", &WhoAmIRequest {});
+        Ok(call.await?.await.map(drop)?)
     }
 
     /// Opens streams until one is refused, or there is one more than `expected`. Returns how many are open.
