@@ -106,6 +106,17 @@ pub(super) fn target(filter: &WatchFilter) -> AccessTarget<'_> {
 }
 
 impl WatchCall {
+    /// The permission may have been revoked meanwhile. If only the token is gone, the client reconnects with
+    /// its current one.
+    fn check_access(&self) -> Result<()> {
+        let target = target(&self.reader.filter);
+        if !self.api.is_permitted(rpcs::WATCH, target) {
+            self.api.check_token_still_valid()?;
+            self.api.readmit(rpcs::WATCH, target)?;
+        }
+        Ok(())
+    }
+
     /// The first reply waits for no event, and gives the cursor at which the watch begins.
     async fn next_reply(&mut self) -> Result<v1::WatchResponse> {
         self.progress
@@ -122,8 +133,7 @@ impl WatchCall {
             self.reader.take_turn().await;
             let batch = self.reader.read();
             let batch = batch.map_err(|gone| ApiError::new(Reason::WatchCompacted, gone))?;
-            // The permission may have been revoked meanwhile, or the token may have expired.
-            self.api.readmit(rpcs::WATCH, target(&self.reader.filter))?;
+            self.check_access()?;
             // New events show that there is a leader.
             let is_leaderless = batch.events.is_empty() && self.api.node.leader().is_err();
             if duration_of(is_leaderless, &mut self.leaderless_since) > LEADERLESS_MAX {

@@ -63,9 +63,10 @@ impl Listeners {
         }
         let next = self.keepalives.next().await;
         ensure!(next.is_err(), "{next:?}");
-        for stream in [self.watch, self.losses] {
+        // A client resumes its watch after that reason, with the token that has replaced this one.
+        for (stream, reason) in [(self.watch, "NO_LEADER"), (self.losses, "UNAUTHENTICATED")] {
             let all = stream.text().await?;
-            ensure!(!all.contains("revoked"), "{all}");
+            ensure!(!all.contains("revoked") && all.contains(reason), "{all}");
         }
         Ok(())
     }
