@@ -371,13 +371,13 @@ pub enum CommandError {
     #[error("too many principals have limits; remove those of another principal")]
     LimitsLimit,
     /// The principal has as many sessions as it may.
-    #[error("the principal has as many sessions as it may have; close some")]
+    #[error(
+        "the principal has as many sessions as it may have, counting those whose scopes are still \
+         being freed"
+    )]
     PrincipalSessionLimit,
     /// The principal has as many grants, waits and lock delays as it may have grants.
-    #[error(
-        "the principal has as many grants as it may have, counting its waits and lock delays; release \
-         some"
-    )]
+    #[error("the principal has as many grants as it may have, counting its waits and lock delays")]
     PrincipalGrantLimit,
     /// The principal has as many waits as it may.
     #[error("the principal has as many waits as it may have; cancel some")]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use epoch_core::{Incarnation, SignedBundle, TrustError};
 use epoch_history::{Appender, BackupEnd, Block, Cause, EndedGrant, Entry, origin};
 
-use crate::{AuditAction, ScopeRow, ScopeStatus, State};
+use crate::{AuditAction, LockDelay, ScopeRow, ScopeStatus, SessionState, State};
 
 /// What a new incarnation starts with.
 #[derive(Debug, Clone)]
@@ -58,9 +58,13 @@ impl State {
         state.rows.restore_from(&self.rows);
         for (scope, row) in self.rows.scopes.iter() {
             let status = match &row.status {
-                // Its holder may still be working.
                 ScopeStatus::Held(held) => {
-                    let delay = held.origin.terms.lock_delay;
+                    let session = self.rows.sessions.get(&held.session());
+                    let delay = match session.is_some_and(SessionState::is_closed) {
+                        true => LockDelay::default(),
+                        // Its holder may still be working.
+                        false => held.origin.terms.lock_delay,
+                    };
                     let owner = self.delay_owner(held.session());
                     ScopeStatus::Free(delay, owner.filter(|_| !delay.is_zero()))
                 }

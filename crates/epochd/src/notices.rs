@@ -51,12 +51,20 @@ enum Subscribed {
 }
 
 impl NoticeStreams {
-    fn send(&mut self, session: SessionKey, notice: impl Fn(SessionId) -> Notice) {
+    /// A notice that `is_implied` by a later one is left out rather than fill a stream.
+    fn send(
+        &mut self,
+        session: SessionKey,
+        is_implied: bool,
+        notice: impl Fn(SessionId) -> Notice,
+    ) {
         for ((_, stream), subscribed) in self.sessions.range_mut((session, 0)..=(session, u64::MAX))
         {
             let sender = self.senders.get(stream);
             match subscribed {
                 Subscribed::Claimed { has_missed } => *has_missed = true,
+                Subscribed::Owned(_)
+                    if is_implied && sender.is_some_and(|it| it.capacity() <= UNREAD_MAX / 2) => {}
                 Subscribed::Owned(id)
                     if sender.is_some_and(|it| it.try_send(notice(*id)).is_err()) =>
                 {
@@ -76,7 +84,7 @@ impl NoticeStreams {
     }
 
     fn end_session(&mut self, session: SessionKey) {
-        self.send(session, Notice::Session);
+        self.send(session, false, Notice::Session);
         let is_owned = |_: &_, it: &mut Subscribed| matches!(it, Subscribed::Owned(_));
         for ((_, stream), _) in self
             .sessions
@@ -109,13 +117,17 @@ impl Notices {
         if streams.sessions.is_empty() {
             return;
         }
+        let ended = BTreeSet::from_iter(events.iter().filter_map(|event| match event {
+            StateEvent::SessionEnded { session, .. } => Some(*session),
+            _ => None,
+        }));
         for event in events {
             match event {
                 StateEvent::SessionEnded { session, .. } => streams.end_session(*session),
                 StateEvent::Grant(grant) => {
                     if let Some((session, epoch)) = lost(grant) {
                         let lost = |id| Notice::Grant(id, grant.scope.clone(), epoch, grant.kind);
-                        streams.send(session, lost);
+                        streams.send(session, ended.contains(&session), lost);
                     }
                 }
                 StateEvent::SessionOpened { .. }
@@ -312,6 +324,22 @@ mod tests {
         drop((slow, current));
         let streams = notices.streams();
         assert!(streams.sessions.is_empty() && streams.by_stream.is_empty());
+    }
+
+    #[test]
+    fn the_end_of_a_session_arrives_however_many_grants_end_with_it() {
+        let notices = Notices::default();
+        let (subscription, mut stream) = notices.subscribe();
+        subscription.add(id(1));
+        let expired = StateEvent::Grant(GrantEvent {
+            kind: GrantEventKind::Expired,
+            ended: Epoch::new(7).ok(),
+            who: Some(("h".parse().unwrap(), id(1))),
+            ..crate::watch::tests::event("s", 7, 0)
+        });
+        notices.publish(&[vec![expired; UNREAD_MAX], vec![session_ended(1)]].concat());
+        let last = std::iter::from_fn(|| stream.try_recv().ok()).last();
+        assert_eq!(last, Some(Notice::Session(id(1))));
     }
 
     #[test]

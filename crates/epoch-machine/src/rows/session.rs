@@ -105,6 +105,14 @@ pub struct SessionState {
     pub owned: SessionTotals,
 }
 
+impl SessionState {
+    /// Whether its holder has closed it, and so has stopped working.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.ending.is_some_and(|it| !it.expired)
+    }
+}
+
 /// What a session owns in other tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SessionTotals {
@@ -271,11 +279,11 @@ impl State {
         self.rows.sessions.index.ending.first().is_some()
     }
 
-    /// Whether this session is such a one.
+    /// This session, if it is such a one.
     #[must_use]
-    pub fn is_ending(&self, id: &SessionId) -> bool {
+    pub fn ending_session(&self, id: &SessionId) -> Option<&SessionState> {
         let session = self.rows.sessions.get(&SessionKey::from(id));
-        session.is_some_and(|it| it.open_id == id.open_id && it.ending.is_some())
+        session.filter(|it| it.open_id == id.open_id && it.ending.is_some())
     }
 
     pub(crate) fn smallest_ending(&self) -> Option<(SessionKey, Ending)> {

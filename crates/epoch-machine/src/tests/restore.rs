@@ -47,6 +47,21 @@ pub(super) fn check_restore(state: &State) -> CheckResult {
 }
 
 #[test]
+fn the_scopes_that_a_closed_session_has_left_get_no_lock_delay() {
+    let scenario = Scenario::after(&[
+        "at 1000",
+        "put-bundle keys=1:1 signed=root",
+        "repeat 2..4 raise-format {n}",
+        "open s1",
+        "repeat 1..5 acquire s1 scope{n} id={n} delay=5s",
+        "close s1",
+    ]);
+    let old = &scenario.machine.state;
+    assert!(old.needs_sweep());
+    assert_eq!(restored(old, 9, ROOT, 0).unwrap().delays().count(), 0);
+}
+
+#[test]
 fn sessions_end_and_epochs_records_and_delays_stay() {
     let scenario = Scenario::after(&[
         "at 1000",

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use epoch_core::{Holder, OpenId, Thumbprint};
+use epoch_core::{Holder, OpenId, Reason, SessionId, Thumbprint};
 use epoch_machine::commands::{Close, Open};
 use epoch_machine::{CommandError, Outcome, Page, SessionItem, SessionKey, SessionState, Ttl};
 use epoch_proto::{duration, v1};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::access::{AccessTarget, check_session_owner};
@@ -16,6 +17,10 @@ use crate::clock;
 
 /// How often a Close looks whether its session has been swept.
 const SWEPT_POLL: Duration = Duration::from_millis(20);
+/// How long it waits for that: less than a node waits for a call that it has forwarded.
+const SWEPT_WITHIN: Duration = Duration::from_secs(4);
+/// The same for a repeated Close: less than a client waits for one attempt.
+const SWEPT_WITHIN_RETRY: Duration = Duration::from_secs(1);
 
 impl Api {
     pub(super) async fn open(&self, mut request: v1::OpenRequest) -> Result<v1::Session> {
@@ -84,20 +89,43 @@ impl Api {
         let session = parse::session_id(&request.session_id)?;
         forward_unless_leader!(self, request);
         let principal = self.admit(rpcs::CLOSE, AccessTarget::Nothing)?;
+        let ending = self.node.state.read().ending_session(&session).cloned();
+        if let Some(ending) = ending {
+            if principal.is_some() && ending.principal != principal {
+                return Ok(v1::CloseResponse { closed: false });
+            }
+            self.await_sweep(&session, Instant::now() + SWEPT_WITHIN_RETRY)
+                .await?;
+            let closed = ending.is_closed();
+            return Ok(v1::CloseResponse { closed });
+        }
         if check_session_owner(&self.node.state.read(), principal.as_ref(), &session).is_err() {
             return Ok(v1::CloseResponse { closed: false });
         }
-        let stalled = self.node.has_stalled((&session).into());
+        let (stalled, arrived) = (self.node.has_stalled((&session).into()), Instant::now());
         let closed = match self.propose(Close { session, stalled }).await? {
             Outcome::Closed { closed, .. } => closed,
             other => return Err(unexpected(&other)),
         };
-        // The reply says that its scopes are free, and a large session takes many log entries.
-        while self.node.state.read().is_ending(&session) {
+        self.await_sweep(&session, arrived + SWEPT_WITHIN).await?;
+        Ok(v1::CloseResponse { closed })
+    }
+
+    /// A Close's reply says that the scopes are free, and a large session takes many log entries.
+    async fn await_sweep(&self, session: &SessionId, until: Instant) -> Result<()> {
+        let grants_left = || Some(self.node.state.read().ending_session(session)?.owned.grants);
+        while let Some(left) = grants_left() {
             self.node.serving().ok_or_else(ApiError::not_leader)?;
+            if Instant::now() >= until {
+                let why = format!(
+                    "the session has ended, and {left} of its scopes are still being freed; to wait \
+                     for that, close it again"
+                );
+                return Err(ApiError::verbatim(Reason::NoQuorum, why));
+            }
             tokio::time::sleep(SWEPT_POLL).await;
         }
-        Ok(v1::CloseResponse { closed })
+        Ok(())
     }
 
     pub(super) async fn get_session(

@@ -104,6 +104,33 @@ async fn grants_of_one_session_that_expires_and_leaves_lock_delays() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_close_that_outlasts_its_call_says_so_and_can_be_repeated() -> Result<()> {
+    let mut rig = Rig::start().await?;
+    let (client, cluster) = (&rig.client.clone(), &rig.cluster);
+    let session = &open_for(client, Duration::from_hours(1)).await?;
+    let fill = async |call: u64| {
+        let first = call * SCOPES_PER_CALL;
+        acquire_range(client, session, first..first + SCOPES_PER_CALL).await
+    };
+    for_each(500, 16, fill).await?;
+    let follower = cluster.client(rig.leader() % 3 + 1)?;
+    let path = format!("/v1/sessions/{session}");
+    let losses = follower.request("GET", &format!("{path}/losses"))?;
+    let losses = losses.send().await?;
+    for id in cluster.ids() {
+        cluster.slow_disk(id, 200)?;
+    }
+    let close = || follower.request("DELETE", &path);
+    let first = follower.without_retries().send(close()?).await?;
+    first.is_problem(503, "NO_QUORUM")?;
+    ensure!(first.text.contains("still being freed"), "{}", first.text);
+    follower.send(close()?).await?.ok()?;
+    ensure!(follower.scopes("held/", 1).await?.is_empty());
+    ensure!(losses.text().await?.contains("SESSION_EXPIRED"));
+    rig.passed("the session is closed").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn request_ids_of_sessions_that_close_together() -> Result<()> {
     const CLOSING: u64 = 128;
     let mut rig = Rig::start().await?;
