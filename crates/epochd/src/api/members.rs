@@ -323,9 +323,11 @@ impl Api {
             return Ok(());
         }
         let (following, all) = (following(), voters.len());
+        let others = voters.iter().filter(|id| !follows(id));
+        let others = Vec::from_iter(others.map(|id| format!("node {id}"))).join(" and ");
         let why = format!(
             "only {following} of the {all} nodes that would vote follow the log: the cluster would \
-             lose its quorum. `epochctl status` names the others"
+             lose its quorum. Check the process, the network and the disk of {others}"
         );
         Err(ApiError::new(Reason::NotReady, why))
     }
