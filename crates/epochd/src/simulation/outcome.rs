@@ -31,7 +31,7 @@ impl World<'_> {
             } else {
                 LASTING_FAULT_ADDS
             };
-            let job_within = probe::job_within(scenario);
+            let job_within = probe::job_within(scenario.commit_time() + self.unavoidable_flush());
             within += 2 * job_within;
             let is_whole = scenario.changes_members()
                 || !self.active.iter().any(|it| it.fault.kind.disables());
@@ -56,6 +56,16 @@ impl World<'_> {
             history::with(|it| it.reach(state));
         }
         Ok(())
+    }
+
+    /// The flush time of a disk that stays slow, if a majority may need that disk.
+    fn unavoidable_flush(&self) -> Millis {
+        let flushes = self.active.iter().filter_map(|it| match it.fault.kind {
+            FaultKind::SlowDisk(flush) => Some(flush),
+            _ => None,
+        });
+        let is_needed = |_: &Millis| self.scenario.changes_members() || !self.must_serve();
+        flushes.max().filter(is_needed).unwrap_or(0)
     }
 
     fn lack(&self) -> Option<String> {
@@ -94,6 +104,13 @@ impl World<'_> {
             return unwell.len() * 2 <= self.nodes.len();
         }
         unwell.extend(self.active.iter().flat_map(|it| &it.machines));
+        // A first leader that has sent nothing looks like the only disk that was not wiped.
+        let mut well = self.nodes.iter().filter(|(id, _)| !unwell.contains(id));
+        if history::with(|it| !it.leaderships.is_empty())
+            && well.all(|(_, it)| it.seen.stored.is_none())
+        {
+            return false;
+        }
         let mut faults = self.scenario.faults.iter();
         let change = faults.find(|it| matches!(it.kind, FaultKind::Replace | FaultKind::Remove));
         let was_evident = change.is_some_and(|change| {

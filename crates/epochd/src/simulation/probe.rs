@@ -14,7 +14,6 @@ use tokio::time::sleep;
 
 use super::caller::{ANSWER_WITHIN, Caller, Connection, keep_alive};
 use super::cluster::OPERATOR;
-use super::scenario::Scenario;
 use super::tenants::BURST;
 use super::{Millis, history};
 
@@ -29,8 +28,8 @@ pub(super) struct Probes {
 }
 
 /// How long a job may take. Each of its calls is forwarded, and may wait for another entry and a purge.
-pub(super) fn job_within(scenario: &Scenario) -> Millis {
-    ANSWER_WITHIN + 24 * scenario.commit_time()
+pub(super) fn job_within(commit_time: Millis) -> Millis {
+    ANSWER_WITHIN + 24 * commit_time
 }
 
 /// Probes through each node. `healthy` is wrong unless the cluster `is_whole`.

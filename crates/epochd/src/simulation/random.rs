@@ -159,14 +159,14 @@ mod drawn_seeds_find {
 
     fn is_found(bug: Bug, broken: &str) {
         let (seeds, _) = seeds("EPOCH_CLUSTERS", 20_000);
-        let findings = explore(seeds, Some(bug), |it| !it.failures.is_empty());
-        let (seed, why) = findings
-            .failures
-            .first_key_value()
-            .expect("no seed finds it");
+        let finder = |it: &Findings| {
+            let mut failures = it.failures.iter();
+            failures.find_map(|(seed, why)| why.contains(broken).then_some(*seed))
+        };
+        let findings = explore(seeds, Some(bug), |it| finder(it).is_some());
+        let seed = finder(&findings).expect("no seed finds it");
         println!("seed {seed} finds {bug:?}, among {} runs", findings.runs);
-        assert!(why.contains(broken), "{why}");
-        run(&Scenario::draw(*seed), None).expect("that seed fails without the bug too");
+        run(&Scenario::draw(seed), None).expect("that seed fails without the bug too");
     }
 
     #[test]
