@@ -54,7 +54,7 @@ optimise_tests() {
     done
     $is_needed || return 0
     cargo test --no-run --locked --profile long "${OPTIMISED_CRATES[@]/#/--package=}" \
-        --lib --features epochd/planted-bugs \
+        --lib --test model --features epochd/planted-bugs \
         --message-format=json-render-diagnostics >"$scratch/optimised"
     for_built_tests replace_program <"$scratch/optimised"
 }
