@@ -14,6 +14,9 @@ use crate::timing::{
     ASK_INTERVAL, DEFER_FOR, DOUBLINGS_MAX, LEASES_APART, PAUSE_MIN, PING_INTERVAL, TURN,
 };
 
+/// For so many of its own turns, a node leaves the log's first entry to the voters before it.
+pub(super) const FIRST_ENTRY_LEFT_FOR: u32 = 3;
+
 /// From when this node's election timer counts, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Vacancy {
@@ -112,13 +115,14 @@ impl Protocol {
     }
 
     /// Whether this node should write the log's first entry. No peer may have a later entry. Each
-    /// reachable voter must have an empty log and a higher id. If two nodes do it at once, that is
-    /// safe but costs an election.
+    /// reachable voter must have an empty log and a higher id, unless it has let its turns pass: its disk
+    /// may hang, or it may reach nobody. If two nodes do it at once, that is safe but costs an election.
     pub(crate) fn may_initialize(&self) -> bool {
         let mut voters = self.able_voters();
+        let is_first = !voters.any(|(voter, it)| it.last_log_id.is_some() || voter < self.me);
         self.disk.last_log_id.is_none()
             && !self.peers.values().any(|it| it.has_history)
-            && !voters.any(|(voter, it)| it.last_log_id.is_some() || voter < self.me)
+            && (is_first || self.campaigns > FIRST_ENTRY_LEFT_FOR)
     }
 
     /// When this node's turn begins.

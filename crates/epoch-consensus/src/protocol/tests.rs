@@ -378,6 +378,17 @@ fn the_first_entry_is_written_beside_peers_that_have_only_voted() {
 }
 
 #[test]
+fn the_first_entry_is_left_to_a_lower_id_only_for_some_turns() {
+    let mut node = voter(2);
+    node.hears(1, |_| ());
+    for _ in 0..=election::FIRST_ENTRY_LEFT_FOR {
+        assert!(!node.may_initialize());
+        node.on_campaign();
+    }
+    assert!(node.may_initialize());
+}
+
+#[test]
 fn a_campaign_needs_a_reachable_quorum_without_a_leader() {
     let mut node = voter(1);
     assert!(!node.may_campaign());
