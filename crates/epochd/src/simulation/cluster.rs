@@ -103,6 +103,8 @@ pub(super) struct NodeMachine {
     keys: TempDir,
     pub(super) disk: SimFs,
     pub(super) flush: Millis,
+    /// What is added to a flush that begins in this step.
+    pub(super) flush_jitter: Millis,
     pub(super) disk_hangs: bool,
     /// Whether this process may have seen its disk fail.
     pub(super) may_have_failed: bool,
@@ -130,6 +132,7 @@ impl NodeMachine {
             keys,
             disk,
             flush,
+            flush_jitter: 0,
             disk_hangs: false,
             may_have_failed: false,
             seen: Inspection::default(),
@@ -164,7 +167,7 @@ impl NodeMachine {
         let machine = Simulated {
             boot: FIRST_BOOT + elapsed,
             wall: Duration::from_millis(wall_ms) + elapsed,
-            flush: Duration::from_millis(self.flush),
+            flush: Duration::from_millis(self.flush + self.flush_jitter),
             disk_hangs: self.disk_hangs,
             stall: Duration::from_millis(self.stall),
             random: self.process_id,

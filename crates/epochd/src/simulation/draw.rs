@@ -18,6 +18,8 @@ const FAULTS: Range<Millis> = 2_000..10_000;
 const UNCLAIMED_END_BY: Millis = 22_000;
 const ROUND_TRIPS: &[Millis] = &[0, 0, 0, 0, 2, 2, 20, 80, 150, 250];
 const FLUSHES: &[Millis] = &[0, 0, 2, 2, 2, 10, 10, 100, 400, 1_200];
+/// Several round trips fit into it.
+const LONG_JITTER: Millis = 300;
 
 impl Scenario {
     pub(super) fn draw(seed: u64) -> Self {
@@ -25,6 +27,7 @@ impl Scenario {
         let mut scenario = Self {
             seed,
             nodes: pick(random, &[3, 3, 3, 5]),
+            flush_jitter: pick(random, &[0, 0, 10, 40, LONG_JITTER]),
             workers: random.u64(1..=3),
             tenants: pick(random, &[0, 2, 3, 4]),
             is_probed: true,
@@ -33,9 +36,12 @@ impl Scenario {
         };
         scenario.has_hoarder = scenario.tenants == 0 && random.u8(0..3) == 0;
         scenario.faults = passing_faults(random, &scenario);
+        if random.u8(0..4) == 0 {
+            begin_with_elections(random, &mut scenario);
+        }
         add_rare_fault(random, &mut scenario);
-        let one_in = if scenario.changes_members() { 2 } else { 3 };
-        if random.u8(0..one_in) == 0 && !scenario.has_rollback() {
+        let of_3 = if scenario.changes_members() { 2 } else { 1 };
+        if random.u8(0..3) < of_3 && !scenario.has_rollback() {
             add_lasting_faults(random, &mut scenario);
         }
         // A shorter session could not even be opened and used.
@@ -143,6 +149,21 @@ fn passing_faults(random: &mut Rng, scenario: &Scenario) -> Vec<Fault> {
     (0..count).map(fault).collect()
 }
 
+/// The leader fails, and so do its first successors, each as soon as it is elected.
+fn begin_with_elections(random: &mut Rng, scenario: &mut Scenario) {
+    use FaultKind::{Isolate, Kill, Mute, Pause, PowerCut};
+    let at = random.u64(FAULTS.start..FAULTS.start * 2);
+    let successors = vec![Target::At(Moment::Elected); random.usize(1..=3)];
+    let kind = pick(
+        random,
+        &[Isolate, Isolate, Mute, Mute, Kill, PowerCut, Pause],
+    );
+    scenario.flush_jitter = pick(random, &[scenario.flush_jitter, LONG_JITTER]);
+    let fail = |target| kind.of(target, at..at + random.u64(700..3_000));
+    let faults = Vec::from_iter([Target::Leader].into_iter().chain(successors).map(fail));
+    scenario.faults.splice(..0, faults);
+}
+
 /// Each of these is withstood only without the others: see the promises.
 fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
     let (nodes, faults) = (scenario.nodes, &mut scenario.faults);
@@ -157,7 +178,10 @@ fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
             }
         }
         2..=4 => {
-            let change = pick(random, &[FaultKind::Replace, FaultKind::Remove]);
+            let change = pick(
+                random,
+                &[FaultKind::Replace, FaultKind::Remove, FaultKind::Remove],
+            );
             faults.push(change.of(node(random, nodes), during(random)));
             if random.bool() {
                 let kind = passing_kind(random, nodes);
@@ -195,7 +219,14 @@ fn add_laggard(random: &mut Rng, scenario: &mut Scenario) {
 /// Mostly on a minority. If all nodes have one, only the status must be true.
 fn add_lasting_faults(random: &mut Rng, scenario: &mut Scenario) {
     for _ in 0..random.u64(1..=scenario.nodes / 2) {
-        let (kind, at) = (machine_fault(random, scenario.nodes), during(random).start);
+        let (mut kind, mut at) = (machine_fault(random, scenario.nodes), during(random).start);
+        // An operator mostly changes the members because something is broken, and may blame the wrong node.
+        if let Some(change) = scenario.change_of_members()
+            && random.u8(0..4) > 0
+        {
+            kind = pick(random, &[kind, kind, FaultKind::HungDisk]);
+            at = at.min(change.at - 1);
+        }
         let target = match random.u8(0..10) {
             0 => Target::All,
             _ => node(random, scenario.nodes),

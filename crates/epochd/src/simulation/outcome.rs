@@ -111,9 +111,7 @@ impl World<'_> {
         {
             return false;
         }
-        let mut faults = self.scenario.faults.iter();
-        let change = faults.find(|it| matches!(it.kind, FaultKind::Replace | FaultKind::Remove));
-        let was_evident = change.is_some_and(|change| {
+        let was_evident = self.scenario.change_of_members().is_some_and(|change| {
             let mut lasting = self.active.iter().map(|it| it.fault);
             lasting.all(|it| it.kind.disables() && it.at < change.at)
         });

@@ -124,6 +124,8 @@ pub(super) struct Scenario {
     pub(super) seed: u64,
     pub(super) nodes: NodeId,
     pub(super) pace: Pace,
+    /// Every second flush takes up to this much longer, so that any disk can overtake another.
+    pub(super) flush_jitter: Millis,
     /// Users of the client library.
     pub(super) workers: u64,
     pub(super) work: Work,
@@ -152,6 +154,7 @@ impl Scenario {
             seed: 0,
             nodes: 3,
             pace,
+            flush_jitter: 0,
             workers: 4,
             work: Work {
                 ttl: 10_000,
@@ -179,7 +182,7 @@ impl Scenario {
             _ => None,
         });
         let last = paces.max_by_key(|(at, _)| *at).map_or(self.pace, |it| it.1);
-        last.round_trip + last.jitter * 2 + last.flush
+        last.round_trip + last.jitter * 2 + last.flush + self.flush_jitter
     }
 
     fn has(&self, is_wanted: impl Fn(FaultKind) -> bool) -> bool {
@@ -195,7 +198,12 @@ impl Scenario {
         self.has(|kind| matches!(kind, FaultKind::Rollback | FaultKind::Restore))
     }
 
+    pub(super) fn change_of_members(&self) -> Option<Fault> {
+        let mut faults = self.faults.iter().copied();
+        faults.find(|it| matches!(it.kind, FaultKind::Replace | FaultKind::Remove))
+    }
+
     pub(super) fn changes_members(&self) -> bool {
-        self.has(|kind| matches!(kind, FaultKind::Replace | FaultKind::Remove))
+        self.change_of_members().is_some()
     }
 }

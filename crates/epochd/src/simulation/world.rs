@@ -194,6 +194,10 @@ impl<'a> World<'a> {
 
     fn step_node(&mut self, id: NodeId, now: Millis) -> Result<(), String> {
         let (scenario, machine) = (self.scenario, self.nodes.get_mut(&id).unwrap());
+        if scenario.flush_jitter > 0 {
+            let jitter = self.random.u64(0..scenario.flush_jitter * 2);
+            machine.flush_jitter = jitter.saturating_sub(scenario.flush_jitter);
+        }
         machine.enter(now);
         // An aimed fault may have ended it since.
         let Some(process) = machine.process.as_mut().filter(|it| it.is_due(now)) else {

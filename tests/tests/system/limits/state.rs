@@ -127,7 +127,8 @@ async fn a_close_that_outlasts_its_call_says_so_and_can_be_repeated() -> Result<
     follower.send(close()?).await?.ok()?;
     ensure!(follower.scopes("held/", 1).await?.is_empty());
     ensure!(losses.text().await?.contains("SESSION_EXPIRED"));
-    rig.passed("the session is closed").await
+    rig.passed("the session is closed").await?;
+    rig.cluster.unharmed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
