@@ -115,8 +115,9 @@ impl Protocol {
     }
 
     /// Whether this node should write the log's first entry. No peer may have a later entry. Each
-    /// reachable voter must have an empty log and a higher id, unless it has let its turns pass: its disk
-    /// may hang, or it may reach nobody. If two nodes do it at once, that is safe but costs an election.
+    /// reachable voter must have an empty log and a higher id. That second rule lapses after a few
+    /// turns, because a voter with a lower id may be unable to campaign. If two nodes write the entry at
+    /// once, that is safe but costs an election.
     pub(crate) fn may_initialize(&self) -> bool {
         let mut voters = self.able_voters();
         let is_first = !voters.any(|(voter, it)| it.last_log_id.is_some() || voter < self.me);

@@ -279,7 +279,7 @@ impl State {
         self.rows.sessions.index.ending.first().is_some()
     }
 
-    /// This session, if it is such a one.
+    /// This session, if it has ended and is not swept yet.
     #[must_use]
     pub fn ending_session(&self, id: &SessionId) -> Option<&SessionState> {
         let session = self.rows.sessions.get(&SessionKey::from(id));

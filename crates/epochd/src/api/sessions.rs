@@ -102,7 +102,8 @@ impl Api {
         if check_session_owner(&self.node.state.read(), principal.as_ref(), &session).is_err() {
             return Ok(v1::CloseResponse { closed: false });
         }
-        let (stalled, arrived) = (self.node.has_stalled((&session).into()), Instant::now());
+        let arrived = Instant::now();
+        let stalled = self.node.has_stalled((&session).into());
         let closed = match self.propose(Close { session, stalled }).await? {
             Outcome::Closed { closed, .. } => closed,
             other => return Err(unexpected(&other)),
@@ -111,7 +112,7 @@ impl Api {
         Ok(v1::CloseResponse { closed })
     }
 
-    /// A Close's reply says that the scopes are free, and a large session takes many log entries.
+    /// Waits until the session's scopes are free. For a large session, that takes many log entries.
     async fn await_sweep(&self, session: &SessionId, until: Instant) -> Result<()> {
         let grants_left = || Some(self.node.state.read().ending_session(session)?.owned.grants);
         while let Some(left) = grants_left() {
