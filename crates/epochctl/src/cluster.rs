@@ -74,6 +74,8 @@ pub(crate) async fn version(cli: &Globals, command: Option<VersionCommand>) -> C
                 .raise_format(v1::RaiseFormatRequest { format })
                 .await?;
         }
+        // The answer may be that to a repeat.
+        answer.raised |= status.format < format;
         return cli.printer.result(&answer, || match answer.raised {
             true => format!("raised to format {format}"),
             false if steps == 0 => format!("at format {format} already: no node reads a newer one"),

@@ -37,7 +37,7 @@ impl GrantArgs {
         let answer = cli.client()?.release(request).await?;
         cli.printer.result(&answer, || match answer.released {
             true => "released",
-            false => "it is free: nothing had to be released",
+            false => "it is free already",
         })
     }
 }

@@ -6,7 +6,7 @@ use epoch_proto::v1;
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{joined, or_dash, table};
-use crate::{files, times};
+use crate::{beforehand, files, times};
 
 /// Leaves room for the rule in a request.
 const FILE_BYTES_MAX: usize = 56 << 10;
@@ -97,13 +97,18 @@ impl IdentityCommand {
         let client = cli.client()?;
         match self {
             Self::Put(args) => {
-                let answer = client.put_identity_rule(args.request()?).await?;
+                let request = args.request()?;
+                let existed = beforehand::has_rule(&client, &request.name).await;
+                let mut answer = client.put_identity_rule(request).await?;
+                answer.replaced &= existed != Some(false);
                 let done = if answer.replaced { "replaced" } else { "added" };
                 cli.printer.result(&answer, || done)
             }
             Self::Remove { name } => {
+                let existed = beforehand::has_rule(&client, &name).await;
                 let request = v1::RemoveIdentityRuleRequest { name };
-                let answer = client.remove_identity_rule(request).await?;
+                let mut answer = client.remove_identity_rule(request).await?;
+                answer.removed |= existed == Some(true);
                 if !answer.removed {
                     return Err(CliError::refused(Reason::NotFound, "no rule has this name")
                         .with_next_step("see `epochctl identity list`"));

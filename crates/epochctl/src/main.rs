@@ -8,6 +8,7 @@ mod archive;
 mod args;
 mod audit;
 mod backup;
+mod beforehand;
 mod bench;
 mod chain;
 mod cluster;

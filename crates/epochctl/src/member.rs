@@ -8,9 +8,9 @@ use epoch_proto::v1;
 use serde_json::json;
 
 use crate::args::Globals;
-use crate::escape;
 use crate::exit::{CliError, CliResult};
 use crate::output::{note, or_dash, pairs, progress_bar, table};
+use crate::{beforehand, escape};
 
 /// How often `replace` checks the new node's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -75,8 +75,10 @@ impl MemberCommand {
                 answer.needs_root
             }
             Self::Remove { node } => {
+                let existed = beforehand::has_member(client, node).await;
                 let request = v1::RemoveMemberRequest { node };
-                let answer = client.remove_member(request).await?;
+                let mut answer = client.remove_member(request).await?;
+                answer.removed |= existed;
                 cli.printer.result(&answer, || match answer.removed {
                     true => format!("node {node} is removed: leave it off"),
                     false => format!("node {node} was no member"),

@@ -2,6 +2,7 @@
 
 mod token;
 
+use epoch_client::Client;
 use epoch_core::{Principal, Reason};
 use epoch_proto::v1;
 
@@ -9,7 +10,7 @@ use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::output::{aligned, joined};
 use crate::paging::PagingArgs;
-use crate::times;
+use crate::{beforehand, times};
 
 const VERBS: [&str; 5] = ["acquire", "read", "revoke", "operate", "metrics"];
 /// These apply to the whole cluster.
@@ -106,26 +107,24 @@ impl PermissionCommand {
                 cli.printer.result(&answer, || "granted")
             }
             Self::Revoke(target) => {
+                let principal = String::from(target.of.principal);
+                let prefix = target.prefix.unwrap_or_default();
+                let existed = beforehand::has_permission(&client, &principal, &prefix).await;
                 let request = v1::RevokePermissionRequest {
-                    principal: target.of.principal.into(),
-                    prefix: Some(target.prefix.unwrap_or_default()),
+                    principal,
+                    prefix: Some(prefix),
                 };
-                let answer = client.revoke_permission(request).await?;
+                let mut answer = client.revoke_permission(request).await?;
+                answer.revoked |= existed;
                 if !answer.revoked {
                     return Err(not_found("it has no permission at exactly this prefix"));
                 }
                 cli.printer.result(&answer, || "revoked")
             }
             Self::List => {
-                let listed = PagingArgs::default().collect(async |limit, page| {
-                    let request = v1::ListPermissionsRequest { limit, page };
-                    let page = client.list_permissions(request).await?;
-                    Ok((page.principals, page.next_page))
-                });
-                let (principals, next_page) = listed.await?;
                 let all = v1::ListPermissionsResponse {
-                    principals,
-                    next_page,
+                    principals: all_principals(&client).await?,
+                    next_page: None,
                 };
                 cli.printer
                     .result(&all, || principals_table(&all.principals))
@@ -147,6 +146,15 @@ impl PermissionCommand {
             Self::Token(command) => command.run(cli, &client).await,
         }
     }
+}
+
+pub(crate) async fn all_principals(client: &Client) -> CliResult<Vec<v1::Principal>> {
+    let listed = PagingArgs::default().collect(async |limit, page| {
+        let request = v1::ListPermissionsRequest { limit, page };
+        let page = client.list_permissions(request).await?;
+        Ok((page.principals, page.next_page))
+    });
+    Ok(listed.await?.0)
 }
 
 /// Removing nothing is an error, so that a misspelt name does not look like success.

@@ -59,6 +59,11 @@ impl Cluster {
         Self::of(local)
     }
 
+    /// Initialises a single node, with these arguments for `epochd init`.
+    pub fn init_single_as(arguments: &[&str]) -> Result<Self> {
+        Self::of(LocalCluster::init(&binary("epochd")?, 1, arguments)?)
+    }
+
     /// See [`LocalCluster::restored`].
     pub fn restored(&self, backup: &Path, skew_ms: i64) -> Result<Self> {
         Self::of(self.local.restored(backup, skew_ms)?)

@@ -1,6 +1,7 @@
 //! One request id has one epoch: after a lost answer, and after thousands of retries without a quorum.
 
 mod clusters;
+mod removals;
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, number};

@@ -7,6 +7,7 @@ use epoch_core::{KeyId, Reason};
 use epoch_proto::v1;
 
 use crate::args::Globals;
+use crate::beforehand;
 use crate::exit::{CliError, CliResult};
 use crate::output::note;
 
@@ -37,12 +38,13 @@ impl KeyRetireArgs {
             Some(node) => keys_of(&client, node).await?,
             None => given.iter().flatten().map(KeyId::to_string).collect(),
         };
+        let live = beforehand::live_keys(&client).await;
         let (mut retired, mut refusal) = (Vec::new(), None);
         // A key that is refused must not keep the other stolen ones valid.
         for kid in &kids {
             let request = v1::RetireRequest { kid: kid.clone() };
             match client.retire_key(request).await {
-                Ok(answer) if answer.retired => retired.push(kid.as_str()),
+                Ok(answer) if answer.retired || live.contains(kid) => retired.push(kid.as_str()),
                 Ok(_retired_before) => {}
                 Err(error) => {
                     if kids.len() > 1 {

@@ -16,7 +16,7 @@ use crate::escape::shell_word;
 use crate::exit::CliResult;
 use crate::output::note;
 use crate::proof::random_seed;
-use crate::{files, times};
+use crate::{beforehand, files, times};
 
 /// Makes a leaked token recognisable.
 const PREFIX: &str = "epochd_";
@@ -69,10 +69,12 @@ impl TokenCommand {
     pub(super) async fn run(self, cli: &Globals, client: &Client) -> CliResult {
         let (principal, label) = match self {
             Self::Add(args) => return args.run(cli, client).await,
-            Self::Remove { of, label } => (of.principal.into(), label),
+            Self::Remove { of, label } => (String::from(of.principal), label),
         };
+        let existed = beforehand::has_token(client, &principal, &label).await;
         let request = v1::RemoveTokenRequest { principal, label };
-        let answer = client.remove_token(request).await?;
+        let mut answer = client.remove_token(request).await?;
+        answer.removed |= existed;
         if !answer.removed {
             return Err(super::not_found("it has no token of this label"));
         }

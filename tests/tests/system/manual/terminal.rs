@@ -78,7 +78,14 @@ pub(super) async fn run_page(page: &ManualPage, folder: PageFolder) -> Result<()
 
     let output = fs::read_to_string(output)?;
     let succeeded = matches!(ended, Ok(Ok(status)) if status.success());
-    ensure!(succeeded, "{} ended with {ended:?}:\n{output}", page.name);
+    // The summary of a test run shows only an error's first lines, and the cause is in the last.
+    let lines = Vec::from_iter(output.lines());
+    let last = lines[lines.len().saturating_sub(10)..].join("\n");
+    ensure!(
+        succeeded,
+        "{} ended with {ended:?}:\n{last}\n\nIts whole output:\n{output}",
+        page.name
+    );
     let mut lines = output.lines();
     for expected in page.blocks("text").flat_map(str::lines) {
         let expected = on_ports(expected, &ports);
