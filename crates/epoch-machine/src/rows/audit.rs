@@ -191,6 +191,30 @@ impl TableIndex<AuditRecord> for AuditIndex {
 }
 
 impl State {
+    /// The number of the newest audit record, or 0.
+    #[must_use]
+    pub fn last_audited(&self) -> u64 {
+        self.rows.audit.last().map_or(0, |(newest, _)| *newest)
+    }
+
+    /// Whether an action after the audit record `number` may have given some caller more access.
+    #[must_use]
+    pub fn has_widened_access_since(&self, number: u64) -> bool {
+        use AuditAction::{IdentityPut, IdentityRemove, IssuerKeys, PermissionGrant, TokenAdd};
+        let newest_first = self.rows.audit.iter_below(u64::MAX);
+        let later = newest_first.take_while(|(at, _)| *at > number);
+        let mut done = later.filter(|(_, record)| record.refused.is_none());
+        // Without a rule, its tokens may fit another one.
+        let widening = [
+            PermissionGrant,
+            TokenAdd,
+            IdentityPut,
+            IdentityRemove,
+            IssuerKeys,
+        ];
+        done.any(|(_, record)| widening.contains(&record.action))
+    }
+
     /// Appends a record, and drops the oldest of its share if there are too many.
     pub(crate) fn add_audit(
         &mut self,
@@ -204,12 +228,7 @@ impl State {
         let is_open_to_tenants = action == AuditAction::Revoke || refused.is_some();
         let by_tenant =
             is_open_to_tenants && !self.may_operate(by) && self.format() >= Format::FOURTH;
-        let number = self
-            .rows
-            .audit
-            .last()
-            .map_or(0, |(newest, _)| *newest)
-            .saturating_add(1);
+        let number = self.last_audited().saturating_add(1);
         let share = self.rows.audit.index.share(by_tenant);
         if let Some(oldest) = share.first().copied().filter(|_| share.len() >= AUDIT_KEPT) {
             self.rows.audit.remove(&oldest);
@@ -232,7 +251,9 @@ impl State {
 pub(crate) mod tests {
     use super::*;
     use crate::AnyRow;
-    use crate::tests::golden::{NOW_MS, assert_invalid, assert_row, principal};
+    use crate::tests::golden::{
+        CLUSTER, INCARNATION, NOW_MS, assert_invalid, assert_row, principal,
+    };
 
     pub(crate) fn sample() -> AnyRow {
         let record = AuditRecord {
@@ -246,6 +267,20 @@ pub(crate) mod tests {
             by_tenant: false,
         };
         AnyRow::Audit(7, record)
+    }
+
+    #[test]
+    fn only_a_later_action_that_was_done_can_have_widened_access() {
+        let mut state = State::new(CLUSTER, INCARNATION, 7);
+        state.add_audit(1, None, AuditAction::TokenAdd, "a", None);
+        let seen = state.last_audited();
+        let refused = Some(Reason::PermissionDenied);
+        state.add_audit(2, None, AuditAction::PermissionGrant, "a", refused);
+        state.add_audit(3, None, AuditAction::TokenRemove, "a", None);
+        assert!(!state.has_widened_access_since(seen));
+        state.add_audit(4, None, AuditAction::PermissionGrant, "a", None);
+        state.add_audit(5, None, AuditAction::Revoke, "a", None);
+        assert!(state.has_widened_access_since(seen));
     }
 
     #[test]

@@ -15,8 +15,9 @@ use uuid::Uuid;
 use crate::{AnyRow, Batch, Command, Format, GrantTerms, Leadership, LockDelay, Metadata};
 use crate::{ROW_BYTES_MAX, Readable, RowHasher, SessionKey, State, Stored};
 
-const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff));
-const INCARNATION: Incarnation =
+pub(crate) const CLUSTER: ClusterId =
+    ClusterId(Uuid::from_u128(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff));
+pub(crate) const INCARNATION: Incarnation =
     Incarnation(Uuid::from_u128(0x0190_0000_0000_7000_8000_0000_0000_0001));
 pub(crate) const NOW_MS: u64 = 1_800_000_000_000;
 /// The number of the root key.

@@ -147,20 +147,24 @@ impl Api {
         !matches!(self.credential, Credential::None | Credential::Malformed(_))
     }
 
-    /// Passes an error on. A leader's denial needs a quorum first: a later leader may have allowed the call.
+    /// Passes an error on. A leader's denial needs a quorum first: a later leader may have allowed the
+    /// call. So may an entry that the followers have applied, while the leader waited for its own disk.
     pub(super) async fn confirm_denial(&self, error: ApiError) -> ApiError {
         let is_denial = matches!(
             error.reason,
             Reason::Unauthenticated | Reason::PermissionDenied
         );
-        if is_denial
-            && self.has_credential()
-            && self.node.serving().is_some()
-            && let Err(unconfirmed) = self.node.reads.confirm().await
-        {
+        if !is_denial || !self.has_credential() || self.node.serving().is_none() {
+            return error;
+        }
+        if let Err(unconfirmed) = self.node.reads.confirm().await {
             return unconfirmed.into();
         }
-        error
+        let is_outdated = |number| self.node.state.read().has_widened_access_since(number);
+        match error.denied_as_of.is_some_and(is_outdated) {
+            true => ApiError::access_changed(),
+            false => error,
+        }
     }
 
     /// Before an admitted read on the leader: confirms the leadership, and checks the caller again.
@@ -202,7 +206,7 @@ impl Api {
         target: AccessTarget<'_>,
     ) -> AccessDecision {
         let unauthenticated = |why| Err((None, ApiError::new(Reason::Unauthenticated, why)));
-        match self.authenticate(state) {
+        let decision = match self.authenticate(state) {
             Err(error) => Err((None, error)),
             Ok(_) if state.is_open() => Ok(None),
             Ok(None) => unauthenticated("the call has no token or client certificate"),
@@ -211,7 +215,11 @@ impl Api {
                 let error = denial(&who, rpc.needs, target);
                 Err((Some(who), error))
             }
-        }
+        };
+        decision.map_err(|(who, mut error)| {
+            error.denied_as_of = Some(state.last_audited());
+            (who, error)
+        })
     }
 
     /// Calls that keep or give up what a session has are exempt. So are operators' calls, so that a

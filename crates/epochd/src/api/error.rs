@@ -24,6 +24,8 @@ pub(super) struct ApiError {
     pub(super) message: String,
     /// In order, such as `("epoch", "42")`.
     details: Vec<(String, String)>,
+    /// For a denial by this node's access check: the newest audit record of the state that decided it.
+    pub(super) denied_as_of: Option<u64>,
 }
 
 impl ApiError {
@@ -39,6 +41,7 @@ impl ApiError {
             reason,
             message,
             details: Vec::new(),
+            denied_as_of: None,
         }
     }
 
@@ -61,6 +64,12 @@ impl ApiError {
 
     pub(super) fn not_leader() -> Self {
         Self::new(Reason::NoLeader, "this node does not lead any more")
+    }
+
+    /// Every client retries this reason, and knows that nothing was done.
+    pub(super) fn access_changed() -> Self {
+        let why = "the permissions changed while this call was checked; send it again";
+        Self::verbatim(Reason::NoLeader, why.to_owned())
     }
 
     pub(super) fn stopping() -> Self {
