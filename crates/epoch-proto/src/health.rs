@@ -12,7 +12,7 @@ mod tls;
 
 pub use self::clocks::{CLOCKS_APART_MS_MAX, ClockSummary};
 pub use self::nodes::{VoterCount, state};
-pub use self::pace::{FLUSH_MS_MAX, ROUND_TRIP_MS_MAX, pace};
+pub use self::pace::{FLUSH_HANGS_MS, FLUSH_MS_MAX, ROUND_TRIP_MS_MAX, pace};
 use crate::duration;
 use crate::v1::{Finding, Health, StatusResponse};
 

@@ -1,15 +1,15 @@
 //! Findings about slow disks and links.
 
 use super::finding;
-use super::nodes::{VoterCount, voters};
+use super::nodes::{VoterCount, state, voters};
 use crate::v1::{Finding, Node, StatusResponse};
 
 /// The longest round trip between voters that a cluster works with.
 pub const ROUND_TRIP_MS_MAX: u64 = 400;
 /// A slower flush is a finding. The cluster still works, but each write waits that long.
 pub const FLUSH_MS_MAX: u64 = 250;
-/// A flush that takes as long as a client waits by default.
-const FLUSH_HANGS_MS: u64 = 10_000;
+/// A flush hangs once it has taken as long as a client waits by default.
+pub const FLUSH_HANGS_MS: u64 = 10_000;
 
 /// A round trip or a flush time for people, such as `0.3 ms` or `1200 ms`.
 #[must_use]
@@ -25,8 +25,17 @@ pub fn pace(time_us: Option<u64>) -> String {
 pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     let hangs = |node: &&Node| node.flush_us >= Some(FLUSH_HANGS_MS * 1_000);
     let hanging: Vec<_> = voters(status).filter(hangs).map(|node| node.id).collect();
-    let mut others = VoterCount::of(status);
-    others.reachable = others.reachable.saturating_sub(hanging.len());
+    // The leader may reach a voter that a follower does not. If it did not, that voter would be stalled.
+    let follows = status.leader.is_some_and(|leader| leader != status.node);
+    let takes_writes = |node: &&Node| match state(node) {
+        "lost" => false,
+        "unheard" => follows && !node.stalled,
+        _ => !hangs(node),
+    };
+    let others = VoterCount {
+        reachable: voters(status).filter(takes_writes).count(),
+        all: voters(status).count(),
+    };
     let leader_hangs = status.leader.is_some_and(|it| hanging.contains(&it));
     let named = hanging.iter().map(|id| format!("node {id}"));
     (leader_hangs || !hanging.is_empty() && !others.is_majority()).then(|| {

@@ -188,3 +188,20 @@ fn nothing_is_granted_while_the_disk_of_the_leader_or_of_a_majority_hangs() {
         ["unavailable disk_hangs disk_slow"; 2]
     );
 }
+
+#[test]
+fn beside_a_hung_disk_a_voter_counts_if_the_leader_reaches_it() {
+    let asked = |node: u64, is_stalled: bool| {
+        judged(|status| {
+            status.node = node;
+            status.nodes[0].flush_us = Some(10_000_000);
+            status.nodes[2].state = "unheard".to_owned();
+            status.nodes[2].stalled = is_stalled;
+        })
+    };
+    assert_eq!(asked(1, false), "degraded node_unheard disk_slow");
+    assert_eq!(
+        [asked(1, true), asked(2, false)],
+        ["unavailable disk_hangs node_unheard disk_slow"; 2]
+    );
+}
