@@ -48,6 +48,8 @@ pub(crate) const COMMIT_TIME_MAX: Duration = ms(4_000);
 pub(crate) const FLUSH_COUNTS_FOR: Duration = ms(5_000);
 /// A flush that has run for this long is shown to operators at once.
 pub(crate) const FLUSH_SHOWN_AFTER: Duration = ms(1_000);
+/// Nobody counts on a voter whose flush has run for this long.
+pub(crate) const FLUSH_HANGS_AFTER: Duration = ms(epoch_proto::health::FLUSH_HANGS_MS);
 /// The flush time that is assumed for an older node, which reports none. It gets the lead only from a
 /// disk that hangs.
 pub(crate) const FLUSH_ASSUMED: Duration = ms(1_000);

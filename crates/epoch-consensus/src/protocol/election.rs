@@ -11,7 +11,8 @@ use epoch_machine::Leadership;
 use super::Protocol;
 use super::clocks::ClockAgreement;
 use crate::timing::{
-    ASK_INTERVAL, DEFER_FOR, DOUBLINGS_MAX, LEASES_APART, PAUSE_MIN, PING_INTERVAL, TURN,
+    ASK_INTERVAL, DEFER_FOR, DOUBLINGS_MAX, FLUSH_HANGS_AFTER, LEASES_APART, PAUSE_MIN,
+    PING_INTERVAL, TURN,
 };
 
 /// For so many of its own turns, a node leaves the log's first entry to the voters before it.
@@ -88,8 +89,8 @@ impl Protocol {
     }
 
     /// Whether this node may campaign. A quorum, this node included, must be reachable, past its
-    /// quiet second, without a leader and without a longer log. Any other campaign would fail, and
-    /// its higher term would depose the leader as soon as the two can talk.
+    /// quiet second, without a leader, a longer log or a disk that hangs. Any other campaign would fail,
+    /// and its higher term would depose the leader, or spoil the campaign of a node that could win.
     ///
     /// A node does not campaign in its quiet second, with a clock that is off, on a slow disk, just
     /// after it was stuck, or when it is lost.
@@ -102,7 +103,9 @@ impl Protocol {
         let would_vote = |node| {
             let mut voters = self.able_voters().filter(|(voter, _)| *voter == node);
             voters.any(|(_, it)| {
-                !it.has_leader && !it.quiet && it.last_log_id <= self.disk.last_log_id
+                let is_free = !it.has_leader && !it.quiet;
+                let can_store_a_vote = it.flush < Some(FLUSH_HANGS_AFTER);
+                is_free && can_store_a_vote && it.last_log_id <= self.disk.last_log_id
             })
         };
         !self.is_quiet()

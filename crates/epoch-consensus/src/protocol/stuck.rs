@@ -11,7 +11,7 @@ use epoch_core::NodeId;
 use epoch_machine::Leadership;
 
 use super::Protocol;
-use crate::timing::{DOUBLINGS_MAX, STUCK_AFTER};
+use crate::timing::{DOUBLINGS_MAX, FLUSH_HANGS_AFTER, STUCK_AFTER};
 use crate::types::{self, LogId};
 
 /// A leadership that has lasted this many times its time-out is not one of a row of failures.
@@ -126,8 +126,12 @@ impl Protocol {
     /// Whether another voter reaches a majority without this node, and could lead it.
     fn has_rival(&self) -> bool {
         let mut voters = self.able_voters();
-        voters
-            .any(|(_, it)| it.knows_time && !it.quiet && !it.stuck && it.flush_without_me.is_some())
+        voters.any(|(_, it)| {
+            let can_commit = it
+                .flush_without_me
+                .is_some_and(|flush| flush < FLUSH_HANGS_AFTER);
+            it.knows_time && !it.quiet && !it.stuck && can_commit
+        })
     }
 
     /// This node's own leadership has ended.

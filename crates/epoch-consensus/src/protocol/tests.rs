@@ -5,7 +5,8 @@ use super::*;
 use crate::clock;
 use crate::test_node::{log_id, ms, new_detector};
 use crate::timing::{
-    LEADER_LIVE, LEASES_APART, SILENCE_AFTER, STUCK_AFTER, TURN, VOTE_COUNTS_FOR, VOTES_APART_MAX,
+    FLUSH_HANGS_AFTER, LEADER_LIVE, LEASES_APART, SILENCE_AFTER, STUCK_AFTER, TURN,
+    VOTE_COUNTS_FOR, VOTES_APART_MAX,
 };
 use crate::types::{DiskPosition, LeaderId};
 use crate::wire::encode;
@@ -398,6 +399,8 @@ fn a_campaign_needs_a_reachable_quorum_without_a_leader() {
     assert!(!node.may_campaign(), "it would not vote");
     node.hears(2, |it| it.last_log_id = encode(&log_id(1, 1)).ok());
     assert!(!node.may_campaign(), "its log is longer");
+    node.hears(2, |it| it.flush_us = Some(clock::us(FLUSH_HANGS_AFTER)));
+    assert!(!node.may_campaign(), "its disk hangs");
     node.hears(2, |_| ());
     assert!(node.may_campaign());
     node.wait(ANSWER_VALID_FOR + ms(1));
@@ -523,8 +526,13 @@ fn it_stays_for_slow_disks_for_a_voter_that_catches_up_and_if_nobody_could_do_be
     let hung = resigns_after(|it| it.flush_us = Some(60_000_000), false);
     let catching_up = resigns_after(|_| (), true);
     let needed = resigns_after(|it| it.flush_without_you_us = None, false);
-    let judged = [hung, catching_up, needed].map(|(node, after)| (after, node.is_stuck()));
-    assert_eq!(judged, [(None, false), (None, false), (None, true)]);
+    let others_hang = resigns_after(|it| it.flush_without_you_us = Some(60_000_000), false);
+    let judged =
+        [hung, catching_up, needed, others_hang].map(|(node, after)| (after, node.is_stuck()));
+    assert_eq!(
+        judged,
+        [(None, false), (None, false), (None, true), (None, true)]
+    );
 }
 
 #[test]
