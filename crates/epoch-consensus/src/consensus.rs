@@ -93,7 +93,7 @@ impl Consensus {
         address: &str,
         traffic: Traffic,
     ) -> Result<Channel, tonic::transport::Error> {
-        self.peers.channel(node, address, traffic)
+        Ok(self.peers.route(node, address, traffic)?.channel)
     }
 
     /// Waits until no leader transfer is running on this node.

@@ -9,7 +9,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, V
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::peers::network::{PEER_MESSAGE_BYTES_MAX, Peers, Traffic};
+use crate::peers::network::{PEER_MESSAGE_BYTES_MAX, Peers, Route, Traffic};
 use crate::protocol::Forbidden;
 use crate::protocol::rollback::UntrustedPeer;
 use crate::shared_protocol::ProtocolNow;
@@ -73,6 +73,12 @@ pub(crate) fn heartbeat(vote: Vote, last: Option<LogId>) -> AppendRequest {
     }
 }
 
+fn client_on(channel: Channel) -> PeerServiceClient<Channel> {
+    PeerServiceClient::new(channel)
+        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+}
+
 /// Used by openraft's replication and by the heartbeats.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerLink {
@@ -102,18 +108,18 @@ impl PeerLink {
         &self,
         traffic: Traffic,
     ) -> Result<PeerServiceClient<Channel>, PeerCallError> {
-        let channel = self.peers.channel(self.target, &self.address, traffic);
-        Ok(
-            PeerServiceClient::new(channel.map_err(PeerCallError::Address)?)
-                .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX),
-        )
+        Ok(client_on(self.route(traffic)?.channel))
+    }
+
+    fn route(&self, traffic: Traffic) -> Result<Route, PeerCallError> {
+        let route = self.peers.route(self.target, &self.address, traffic);
+        route.map_err(PeerCallError::Address)
     }
 
     async fn call<A: Wire, F: Future<Output = Result<Reply, Status>>>(
         &self,
         request: &impl Wire,
-        call: impl FnOnce(PeerServiceClient<Channel>, Envelope) -> F,
+        call: impl FnOnce(Route, Envelope) -> F,
     ) -> Result<(A, ProcessId), PeerCallError> {
         self.protocol().check_may_send(self.target)?;
         let body = wire::encode(request)?;
@@ -122,7 +128,7 @@ impl PeerLink {
         } else {
             Traffic::Peer
         };
-        let reply = call(self.client(traffic)?, self.envelope(body)).await;
+        let reply = call(self.route(traffic)?, self.envelope(body)).await;
         let reply = reply.map_err(Box::new)?;
         Ok((wire::decode(&reply.body)?, ProcessId(reply.process)))
     }
@@ -154,9 +160,10 @@ impl PeerLink {
             .protocol()
             .rollback
             .acknowledged(self.target, *request.vote.leader_id());
-        let append = |mut client: PeerServiceClient<_>, envelope: Envelope| async move {
-            // Bulk data has its own connection.
-            if envelope.body.len() > QUICK_BYTES_MAX {
+        let append = |route: Route, envelope: Envelope| async move {
+            let mut client = client_on(route.channel);
+            // The streams belong on the heartbeats' own connection.
+            if envelope.body.len() > QUICK_BYTES_MAX || route.is_detour {
                 return Ok(Box::pin(client.append(envelope)).await?.into_inner());
             }
             let sending = self.peers.appends.send(
@@ -192,8 +199,8 @@ impl PeerLink {
         request: &VoteRequest<NodeId>,
     ) -> Result<VoteResponse<NodeId>, PeerCallError> {
         let sent = clock::boot();
-        let vote = |mut client: PeerServiceClient<_>, it| async move {
-            Ok(client.vote(it).await?.into_inner())
+        let vote = |route: Route, it| async move {
+            Ok(client_on(route.channel).vote(it).await?.into_inner())
         };
         let (mut response, process): (VoteResponse<NodeId>, _) = self.call(request, vote).await?;
         let (protocol, id) = (&mut self.protocol(), *request.vote.leader_id());

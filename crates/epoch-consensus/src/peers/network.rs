@@ -49,7 +49,7 @@ pub(crate) fn connect(
 }
 
 /// What a connection carries. Each kind has its own, so that urgent messages never wait behind others.
-/// A kind whose connection cannot be opened shares that of [`Traffic::Peer`], which is always open.
+/// A kind whose connection cannot be opened shares that of [`Traffic::Peer`], or else of [`Traffic::Calls`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Traffic {
     /// Consensus and pings.
@@ -84,9 +84,20 @@ type Channels = BTreeMap<(NodeId, Traffic), PeerChannel>;
 /// The channel to use in place of `own`, if that cannot connect.
 fn detour<'a>(all: &'a Channels, node: NodeId, own: &PeerChannel) -> Option<&'a Channel> {
     plant!(StuckLeaderStays => return None);
-    let shared = all.get(&(node, Traffic::Peer))?;
-    let is_needed = own.attempts.fails_beside(&shared.attempts) && shared.address == own.address;
-    is_needed.then_some(&shared.channel)
+    // These two notice soonest that they are broken.
+    let kinds = [Traffic::Peer, Traffic::Calls].into_iter();
+    let mut others = kinds.filter_map(|traffic| all.get(&(node, traffic)));
+    let shared =
+        others.find(|it| own.attempts.fails_beside(&it.attempts) && it.address == own.address)?;
+    Some(&shared.channel)
+}
+
+/// The way that one kind of traffic takes to a peer now.
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(crate) channel: Channel,
+    /// The channel is another kind's. A stream that was opened on it would stay there.
+    pub(crate) is_detour: bool,
 }
 
 /// Connections to peers, and what their users share.
@@ -107,18 +118,22 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// The cached channel to a peer. Connects on first use. Fails if the address does not parse.
-    pub(crate) fn channel(
+    /// The cached channel to a peer, or its detour. Connects on first use. Fails if the address does not parse.
+    pub(crate) fn route(
         &self,
         node: NodeId,
         address: &str,
         traffic: Traffic,
-    ) -> Result<Channel, tonic::transport::Error> {
+    ) -> Result<Route, tonic::transport::Error> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(own) = channels.get(&(node, traffic))
             && own.address == address
         {
-            return Ok(detour(&channels, node, own).unwrap_or(&own.channel).clone());
+            let detour = detour(&channels, node, own);
+            return Ok(Route {
+                channel: detour.unwrap_or(&own.channel).clone(),
+                is_detour: detour.is_some(),
+            });
         }
         let attempts = Attempts::default();
         let channel = connect(&*self.dialer, node, address, traffic, attempts.clone())?;
@@ -128,7 +143,10 @@ impl Peers {
             attempts,
         };
         channels.insert((node, traffic), own);
-        Ok(channel)
+        Ok(Route {
+            channel,
+            is_detour: false,
+        })
     }
 
     /// The channels that cannot connect, and whose traffic takes a detour.
@@ -139,5 +157,42 @@ impl Peers {
         failing
             .map(|(node, own)| (node, own.channel.clone()))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The channels to node 2, after one attempt to connect each, in this order.
+    async fn tried(outcomes: &[(Traffic, Result<(), ()>)]) -> Channels {
+        let mut all = Channels::new();
+        for (traffic, outcome) in outcomes {
+            let own = PeerChannel {
+                address: "two:7610".to_owned(),
+                channel: Endpoint::from_static("http://two:7610").connect_lazy(),
+                attempts: Attempts::default(),
+            };
+            assert_eq!(own.attempts.clone().run(async { *outcome }).await, *outcome);
+            all.insert((2, *traffic), own);
+        }
+        all
+    }
+
+    #[tokio::test]
+    async fn heartbeats_and_calls_share_whichever_of_their_connections_is_left() {
+        for (open, failed) in [
+            (Traffic::Peer, Traffic::Calls),
+            (Traffic::Calls, Traffic::Peer),
+        ] {
+            let all = tried(&[(open, Ok(())), (failed, Err(()))]).await;
+            assert!(detour(&all, 2, &all[&(2, failed)]).is_some());
+            assert!(detour(&all, 2, &all[&(2, open)]).is_none());
+            let all = tried(&[(failed, Err(())), (open, Ok(()))]).await;
+            assert!(
+                detour(&all, 2, &all[&(2, failed)]).is_none(),
+                "it can connect again"
+            );
+        }
     }
 }

@@ -70,21 +70,27 @@ impl Consensus {
         address: &str,
         introduction: Option<Introduction>,
     ) -> Result<(), PingFailure> {
-        let channel = self.channel(node, address, Traffic::Peer);
-        let channel = channel.map_err(|error| PingFailure::Unreachable(error_chain(&error)))?;
-        let client = PeerServiceClient::new(channel);
+        let route = self.peers.route(node, address, Traffic::Peer);
+        let route = route.map_err(|error| PingFailure::Unreachable(error_chain(&error)))?;
+        let mut client = PeerServiceClient::new(route.channel);
         let request = PingRequest {
             envelope: Some(self.envelope(node)),
             introduction,
         };
         let sent = clock::boot();
-        let pinging = self.peers.pings.send(
-            (node, address),
-            client,
-            request,
-            async |mut client, all| client.ping_stream(all).await,
-            async |mut client, one| client.ping(one).await,
-        );
+        let pinging = async {
+            if route.is_detour {
+                return Ok(Box::pin(client.ping(request)).await?.into_inner());
+            }
+            let sending = self.peers.pings.send(
+                (node, address),
+                client,
+                request,
+                async |mut client, all| client.ping_stream(all).await,
+                async |mut client, one| client.ping(one).await,
+            );
+            sending.await
+        };
         let answer = tokio::time::timeout(PING_WITHIN, pinging).await;
         let late = |_elapsed| PingFailure::Unreachable(format!("no answer within {PING_WITHIN:?}"));
         let answer = answer.map_err(late)?.inspect_err(|status| {
