@@ -27,7 +27,7 @@ use epoch_machine::Leadership;
 use epoch_proto::raft::PingResponse;
 
 use self::clocks::{ClockAgreement, Clocks};
-use self::election::Vacancy;
+use self::election::{Round, Vacancy};
 use self::leading::OwnLeadership;
 use self::pace::{OwnDisk, Samples};
 use self::rollback::{RollbackDetector, UntrustedPeer};
@@ -62,6 +62,7 @@ pub(crate) struct Protocol {
     work: Work,
     campaign: Option<OwnCampaign>,
     vacancy: Vacancy,
+    round: Round,
     /// The last leadership whose message this process has accepted.
     followed: Option<Leadership>,
     /// The last leadership whose end was announced.
@@ -150,6 +151,7 @@ impl Protocol {
             work: Work::default(),
             campaign: None,
             vacancy: Vacancy::Start,
+            round: Round::default(),
             followed: None,
             resigned: None,
             voted: None,

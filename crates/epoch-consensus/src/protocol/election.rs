@@ -29,6 +29,19 @@ pub(super) enum Vacancy {
     Election(Duration),
 }
 
+/// The time-out of the latest election.
+///
+/// It shrinks when slow flushes are forgotten, on all voters at about the same moment. If their turns
+/// shrank with it, they would campaign together and spoil each other's elections, round after round.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Round {
+    begun: Duration,
+    /// When the time-out was last seen to run. The turns count from then at the earliest.
+    last_running: Duration,
+    /// The longest commit time while it ran.
+    commit_time: Duration,
+}
+
 /// What this node does about the leadership now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Campaign {
@@ -44,6 +57,7 @@ impl Protocol {
     /// Decides about a campaign, and says when to call again.
     pub(crate) fn campaign(&mut self) -> (Campaign, Duration) {
         self.skip_pause();
+        self.watch_round();
         if self.leads() {
             return (Campaign::Wait, PING_INTERVAL);
         }
@@ -76,6 +90,29 @@ impl Protocol {
             self.voted = Some(candidate);
             self.vacancy = Vacancy::Election(self.now.boot);
         }
+    }
+
+    fn watch_round(&mut self) {
+        let Vacancy::Election(begun) = self.vacancy else {
+            self.round = Round::default();
+            return;
+        };
+        if self.round.begun != begun {
+            self.round = Round {
+                begun,
+                ..Round::default()
+            };
+        }
+        if self.now.boot < self.election_ends(begun) {
+            self.round.last_running = self.now.boot;
+            self.round.commit_time = self.round.commit_time.max(self.commit_time());
+        }
+    }
+
+    fn election_ends(&self, begun: Duration) -> Duration {
+        let doublings = self.campaigns.saturating_sub(1).min(DOUBLINGS_MAX);
+        let time_out = self.timing.election().saturating_mul(1 << doublings);
+        begun.saturating_add(self.stretch(time_out))
     }
 
     /// While this process was paused, it could not have heard the leader.
@@ -137,11 +174,7 @@ impl Protocol {
             Vacancy::Silence(since) => {
                 since + self.lease() + LEASES_APART.min(self.timing.heartbeat())
             }
-            Vacancy::Election(begun) => {
-                let doublings = self.campaigns.saturating_sub(1).min(DOUBLINGS_MAX);
-                let time_out = self.timing.election().saturating_mul(1 << doublings);
-                begun.saturating_add(self.stretch(time_out))
-            }
+            Vacancy::Election(begun) => self.election_ends(begun).max(self.round.last_running),
         };
         let own = (self.disk.last_log_id, Reverse(self.me));
         // A voter that is down does not count, although its last answer is still recent.
@@ -152,7 +185,8 @@ impl Protocol {
                 && !it.stuck
         });
         let before = u32::try_from(before.count()).unwrap_or(u32::MAX);
-        let turn = TURN.saturating_add(self.commit_time().saturating_mul(2));
+        let commit_time = self.commit_time().max(self.round.commit_time);
+        let turn = TURN.saturating_add(commit_time.saturating_mul(2));
         first.saturating_add(turn.saturating_mul(before))
     }
 }

@@ -5,8 +5,8 @@ use super::*;
 use crate::clock;
 use crate::test_node::{log_id, ms, new_detector};
 use crate::timing::{
-    FLUSH_HANGS_AFTER, LEADER_LIVE, LEASES_APART, SILENCE_AFTER, STUCK_AFTER, TURN,
-    VOTE_COUNTS_FOR, VOTES_APART_MAX,
+    FLUSH_COUNTS_FOR, FLUSH_HANGS_AFTER, LEADER_LIVE, LEASES_APART, SILENCE_AFTER, STUCK_AFTER,
+    TURN, VOTE_COUNTS_FOR, VOTES_APART_MAX,
 };
 use crate::types::{DiskPosition, LeaderId};
 use crate::wire::encode;
@@ -280,6 +280,20 @@ fn voters_campaign_in_turn_and_sooner_if_the_leader_is_down() {
 }
 
 #[test]
+fn the_turns_stay_apart_when_slow_flushes_are_forgotten() {
+    let flush = ms(1_200);
+    let turn_of = |me| {
+        let mut node = voter(me);
+        node.on_campaign();
+        node.wait(flush);
+        node.flushes_in(flush);
+        node.campaigns_after(|_| ())
+    };
+    assert_eq!(turn_of(1), FLUSH_COUNTS_FOR);
+    assert!(turn_of(2) > FLUSH_COUNTS_FOR + flush * 2);
+}
+
+#[test]
 fn a_pause_of_this_process_does_not_count_against_its_leader() {
     let mut node = voter(1);
     node.follows(2);
@@ -354,7 +368,7 @@ fn a_flush_counts_while_it_runs_and_is_forgotten_when_the_log_is_idle() {
     assert_eq!(times(&node), (SECOND, Some(ms(2))));
     node.flushes_in(SECOND);
     assert_eq!(times(&node), (SECOND, Some(SECOND)));
-    node.wait(crate::timing::FLUSH_COUNTS_FOR);
+    node.wait(FLUSH_COUNTS_FOR);
     assert_eq!(times(&node), (Duration::ZERO, None));
 }
 
