@@ -182,11 +182,29 @@ impl Tenant {
         is_live
     }
 
-    /// Hangs up on an acquire that may be waiting, and does not ask what became of it.
+    /// Hangs up on an acquire that waits, lets it be granted, and does not ask what became of it. The
+    /// scope is its own, because the others would revoke a shared one long before the grant is given up.
     async fn doze(&mut self, session: SessionId) {
-        let acquire = Operation::Write(self.acquire(session));
-        let calling = self.call(self.caller.any_node(), acquire);
+        let (machine, node) = (self.caller.machine, self.caller.any_node());
+        let scope = Scope::parse(&format!("{PREFIX}doze-{machine}")).unwrap();
+        let blocker = self.open().await;
+        self.board.posted().sessions.insert(machine, session);
+        let [blocking, waiting] = [blocker, session].map(|session| {
+            Operation::Write(Write::Acquire {
+                session,
+                request: self.count(1),
+                scope: scope.clone(),
+                lock_delay: 0,
+                waits: true,
+                reissues: false,
+            })
+        });
+        self.call(node, blocking).await;
+        let calling = self.call(node, waiting);
         let _unanswered = tokio::time::timeout(Duration::from_millis(100), calling).await;
+        pause(200).await;
+        self.call(node, Operation::Write(Write::Close(blocker)))
+            .await;
         sleep(Duration::from_millis(DOZE)).await;
     }
 
