@@ -3,45 +3,80 @@
 //! A call whose answer is lost is sent again, and the repeat finds nothing left to remove. By its answer
 //! alone, a removal that worked would look like a misspelt name. So a command looks first.
 //!
-//! A look that fails gives `None` or `false`, and must not stop the command: a leaked token has to go even
-//! if the node refuses long lists.
+//! A look that fails must not stop the command: a leaked token has to go even if the node refuses long
+//! lists. The command then says what it cannot tell.
 
 use epoch_client::Client;
 use epoch_core::NodeId;
 use epoch_proto::v1;
 
+use crate::output::note;
 use crate::permission::all_principals;
 
-pub(crate) async fn has_permission(client: &Client, name: &str, prefix: &str) -> bool {
-    let found = principal(client, name).await;
-    found.is_some_and(|it| it.permissions.iter().any(|it| it.prefix == prefix))
+/// Whether something existed before the command. `None` if the look failed.
+#[derive(Clone, Copy)]
+pub(crate) struct Existed(Option<bool>);
+
+impl Existed {
+    /// Whether the command removed it, given what the last attempt answered.
+    pub(crate) fn is_removed(self, answered: bool) -> bool {
+        if !answered {
+            self.note_if_unknown("it is not there now, but this command may have removed it");
+        }
+        answered || self.0 == Some(true)
+    }
+
+    /// Whether the command replaced it, given what the last attempt answered.
+    pub(crate) fn is_replaced(self, answered: bool) -> bool {
+        if answered {
+            self.note_if_unknown("this command may have added it, and not replaced it");
+        }
+        answered && self.0 != Some(false)
+    }
+
+    fn note_if_unknown(self, doubt: &str) {
+        if self.0.is_none() {
+            note(format!("{doubt}: reading what existed before failed"));
+        }
+    }
 }
 
-pub(crate) async fn has_token(client: &Client, name: &str, label: &str) -> bool {
-    let found = principal(client, name).await;
-    found.is_some_and(|it| it.tokens.iter().any(|token| token.label == label))
+pub(crate) async fn permission(client: &Client, name: &str, prefix: &str) -> Existed {
+    let has = |it: &v1::Principal| it.permissions.iter().any(|it| it.prefix == prefix);
+    of_principal(client, name, has).await
 }
 
-async fn principal(client: &Client, name: &str) -> Option<v1::Principal> {
-    let all = all_principals(client).await.ok()?;
-    all.into_iter().find(|it| it.principal == name)
+pub(crate) async fn token(client: &Client, name: &str, label: &str) -> Existed {
+    let has = |it: &v1::Principal| it.tokens.iter().any(|token| token.label == label);
+    of_principal(client, name, has).await
 }
 
-pub(crate) async fn has_rule(client: &Client, name: &str) -> Option<bool> {
+async fn of_principal(
+    client: &Client,
+    name: &str,
+    has: impl Fn(&v1::Principal) -> bool,
+) -> Existed {
+    let all = all_principals(client).await.ok();
+    Existed(all.map(|all| all.iter().any(|it| it.principal == name && has(it))))
+}
+
+pub(crate) async fn rule(client: &Client, name: &str) -> Existed {
     let listed = client.list_identity_rules(v1::ListIdentityRulesRequest {});
-    let rules = listed.await.ok()?.rules;
-    Some(rules.iter().any(|rule| rule.name == name))
+    let listed = listed.await.ok();
+    Existed(listed.map(|it| it.rules.iter().any(|rule| rule.name == name)))
 }
 
-pub(crate) async fn has_member(client: &Client, node: NodeId) -> bool {
-    let status = client.status().await;
-    status.is_ok_and(|status| status.nodes.iter().any(|member| member.id == node))
+pub(crate) async fn member(client: &Client, node: NodeId) -> Existed {
+    let status = client.status().await.ok();
+    Existed(status.map(|it| it.nodes.iter().any(|member| member.id == node)))
 }
 
-/// The ids of the signing keys that are not retired.
-pub(crate) async fn live_keys(client: &Client) -> Vec<String> {
-    let listed = client.keys(v1::KeysRequest { current: true }).await;
-    let keys = listed.map(|answer| answer.keys).unwrap_or_default();
-    let live = keys.into_iter().filter(|key| key.state != "retiring");
-    live.map(|key| key.kid).collect()
+/// For each of `kids`, whether it is a signing key that is not retired.
+pub(crate) async fn live_keys(client: &Client, kids: &[String]) -> Vec<Existed> {
+    let listed = client.keys(v1::KeysRequest { current: true }).await.ok();
+    let existed = |kid: &String| {
+        let keys = listed.as_ref().map(|answer| answer.keys.iter());
+        Existed(keys.map(|mut keys| keys.any(|key| key.kid == *kid && key.state != "retiring")))
+    };
+    kids.iter().map(existed).collect()
 }

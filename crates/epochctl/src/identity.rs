@@ -98,17 +98,17 @@ impl IdentityCommand {
         match self {
             Self::Put(args) => {
                 let request = args.request()?;
-                let existed = beforehand::has_rule(&client, &request.name).await;
+                let existed = beforehand::rule(&client, &request.name).await;
                 let mut answer = client.put_identity_rule(request).await?;
-                answer.replaced &= existed != Some(false);
+                answer.replaced = existed.is_replaced(answer.replaced);
                 let done = if answer.replaced { "replaced" } else { "added" };
                 cli.printer.result(&answer, || done)
             }
             Self::Remove { name } => {
-                let existed = beforehand::has_rule(&client, &name).await;
+                let existed = beforehand::rule(&client, &name).await;
                 let request = v1::RemoveIdentityRuleRequest { name };
                 let mut answer = client.remove_identity_rule(request).await?;
-                answer.removed |= existed == Some(true);
+                answer.removed = existed.is_removed(answer.removed);
                 if !answer.removed {
                     return Err(CliError::refused(Reason::NotFound, "no rule has this name")
                         .with_next_step("see `epochctl identity list`"));

@@ -75,10 +75,10 @@ impl MemberCommand {
                 answer.needs_root
             }
             Self::Remove { node } => {
-                let existed = beforehand::has_member(client, node).await;
+                let existed = beforehand::member(client, node).await;
                 let request = v1::RemoveMemberRequest { node };
                 let mut answer = client.remove_member(request).await?;
-                answer.removed |= existed;
+                answer.removed = existed.is_removed(answer.removed);
                 cli.printer.result(&answer, || match answer.removed {
                     true => format!("node {node} is removed: leave it off"),
                     false => format!("node {node} was no member"),

@@ -109,13 +109,13 @@ impl PermissionCommand {
             Self::Revoke(target) => {
                 let principal = String::from(target.of.principal);
                 let prefix = target.prefix.unwrap_or_default();
-                let existed = beforehand::has_permission(&client, &principal, &prefix).await;
+                let existed = beforehand::permission(&client, &principal, &prefix).await;
                 let request = v1::RevokePermissionRequest {
                     principal,
                     prefix: Some(prefix),
                 };
                 let mut answer = client.revoke_permission(request).await?;
-                answer.revoked |= existed;
+                answer.revoked = existed.is_removed(answer.revoked);
                 if !answer.revoked {
                     return Err(not_found("it has no permission at exactly this prefix"));
                 }

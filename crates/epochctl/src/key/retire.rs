@@ -38,13 +38,13 @@ impl KeyRetireArgs {
             Some(node) => keys_of(&client, node).await?,
             None => given.iter().flatten().map(KeyId::to_string).collect(),
         };
-        let live = beforehand::live_keys(&client).await;
+        let live = beforehand::live_keys(&client, &kids).await;
         let (mut retired, mut refusal) = (Vec::new(), None);
         // A key that is refused must not keep the other stolen ones valid.
-        for kid in &kids {
+        for (kid, existed) in kids.iter().zip(live) {
             let request = v1::RetireRequest { kid: kid.clone() };
             match client.retire_key(request).await {
-                Ok(answer) if answer.retired || live.contains(kid) => retired.push(kid.as_str()),
+                Ok(answer) if existed.is_removed(answer.retired) => retired.push(kid.as_str()),
                 Ok(_retired_before) => {}
                 Err(error) => {
                     if kids.len() > 1 {

@@ -71,10 +71,10 @@ impl TokenCommand {
             Self::Add(args) => return args.run(cli, client).await,
             Self::Remove { of, label } => (String::from(of.principal), label),
         };
-        let existed = beforehand::has_token(client, &principal, &label).await;
+        let existed = beforehand::token(client, &principal, &label).await;
         let request = v1::RemoveTokenRequest { principal, label };
         let mut answer = client.remove_token(request).await?;
-        answer.removed |= existed;
+        answer.removed = existed.is_removed(answer.removed);
         if !answer.removed {
             return Err(super::not_found("it has no token of this label"));
         }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -23,31 +23,44 @@ const KEYS: &str = r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "one",
 /// A gRPC proxy that makes each call twice, and passes on the second answer.
 struct Repeater {
     address: String,
-    calls: Arc<AtomicUsize>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    calls: AtomicUsize,
+    refuses_lists: AtomicBool,
 }
 
 impl Repeater {
     async fn start(node: String) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
-        let calls = Arc::<AtomicUsize>::default();
-        let counted = Arc::clone(&calls);
+        let shared = Arc::<Shared>::default();
+        let served = Arc::clone(&shared);
         tokio::spawn(async move {
             while let Ok((caller, _)) = listener.accept().await {
-                tokio::spawn(serve(caller, node.clone(), Arc::clone(&counted)));
+                tokio::spawn(serve(caller, node.clone(), Arc::clone(&served)));
             }
         });
-        Ok(Self { address, calls })
+        Ok(Self { address, shared })
     }
 }
 
-async fn serve(caller: TcpStream, node: String, calls: Arc<AtomicUsize>) -> Result<()> {
+async fn serve(caller: TcpStream, node: String, shared: Arc<Shared>) -> Result<()> {
     let (node, connection) = h2::client::handshake(TcpStream::connect(node).await?).await?;
     tokio::spawn(connection);
     let mut caller = h2::server::handshake(caller).await?;
-    while let Some((request, reply)) = caller.accept().await.transpose()? {
-        calls.fetch_add(1, Ordering::Relaxed);
-        tokio::spawn(repeat(node.clone(), request, reply));
+    while let Some((request, mut reply)) = caller.accept().await.transpose()? {
+        shared.calls.fetch_add(1, Ordering::Relaxed);
+        if shared.refuses_lists.load(Ordering::Relaxed) && request.uri().path().contains("/List") {
+            let unimplemented = Response::builder()
+                .header("content-type", "application/grpc")
+                .header("grpc-status", "12");
+            reply.send_response(unimplemented.body(())?, true)?;
+        } else {
+            tokio::spawn(repeat(node.clone(), request, reply));
+        }
     }
     Ok(())
 }
@@ -100,10 +113,13 @@ async fn a_repeated_change_is_reported_as_done_and_a_wrong_name_is_not() -> Resu
     let [node, ..] = cluster.addresses(1)?;
     let proxy = Repeater::start(node).await?;
     let run = async |line: &str| {
-        let before = proxy.calls.load(Ordering::Relaxed);
+        let before = proxy.shared.calls.load(Ordering::Relaxed);
         let words = ["--token-file", &token].into_iter().chain(line.split(' '));
         let ran = run_epochctl(&proxy.address, &Vec::from_iter(words)).await;
-        assert!(proxy.calls.load(Ordering::Relaxed) > before, "{line}");
+        assert!(
+            proxy.shared.calls.load(Ordering::Relaxed) > before,
+            "{line}"
+        );
         ran
     };
     let says = async |line: &str, expected: &str| -> Result<()> {
@@ -129,8 +145,17 @@ async fn a_repeated_change_is_reported_as_done_and_a_wrong_name_is_not() -> Resu
         ("identity remove pods", "removed"),
     ] {
         says(removal, done).await?;
-        run(removal).await?.exits(1, &["NOT_FOUND"])?;
+        let again = run(removal).await?;
+        again.exits(1, &["NOT_FOUND"])?;
+        assert!(!again.stderr.contains("may have"), "{again:?}");
     }
+
+    proxy.shared.refuses_lists.store(true, Ordering::Relaxed);
+    run(&put).await?.exits(0, &["may have added it"])?;
+    let doubt = ["NOT_FOUND", "this command may have removed it"];
+    run("identity remove pods").await?.exits(1, &doubt)?;
+    proxy.shared.refuses_lists.store(false, Ordering::Relaxed);
+    says(&put, "added").await?;
 
     // Until it is started, the new node answers at none of its addresses.
     let ports = Ports::claim()?;
