@@ -8,8 +8,8 @@ use epoch_proto::health::FLUSH_MS_MAX;
 
 use super::Protocol;
 use crate::timing::{
-    COMMIT_TIME_MAX, COMMITS_ALLOWED, FLUSH_ASSUMED, FLUSH_COUNTS_FOR, FLUSH_SHOWN_AFTER,
-    LOG_IDLE_AFTER, SLOW_DISK,
+    COMMIT_TIME_MAX, COMMITS_ALLOWED, FLUSH_ASSUMED, FLUSH_COUNTS_FOR, FLUSH_HANGS_AFTER,
+    FLUSH_SHOWN_AFTER, LOG_IDLE_AFTER, SLOW_DISK,
 };
 use crate::types::LogId;
 
@@ -75,9 +75,8 @@ impl Flushes {
     /// How long a flush takes at `now`. This rises at once, even before a slow flush has ended.
     pub(crate) fn time(&self, now: Duration) -> Duration {
         let (recent, running) = (self.recent(now), self.running(now));
-        recent
-            .median()
-            .max(running.max(recent.0[0]).unwrap_or_default())
+        let ended = recent.median().max(recent.0[0].unwrap_or_default());
+        self.once_ended(ended).max(running.unwrap_or_default())
     }
 
     /// For operators. A single flush counts only while it hangs. Of an idle log, only good news stays.
@@ -86,8 +85,17 @@ impl Flushes {
         let is_shown = |usual: &Duration| {
             self.recent(now).0[0].is_some() || *usual <= Duration::from_millis(FLUSH_MS_MAX)
         };
-        let usual = self.samples.0[0].map(|_| self.samples.median());
+        let usual = self.samples.0[0].map(|_| self.once_ended(self.samples.median()));
         usual.filter(is_shown).max(hanging)
+    }
+
+    /// A disk no longer hangs once its flush has ended, unless the one before took as long.
+    fn once_ended(&self, took: Duration) -> Duration {
+        let [last, before, ..] = self.samples.0;
+        match last.min(before) >= Some(FLUSH_HANGS_AFTER) {
+            true => took,
+            false => took.min(FLUSH_HANGS_AFTER.saturating_sub(Duration::from_millis(1))),
+        }
     }
 
     fn running(&self, now: Duration) -> Option<Duration> {

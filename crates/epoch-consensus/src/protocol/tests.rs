@@ -373,6 +373,25 @@ fn a_flush_counts_while_it_runs_and_is_forgotten_when_the_log_is_idle() {
 }
 
 #[test]
+fn a_disk_no_longer_hangs_once_its_flush_has_ended_unless_that_repeats() {
+    let mut node = voter(1);
+    let hangs = |node: &Protocol| {
+        let usual = node.disk.flushes.usual_time(node.now.boot);
+        [Some(node.own_flush()), usual].map(|it| it >= Some(FLUSH_HANGS_AFTER))
+    };
+    node.disk.flushes.on_queued(node.now.boot);
+    node.wait(FLUSH_HANGS_AFTER);
+    assert_eq!(hangs(&node), [true; 2]);
+    node.disk.flushes.on_flushed(node.now.boot);
+    node.disk.flushes.on_done(node.now.boot);
+    assert_eq!(hangs(&node), [false; 2]);
+    node.flushes_in(FLUSH_HANGS_AFTER);
+    assert_eq!(hangs(&node), [true; 2]);
+    node.flushes_in(ms(2));
+    assert_eq!(hangs(&node), [false; 2]);
+}
+
+#[test]
 fn the_first_entry_is_written_beside_peers_that_have_only_voted() {
     let may_initialize = |flush_us, last: Option<LogId>| {
         let mut node = voter(2);
