@@ -213,7 +213,7 @@ pub(crate) const RESEND_AFTER: Duration = ms(60);
 pub(crate) const RESUME_WITHIN: Duration = ms(10_000);
 /// While a follower installs a snapshot, progress is recorded for it at this interval.
 pub(crate) const INSTALLING_FOR: Duration = ms(1_000);
-/// A follower that is behind and accepts nothing for this long is reported as stalled.
+/// A follower that is behind or out of reach, and accepts nothing for this long, is reported as stalled.
 pub(crate) const STALLED_AFTER: Duration = ms(10_000);
 /// The first and the longest pause between rounds of asking the peers for a snapshot.
 pub(crate) const FETCH_PAUSES: (Duration, Duration) = (ms(250), ms(5_000));
@@ -224,6 +224,8 @@ pub(crate) const FETCH_PAUSES: (Duration, Duration) = (ms(250), ms(5_000));
 pub const CONNECT_WITHIN: Duration = ms(500);
 /// An attempt to connect counts as failed after this time, although it goes on: a name server may be silent.
 pub(crate) const CONNECT_HANGS_AFTER: Duration = ms(1_000);
+/// The result of an attempt to connect counts for this long. After that, the peer may have closed the connection.
+pub(crate) const ATTEMPT_COUNTS_FOR: Duration = ms(500);
 /// For the TLS handshake: one round trip, and a moment for the signatures.
 pub const HANDSHAKE_WITHIN: Duration = ms(2_000);
 /// The interval and time-out of HTTP/2 keepalives. A partition breaks a connection silently, and

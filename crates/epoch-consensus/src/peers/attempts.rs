@@ -1,10 +1,13 @@
 //! Whether one kind of connection to a peer can be opened.
 
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::clock;
-use crate::timing::CONNECT_HANGS_AFTER;
+use crate::timing::{ATTEMPT_COUNTS_FOR, CONNECT_HANGS_AFTER};
 
 /// The attempts to connect of one channel.
 #[derive(Debug, Clone, Default)]
@@ -35,8 +38,28 @@ impl Attempts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs one attempt, and records how it goes.
-    pub async fn run<T, E>(self, connecting: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    /// Connects for a channel, and records how it goes.
+    ///
+    /// A channel stops polling this once its calls are cancelled, and goes on at the next call, which may
+    /// be hours later. So an attempt runs in a task of its own, and an old result is not used.
+    ///
+    /// # Errors
+    /// That of `connect`.
+    pub async fn run<T, F>(self, connect: impl Fn() -> F) -> io::Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = io::Result<T>> + Send + 'static,
+    {
+        loop {
+            let attempt = self.clone().record(connect());
+            let (result, ended) = tokio::spawn(async { (attempt.await, Instant::now()) }).await?;
+            if ended.elapsed() <= ATTEMPT_COUNTS_FOR {
+                return result;
+            }
+        }
+    }
+
+    async fn record<T>(self, connecting: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         {
             let (mut outcomes, now) = (self.outcomes(), clock::boot());
             outcomes.has_failed = outcomes.is_failing(now);
@@ -58,5 +81,34 @@ impl Attempts {
         let (other, now) = (*other.outcomes(), clock::boot());
         let is_older = other.opened.is_some() && other.opened < own.begun;
         own.is_failing(now) && is_older && !other.has_failed && !other.is_running
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+    use crate::test_node::ms;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_abandoned_attempt_ends_and_the_next_call_gets_a_new_one() {
+        for first in [Ok(1), Err(io::ErrorKind::TimedOut)] {
+            let results = Mutex::new(vec![Ok(2), first]);
+            let attempts = Attempts::default();
+            let mut connecting = pin!(attempts.clone().run(|| {
+                let result = results.lock().unwrap().pop().unwrap();
+                async move {
+                    sleep(ms(100)).await;
+                    Ok(result?)
+                }
+            }));
+            assert!(timeout(ms(50), &mut connecting).await.is_err());
+            sleep(ATTEMPT_COUNTS_FOR * 2).await;
+            assert!(!attempts.outcomes().is_running);
+            assert_eq!(connecting.await.unwrap(), 2);
+        }
     }
 }

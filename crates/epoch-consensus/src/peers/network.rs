@@ -173,7 +173,9 @@ mod tests {
                 channel: Endpoint::from_static("http://two:7610").connect_lazy(),
                 attempts: Attempts::default(),
             };
-            assert_eq!(own.attempts.clone().run(async { *outcome }).await, *outcome);
+            let connect = || std::future::ready(outcome.map_err(|()| std::io::Error::other("no")));
+            let result = own.attempts.clone().run(connect).await;
+            assert_eq!(result.is_ok(), outcome.is_ok());
             all.insert((2, *traffic), own);
         }
         all

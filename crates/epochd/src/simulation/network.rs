@@ -242,12 +242,16 @@ impl std::fmt::Debug for SimDialer {
 impl Dialer for SimDialer {
     fn dial(&self, node: NodeId, endpoint: Endpoint, attempts: Attempts) -> Channel {
         let (network, me) = (self.0.clone(), self.1);
-        endpoint.connect_with_connector_lazy(tower::service_fn(move |uri| {
+        endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
             let network = network.clone();
-            attempts.clone().run(async move {
-                let stream = timeout(CONNECT_WITHIN, network.clone().connect(me, uri)).await??;
-                timeout(HANDSHAKE_WITHIN, network.round_trip(me, node)).await?;
-                io::Result::Ok(TokioIo::new(stream))
+            attempts.clone().run(move || {
+                let (network, uri) = (network.clone(), uri.clone());
+                async move {
+                    let stream =
+                        timeout(CONNECT_WITHIN, network.clone().connect(me, uri)).await??;
+                    timeout(HANDSHAKE_WITHIN, network.round_trip(me, node)).await?;
+                    Ok(TokioIo::new(stream))
+                }
             })
         }))
     }

@@ -83,6 +83,8 @@ impl Service<Uri> for PeerConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        Box::pin(self.attempts.clone().run(self.clone().connect(uri)))
+        let this = self.clone();
+        let connect = move || this.clone().connect(uri.clone());
+        Box::pin(self.attempts.clone().run(connect))
     }
 }
