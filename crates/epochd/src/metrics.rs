@@ -92,7 +92,7 @@ metrics_table! {
         history_findings "epochd_history_findings"
             "Findings about this node's history: damage, its disk, checkpoints or witnesses";
         followers_stalled "epochd_followers_stalled"
-            "On the leader: followers that are behind and have made no progress for 10 s";
+            "On the leader: followers that are behind or out of reach, and have made no progress for 10 s";
         disk_lost "epochd_disk_lost"
             "1 if this node's disk was wiped or rolled back: it no longer votes or leads";
         rollback_proven "epochd_rollback_proven"

@@ -73,3 +73,20 @@ async fn no_change_counts_on_a_voter_whose_disk_hangs() -> Result<()> {
     cluster.kill(hung)?;
     cluster.unharmed()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn beside_a_hung_disk_a_follower_misses_a_voter_that_died_with_a_whole_log() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    cluster.make_bendable()?;
+    cluster.start_all().await?;
+    let [leader, hung, dying] = cluster.roles().await?;
+    cluster.agreed().await?;
+    cluster.slow_disk(hung, 3_600_000)?;
+    eventually!(cluster.log_count(hung, "the flushes of this process are delayed")? > 0);
+    cluster.client(leader)?.open("worker", "1h").await?;
+    cluster.kill(dying)?;
+    let client = cluster.client(hung)?;
+    eventually!(client.cluster().await?["health"]["verdict"] == "unavailable");
+    cluster.kill(hung)?;
+    cluster.unharmed()
+}

@@ -1,4 +1,4 @@
-//! Detects followers that are behind and make no progress.
+//! Detects followers that are behind or out of reach, and make no progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::Consensus;
 use crate::clock;
 use crate::timing::{STALLED_AFTER, UPKEEP_INTERVAL};
 
-/// A follower's matched index, and since when it has been behind at that index.
+/// A follower's matched index, and since when it has been behind or out of reach at that index.
 type Lag = (Option<u64>, Duration);
 
 impl Consensus {
@@ -25,7 +25,7 @@ impl Consensus {
                     node,
                     follower,
                     why = self.peers.progress.error(*follower),
-                    "a follower is behind and has made no progress for {STALLED_AFTER:?}"
+                    "a follower is behind or out of reach, and has made no progress for {STALLED_AFTER:?}"
                 );
             }
             for follower in known.iter().filter(|it| !stalled.contains(it)) {
@@ -47,7 +47,9 @@ impl Consensus {
         let stalled = followers.into_keys().filter(|follower| {
             let matched = progress.matched.get(follower).copied();
             let (last_matched, since) = lags.entry(*follower).or_insert((matched, now));
-            if *last_matched != matched || matched >= Some(progress.last) {
+            // The other followers must learn of one that is gone, also while nothing is written.
+            let keeps_up = matched >= Some(progress.last) && self.is_reachable(*follower);
+            if *last_matched != matched || keeps_up {
                 (*last_matched, *since) = (matched, now);
             }
             let advanced = self.peers.progress.last(*follower).unwrap_or_default();

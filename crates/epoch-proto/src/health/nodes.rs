@@ -129,7 +129,9 @@ fn of_node(node: &Node) -> Option<Finding> {
         ),
         "stalled" => finding(
             "node_stalled",
-            format!("node {id} is behind, and has made no progress for 10 s"),
+            format!(
+                "node {id} is behind or cut off from the leader, and has made no progress for 10 s"
+            ),
             "stop no other node; the leader's log says why",
         ),
         "empty" => finding(

@@ -28,8 +28,9 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     // The leader may reach a voter that a follower does not. If it did not, that voter would be stalled.
     let follows = status.leader.is_some_and(|leader| leader != status.node);
     let takes_writes = |node: &&Node| match state(node) {
+        _ if node.stalled => false,
         "lost" => false,
-        "unheard" => follows && !node.stalled,
+        "unheard" => follows,
         _ => !hangs(node),
     };
     let others = VoterCount {

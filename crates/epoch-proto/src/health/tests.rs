@@ -204,4 +204,13 @@ fn beside_a_hung_disk_a_voter_counts_if_the_leader_reaches_it() {
         [asked(1, true), asked(2, false)],
         ["unavailable disk_hangs node_unheard disk_slow"; 2]
     );
+    let cut_off_from_the_leader = judged(|status| {
+        status.nodes[0].flush_us = Some(10_000_000);
+        status.nodes[2].state = "stalled".to_owned();
+        status.nodes[2].stalled = true;
+    });
+    assert_eq!(
+        cut_off_from_the_leader,
+        "unavailable disk_hangs node_stalled disk_slow"
+    );
 }
