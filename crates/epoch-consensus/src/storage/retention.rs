@@ -90,6 +90,10 @@ impl Retention {
     /// Whether the log has grown by `growth` since `index`. All nodes have the same log and would
     /// write at once, so a node waits while a peer writes, up to twice that growth.
     fn is_due(&self, index: Option<u64>, growth: u64) -> bool {
+        // Uncommitted entries count as growth, but the same state need not be written again.
+        if self.consensus.state.last_applied().map(|id| id.index) <= index {
+            return false;
+        }
         let since = index.map_or(0, |index| index.saturating_add(1));
         let grown = self.consensus.log.bytes_since(since);
         let waits = self.consensus.peers.reports.lock().a_peer_is_saving();
