@@ -84,10 +84,16 @@ impl Consensus {
         let candidates = members
             .iter()
             .filter(|(node, member)| member.voter && self.could_lead(**node, asked).is_ok());
-        let candidates = candidates.map(|(node, _)| SuccessorCandidate {
-            node: *node,
-            matched: matched.get(node).copied(),
-            is_saving: self.peers.reports.lock().is_saving(*node),
+        let candidates = candidates.map(|(node, _)| {
+            let reports = self.peers.reports.lock();
+            let answer = reports.last_answer(*node);
+            SuccessorCandidate {
+                node: *node,
+                matched: matched.get(node).copied(),
+                is_stalled: reports.is_stalled(*node),
+                failures: answer.map_or(0, |it| it.failed_leaderships),
+                is_saving: reports.is_saving(*node),
+            }
         });
         best_successor(candidates).ok_or(NoSuccessor::Nobody)
     }
@@ -260,12 +266,19 @@ struct SuccessorCandidate {
     node: NodeId,
     /// The last log index that it is known to have.
     matched: Option<u64>,
+    is_stalled: bool,
+    /// Its failed leaderships in a row. A node that cannot replicate may be a good follower, and would be
+    /// chosen again and again.
+    failures: u32,
     /// Whether it is writing a snapshot or checkpoint, which keeps its disk busy.
     is_saving: bool,
 }
 
 fn best_successor(candidates: impl Iterator<Item = SuccessorCandidate>) -> Option<NodeId> {
-    let best = candidates.max_by_key(|one| (!one.is_saving, one.matched, Reverse(one.node)));
+    let best = candidates.min_by_key(|one| {
+        let doubts = (one.is_stalled, one.failures, one.is_saving);
+        (doubts, Reverse(one.matched), one.node)
+    });
     best.map(|one| one.node)
 }
 
@@ -274,10 +287,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_best_successor_has_an_idle_disk_and_the_longest_log() {
+    fn the_best_successor_has_not_failed_and_has_an_idle_disk_and_the_longest_log() {
         let one = |node, matched, is_saving| SuccessorCandidate {
             node,
             matched,
+            is_stalled: false,
+            failures: 0,
             is_saving,
         };
         let best_of =
@@ -288,5 +303,9 @@ mod tests {
         assert_eq!(best_of(&[behind, one(2, Some(7), true)]), Some(1));
         assert_eq!(best_of(&[one(3, Some(7), false), ahead]), Some(2));
         assert_eq!(best_of(&[one(3, Some(7), true)]), Some(3), "or nobody");
+        let (mut failed, mut stalled) = (ahead, behind);
+        (failed.failures, stalled.is_stalled) = (1, true);
+        assert_eq!(best_of(&[one(3, Some(6), true), failed]), Some(3));
+        assert_eq!(best_of(&[stalled, failed]), Some(2));
     }
 }

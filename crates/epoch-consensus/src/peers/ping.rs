@@ -161,6 +161,7 @@ impl Consensus {
             flush_without_you_us: protocol.flush_without(from).map(clock::us),
             slow_disk: protocol.has_slow_disk(),
             stuck: protocol.is_stuck(),
+            failed_leaderships: protocol.failed_leaderships(),
             cannot_connect: reports.cannot_connect.clone(),
             version: Some(crate::status::VERSION.to_owned()),
             history_findings: reports.history_findings.clone(),

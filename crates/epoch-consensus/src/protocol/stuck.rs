@@ -144,6 +144,11 @@ impl Protocol {
         }
     }
 
+    /// How many leaderships of this node in a row were stuck, or have committed nothing.
+    pub(crate) fn failed_leaderships(&self) -> u32 {
+        self.work.failures
+    }
+
     /// Whether this node leads and is stuck, or leaves the next election to others after such a leadership.
     pub(crate) fn is_stuck(&self) -> bool {
         self.work.is_stuck || self.now.boot < self.work.defers_until && self.has_rival()
