@@ -225,7 +225,8 @@ pub const CONNECT_WITHIN: Duration = ms(500);
 /// An attempt to connect counts as failed after this time, although it goes on: a name server may be silent.
 pub(crate) const CONNECT_HANGS_AFTER: Duration = ms(1_000);
 /// The result of an attempt to connect counts for this long. After that, the peer may have closed the connection.
-pub(crate) const ATTEMPT_COUNTS_FOR: Duration = ms(500);
+/// A channel that fails is tried again within this time.
+pub(crate) const ATTEMPT_COUNTS_FOR: Duration = UPKEEP_INTERVAL;
 /// For the TLS handshake: one round trip, and a moment for the signatures.
 pub const HANDSHAKE_WITHIN: Duration = ms(2_000);
 /// The interval and time-out of HTTP/2 keepalives. A partition breaks a connection silently, and

@@ -41,7 +41,8 @@ impl Attempts {
     /// Connects for a channel, and records how it goes.
     ///
     /// A channel stops polling this once its calls are cancelled, and goes on at the next call, which may
-    /// be hours later. So an attempt runs in a task of its own, and an old result is not used.
+    /// be hours later. So an attempt runs in a task of its own, and an old result is not used. Until its
+    /// result is taken, it counts as running: the traffic then takes a detour, and `reconnect` finishes it.
     ///
     /// # Errors
     /// That of `connect`.
@@ -51,25 +52,26 @@ impl Attempts {
         F: Future<Output = io::Result<T>> + Send + 'static,
     {
         loop {
-            let attempt = self.clone().record(connect());
+            self.on_begun();
+            let attempt = connect();
             let (result, ended) = tokio::spawn(async { (attempt.await, Instant::now()) }).await?;
             if ended.elapsed() <= ATTEMPT_COUNTS_FOR {
+                self.on_ended(result.is_ok());
                 return result;
             }
         }
     }
 
-    async fn record<T>(self, connecting: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        {
-            let (mut outcomes, now) = (self.outcomes(), clock::boot());
-            outcomes.has_failed = outcomes.is_failing(now);
-            (outcomes.begun, outcomes.is_running) = (Some(now), true);
-        }
-        let result = connecting.await;
+    fn on_begun(&self) {
+        let (mut outcomes, now) = (self.outcomes(), clock::boot());
+        outcomes.has_failed = outcomes.is_failing(now);
+        (outcomes.begun, outcomes.is_running) = (Some(now), true);
+    }
+
+    fn on_ended(&self, is_open: bool) {
         let mut outcomes = self.outcomes();
-        (outcomes.is_running, outcomes.has_failed) = (false, result.is_err());
-        outcomes.opened = result.is_ok().then(clock::boot).or(outcomes.opened);
-        result
+        (outcomes.is_running, outcomes.has_failed) = (false, !is_open);
+        outcomes.opened = is_open.then(clock::boot).or(outcomes.opened);
     }
 
     /// Whether this channel cannot connect, while `other` has a connection from before that.
@@ -94,7 +96,7 @@ mod tests {
     use crate::test_node::ms;
 
     #[tokio::test(start_paused = true)]
-    async fn an_abandoned_attempt_ends_and_the_next_call_gets_a_new_one() {
+    async fn an_abandoned_attempt_counts_as_running_and_the_next_call_gets_a_new_one() {
         for first in [Ok(1), Err(io::ErrorKind::TimedOut)] {
             let results = Mutex::new(vec![Ok(2), first]);
             let attempts = Attempts::default();
@@ -107,8 +109,9 @@ mod tests {
             }));
             assert!(timeout(ms(50), &mut connecting).await.is_err());
             sleep(ATTEMPT_COUNTS_FOR * 2).await;
-            assert!(!attempts.outcomes().is_running);
+            assert!(attempts.outcomes().is_running);
             assert_eq!(connecting.await.unwrap(), 2);
+            assert!(!attempts.outcomes().is_running);
         }
     }
 }
