@@ -89,7 +89,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A follower of node {{ $labels.node }} is behind and makes no progress."
+          summary: "A follower of node {{ $labels.node }} is behind or out of reach, and makes no progress."
           description: "Stop no other node. The leader's log says why."
           runbook: runbook.md#a-node-is-behind
 
