@@ -80,7 +80,7 @@ impl Consensus {
                 .map(|()| node)
                 .map_err(|why| NoSuccessor::CannotLead(node, why));
         }
-        let matched = self.progress().unwrap_or_default().matched;
+        let progress = self.progress().unwrap_or_default();
         let candidates = members
             .iter()
             .filter(|(node, member)| member.voter && self.could_lead(**node, asked).is_ok());
@@ -89,8 +89,8 @@ impl Consensus {
             let answer = reports.last_answer(*node);
             SuccessorCandidate {
                 node: *node,
-                matched: matched.get(node).copied(),
-                is_stalled: reports.is_stalled(*node),
+                matched: progress.matched.get(node).copied(),
+                lags: reports.is_stalled(*node) || !progress.is_caught_up(*node),
                 failures: answer.map_or(0, |it| it.failed_leaderships),
                 is_saving: reports.is_saving(*node),
             }
@@ -116,14 +116,20 @@ impl Consensus {
 
     async fn hand_over_now(&self, to: NodeId) -> Result<NodeId, HandOverError> {
         let leadership = self.leading().ok_or(HandOverError::NotLeader)?;
-        self.wait_for_catch_up(to, self.stretch(CATCH_UP_WITHIN))
-            .await?;
+        // Those errors say that this node remains the leader, which another transfer may have changed.
+        let unless_deposed = |error| match self.leading() == Some(leadership) {
+            true => error,
+            false => HandOverError::NotLeader,
+        };
+        let caught_up = self.wait_for_catch_up(to, self.stretch(CATCH_UP_WITHIN));
+        caught_up.await.map_err(unless_deposed)?;
         // From here on new writes wait. Running ones finish first.
         let ends = Instant::now() + self.stretch(HOLD_BACK_MAX);
         let left = || ends.saturating_duration_since(Instant::now());
         let held_back = timeout(left(), self.writes.write()).await;
-        let _held_back = held_back.map_err(|_elapsed| HandOverError::Busy)?;
-        self.wait_for_catch_up(to, left()).await?;
+        let _held_back = held_back.map_err(|_elapsed| unless_deposed(HandOverError::Busy))?;
+        let caught_up = self.wait_for_catch_up(to, left());
+        caught_up.await.map_err(unless_deposed)?;
         if self.leading() != Some(leadership) {
             return Err(HandOverError::NotLeader);
         }
@@ -266,7 +272,8 @@ struct SuccessorCandidate {
     node: NodeId,
     /// The last log index that it is known to have.
     matched: Option<u64>,
-    is_stalled: bool,
+    /// Whether it is stalled, or far behind.
+    lags: bool,
     /// Its failed leaderships in a row. A node that cannot replicate may be a good follower, and would be
     /// chosen again and again.
     failures: u32,
@@ -276,7 +283,7 @@ struct SuccessorCandidate {
 
 fn best_successor(candidates: impl Iterator<Item = SuccessorCandidate>) -> Option<NodeId> {
     let best = candidates.min_by_key(|one| {
-        let doubts = (one.is_stalled, one.failures, one.is_saving);
+        let doubts = (one.lags, one.failures, one.is_saving);
         (doubts, Reverse(one.matched), one.node)
     });
     best.map(|one| one.node)
@@ -291,7 +298,7 @@ mod tests {
         let one = |node, matched, is_saving| SuccessorCandidate {
             node,
             matched,
-            is_stalled: false,
+            lags: false,
             failures: 0,
             is_saving,
         };
@@ -303,9 +310,9 @@ mod tests {
         assert_eq!(best_of(&[behind, one(2, Some(7), true)]), Some(1));
         assert_eq!(best_of(&[one(3, Some(7), false), ahead]), Some(2));
         assert_eq!(best_of(&[one(3, Some(7), true)]), Some(3), "or nobody");
-        let (mut failed, mut stalled) = (ahead, behind);
-        (failed.failures, stalled.is_stalled) = (1, true);
+        let (mut failed, mut lagging) = (ahead, behind);
+        (failed.failures, lagging.lags) = (1, true);
         assert_eq!(best_of(&[one(3, Some(6), true), failed]), Some(3));
-        assert_eq!(best_of(&[stalled, failed]), Some(2));
+        assert_eq!(best_of(&[lagging, failed]), Some(2));
     }
 }
