@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, array, number};
 use epoch_tests::eventually;
 use epoch_tests::load::Load;
+use epoch_tests::ports::Ports;
 use serde_json::{Value, json};
 
 /// The members, as the leader lists them.
@@ -88,5 +89,34 @@ async fn beside_a_hung_disk_a_follower_misses_a_voter_that_died_with_a_whole_log
     let client = cluster.client(hung)?;
     eventually!(client.cluster().await?["health"]["verdict"] == "unavailable");
     cluster.kill(hung)?;
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_add_does_not_succeed_on_an_uncommitted_membership() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    cluster.make_bendable()?;
+    cluster.start_all().await?;
+    let [leader, followers @ ..] = cluster.roles().await?;
+    for id in followers {
+        cluster.slow_disk(id, 500)?;
+        eventually!(cluster.log_count(id, "the flushes of this process are delayed")? > 0);
+    }
+    let (client, ports) = (cluster.client(leader)?.clone(), Ports::claim()?);
+    let [at, peer, admin] =
+        [ports.client(), ports.peer(), ports.admin()].map(|port| format!("127.0.0.1:{port}"));
+    let new = json!({"client": at, "peer": peer, "admin": admin});
+    let is_added = async || {
+        let answer = client.post("/v1/members/add", &new).await;
+        answer.is_ok_and(|it| it.status == 200)
+    };
+    let repeat = async {
+        eventually!(array(&client.cluster().await?, "nodes")?.len() == 4);
+        followers.into_iter().try_for_each(|id| cluster.kill(id))?;
+        anyhow::Ok(is_added().await)
+    };
+    // On a busy machine, the followers may die only after the first call has committed.
+    let (first, repeat) = tokio::join!(is_added(), repeat);
+    ensure!(!repeat? || first, "only the repeat has succeeded");
     cluster.unharmed()
 }

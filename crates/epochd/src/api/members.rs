@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use epoch_consensus::Member;
+use epoch_consensus::{ChangeError, Member};
 use epoch_core::{NodeId, Principal, Reason};
 use epoch_machine::commands::ChangeNode;
 use epoch_machine::{NodeChange, NodeNeeded, Outcome, State};
@@ -22,8 +22,6 @@ use crate::seed::JoinToken;
 
 /// A trust bundle holds the keys of at most this many nodes.
 const MEMBERS_MAX: usize = epoch_core::BUNDLE_NODES_MAX;
-/// How many entries a node may lag and still count as caught up.
-const LAG_MAX: u64 = 1_000;
 /// How long to wait for a new node's key to enter the trust bundle (the leader checks every 250
 /// ms), or for a new leader to learn its followers' progress.
 const CONDITION_WITHIN: Duration = Duration::from_secs(2);
@@ -120,7 +118,10 @@ impl Api {
             Some(node) if self.node.consensus.is_lost(node) => {
                 return Err(lost_log(node));
             }
-            Some(node) => node,
+            Some(node) => {
+                self.confirm_member(node).await?;
+                node
+            }
             None if members.len() >= MEMBERS_MAX => {
                 let why = format!("there are {MEMBERS_MAX} members, which is the limit");
                 return Err(ApiError::new(Reason::KeyLimit, why));
@@ -150,6 +151,20 @@ impl Api {
             node,
             join_token: token.to_text(),
         })
+    }
+
+    /// Checks that the membership which names `node` is committed. The view shows one as soon as it is in
+    /// this node's log, and the next leader may drop it.
+    async fn confirm_member(&self, node: NodeId) -> Result<()> {
+        self.node.reads.confirm().await?;
+        let is_committed = || {
+            let view = self.node.consensus.view_now();
+            view.applied >= view.membership && view.members.contains_key(&node)
+        };
+        match eventually(&self.node, is_committed).await {
+            true => Ok(()),
+            false => Err(ChangeError::UnderWay.into()),
+        }
     }
 
     async fn promote(
@@ -278,7 +293,7 @@ impl Api {
         }
         let progress = consensus.progress().ok_or_else(ApiError::not_leader)?;
         let matched = progress.matched.get(&node).copied();
-        if matched.is_none_or(|matched| matched.saturating_add(LAG_MAX) < progress.last) {
+        if !progress.is_caught_up(node) {
             let last = progress.last;
             return not_yet(match matched {
                 Some(matched) => {
@@ -304,8 +319,7 @@ impl Api {
     ) -> Result<()> {
         let (consensus, since) = (&self.node.consensus, clock::boot());
         let probe = self.node.commit_probe().await?;
-        let probe =
-            epoch_consensus::plant!(HungVoterCounts, probe => probe.saturating_sub(LAG_MAX));
+        let probe = epoch_consensus::plant!(HungVoterCounts, probe => probe.saturating_sub(epoch_consensus::ReplicationProgress::LAG_MAX));
         let follows = |id: &NodeId| {
             let matched = consensus
                 .progress()
