@@ -10,8 +10,8 @@ use openraft::error::ClientWriteError::{ChangeMembershipError, ForwardToLeader};
 use openraft::error::RaftError;
 use serde::{Deserialize, Serialize};
 
-use crate::Consensus;
 use crate::timing::OUTCOME_WITHIN;
+use crate::{ClusterView, Consensus};
 
 /// Where a node can be reached, each as `host:port`. The node also listens on these, unless its
 /// settings give other addresses.
@@ -74,15 +74,40 @@ impl Consensus {
         })
     }
 
-    /// Adds a node without a vote.
-    pub async fn add_learner(&self, node: NodeId, addresses: Addresses) -> Result<(), ChangeError> {
+    /// Adds a node without a vote, unless `planned_on` is outdated.
+    pub async fn add_learner(
+        &self,
+        planned_on: &ClusterView,
+        node: NodeId,
+        addresses: Addresses,
+    ) -> Result<(), ChangeError> {
+        self.check_current(planned_on)?;
         let nodes = BTreeMap::from([(node, addresses)]);
         self.change(ChangeMembers::AddNodes(nodes)).await
     }
 
-    /// Makes exactly these nodes the voters. Other voters are removed from the cluster.
-    pub async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), ChangeError> {
+    /// Makes exactly these nodes the voters, unless `planned_on` is outdated. Other voters are removed
+    /// from the cluster.
+    pub async fn set_voters(
+        &self,
+        planned_on: &ClusterView,
+        voters: BTreeSet<NodeId>,
+    ) -> Result<(), ChangeError> {
+        self.check_current(planned_on)?;
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
+    }
+
+    /// A change is prepared for seconds. Meanwhile another node may lead, change the members, and hand
+    /// the lead back. The old plan would undo that change.
+    fn check_current(&self, planned_on: &ClusterView) -> Result<(), ChangeError> {
+        let now = self.view_now();
+        if now.leading != planned_on.leading {
+            return Err(ChangeError::NotLeader);
+        }
+        if now.membership != planned_on.membership {
+            return Err(ChangeError::UnderWay);
+        }
+        Ok(())
     }
 
     /// Completes a change of voters that was interrupted in the joint configuration, for example by

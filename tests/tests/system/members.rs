@@ -120,3 +120,21 @@ async fn a_repeated_add_does_not_succeed_on_an_uncommitted_membership() -> Resul
     ensure!(!repeat? || first, "only the repeat has succeeded");
     cluster.unharmed()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_in_the_place_of_an_unknown_node_changes_nothing() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let new = cluster.join().await?;
+    cluster.start_node(new)?;
+    let request = json!({"node": new, "replaces": 99});
+    let promote = async || {
+        cluster
+            .leader_client()
+            .await?
+            .post("/v1/members/promote", &request)
+            .await
+    };
+    eventually!(promote().await?.text.contains("there is no member 99"));
+    assert_eq!(members(&cluster).await?[3]["role"], "learner");
+    cluster.unharmed()
+}

@@ -1,12 +1,13 @@
 //! Listing, adding, promoting and removing members, on the leader.
 //!
-//! A change that would leave the cluster without a reachable majority is refused.
+//! A change that would leave the cluster without a reachable majority is refused. Each change is planned
+//! on the committed membership: the next leader may drop a newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use epoch_consensus::{ChangeError, Member};
+use epoch_consensus::{ChangeError, ClusterView, Member};
 use epoch_core::{NodeId, Principal, Reason};
 use epoch_machine::commands::ChangeNode;
 use epoch_machine::{NodeChange, NodeNeeded, Outcome, State};
@@ -64,8 +65,10 @@ impl Api {
             .map_err(ApiError::invalid)?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::ADD_MEMBER, AccessTarget::Nothing)?;
-        self.exclusively(async move |api| api.add(by, addresses).await)
-            .await
+        self.exclusively(rpcs::ADD_MEMBER, async move |api, view| {
+            api.add(&view, by, addresses).await
+        })
+        .await
     }
 
     pub(super) async fn promote_member(
@@ -74,8 +77,10 @@ impl Api {
     ) -> Result<v1::PromoteMemberResponse> {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::PROMOTE_MEMBER, AccessTarget::Nothing)?;
-        self.exclusively(async move |api| api.promote(by, request).await)
-            .await
+        self.exclusively(rpcs::PROMOTE_MEMBER, async move |api, view| {
+            api.promote(&view, by, request).await
+        })
+        .await
     }
 
     pub(super) async fn remove_member(
@@ -84,51 +89,77 @@ impl Api {
     ) -> Result<v1::RemoveMemberResponse> {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::REMOVE_MEMBER, AccessTarget::Nothing)?;
-        self.exclusively(async move |api| api.remove(by, request.node).await)
-            .await
+        self.exclusively(rpcs::REMOVE_MEMBER, async move |api, view| {
+            api.remove(&view, by, request.node).await
+        })
+        .await
     }
 
     /// Runs one membership change at a time, each on the result of the previous one. The change
     /// completes even if its caller disconnects.
     async fn exclusively<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
         &self,
-        change: impl FnOnce(Self) -> F,
+        rpc: rpcs::Rpc,
+        change: impl FnOnce(Self, ClusterView) -> F + Send + 'static,
     ) -> Result<T> {
-        let changing = Arc::clone(&self.node);
-        let change = change(self.clone());
+        let (node, api) = (Arc::clone(&self.node), self.clone());
         let changed = tokio::spawn(async move {
-            let _exclusive = changing.members.lock().await;
-            changing.consensus.finish_change().await?;
-            change.await
+            let _exclusive = node.members.lock().await;
+            node.consensus.finish_change().await?;
+            let view = api.settled_view().await?;
+            api.readmit(rpc, AccessTarget::Nothing)?;
+            change(api, view).await
         });
         changed
             .await
             .unwrap_or_else(|error| Err(ApiError::new(Reason::Internal, error)))
     }
 
+    /// The view of a confirmed leader, once no change is under way. A view shows a membership as soon as
+    /// it is in this node's log.
+    async fn settled_view(&self) -> Result<ClusterView> {
+        let leadership = self.node.reads.confirm().await?;
+        // The view may lag behind the state.
+        let confirmed = self.node.state.read().index();
+        let is_settled = |view: &ClusterView| {
+            view.applied >= view.membership.max(confirmed) && view.voters.sets().len() == 1
+        };
+        let consensus = &self.node.consensus;
+        eventually(&self.node, || is_settled(&consensus.view_now())).await;
+        let view = consensus.view_now();
+        if view.leading != Some(leadership) {
+            return Err(ApiError::not_leader());
+        }
+        if !is_settled(&view) {
+            return Err(ChangeError::UnderWay.into());
+        }
+        Ok(view)
+    }
+
     async fn add(
         &self,
+        view: &ClusterView,
         by: Option<Principal>,
         addresses: Addresses,
     ) -> Result<v1::AddMemberResponse> {
-        let mut members = self.node.consensus.view_now().members;
+        let mut members = view.members.clone();
         let all = members.values().map(|member| &member.addresses);
         check_wildcards(all.chain([&addresses])).map_err(ApiError::invalid)?;
         let node = match added_before(&members, &addresses)? {
             Some(node) if self.node.consensus.is_lost(node) => {
                 return Err(lost_log(node));
             }
-            Some(node) => {
-                self.confirm_member(node).await?;
-                node
-            }
+            Some(node) => node,
             None if members.len() >= MEMBERS_MAX => {
                 let why = format!("there are {MEMBERS_MAX} members, which is the limit");
                 return Err(ApiError::new(Reason::KeyLimit, why));
             }
             None => {
                 let node = self.change_node(by, NodeChange::Add).await?;
-                let adding = self.node.consensus.add_learner(node, addresses.clone());
+                let adding = self
+                    .node
+                    .consensus
+                    .add_learner(view, node, addresses.clone());
                 adding.await?;
                 node
             }
@@ -153,27 +184,14 @@ impl Api {
         })
     }
 
-    /// Checks that the membership which names `node` is committed. The view shows one as soon as it is in
-    /// this node's log, and the next leader may drop it.
-    async fn confirm_member(&self, node: NodeId) -> Result<()> {
-        self.node.reads.confirm().await?;
-        let is_committed = || {
-            let view = self.node.consensus.view_now();
-            view.applied >= view.membership && view.members.contains_key(&node)
-        };
-        match eventually(&self.node, is_committed).await {
-            true => Ok(()),
-            false => Err(ChangeError::UnderWay.into()),
-        }
-    }
-
     async fn promote(
         &self,
+        view: &ClusterView,
         by: Option<Principal>,
         request: v1::PromoteMemberRequest,
     ) -> Result<v1::PromoteMemberResponse> {
         let v1::PromoteMemberRequest { node, replaces } = request;
-        let members = self.node.consensus.view_now().members;
+        let members = &view.members;
         let unknown =
             || ApiError::field("node", format!("there is no member {node}: add it first"));
         let known = members.get(&node).ok_or_else(unknown)?;
@@ -181,9 +199,12 @@ impl Api {
             return Err(ApiError::field("replaces", "it is the node itself"));
         }
         if !known.voter {
+            if let Some(old) = replaces {
+                self.check_replaceable(view, old)?;
+            }
             self.check_promotable(node)?;
         }
-        let mut voters = voters(&members);
+        let mut voters = voters(members);
         voters.insert(node);
         if let Some(old) = replaces {
             voters.remove(&old);
@@ -203,7 +224,8 @@ impl Api {
         }
         // Again, because that may have taken seconds.
         self.check_majority(&voters, newcomer).await?;
-        self.node.consensus.set_voters(voters).await?;
+        self.readmit(rpcs::PROMOTE_MEMBER, AccessTarget::Nothing)?;
+        self.node.consensus.set_voters(view, voters).await?;
         if let Some(old) = replaces {
             self.expel(by, old).await?;
         }
@@ -214,19 +236,21 @@ impl Api {
 
     async fn remove(
         &self,
+        view: &ClusterView,
         by: Option<Principal>,
         node: NodeId,
     ) -> Result<v1::RemoveMemberResponse> {
-        let members = self.node.consensus.view_now().members;
-        let mut voters = voters(&members);
+        let members = &view.members;
+        let mut voters = voters(members);
         if voters.remove(&node) {
             if voters.is_empty() {
                 return Err(ApiError::field("node", "it is the only one that votes"));
             }
             self.check_majority(&voters, None).await?;
             self.check_signers_without(node)?;
+            self.readmit(rpcs::REMOVE_MEMBER, AccessTarget::Nothing)?;
             self.step_down_if_leader(node).await?;
-            self.node.consensus.set_voters(voters).await?;
+            self.node.consensus.set_voters(view, voters).await?;
         }
         let removed = members.contains_key(&node);
         // Also for a node that is no member: an earlier attempt may have stopped just before this
@@ -270,6 +294,16 @@ impl Api {
         let next = consensus.successor(None).await?;
         consensus.hand_over(next).await?;
         Err(ApiError::not_leader())
+    }
+
+    /// Checks that `old` is a member, or was one. Otherwise its removal would fail after the promotion.
+    fn check_replaceable(&self, view: &ClusterView, old: NodeId) -> Result<()> {
+        let state = self.node.state.read();
+        if view.members.contains_key(&old) || state.is_removed(old) || has_key(&state, old) {
+            return Ok(());
+        }
+        let why = format!("there is no member {old}: see epochctl member list");
+        Err(ApiError::field("replaces", why))
     }
 
     /// Checks that a learner is ready to vote.

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use epoch_consensus::Addresses;
+use epoch_consensus::{Addresses, ChangeError};
 use epoch_consensus::{Dialer as _, Traffic};
 use epoch_core::NodeId;
 use epoch_proto::raft::PingRequest;
@@ -125,6 +125,35 @@ async fn the_next_leader_finishes_a_change_of_the_voters() {
     leader.consensus.step_down(leadership).await;
     let is_finished = |node: &Node| node.id == leader.id && sets(node) == [voters.clone()];
     cluster.wait_for(|it| is_finished(it).then_some(())).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_was_planned_on_an_outdated_view_is_refused() {
+    let cluster = Cluster::start(1).await;
+    let (node, first) = cluster.wait_for(Node::serving).await;
+    let (consensus, voters) = (&node.consensus, BTreeSet::from([node.id]));
+
+    let planned_on = consensus.view_now();
+    consensus
+        .set_voters(&planned_on, voters.clone())
+        .await
+        .unwrap();
+    let changed = |node: &Node| {
+        Some(node.consensus.view_now()).filter(|view| view.membership > planned_on.membership)
+    };
+    let (_, current) = cluster.wait_for(changed).await;
+    let refused = consensus.set_voters(&planned_on, voters.clone()).await;
+    assert!(matches!(refused, Err(ChangeError::UnderWay)), "{refused:?}");
+
+    consensus.step_down(first).await;
+    let later = |node: &Node| node.serving().filter(|leadership| *leadership > first);
+    cluster.wait_for(later).await;
+    let refused = consensus.set_voters(&current, voters).await;
+    assert!(
+        matches!(refused, Err(ChangeError::NotLeader)),
+        "{refused:?}"
+    );
     cluster.stop().await;
 }
 
