@@ -92,20 +92,30 @@ async fn beside_a_hung_disk_a_follower_misses_a_voter_that_died_with_a_whole_log
     cluster.unharmed()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_add_does_not_succeed_on_an_uncommitted_membership() -> Result<()> {
+/// A cluster in which each entry stays uncommitted for half a second, and its leader and followers.
+async fn with_slow_followers() -> Result<(Cluster, [u64; 3])> {
     let mut cluster = Cluster::init()?;
     cluster.make_bendable()?;
     cluster.start_all().await?;
-    let [leader, followers @ ..] = cluster.roles().await?;
+    let roles @ [_, followers @ ..] = cluster.roles().await?;
     for id in followers {
         cluster.slow_disk(id, 500)?;
         eventually!(cluster.log_count(id, "the flushes of this process are delayed")? > 0);
     }
-    let (client, ports) = (cluster.client(leader)?.clone(), Ports::claim()?);
-    let [at, peer, admin] =
+    Ok((cluster, roles))
+}
+
+fn new_member(ports: &Ports) -> Value {
+    let [client, peer, admin] =
         [ports.client(), ports.peer(), ports.admin()].map(|port| format!("127.0.0.1:{port}"));
-    let new = json!({"client": at, "peer": peer, "admin": admin});
+    json!({"client": client, "peer": peer, "admin": admin})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_add_does_not_succeed_on_an_uncommitted_membership() -> Result<()> {
+    let (mut cluster, [leader, followers @ ..]) = with_slow_followers().await?;
+    let (client, ports) = (cluster.client(leader)?.clone(), Ports::claim()?);
+    let new = new_member(&ports);
     let is_added = async || {
         let answer = client.post("/v1/members/add", &new).await;
         answer.is_ok_and(|it| it.status == 200)
@@ -136,5 +146,40 @@ async fn a_promotion_in_the_place_of_an_unknown_node_changes_nothing() -> Result
     };
     eventually!(promote().await?.text.contains("there is no member 99"));
     assert_eq!(members(&cluster).await?[3]["role"], "learner");
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_is_listed_only_once_it_is_committed() -> Result<()> {
+    let (mut cluster, [leader, ..]) = with_slow_followers().await?;
+    let (client, ports) = (cluster.client(leader)?.clone(), Ports::claim()?);
+    let new = new_member(&ports);
+    let list = async {
+        eventually!(array(&client.cluster().await?, "nodes")?.len() == 4);
+        let listed = client.get("/v1/members", &[]).await?.ok()?;
+        anyhow::Ok((listed, cluster.applied(leader).await?))
+    };
+    let before = cluster.applied(leader).await?;
+    let (_, (listed, applied)) = tokio::try_join!(client.post("/v1/members/add", &new), list)?;
+    // One entry assigns the id, and a second adds the member. On a busy machine, both may be committed.
+    let is_listed = array(&listed, "members")?.len() == 4;
+    ensure!(
+        !is_listed || applied >= before + 2,
+        "at {applied}: {listed}"
+    );
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_followers_does_not_say_that_it_leads_already() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let [leader, followers @ ..] = cluster.roles().await?;
+    followers.into_iter().try_for_each(|id| cluster.kill(id))?;
+    let request = json!({"node": leader});
+    let answer = cluster
+        .client(leader)?
+        .post("/v1/leader/transfer", &request)
+        .await?;
+    ensure!(answer.status == 503, "{answer:?}");
     cluster.unharmed()
 }

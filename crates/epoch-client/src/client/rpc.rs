@@ -331,7 +331,7 @@ impl Client {
         call!(self, CallEffect::Read, Cluster.status, v1::StatusRequest {})
     }
 
-    /// Lists the nodes as the leader sees them.
+    /// Lists the committed membership, with the leader's view of each node.
     pub async fn members(&self) -> Result<v1::MembersResponse, Error> {
         call!(
             self,

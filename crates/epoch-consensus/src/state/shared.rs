@@ -1,10 +1,13 @@
 //! The lock around the replicated state.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use epoch_core::NodeId;
 use epoch_machine::{Changes, Leadership, State};
 
+use crate::Member;
 use crate::state::apply::Replicated;
 use crate::types::{AppliedMeta, LogId};
 
@@ -120,6 +123,17 @@ impl StateRead<'_> {
     /// The last applied log index.
     pub fn index(&self) -> u64 {
         self.replicated.applied.index().unwrap_or(0)
+    }
+
+    /// The members as of that index. Unlike those of the [view](crate::ClusterView), they are committed.
+    pub fn members(&self) -> BTreeMap<NodeId, Member> {
+        let membership = &self.replicated.applied.membership;
+        let members = membership.nodes().map(|(id, addresses)| {
+            let voter = membership.voter_ids().any(|voter| voter == *id);
+            let addresses = addresses.clone();
+            (*id, Member { addresses, voter })
+        });
+        members.collect()
     }
 
     /// The known leaderships before `leadership` that have a batch in the log, latest first. Every

@@ -51,6 +51,9 @@ impl Api {
     ) -> Result<v1::TransferLeaderResponse> {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::TRANSFER_LEADER, AccessTarget::Nothing)?;
+        // A leader that was deposed unawares would answer that it leads already.
+        self.confirm_read(rpcs::TRANSFER_LEADER, AccessTarget::Nothing)
+            .await?;
         let wanted = (request.node != 0).then_some(request.node);
         let node = self.find_successor(wanted).await?;
         if node == self.node.id {

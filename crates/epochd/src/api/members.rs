@@ -50,7 +50,7 @@ impl Api {
                 process: consensus.process_of(id).map(|it| format!("{it:016x}")),
             }
         };
-        let members = consensus.view_now().members;
+        let members = self.node.state.read().members();
         Ok(v1::MembersResponse {
             members: members.into_iter().map(member).collect(),
             last: progress.last,

@@ -111,7 +111,7 @@ bugs! {
         ])
     };
     late_vote_counts: LateVoteCounts, "the disks of a majority", far(3_800, 7_000, [
-        TransferLeader.of(Leader, 3_000..3_001),
+        TransferLeader.of(Leader, 2_900..2_901),
         Kill.of(Node(3), 3_000..3_700),
         Cut(2).of(Node(3), 3_000..6_000),
         Rollback.of(Node(1), 3_300..3_700),
