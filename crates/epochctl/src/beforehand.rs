@@ -68,7 +68,9 @@ pub(crate) async fn rule(client: &Client, name: &str) -> Existed {
 
 pub(crate) async fn member(client: &Client, node: NodeId) -> Existed {
     let status = client.status().await.ok();
-    Existed(status.map(|it| it.nodes.iter().any(|member| member.id == node)))
+    Existed(status.map(|status| {
+        status.nodes.iter().any(|member| member.id == node) || status.half_removed.contains(&node)
+    }))
 }
 
 /// For each of `kids`, whether it is a signing key that is not retired.

@@ -44,6 +44,8 @@ async fn three_nodes_become_five_and_three_again_under_load() -> Result<()> {
     let members = members(&cluster).await?;
     let ids = members.iter().map(|member| number(member, "id"));
     assert_eq!(ids.collect::<Result<Vec<_>>>()?, cluster.ids());
+    let status = cluster.leader_client().await?.cluster().await?;
+    assert_eq!(status["half_removed"], json!([]));
     cluster.stop_and_compare().await
 }
 

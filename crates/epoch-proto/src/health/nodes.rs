@@ -90,7 +90,20 @@ pub(super) fn findings(status: &StatusResponse) -> Vec<Finding> {
     };
     let others = status.nodes.iter().filter(|node| !is_covered(node));
     let connections = status.nodes.iter().filter_map(connections_of);
-    others.filter_map(of_node).chain(connections).collect()
+    let removals = status.half_removed.iter().copied().map(half_removed);
+    others
+        .filter_map(of_node)
+        .chain(connections)
+        .chain(removals)
+        .collect()
+}
+
+fn half_removed(id: u64) -> Finding {
+    finding(
+        "node_half_removed",
+        format!("node {id} is no longer a member, but its keys are still trusted"),
+        format!("finish its removal: `epochctl member remove {id}`"),
+    )
 }
 
 fn connections_of(node: &Node) -> Option<Finding> {

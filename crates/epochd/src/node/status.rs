@@ -60,9 +60,26 @@ impl Node {
             bundle: self.bundle_status(),
             health: None,
             history: self.history_status(),
+            half_removed: self.half_removed(),
         };
         status.health = Some(health::assess(&status));
         status
+    }
+
+    /// A removal first changes Raft's membership, and then the state. If the leader fails in between,
+    /// only an operator's repeat can finish it.
+    fn half_removed(&self) -> Vec<NodeId> {
+        let state = self.state.read();
+        let members = state.members();
+        let trusted = state
+            .bundle()
+            .into_iter()
+            .flat_map(|signed| signed.bundle().nodes());
+        // A removed node never gets the last step of its own removal.
+        let others = trusted.filter(|node| *node != self.id);
+        others
+            .filter(|node| !members.contains_key(node) && !state.is_removed(*node))
+            .collect()
     }
 
     fn tls_certificates(&self, node: NodeId) -> Vec<v1::TlsCertificate> {

@@ -118,13 +118,25 @@ async fn the_next_leader_finishes_a_change_of_the_voters() {
     leader.consensus.half_change_voters(voters.clone());
     let sets = |node: &Node| node.consensus.view_now().voters.sets().to_vec();
     // Whichever node leads next must have the joint configuration.
-    for other in others {
+    for &other in &others {
         let is_joint = |node: &Node| (node.id == other && sets(node).len() == 2).then_some(());
         cluster.wait_for(is_joint).await;
     }
     leader.consensus.step_down(leadership).await;
     let is_finished = |node: &Node| node.id == leader.id && sets(node) == [voters.clone()];
     cluster.wait_for(|it| is_finished(it).then_some(())).await;
+
+    // Only an operator may end the trust in the dropped node's keys.
+    let is_applied = |node: &Node| node.id == leader.id && node.state.read().members().len() == 2;
+    cluster
+        .wait_for(|node| is_applied(node).then_some(()))
+        .await;
+    let findings = leader.status(None).health.unwrap().findings;
+    let found = findings
+        .iter()
+        .find(|finding| finding.kind == "node_half_removed");
+    let command = format!("epochctl member remove {}", others[1]);
+    assert!(found.unwrap().action.contains(&command), "{findings:?}");
     cluster.stop().await;
 }
 
