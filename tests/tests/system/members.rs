@@ -185,3 +185,14 @@ async fn a_leader_without_followers_does_not_say_that_it_leads_already() -> Resu
     ensure!(answer.status == 503, "{answer:?}");
     cluster.unharmed()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_of_the_only_voter_is_refused_with_the_next_step() -> Result<()> {
+    let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
+    let new = cluster.join().await?;
+    cluster.start_node(new)?;
+    let (client, request) = (cluster.client(1)?, json!({"node": new, "replaces": 1}));
+    let promote = async || client.post("/v1/members/promote", &request).await;
+    eventually!(promote().await?.text.contains("promote node 2 first"));
+    cluster.unharmed()
+}

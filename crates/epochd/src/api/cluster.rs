@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use epoch_consensus::NoSuccessor;
 use epoch_consensus::blocking;
 use epoch_core::{NodeId, Reason};
 use epoch_machine::Format;
@@ -72,13 +73,16 @@ impl Api {
     }
 
     /// Asks the voters a few times, since a busy one may answer late.
-    async fn find_successor(&self, wanted: Option<NodeId>) -> Result<NodeId> {
+    pub(super) async fn find_successor(
+        &self,
+        wanted: Option<NodeId>,
+    ) -> std::result::Result<NodeId, NoSuccessor> {
         for _ in 1..SUCCESSOR_ASKS {
             if let Ok(node) = self.node.consensus.successor(wanted).await {
                 return Ok(node);
             }
         }
-        Ok(self.node.consensus.successor(wanted).await?)
+        self.node.consensus.successor(wanted).await
     }
 
     pub(super) async fn raise_format(

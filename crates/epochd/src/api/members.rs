@@ -205,6 +205,12 @@ impl Api {
             self.check_promotable(node)?;
         }
         let mut voters = voters(members);
+        if replaces == Some(self.node.id) && voters.len() == 1 {
+            let why = format!(
+                "it is the only one that votes: promote node {node} first, then remove this one"
+            );
+            return Err(ApiError::field("replaces", why));
+        }
         voters.insert(node);
         if let Some(old) = replaces {
             voters.remove(&old);
@@ -290,9 +296,9 @@ impl Api {
         if node != self.node.id {
             return Ok(());
         }
-        let consensus = &self.node.consensus;
-        let next = consensus.successor(None).await?;
-        consensus.hand_over(next).await?;
+        let next = self.find_successor(None).await;
+        let next = next.map_err(|why| ApiError::new(Reason::NotReady, why))?;
+        self.node.consensus.hand_over(next).await?;
         Err(ApiError::not_leader())
     }
 
