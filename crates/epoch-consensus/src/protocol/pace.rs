@@ -79,14 +79,19 @@ impl Flushes {
         self.once_ended(ended).max(running.unwrap_or_default())
     }
 
-    /// For operators. A single flush counts only while it hangs. Of an idle log, only good news stays.
+    /// For operators. A single long flush counts until the log is idle, or a faster one has ended. Of an
+    /// idle log, only good news stays.
     pub(crate) fn usual_time(&self, now: Duration) -> Option<Duration> {
-        let hanging = self.running(now).filter(|it| *it >= FLUSH_SHOWN_AFTER);
+        let last = self.samples.0[0].filter(|_| !self.is_idle(now));
+        let latest = self
+            .running(now)
+            .max(last.map(|took| self.once_ended(took)));
+        let long = latest.filter(|time| *time >= FLUSH_SHOWN_AFTER);
         let is_shown = |usual: &Duration| {
             self.recent(now).0[0].is_some() || *usual <= Duration::from_millis(FLUSH_MS_MAX)
         };
         let usual = self.samples.0[0].map(|_| self.once_ended(self.samples.median()));
-        usual.filter(is_shown).max(hanging)
+        usual.filter(is_shown).max(long)
     }
 
     /// A disk no longer hangs once its flush has ended, unless the one before took as long.

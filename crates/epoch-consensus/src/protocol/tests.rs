@@ -365,6 +365,8 @@ fn a_flush_counts_while_it_runs_and_is_forgotten_when_the_log_is_idle() {
     assert_eq!(times(&node), (SECOND, Some(SECOND)));
     node.disk.flushes.on_flushed(node.now.boot);
     node.disk.flushes.on_done(node.now.boot);
+    assert_eq!(times(&node), (SECOND, Some(SECOND)));
+    node.wait(crate::timing::LOG_IDLE_AFTER);
     assert_eq!(times(&node), (SECOND, Some(ms(2))));
     node.flushes_in(SECOND);
     assert_eq!(times(&node), (SECOND, Some(SECOND)));
