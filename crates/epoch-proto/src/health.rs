@@ -18,7 +18,8 @@ use crate::v1::{Finding, Health, StatusResponse};
 
 /// There is no finding.
 pub const HEALTHY: &str = "healthy";
-/// An acquire through the node succeeds, but an operator has something to do.
+/// An acquire through the node succeeds, but an operator has something to do. A leader that has just
+/// lost its majority also counts as this, until it steps down.
 pub const DEGRADED: &str = "degraded";
 /// An acquire through the node fails.
 pub const UNAVAILABLE: &str = "unavailable";
@@ -46,8 +47,15 @@ pub fn assess(status: &StatusResponse) -> Health {
             .iter()
             .flat_map(|it| it.history_findings.clone()),
     );
-    let VoterCount { reachable, all } = VoterCount::of(status);
+    let voters @ VoterCount { reachable, all } = VoterCount::of(status);
     let (verdict, summary) = match status.leader.filter(|_| grants) {
+        // Either its pings are late, or it is about to step down.
+        Some(leader) if leader == status.node && !voters.is_majority() => (
+            DEGRADED,
+            format!(
+                "node {leader} leads, but grants may fail: only {reachable} of {all} voters are reachable"
+            ),
+        ),
         Some(leader) => (
             match findings.is_empty() {
                 true => HEALTHY,

@@ -71,6 +71,17 @@ fn without_a_majority_the_nodes_are_blamed_once_and_the_clocks_not_at_all() {
 }
 
 #[test]
+fn a_leader_that_misses_its_majority_does_not_claim_to_grant() {
+    let mut status = healthy();
+    status.node = 2;
+    for follower in [0, 2] {
+        status.nodes[follower].state = "unheard".to_owned();
+    }
+    let summary = "node 2 leads, but grants may fail: only 1 of 3 voters are reachable";
+    assert_eq!(assess(&status).summary, summary);
+}
+
+#[test]
 fn a_learner_is_no_voter() {
     let mut status = healthy();
     status.nodes[2].role = "learner".to_owned();
