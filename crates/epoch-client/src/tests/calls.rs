@@ -166,6 +166,7 @@ async fn the_deadline_ends_a_call_even_in_the_middle_of_an_attempt() {
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable(None));
     assert!(error.outcome_unknown());
+    assert!(error.next_step().contains("outcome is unknown"));
 }
 
 #[tokio::test(start_paused = true)]

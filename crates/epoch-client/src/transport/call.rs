@@ -319,7 +319,16 @@ impl Attempts {
         let message = format!("no epochd node answers at {causes}");
         // A node that rejects a client certificate may just close the connection.
         let tls = transport.options.tls.as_ref();
-        let general_step = if tls.is_some_and(Tls::has_client_certificate) {
+        let is_late = |status: &Status| status.code() == Code::DeadlineExceeded;
+        let may_be_rejected = tls.is_some_and(Tls::has_client_certificate);
+        let general_step = if self.unknown && may_be_rejected {
+            "the outcome is unknown: check that the nodes run at these addresses, and in their logs \
+             whether they refuse this client's certificate"
+        } else if self.unknown && self.failures.values().any(is_late) {
+            "the call was sent, so its outcome is unknown: see `epochctl status`"
+        } else if self.unknown {
+            "the outcome is unknown: check that the nodes run, and that these are their client addresses"
+        } else if may_be_rejected {
             "check that the nodes run at these addresses, and in their logs whether they refuse this \
              client's certificate"
         } else {
