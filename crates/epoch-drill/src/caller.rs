@@ -54,6 +54,11 @@ pub(crate) fn refusal(error: &anyhow::Error) -> Option<Reason> {
     }
 }
 
+/// Whether the failed call may have taken effect, or still may.
+pub(crate) fn is_outcome_unknown(error: &anyhow::Error) -> bool {
+    error.downcast_ref().is_some_and(Error::outcome_unknown)
+}
+
 pub(crate) fn position(position: Option<v1::Position>) -> Result<epoch_core::Position> {
     let it = position.context("a grant has no position")?;
     Ok(epoch_core::Position {

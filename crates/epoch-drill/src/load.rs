@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::caller::{Caller, HeldGrant, RecordedSession, refusal};
+use crate::caller::{Caller, HeldGrant, RecordedSession, is_outcome_unknown, refusal};
 use crate::log_watch::LogWatch;
 use crate::wait;
 
@@ -194,7 +194,7 @@ impl Worker {
                 );
             } else {
                 let scope = format!("{}{}", self.shared, self.random.usize(..self.scopes));
-                self.cycle(&scope.parse()?, request_id).await?;
+                self.cycle(&scope.parse()?, request_id, &stop).await?;
             }
             sleep(Duration::from_millis(self.random.u64(..=PAUSE_MS_MAX))).await;
         }
@@ -208,8 +208,13 @@ impl Worker {
     }
 
     /// Acquires and releases. One time in eight, repeats the acquire before or after the release.
-    async fn cycle(&mut self, scope: &Scope, request_id: u64) -> Result<()> {
-        let Some(mut grant) = self.acquire(scope, request_id).await? else {
+    async fn cycle(
+        &mut self,
+        scope: &Scope,
+        request_id: u64,
+        stop: &CancellationToken,
+    ) -> Result<()> {
+        let Some(mut grant) = self.compete(scope, request_id, stop).await? else {
             return Ok(());
         };
         if self.random.u8(..8) == 0 {
@@ -222,9 +227,34 @@ impl Worker {
         Ok(())
     }
 
-    /// `None` for the refusals that competition explains.
+    /// Acquires a shared scope. If a retry is refused, the unanswered attempt before it may still be
+    /// granted. The request is then repeated until it has its grant, so that none is held unawares.
+    async fn compete(
+        &self,
+        scope: &Scope,
+        request_id: u64,
+        stop: &CancellationToken,
+    ) -> Result<Option<HeldGrant>> {
+        let mut is_in_doubt = false;
+        loop {
+            let result = self.session.acquire(scope, request_id, None).await;
+            let error = result.as_ref().err();
+            is_in_doubt |= error.is_some_and(is_outcome_unknown);
+            let is_held = error.and_then(refusal) == Some(Reason::ScopeHeld);
+            if !is_held || !is_in_doubt || stop.is_cancelled() {
+                return self.count(result);
+            }
+            sleep(Duration::from_millis(PAUSE_MS_MAX)).await;
+        }
+    }
+
     async fn acquire(&self, scope: &Scope, request_id: u64) -> Result<Option<HeldGrant>> {
-        match self.session.acquire(scope, request_id, None).await {
+        self.count(self.session.acquire(scope, request_id, None).await)
+    }
+
+    /// Counts a grant. `None` for the refusals that competition explains.
+    fn count(&self, result: Result<HeldGrant>) -> Result<Option<HeldGrant>> {
+        match result {
             Ok(grant) => {
                 self.grants.send_modify(|grants| *grants += 1);
                 Ok(Some(grant))
