@@ -3,8 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use epoch_consensus::NoSuccessor;
-use epoch_consensus::blocking;
+use epoch_consensus::{NoSuccessor, blocking};
 use epoch_core::{NodeId, Reason};
 use epoch_machine::Format;
 use epoch_machine::commands::{RaiseFormat, TransferLeader};
@@ -52,7 +51,7 @@ impl Api {
     ) -> Result<v1::TransferLeaderResponse> {
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::TRANSFER_LEADER, AccessTarget::Nothing)?;
-        // A leader that was deposed unawares would answer that it leads already.
+        // Without this check, a deposed leader could answer that it leads already.
         self.confirm_read(rpcs::TRANSFER_LEADER, AccessTarget::Nothing)
             .await?;
         let wanted = (request.node != 0).then_some(request.node);

@@ -102,7 +102,8 @@ impl Api {
         rpc: rpcs::Rpc,
         change: impl FnOnce(Self, ClusterView) -> F + Send + 'static,
     ) -> Result<T> {
-        let (node, api) = (Arc::clone(&self.node), self.clone());
+        let node = Arc::clone(&self.node);
+        let api = self.clone();
         let changed = tokio::spawn(async move {
             let _exclusive = node.members.lock().await;
             node.consensus.finish_change().await?;
