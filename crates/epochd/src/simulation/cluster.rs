@@ -91,9 +91,9 @@ pub(super) fn seeds(size: NodeId, has_operator: bool) -> impl Iterator<Item = Se
     })
 }
 
-/// A resource's verifier, with the keys of the first nodes, of one that joins, and of `restored` ones.
-pub(super) fn verifier(size: NodeId, restored: &[VerifyingKey]) -> Verifier {
-    let keys = (1..=size + 1).map(|node| signing_key(node).verifying_key().clone());
+/// A resource's verifier, with the keys of `nodes` and the `restored` ones.
+pub(super) fn verifier(nodes: impl Iterator<Item = NodeId>, restored: &[VerifyingKey]) -> Verifier {
+    let keys = nodes.map(|node| signing_key(node).verifying_key().clone());
     Verifier::new(CLUSTER, keys.chain(restored.iter().cloned()).collect())
 }
 

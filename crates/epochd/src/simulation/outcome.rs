@@ -106,9 +106,7 @@ impl World<'_> {
         unwell.extend(self.active.iter().flat_map(|it| &it.machines));
         // A first leader that has sent nothing looks like the only disk that was not wiped.
         let mut well = self.nodes.iter().filter(|(id, _)| !unwell.contains(id));
-        if history::with(|it| !it.leaderships.is_empty())
-            && well.all(|(_, it)| it.seen.stored.is_none())
-        {
+        if self.has_had_leader && well.all(|(_, it)| it.seen.stored.is_none()) {
             return false;
         }
         let was_evident = self.scenario.change_of_members().is_some_and(|change| {

@@ -42,7 +42,7 @@ pub(super) fn run(scenario: &Scenario, bug: Option<Bug>) -> Result<History, Stri
         if !scenario.has_rollback() {
             history.check_retries()?;
         }
-        let verifier = cluster::verifier(scenario.nodes, &world.restored_keys);
+        let verifier = cluster::verifier(world.nodes.keys().copied(), &world.restored_keys);
         history.check_certificates(&verifier, scenario.has_rollback())?;
         history.ledger.check(scenario.work.ttl)?;
         history.reached.extend(history.ledger.reached());
@@ -94,6 +94,7 @@ pub(super) struct World<'a> {
     /// The node that an operator removes or replaces.
     pub(super) removed: Option<NodeId>,
     pub(super) restored_keys: Vec<VerifyingKey>,
+    pub(super) has_had_leader: bool,
     /// The time of the next step.
     next: Millis,
 }
@@ -113,6 +114,7 @@ impl<'a> World<'a> {
             stopped: Vec::new(),
             removed: None,
             restored_keys: Vec::new(),
+            has_had_leader: false,
             next: 0,
         };
         let (board, until) = (Board::default(), scenario.ends);
@@ -244,6 +246,9 @@ impl<'a> World<'a> {
             .map(|it| it.consensus.inspect())
             .unwrap_or_default();
         let before = std::mem::replace(&mut machine.seen, seen);
+        // A leadership may begin and end within one step. Then only its first entry shows it.
+        let has_leaders_entry = seen.stored.is_some_and(|entry| entry.index > 0);
+        self.has_had_leader |= seen.leading.is_some() || has_leaders_entry;
         history::with(|it| {
             it.check_leader(
                 id,
