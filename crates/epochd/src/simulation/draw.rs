@@ -77,6 +77,15 @@ fn node(random: &mut Rng, nodes: NodeId) -> Target {
     }
 }
 
+/// A node to remove, or one that is broken meanwhile. Mostly a follower, as in real clusters: [`node`]
+/// would mostly pick the leader for both, and so remove the broken node.
+fn member(random: &mut Rng) -> Target {
+    match random.u8(0..5) {
+        0 => Target::Leader,
+        _ => Target::Follower,
+    }
+}
+
 fn during(random: &mut Rng) -> Range<Millis> {
     let longest = pick(random, &[100, 1_000, 3_000, 3_000, 6_000]);
     let lasts = random.u64(1..longest);
@@ -182,7 +191,7 @@ fn add_rare_fault(random: &mut Rng, scenario: &mut Scenario) {
                 random,
                 &[FaultKind::Replace, FaultKind::Remove, FaultKind::Remove],
             );
-            faults.push(change.of(node(random, nodes), during(random)));
+            faults.push(change.of(member(random), during(random)));
             if random.bool() {
                 let kind = passing_kind(random, nodes);
                 faults.push(kind.of(Target::At(Moment::Joint), 0..random.u64(1..3_000)));
@@ -229,6 +238,7 @@ fn add_lasting_faults(random: &mut Rng, scenario: &mut Scenario) {
         }
         let target = match random.u8(0..10) {
             0 => Target::All,
+            _ if scenario.changes_members() => member(random),
             _ => node(random, scenario.nodes),
         };
         scenario.faults.push(kind.of(target, at..NEVER));

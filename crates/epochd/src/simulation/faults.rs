@@ -78,6 +78,10 @@ impl World<'_> {
         let leader = || history::with(|it| it.leaderships.keys().last().map_or(1, |it| it.node));
         let machines = match fault.target {
             Target::Leader => vec![leader()],
+            Target::Follower => {
+                let followers = (1..=self.scenario.nodes).filter(|node| *node != leader());
+                vec![self.random.choice(Vec::from_iter(followers)).unwrap()]
+            }
             Target::Node(node) => vec![node],
             Target::All => self.nodes.keys().copied().collect(),
             Target::Worker(number) => vec![workers::FIRST + number],

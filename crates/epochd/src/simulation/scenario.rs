@@ -23,6 +23,8 @@ pub(super) struct Pace {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
     Leader,
+    /// Any node but the leader.
+    Follower,
     Node(NodeId),
     /// All nodes.
     All,
