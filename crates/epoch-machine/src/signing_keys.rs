@@ -62,6 +62,8 @@ pub enum NodeNeeded {
         /// The removed nodes' keys. Retiring them lowers the majority.
         retire: Vec<KeyId>,
     },
+    /// The other nodes are too few to sign the bundle that is due now, which drops retired keys.
+    ToDropRetired,
 }
 
 /// What the nodes can sign.
@@ -221,11 +223,11 @@ impl State {
             return Some(NodeNeeded::ToSign { until_s });
         }
         if with.next_bundle && !without.next_bundle {
+            if keys.clone().any(|key| self.is_retired(key.key.id())) {
+                return Some(NodeNeeded::ToDropRetired);
+            }
             let of_removed = keys.filter(|key| self.is_removed(key.node));
-            let in_use = of_removed
-                .map(|key| key.key.id())
-                .filter(|kid| !self.is_retired(*kid));
-            let retire: Vec<_> = in_use.collect();
+            let retire: Vec<_> = of_removed.map(|key| key.key.id()).collect();
             return (!retire.is_empty()).then_some(NodeNeeded::ToRenew { retire });
         }
         None

@@ -101,7 +101,7 @@ impl MemberCommand {
             note(
                 "too few nodes are left to sign the next trust bundle: sign it with the root key \
                  (epochctl key bundle, key sign, key submit) before the newest one expires; \
-                 `epochctl key list` shows when",
+                 `epochctl key list` shows when. Until it is signed, retired keys stay trusted",
             );
         }
         Ok(())

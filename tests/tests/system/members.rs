@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use epoch_tests::cluster::{Cluster, array, number};
+use epoch_tests::command_line::run_epochctl;
 use epoch_tests::eventually;
 use epoch_tests::load::Load;
 use epoch_tests::ports::Ports;
@@ -90,6 +91,64 @@ async fn beside_a_hung_disk_a_follower_misses_a_voter_that_died_with_a_whole_log
     cluster.kill(dying)?;
     let client = cluster.client(hung)?;
     eventually!(client.cluster().await?["health"]["verdict"] == "unavailable");
+    cluster.kill(hung)?;
+    cluster.unharmed()
+}
+
+/// Three voters, of which the next bundle needs all: the removed node 4 still has a key.
+async fn with_a_removed_signer() -> Result<Cluster> {
+    let mut cluster = Cluster::init()?;
+    cluster.make_bendable()?;
+    cluster.start_all().await?;
+    let id = cluster.join().await?;
+    cluster.start_node(id)?;
+    eventually!(cluster.epochctl(&["member", "promote", "4"]).await?.code == Some(0));
+    eventually!(key_of(&cluster, id).await?["state"] == "aging");
+    cluster.epochctl_ok(&["member", "remove", "4"]).await?;
+    cluster.forget(id).await?;
+    Ok(cluster)
+}
+
+/// Null if the node has no key.
+async fn key_of(cluster: &Cluster, node: u64) -> Result<Value> {
+    let listed = cluster
+        .epochctl(&["key", "list", "-o", "json"])
+        .await?
+        .json()?;
+    let key = array(&listed, "keys")?
+        .iter()
+        .find(|key| key["node"] == node);
+    Ok(key.cloned().unwrap_or_default())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leaving_node_first_signs_the_bundle_that_drops_a_retired_key() -> Result<()> {
+    let mut cluster = with_a_removed_signer().await?;
+    let [leader, leaving, _] = cluster.roles().await?;
+    let client = cluster.client(leader)?;
+    let retire = json!({"kid": key_of(&cluster, 4).await?["kid"]});
+    client.post("/v1/keys/retire", &retire).await?.ok()?;
+    let remove = json!({"node": leaving});
+    let removed = client.post("/v1/members/remove", &remove).await?.ok()?;
+    assert_eq!(removed["needs_root"], false);
+    cluster.forget(leaving).await?;
+    assert_eq!(key_of(&cluster, 4).await?, Value::Null);
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_signer_whose_disk_hangs_fails_a_retirement_and_can_be_removed() -> Result<()> {
+    let mut cluster = with_a_removed_signer().await?;
+    let [leader, hung, _] = cluster.roles().await?;
+    cluster.slow_disk(hung, 3_600_000)?;
+    eventually!(cluster.log_count(hung, "the flushes of this process are delayed")? > 0);
+    let [endpoint, ..] = cluster.addresses(leader)?;
+    let retired = run_epochctl(&endpoint, &["key", "retire", "--node", "4"]).await?;
+    retired.exits(6, &["resources still trust the retired key"])?;
+
+    let client = cluster.client(leader)?;
+    let remove = json!({"node": hung});
+    eventually!(client.post("/v1/members/remove", &remove).await?.ok()?["needs_root"] == true);
     cluster.kill(hung)?;
     cluster.unharmed()
 }

@@ -1,15 +1,21 @@
 //! `key retire`: removing signing keys from the bundle, by their ids or by their node.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use epoch_client::Client;
 use epoch_core::{KeyId, Reason};
 use epoch_proto::v1;
+use tokio::time::{Instant, sleep};
 
 use crate::args::Globals;
 use crate::beforehand;
 use crate::exit::{CliError, CliResult};
 use crate::output::note;
+
+/// How long the nodes may take to sign the next bundle. They mostly need a third of a second.
+const DROPPED_WITHIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct KeyRetireArgs {
@@ -63,6 +69,11 @@ impl KeyRetireArgs {
         let answer = v1::RetireResponse {
             retired: !retired.is_empty(),
         };
+        // The keys are retired, so errors in looking for a warning are ignored.
+        if answer.retired {
+            drop(warn_of_nodes_without_keys(&client, &retired).await);
+        }
+        wait_until_dropped(&client, &kids).await?;
         cli.printer
             .result(&answer, || match (answer.retired, kids.len()) {
                 (true, 1) => "retired".to_owned(),
@@ -71,12 +82,32 @@ impl KeyRetireArgs {
                     "nothing to retire: the newest bundle has no such key (epochctl key list)"
                         .to_owned()
                 }
-            })?;
-        // The keys are retired, so errors in looking for a warning are ignored.
-        if answer.retired {
-            drop(warn_of_nodes_without_keys(&client, &retired).await);
+            })
+    }
+}
+
+/// Resources trust a retired key until a majority of the nodes has signed a bundle without it.
+async fn wait_until_dropped(client: &Client, kids: &[String]) -> CliResult {
+    let until = Instant::now() + DROPPED_WITHIN;
+    loop {
+        let listed = client.keys(v1::KeysRequest { current: true }).await;
+        let listed = listed.inspect_err(|_| note("the retired keys may still be trusted"))?;
+        let is_left =
+            |key: &&v1::NodeSigningKey| key.state == "retiring" && kids.contains(&key.kid);
+        let Some(left) = listed.keys.iter().find(is_left) else {
+            return Ok(());
+        };
+        if Instant::now() >= until {
+            let message = format!(
+                "resources still trust the retired key {}: too few nodes have signed a bundle without it",
+                left.kid
+            );
+            return Err(CliError::refused(Reason::NotReady, message).with_next_step(
+                "mend the nodes that `epochctl status` names, or sign that bundle with the root key \
+                 (`epochctl key sign --remove`)",
+            ));
         }
-        Ok(())
+        sleep(POLL_INTERVAL).await;
     }
 }
 

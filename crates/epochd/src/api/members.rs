@@ -227,6 +227,7 @@ impl Api {
         // not arrive, continue anyway: a majority for the log matters more.
         eventually(&self.node, || has_key(&self.node.state.read(), node)).await;
         if let Some(old) = replaces {
+            self.wait_for_due_bundle(old).await;
             self.check_signers_without(old)?;
         }
         // Again, because that may have taken seconds.
@@ -253,6 +254,7 @@ impl Api {
             if voters.is_empty() {
                 return Err(ApiError::field("node", "it is the only one that votes"));
             }
+            self.wait_for_due_bundle(node).await;
             self.check_majority(&voters, None).await?;
             self.check_signers_without(node)?;
             self.readmit(rpcs::REMOVE_MEMBER, AccessTarget::Nothing)?;
@@ -387,13 +389,26 @@ impl Api {
         Err(ApiError::new(Reason::NotReady, why))
     }
 
-    /// Refuses to remove a running node whose signatures are still needed; waiting or retiring old
-    /// keys resolves that. A node that is down signs nothing anyway.
-    fn check_signers_without(&self, node: NodeId) -> Result<()> {
-        if node != self.node.id && !self.node.consensus.is_reachable(node) {
-            return Ok(());
+    /// What a node's signatures are still needed for. One that is down or stalled signs nothing anyway.
+    fn needed_of(&self, node: NodeId) -> Option<NodeNeeded> {
+        let consensus = &self.node.consensus;
+        let follows = consensus.is_reachable(node) && !consensus.is_stalled(node);
+        if node != self.node.id && !follows {
+            return None;
         }
-        let why = match self.node.state.read().needed_of(node) {
+        self.node.state.read().needed_of(node)
+    }
+
+    /// Gives a leaving node the time to sign the bundle that drops retired keys.
+    async fn wait_for_due_bundle(&self, leaving: NodeId) {
+        let has_signed = || self.needed_of(leaving) != Some(NodeNeeded::ToDropRetired);
+        eventually(&self.node, has_signed).await;
+    }
+
+    /// Refuses to remove a node whose signatures are still needed; waiting or retiring old keys
+    /// resolves that.
+    fn check_signers_without(&self, node: NodeId) -> Result<()> {
+        let why = match self.needed_of(node) {
             None => return Ok(()),
             Some(NodeNeeded::ToSign { until_s }) => {
                 let cause = match until_s {
@@ -406,6 +421,11 @@ impl Api {
                 };
                 format!("no node could sign certificates without node {node}: {cause}")
             }
+            Some(NodeNeeded::ToDropRetired) => format!(
+                "node {node} is needed to sign the trust bundle that drops the retired keys, and that \
+                 bundle lacks signatures: see epochctl status. If node {node} itself is broken, stop \
+                 it and try again"
+            ),
             Some(NodeNeeded::ToRenew { retire }) => {
                 let commands = retire
                     .iter()

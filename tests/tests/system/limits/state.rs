@@ -237,9 +237,6 @@ async fn members() -> Result<()> {
                 .epochctl_ok(&["key", "retire", "--", &key.kid])
                 .await?;
         }
-        // Until the next bundle, a retired key's node still counts towards its majority.
-        let trusted = async || anyhow::Ok(rig.client.keys(KeysRequest::default()).await?.keys);
-        eventually!(trusted().await?.iter().all(|key| key.node != id));
     }
     rig.passed("six are removed").await?;
     rig.change_leader_and_restart().await

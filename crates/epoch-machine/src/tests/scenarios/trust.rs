@@ -99,6 +99,7 @@ pub(super) fn query(
                     let keys: Vec<_> = retire.into_iter().map(number_of).collect();
                     format!("to renew the bundle, until keys {keys:?} are retired")
                 }
+                NodeNeeded::ToDropRetired => "to drop the retired keys".to_owned(),
                 NodeNeeded::ToSign { until_s } => format!("to sign, until {until_s:?}"),
             }));
         }
