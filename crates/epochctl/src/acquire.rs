@@ -1,16 +1,19 @@
 //! `acquire` and `cancel-wait`.
 
+mod settle;
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use epoch_client::{Client, Error, ErrorKind};
 use epoch_core::{Reason, RequestId, Scope};
 use epoch_proto::v1;
 
+use self::settle::SentAcquire;
 use crate::args::{Globals, SessionFlag, up_to_a_day};
 use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
 use crate::grant::SignaturesArg;
-use crate::output::{joined, note, note_if_unknown, pairs};
+use crate::output::{joined, note, pairs};
 use crate::scope::position;
 use crate::signals::CaughtSignals;
 use crate::{files, times};
@@ -65,17 +68,27 @@ impl AcquireArgs {
     pub(crate) async fn run(self, cli: &Globals) -> CliResult {
         let id = self.request_id.map_or_else(request_id_now, Ok)?.get();
         let client = cli.client()?;
-        let advice = format!("the outcome is unknown; retry with --request-id {id}");
+        let sent = SentAcquire {
+            client: &client,
+            cancel: v1::CancelWaitRequest {
+                scope: self.scopes[0].to_string(),
+                session_id: self.session.id()?,
+                request_id: id,
+            },
+            is_id_given: self.request_id.is_some(),
+        };
         let [scope] = &self.scopes[..] else {
-            let granted = client.acquire_many(self.request_for_many(id)?).await;
-            let granted = granted.map_err(note_if_unknown(advice))?;
+            let request = self.request_for_many(&sent.cancel.session_id, id)?;
+            let granted = client.acquire_many(request.clone()).await;
+            let repeat = Box::pin(client.acquire_many(request));
+            let granted = sent.settle(granted, repeat).await?;
             let text = || joined(granted.grants.iter().map(grant_text), "\n\n");
             return cli.printer.result(&granted, text);
         };
         let seen = self.seen.as_deref().map(files::read_certificate);
         let request = v1::AcquireRequest {
             scope: scope.to_string(),
-            session_id: self.session.id()?,
+            session_id: sent.cancel.session_id.clone(),
             request_id: id,
             audience: self.flags.audience,
             wait: self.flags.wait.map(times::to_api),
@@ -91,14 +104,19 @@ impl AcquireArgs {
             ));
         }
         let granted = match request.wait {
-            Some(_) => wait_until_signal(&client, request).await?,
-            None => client.acquire(request).await,
+            Some(_) => wait_until_signal(&client, request.clone(), &sent.cancel).await?,
+            None => client.acquire(request.clone()).await,
         };
-        let grant = granted.map_err(note_if_unknown(advice))?;
+        let repeat = Box::pin(client.acquire(request));
+        let grant = sent.settle(granted, repeat).await?;
         cli.printer.result(&grant, || grant_text(&grant))
     }
 
-    fn request_for_many(self, request_id: u64) -> CliResult<v1::AcquireManyRequest> {
+    fn request_for_many(
+        self,
+        session_id: &str,
+        request_id: u64,
+    ) -> CliResult<v1::AcquireManyRequest> {
         let single_only = [
             ("--reissue", self.reissue),
             ("--seen", self.seen.is_some()),
@@ -111,7 +129,7 @@ impl AcquireArgs {
         }
         Ok(v1::AcquireManyRequest {
             scopes: self.scopes.into_iter().map(String::from).collect(),
-            session_id: self.session.id()?,
+            session_id: session_id.to_owned(),
             request_id,
             audience: self.flags.audience,
             lock_delay: self.flags.lock_delay.map(times::to_api),
@@ -125,20 +143,16 @@ impl AcquireArgs {
 async fn wait_until_signal(
     client: &Client,
     request: v1::AcquireRequest,
+    cancel: &v1::CancelWaitRequest,
 ) -> CliResult<Result<v1::Grant, Error>> {
     // Catch signals before the wait exists, so that none can leave it behind.
     let mut signals = CaughtSignals::terminating()?;
-    let cancel = v1::CancelWaitRequest {
-        scope: request.scope.clone(),
-        session_id: request.session_id.clone(),
-        request_id: request.request_id,
-    };
     tokio::select! {
         biased;
         granted = client.acquire(request) => Ok(granted),
         _signal = signals.next() => {
             let cancelling = client.give_up_wait(cancel.clone());
-            Err(interrupted(signals.clean_up(CANCEL_TIMEOUT, cancelling).await, &cancel))
+            Err(interrupted(signals.clean_up(CANCEL_TIMEOUT, cancelling).await, cancel))
         }
     }
 }

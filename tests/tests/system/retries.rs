@@ -1,6 +1,8 @@
 //! One request id has one epoch: after a lost answer, and after thousands of retries without a quorum.
 
 mod clusters;
+mod late;
+mod relay;
 mod removals;
 
 use anyhow::{Result, ensure};

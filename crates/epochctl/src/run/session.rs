@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use epoch_client::{Client, Error, Grant, OpenOptions, Session, v1};
+use epoch_client::{Client, Error, ErrorKind, Grant, OpenOptions, Session, v1};
 use epoch_core::Reason;
 use tokio::time::{sleep, timeout};
 
@@ -130,10 +130,11 @@ impl<'a> RunSession<'a> {
 }
 
 fn not_acquired(error: Error) -> CliError {
+    let is_unanswered = error.outcome_unknown() && !matches!(error.kind(), ErrorKind::Refused(_));
     let next_step = match error.reason() {
         Some(Reason::WrongCluster) => return run_failed(error.into()),
         // The session's end undoes an unanswered call, and the user has no ids to retry with.
-        Some(reason) if error.outcome_unknown() || reason == Reason::SessionExpired => {
+        Some(reason) if is_unanswered || reason == Reason::SessionExpired => {
             "check that a majority of the nodes runs, then run it again"
         }
         Some(Reason::WaitExpired) => "run it again, with a longer --wait",

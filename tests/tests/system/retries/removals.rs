@@ -5,16 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use anyhow::{Context as _, Result};
-use bytes::Bytes;
 use epoch_tests::cluster::{Cluster, text};
 use epoch_tests::command_line::run_epochctl;
 use epoch_tests::ports::Ports;
 use epoch_tests::wait;
-use h2::RecvStream;
-use h2::client::SendRequest;
-use h2::server::SendResponse;
-use http::{Request, Response};
-use tokio::net::{TcpListener, TcpStream};
+use tonic::Code;
+
+use super::relay::{self, Call};
 
 /// The public key of RFC 8037's example.
 const KEYS: &str = r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "one",
@@ -34,70 +31,25 @@ struct Shared {
 
 impl Repeater {
     async fn start(node: String) -> Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let address = listener.local_addr()?.to_string();
         let shared = Arc::<Shared>::default();
         let served = Arc::clone(&shared);
+        let (address, mut calls) = relay::start(node).await?;
         tokio::spawn(async move {
-            while let Ok((caller, _)) = listener.accept().await {
-                tokio::spawn(serve(caller, node.clone(), Arc::clone(&served)));
+            while let Some(call) = calls.recv().await {
+                tokio::spawn(repeat(call, Arc::clone(&served)));
             }
         });
         Ok(Self { address, shared })
     }
 }
 
-async fn serve(caller: TcpStream, node: String, shared: Arc<Shared>) -> Result<()> {
-    let (node, connection) = h2::client::handshake(TcpStream::connect(node).await?).await?;
-    tokio::spawn(connection);
-    let mut caller = h2::server::handshake(caller).await?;
-    while let Some((request, mut reply)) = caller.accept().await.transpose()? {
-        shared.calls.fetch_add(1, Ordering::Relaxed);
-        if shared.refuses_lists.load(Ordering::Relaxed) && request.uri().path().contains("/List") {
-            let unimplemented = Response::builder()
-                .header("content-type", "application/grpc")
-                .header("grpc-status", "12");
-            reply.send_response(unimplemented.body(())?, true)?;
-        } else {
-            tokio::spawn(repeat(node.clone(), request, reply));
-        }
+async fn repeat(mut call: Call, shared: Arc<Shared>) -> Result<()> {
+    shared.calls.fetch_add(1, Ordering::Relaxed);
+    if shared.refuses_lists.load(Ordering::Relaxed) && call.is("List") {
+        return call.fail(Code::Unimplemented);
     }
-    Ok(())
-}
-
-async fn repeat(
-    node: SendRequest<Bytes>,
-    request: Request<RecvStream>,
-    mut reply: SendResponse<Bytes>,
-) -> Result<()> {
-    let (head, mut body) = request.into_parts();
-    let message = read(&mut body).await?;
-    let call = async || -> Result<Response<RecvStream>> {
-        let request = Request::from_parts(head.clone(), ());
-        let (answer, mut body) = node.clone().ready().await?.send_request(request, false)?;
-        body.send_data(message.clone(), true)?;
-        Ok(answer.await?)
-    };
-    read(call().await?.body_mut()).await?;
-    let (mut head, mut body) = call().await?.into_parts();
-    // The caller would follow this hint, and go round the proxy.
-    head.headers.remove("epochd-leader");
-    let is_whole = head.headers.contains_key("grpc-status");
-    let mut rest = reply.send_response(Response::from_parts(head, ()), is_whole)?;
-    if !is_whole {
-        rest.send_data(read(&mut body).await?, false)?;
-        rest.send_trailers(body.trailers().await?.context("no trailers")?)?;
-    }
-    Ok(())
-}
-
-/// A body that is shorter than HTTP/2's first window.
-async fn read(body: &mut RecvStream) -> Result<Bytes> {
-    let mut whole = Vec::new();
-    while let Some(part) = body.data().await {
-        whole.extend(part?);
-    }
-    Ok(whole.into())
+    call.deliver().await?;
+    call.pass_on().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
