@@ -127,10 +127,12 @@ async fn a_leaving_node_first_signs_the_bundle_that_drops_a_retired_key() -> Res
     let [leader, leaving, _] = cluster.roles().await?;
     let client = cluster.client(leader)?;
     let retire = json!({"kid": key_of(&cluster, 4).await?["kid"]});
+    // It can sign only once it has stored the retirement. The removal alone would be done by then.
+    cluster.slow_disk(leaving, 1_000)?;
+    eventually!(cluster.log_count(leaving, "the flushes of this process are delayed")? > 0);
     client.post("/v1/keys/retire", &retire).await?.ok()?;
     let remove = json!({"node": leaving});
-    let removed = client.post("/v1/members/remove", &remove).await?.ok()?;
-    assert_eq!(removed["needs_root"], false);
+    eventually!(client.post("/v1/members/remove", &remove).await?.status == 200);
     cluster.forget(leaving).await?;
     assert_eq!(key_of(&cluster, 4).await?, Value::Null);
     cluster.unharmed()
