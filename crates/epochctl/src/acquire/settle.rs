@@ -7,6 +7,7 @@ use epoch_client::{Client, Error};
 use epoch_core::Reason;
 use epoch_proto::v1;
 
+use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
 use crate::output::note_if_unknown;
 
@@ -20,7 +21,7 @@ pub(super) struct SentAcquire<'a> {
 }
 
 impl SentAcquire<'_> {
-    /// The command's result, given the call's. `repeat` fetches the grant if an attempt has got one.
+    /// The command's result, given the call's. Once the id is spent, `repeat` tells what became of it.
     pub(super) async fn settle<T>(
         &self,
         result: Result<T, Error>,
@@ -33,11 +34,18 @@ impl SentAcquire<'_> {
         if self.is_id_given {
             return Err(self.in_doubt(&refusal));
         }
-        match self.client.cancel_wait(self.cancel.clone()).await {
-            Ok(cancelled) if cancelled.epoch.is_none() => Err(refusal.into()),
-            Ok(_granted) => repeat.await.map_err(|error| self.in_doubt(&error)),
-            Err(error) => Err(self.in_doubt(&error)),
-        }
+        let settled = async {
+            self.client.cancel_wait(self.cancel.clone()).await?;
+            repeat.await
+        };
+        settled.await.map_err(|error| match error.reason() {
+            Some(Reason::WaitCancelled) => refusal.into(),
+            // The same answers as any repeat gets once its grant or its session has ended.
+            Some(Reason::EpochSuperseded | Reason::SessionExpired | Reason::IncarnationVoid) => {
+                error.into()
+            }
+            _ => self.in_doubt(&error),
+        })
     }
 
     fn failure(&self, error: Error) -> CliError {
@@ -52,13 +60,15 @@ impl SentAcquire<'_> {
     }
 
     fn in_doubt(&self, last: &Error) -> CliError {
+        let (scope, id) = (shell_word(&self.cancel.scope), self.cancel.request_id);
         CliError::unavailable(
             format!(
-                "the outcome is unknown: an unanswered attempt may be granted, although a later call failed ({last})"
+                "the outcome is unknown: an unanswered attempt may be granted, although a later call \
+                 failed ({last})"
             ),
             format!(
-                "retry with --request-id {}, or close the session",
-                self.cancel.request_id
+                "repeat it with --request-id {id} until it is granted. To give up, even after another \
+                 refusal, run `epochctl cancel-wait {scope} --request-id {id}`, or close the session"
             ),
         )
     }

@@ -124,7 +124,7 @@ async fn keys_of(client: &Client, node: u64) -> CliResult<Vec<String>> {
     if kids.is_empty() {
         let message = format!("node {node} has no key in the trust bundle");
         let error = CliError::refused(Reason::InvalidArgument, message);
-        return Err(error.with_next_step("check the node's id with `epochctl key list`"));
+        return Err(error.with_next_step("if you have retired its keys, they are gone. Otherwise check its id with `epochctl key list`"));
     }
     Ok(kids)
 }

@@ -11,6 +11,8 @@ use super::relay::{self, Call};
 #[derive(Clone, Copy, PartialEq)]
 enum Arrival {
     BeforeCancel,
+    /// Before the cancel too, and its grant is revoked at once.
+    Revoked,
     AfterExit,
 }
 
@@ -39,8 +41,11 @@ async fn acquire(
                 first = Some(call);
                 continue;
             }
-            if call.is("CancelWait") && arrival == Arrival::BeforeCancel {
+            if call.is("CancelWait") && arrival != Arrival::AfterExit {
                 arrive(&first).await?;
+                if arrival == Arrival::Revoked {
+                    cluster.epochctl_ok(&["revoke", scope]).await?;
+                }
             }
             tokio::spawn(call.pass_on());
         }
@@ -68,6 +73,7 @@ async fn a_late_first_attempt_leaves_no_hidden_grant() -> Result<()> {
         (&["d"], Arrival::BeforeCancel, 0, true),
         (&["f", "e"], Arrival::BeforeCancel, 0, true),
         (&["g", "--request-id", "7"], Arrival::AfterExit, 6, true),
+        (&["h", "i"], Arrival::Revoked, 4, false),
     ] {
         let (output, holds) = acquire(&cluster, arguments, arrival).await?;
         assert_eq!(
