@@ -78,7 +78,10 @@ impl PeerLink {
         loop {
             match tokio::time::timeout(INSTALLING_FOR, &mut sending).await {
                 Ok(answer) => return Ok(answer.map_err(Box::new)?.into_inner()),
-                Err(_elapsed) if is_last => self.peers.progress.record(self.target),
+                // The answer to the last chunk waits for the install, which may take long.
+                Err(_elapsed) if is_last && self.protocol().is_working(self.target) => {
+                    self.peers.progress.record(self.target);
+                }
                 Err(_elapsed) => {}
             }
         }

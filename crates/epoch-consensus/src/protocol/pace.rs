@@ -1,12 +1,11 @@
 //! How slow the links and the disks are, and the time-outs that follow from that.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_proto::health::FLUSH_MS_MAX;
 
-use super::Protocol;
+use super::{PeerStatus, Protocol};
 use crate::timing::{
     COMMIT_TIME_MAX, COMMITS_ALLOWED, FLUSH_ASSUMED, FLUSH_COUNTS_FOR, FLUSH_HANGS_AFTER,
     FLUSH_SHOWN_AFTER, LOG_IDLE_AFTER, SLOW_DISK,
@@ -149,7 +148,9 @@ impl Protocol {
     pub(super) fn commit_time(&self) -> Duration {
         let own = self.own_flush();
         let others = self.able_voters().filter_map(|(_, it)| it.flush);
-        let flush = own.max(median(others.chain([own])));
+        // While voters are away, a majority needs slower disks than the median.
+        let needed = self.flush_of_majority(|_, it| it.flush).unwrap_or(own);
+        let flush = needed.max(median(others.chain([own])));
         self.round_trip().saturating_add(flush).min(COMMIT_TIME_MAX)
     }
 
@@ -160,17 +161,32 @@ impl Protocol {
 
     /// The flush time of the fastest majority that this node reaches without `absent`.
     pub(crate) fn flush_without(&self, absent: NodeId) -> Option<Duration> {
-        let others = self
-            .able_voters()
-            .filter(|(voter, it)| *voter != absent && !it.quiet);
-        let others = others.map(|(voter, it)| (voter, it.flush.unwrap_or(FLUSH_ASSUMED)));
-        let flushes: BTreeMap<_, _> = others.collect();
+        self.flush_of_majority(|voter, it| {
+            (voter != absent && !it.quiet).then(|| it.flush.unwrap_or(FLUSH_ASSUMED))
+        })
+    }
+
+    /// The flush time of the fastest majority, among this node and the reachable voters that `flush_of` counts.
+    fn flush_of_majority(
+        &self,
+        flush_of: impl Fn(NodeId, &PeerStatus) -> Option<Duration>,
+    ) -> Option<Duration> {
+        let flushes = || {
+            self.able_voters()
+                .filter_map(|(voter, it)| Some((voter, flush_of(voter, it)?)))
+        };
         let own = self.own_flush();
-        let limits = flushes.values().map(|flush| own.max(*flush));
-        let is_within = |limit, voter| flushes.get(&voter).is_some_and(|it| *it <= limit);
+        let limits = flushes().map(|(_, flush)| own.max(flush));
+        let is_within = |limit, voter| flushes().any(|(of, flush)| of == voter && flush <= limit);
         limits
             .filter(|limit| self.is_quorum(|voter| is_within(*limit, voter)))
             .min()
+    }
+
+    /// Whether a peer answers pings, and its disk does not hang.
+    pub(crate) fn is_working(&self, peer: NodeId) -> bool {
+        let answer = self.answer_since(peer, self.recently());
+        answer.is_some_and(|it| it.flush < Some(FLUSH_HANGS_AFTER))
     }
 
     /// Whether another voter would do much better as leader: it reaches a majority without this node,

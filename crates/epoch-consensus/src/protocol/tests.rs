@@ -351,6 +351,27 @@ fn a_node_reports_the_fastest_majority_that_it_reaches_without_the_asking_one() 
 }
 
 #[test]
+fn time_outs_allow_for_the_slowest_disk_that_a_majority_needs() {
+    let mut node = voter(1);
+    node.voters = [1, 2, 3, 4, 5].into();
+    node.hears(2, |it| it.flush_us = Some(1_000));
+    node.hears(3, |it| it.flush_us = Some(3_000_000));
+    assert_eq!(node.commit_time(), ms(3_000));
+    node.hears(4, |it| it.flush_us = Some(2_000));
+    assert_eq!(node.commit_time(), ms(2));
+}
+
+#[test]
+fn a_peer_that_is_silent_or_whose_disk_hangs_is_not_working() {
+    let mut node = voter(1);
+    node.hears(2, |_| ());
+    node.hears(3, |it| it.flush_us = Some(clock::us(FLUSH_HANGS_AFTER)));
+    assert_eq!([2, 3].map(|peer| node.is_working(peer)), [true, false]);
+    node.wait(SECOND * 5);
+    assert!(!node.is_working(2));
+}
+
+#[test]
 fn a_flush_counts_while_it_runs_and_is_forgotten_when_the_log_is_idle() {
     let mut node = voter(1);
     let times = |node: &Protocol| {
