@@ -136,11 +136,15 @@ impl Consensus {
         self.peers.reports.lock().signs = signs;
     }
 
-    /// Whether a peer with such a key has answered a ping since the boot time `since`.
+    /// Whether a member with such a key has answered a ping since the boot time `since`. A node signs
+    /// only the grants that it has applied, so one that is lost or stalled does not count.
     pub fn a_peer_signs(&self, since: Duration) -> bool {
+        let members = self.other_members();
         let reports = self.peers.reports.lock();
+        let follows =
+            |peer| members.contains_key(&peer) && !self.is_lost(peer) && !reports.is_stalled(peer);
         let mut answers = reports.answers_since(since);
-        answers.any(|answer| !answer.cannot_sign && !self.is_lost(answer.node))
+        answers.any(|answer| !answer.cannot_sign && follows(answer.node))
     }
 
     /// Tells the peers what this node's listeners present.

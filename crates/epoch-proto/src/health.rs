@@ -18,8 +18,9 @@ use crate::v1::{Finding, Health, StatusResponse};
 
 /// There is no finding.
 pub const HEALTHY: &str = "healthy";
-/// An acquire through the node succeeds, but an operator has something to do. A leader that has just
-/// lost its majority also counts as this, until it steps down.
+/// An acquire through the node succeeds, but an operator has something to do. This also covers two
+/// cases in which acquires may fail, as the summary then says: a leader that has just lost its
+/// majority, and writes that need a very slow disk.
 pub const DEGRADED: &str = "degraded";
 /// An acquire through the node fails.
 pub const UNAVAILABLE: &str = "unavailable";
@@ -61,7 +62,12 @@ pub fn assess(status: &StatusResponse) -> Health {
                 true => HEALTHY,
                 false => DEGRADED,
             },
-            format!("node {leader} leads and grants, with {reachable} of {all} voters reachable"),
+            match pace::time_outs(status) {
+                Some(why) => format!("node {leader} leads, but grants may time out: {why}"),
+                None => format!(
+                    "node {leader} leads and grants, with {reachable} of {all} voters reachable"
+                ),
+            },
         ),
         None => (
             UNAVAILABLE,

@@ -109,16 +109,15 @@ async fn with_a_removed_signer() -> Result<Cluster> {
     Ok(cluster)
 }
 
+async fn keys(cluster: &Cluster) -> Result<Vec<Value>> {
+    let listed = cluster.epochctl(&["key", "list", "-o", "json"]).await?;
+    array(&listed.json()?, "keys").cloned()
+}
+
 /// Null if the node has no key.
 async fn key_of(cluster: &Cluster, node: u64) -> Result<Value> {
-    let listed = cluster
-        .epochctl(&["key", "list", "-o", "json"])
-        .await?
-        .json()?;
-    let key = array(&listed, "keys")?
-        .iter()
-        .find(|key| key["node"] == node);
-    Ok(key.cloned().unwrap_or_default())
+    let mut keys = keys(cluster).await?.into_iter();
+    Ok(keys.find(|key| key["node"] == node).unwrap_or_default())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,6 +151,46 @@ async fn a_signer_whose_disk_hangs_fails_a_retirement_and_can_be_removed() -> Re
     let remove = json!({"node": hung});
     eventually!(client.post("/v1/members/remove", &remove).await?.ok()?["needs_root"] == true);
     cluster.kill(hung)?;
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn beside_a_hung_last_signer_nothing_is_claimed_granted_or_removed() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    cluster.make_bendable()?;
+    cluster.start_all().await?;
+    let [leader, hung, well] = cluster.roles().await?;
+    let client = cluster.client(leader)?;
+    for node in [leader, well] {
+        let old = key_of(&cluster, node).await?["kid"].clone();
+        let rotate = json!({"node": node});
+        client.post("/v1/keys/rotate", &rotate).await?.ok()?;
+        let is_next = |key: &Value| key["node"] == node && key["state"] == "aging";
+        eventually!(keys(&cluster).await?.iter().any(is_next));
+        let retire = json!({"kid": old});
+        client.post("/v1/keys/retire", &retire).await?.ok()?;
+        eventually!(key_of(&cluster, node).await?["state"] == "aging");
+    }
+    cluster.slow_disk(hung, 3_600_000)?;
+    eventually!(cluster.log_count(hung, "the flushes of this process are delayed")? > 0);
+    let session = client.open("worker", "1h").await?;
+    for node in cluster.clients() {
+        eventually!(node.cluster().await?["health"]["verdict"] == "unavailable");
+    }
+
+    let refused = client.acquire("scope", &session, 1).await?;
+    ensure!(refused.text.contains("is stalled"), "{refused:?}");
+    assert_eq!(cluster.metric(leader, "epochd_grants_held").await?, 0);
+    let remove = json!({"node": hung});
+    let refused = client.post("/v1/members/remove", &remove).await?;
+    ensure!(
+        refused.text.contains("stop it and try again"),
+        "{refused:?}"
+    );
+    cluster.kill(hung)?;
+    let client = cluster.client(leader)?;
+    eventually!(client.post("/v1/members/remove", &remove).await?.status == 200);
+    assert_eq!(client.cluster().await?["health"]["verdict"], "unavailable");
     cluster.unharmed()
 }
 

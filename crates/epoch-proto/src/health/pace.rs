@@ -10,6 +10,9 @@ pub const ROUND_TRIP_MS_MAX: u64 = 400;
 pub const FLUSH_MS_MAX: u64 = 250;
 /// A flush hangs once it has taken as long as a client waits by default.
 pub const FLUSH_HANGS_MS: u64 = 10_000;
+/// A write waits for the running flush, and then for its own. From this flush time on, the two can
+/// take longer than a client waits.
+const FLUSH_TIMES_OUT_MS: u64 = FLUSH_HANGS_MS / 2;
 
 /// A round trip or a flush time for people, such as `0.3 ms` or `1200 ms`.
 #[must_use]
@@ -23,32 +26,38 @@ pub fn pace(time_us: Option<u64>) -> String {
 
 /// Why nothing is granted, if the disk of the leader hangs, or so many that no majority is left.
 pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
-    let hangs = |node: &&Node| node.flush_us >= Some(FLUSH_HANGS_MS * 1_000);
-    let hanging: Vec<_> = voters(status).filter(hangs).map(|node| node.id).collect();
+    Some(finding(
+        "disk_hangs",
+        waits_for_disks(status, FLUSH_HANGS_MS)?,
+        "check the volumes; while there is a leader, sessions are still renewed",
+    ))
+}
+
+/// Why grants may time out, if writes need a disk that is too slow for a client's default deadline.
+pub(super) fn time_outs(status: &StatusResponse) -> Option<String> {
+    waits_for_disks(status, FLUSH_TIMES_OUT_MS)
+}
+
+/// Names the disks whose flushes take `flush_ms` or longer, if no write succeeds without one of them.
+fn waits_for_disks(status: &StatusResponse, flush_ms: u64) -> Option<String> {
+    let is_slow = |node: &&Node| node.flush_us >= Some(flush_ms * 1_000);
+    let slow: Vec<_> = voters(status).filter(is_slow).map(|node| node.id).collect();
     // The leader may reach a voter that a follower does not. If it did not, that voter would be stalled.
     let follows = status.leader.is_some_and(|leader| leader != status.node);
     let takes_writes = |node: &&Node| match state(node) {
         _ if node.stalled => false,
         "lost" => false,
         "unheard" => follows,
-        _ => !hangs(node),
+        _ => !is_slow(node),
     };
     let others = VoterCount {
         reachable: voters(status).filter(takes_writes).count(),
         all: voters(status).count(),
     };
-    let leader_hangs = status.leader.is_some_and(|it| hanging.contains(&it));
-    let named = hanging.iter().map(|id| format!("node {id}"));
-    (leader_hangs || !hanging.is_empty() && !others.is_majority()).then(|| {
-        finding(
-            "disk_hangs",
-            format!(
-                "writes wait for the disk of {}",
-                Vec::from_iter(named).join(" and ")
-            ),
-            "check the volumes; while there is a leader, sessions are still renewed",
-        )
-    })
+    let leader_is_slow = status.leader.is_some_and(|it| slow.contains(&it));
+    let is_needed = leader_is_slow || !slow.is_empty() && !others.is_majority();
+    let named = Vec::from_iter(slow.iter().map(|id| format!("node {id}"))).join(" and ");
+    is_needed.then(|| format!("writes wait for the disk of {named}"))
 }
 
 pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding> {

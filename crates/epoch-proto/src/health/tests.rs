@@ -201,6 +201,25 @@ fn nothing_is_granted_while_the_disk_of_the_leader_or_of_a_majority_hangs() {
 }
 
 #[test]
+fn no_grants_are_claimed_while_a_needed_disk_outlasts_a_clients_deadline() {
+    let summary = |flush_us: u64, third_voter: &str| {
+        let mut status = healthy();
+        status.node = 2;
+        status.nodes[0].flush_us = Some(flush_us);
+        status.nodes[2].state = third_voter.to_owned();
+        let health = assess(&status);
+        assert_eq!(health.verdict, DEGRADED);
+        health.summary
+    };
+    assert_eq!(
+        summary(5_000_000, "unheard"),
+        "node 2 leads, but grants may time out: writes wait for the disk of node 1"
+    );
+    assert!(summary(4_999_999, "unheard").contains("leads and grants"));
+    assert!(summary(5_000_000, "up").contains("leads and grants"));
+}
+
+#[test]
 fn beside_a_hung_disk_a_voter_counts_if_the_leader_reaches_it() {
     let asked = |node: u64, is_stalled: bool| {
         judged(|status| {

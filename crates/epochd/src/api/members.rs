@@ -389,14 +389,17 @@ impl Api {
         Err(ApiError::new(Reason::NotReady, why))
     }
 
-    /// What a node's signatures are still needed for. One that is down or stalled signs nothing anyway.
+    /// What a node's signatures are still needed for. One that is down signs nothing anyway.
     fn needed_of(&self, node: NodeId) -> Option<NodeNeeded> {
         let consensus = &self.node.consensus;
-        let follows = consensus.is_reachable(node) && !consensus.is_stalled(node);
-        if node != self.node.id && !follows {
+        if node != self.node.id && !consensus.is_reachable(node) {
             return None;
         }
-        self.node.state.read().needed_of(node)
+        let needed = self.node.state.read().needed_of(node)?;
+        // No bundle is worth waiting for a stalled node. But if it is the only one that signs
+        // certificates, mending it ends the outage, and removing it would rule that out.
+        let is_last_signer = matches!(needed, NodeNeeded::ToSign { .. });
+        (is_last_signer || !consensus.is_stalled(node)).then_some(needed)
     }
 
     /// Gives a leaving node the time to sign the bundle that drops retired keys.
@@ -419,7 +422,14 @@ impl Api {
                         format!("the others' keys are too new until {until}")
                     }
                 };
-                format!("no node could sign certificates without node {node}: {cause}")
+                let refusal =
+                    format!("no node could sign certificates without node {node}: {cause}");
+                match self.node.consensus.is_stalled(node) {
+                    true => format!(
+                        "{refusal}. Node {node} is stalled: if it cannot be mended, stop it and try again"
+                    ),
+                    false => refusal,
+                }
             }
             Some(NodeNeeded::ToDropRetired) => format!(
                 "node {node} is needed to sign the trust bundle that drops the retired keys, and that \

@@ -40,8 +40,8 @@ pub(crate) enum Unready {
     TimeAhead,
     /// A grant without a certificate would be useless.
     #[error(
-        "no node that can be reached has a key that signs certificates: start those that have one, or wait \
-         until a new key is old enough (epochctl key list)"
+        "no node that can be reached has a key that signs certificates, or each of them is stalled: start \
+         or mend those that have one, or wait until a new key is old enough (epochctl key list)"
     )]
     NobodySigns,
 }
@@ -114,9 +114,10 @@ impl Node {
             .map_or(Ok(()), |_why| Err(Unready::Lost))
     }
 
-    /// Whether this node, or one that it can reach, has a key that signs certificates now.
+    /// Whether this node, or one that it can reach, could sign a new grant's certificate now.
     pub(crate) fn check_signer_reachable(&self) -> Result<(), Unready> {
-        if self.keys.signer(&self.state.read()).is_some() {
+        let has_key = self.keys.signer(&self.state.read()).is_some();
+        if has_key && !self.consensus.is_stalled(self.id) {
             return Ok(());
         }
         let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);
