@@ -76,6 +76,7 @@ impl AcquireArgs {
                 request_id: id,
             },
             is_id_given: self.request_id.is_some(),
+            has_several_scopes: self.scopes.len() > 1,
         };
         let [scope] = &self.scopes[..] else {
             let request = self.request_for_many(&sent.cancel.session_id, id)?;

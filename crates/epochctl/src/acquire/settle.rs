@@ -9,7 +9,7 @@ use epoch_proto::v1;
 
 use crate::escape::shell_word;
 use crate::exit::{CliError, CliResult};
-use crate::output::note_if_unknown;
+use crate::output::{note, note_if_unknown};
 
 /// An acquire of which several attempts may have been sent.
 pub(super) struct SentAcquire<'a> {
@@ -18,6 +18,7 @@ pub(super) struct SentAcquire<'a> {
     pub(super) cancel: v1::CancelWaitRequest,
     /// The user's own id must not be spent: the next invocation may repeat it.
     pub(super) is_id_given: bool,
+    pub(super) has_several_scopes: bool,
 }
 
 impl SentAcquire<'_> {
@@ -40,6 +41,10 @@ impl SentAcquire<'_> {
         };
         settled.await.map_err(|error| match error.reason() {
             Some(Reason::WaitCancelled) => refusal.into(),
+            Some(Reason::EpochSuperseded) if self.has_several_scopes => {
+                note("the scopes were granted, and one has ended since. The session may still hold the others: release them, or close it");
+                error.into()
+            }
             // The same answers as any repeat gets once its grant or its session has ended.
             Some(Reason::EpochSuperseded | Reason::SessionExpired | Reason::IncarnationVoid) => {
                 error.into()

@@ -82,6 +82,8 @@ async fn a_late_first_attempt_leaves_no_hidden_grant() -> Result<()> {
             "{arguments:?}: {output:?}"
         );
         assert_eq!(output.stderr.contains("unknown"), code == 6, "{output:?}");
+        let names_the_rest = output.stderr.contains("may still hold the others");
+        assert_eq!(names_the_rest, arrival == Arrival::Revoked, "{output:?}");
     }
     cluster.unharmed()
 }
