@@ -71,7 +71,9 @@ impl Consensus {
     /// How long a flush usually takes on this node, or on a reachable peer that reports it.
     pub fn usual_flush_of(&self, node: NodeId) -> Option<Duration> {
         if node == self.identity.me {
-            return self.peers.log.flushes().usual_time(clock::boot());
+            let now = clock::boot();
+            let of_log = self.peers.log.flushes().usual_time(now);
+            return of_log.max(self.snapshots.hangs_for(now));
         }
         let reported = self.peers.reports.lock().last_answer(node)?.usual_flush_us;
         let reported = reported.filter(|_| self.is_reachable(node));

@@ -1,10 +1,11 @@
 //! Missing, damaged and full disks: a node is repaired from a peer, or it stops and says why.
 
 use std::fs::{self, File};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::binaries::binary;
-use epoch_tests::cluster::{Cluster, number};
+use epoch_tests::cluster::{Cluster, array, number};
 use epoch_tests::command_line::{epochd, run};
 use epoch_tests::grants::{held, take};
 use epoch_tests::{eventually, folder};
@@ -104,9 +105,8 @@ async fn a_node_serves_although_its_stderr_cannot_be_written() -> Result<()> {
     cluster.unharmed()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn sigterm_ends_a_node_whose_disk_hangs() -> Result<()> {
-    let mut cluster = Cluster::init()?;
+/// From its next start, a node's flushes take as many milliseconds more as the returned file says.
+async fn preload_slow_sync(cluster: &mut Cluster, node: u64) -> Result<PathBuf> {
     let (shim, delay) = (cluster.path().join("shim.so"), cluster.path().join("delay"));
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/shims/slow_sync.c");
     let mut cc = tokio::process::Command::new("cc");
@@ -115,8 +115,45 @@ async fn sigterm_ends_a_node_whose_disk_hangs() -> Result<()> {
         .arg(&shim))
     .await?;
     ensure!(built.code == Some(0), "{built:?}");
-    cluster.set_environment(3, "LD_PRELOAD", &shim)?;
-    cluster.set_environment(3, "SLOW_SYNC_FILE", &delay)?;
+    cluster.set_environment(node, "LD_PRELOAD", &shim)?;
+    cluster.set_environment(node, "SLOW_SYNC_FILE", &delay)?;
+    Ok(delay)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_hangs_at_the_end_of_a_snapshot_is_reported() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let [leader, hung, other] = cluster.roles().await?;
+    cluster.kill(hung)?;
+    take(cluster.client(leader)?, "kept", 20).await?;
+    cluster.purge_log(leader).await?;
+    let delay = preload_slow_sync(&mut cluster, hung).await?;
+    fs::write(delay, "3600000")?;
+    let snapshots = cluster.folder(hung).join("snapshots");
+    cluster.set_environment(hung, "SLOW_SYNC_ONLY", snapshots)?;
+    cluster.start_node(hung)?;
+    eventually!(cluster.log_count(hung, "snapshot received")? > 0);
+
+    let finds = async |cluster: &Cluster, node, kind: &str| {
+        let status = cluster.client(node)?.cluster().await?;
+        let findings = array(&status["health"], "findings")?;
+        anyhow::Ok(findings.iter().any(|finding| finding["kind"] == kind))
+    };
+    eventually!(finds(&cluster, hung, "disk_slow").await?);
+    eventually!(finds(&cluster, leader, "disk_slow").await?);
+    eventually!(finds(&cluster, leader, "node_stalled").await?);
+    cluster.kill(other)?;
+    let client = cluster.client(leader)?;
+    eventually!(client.cluster().await?["health"]["verdict"] == "unavailable");
+    assert_eq!(cluster.log_count(hung, "snapshot installed")?, 0);
+    cluster.kill(hung)?;
+    cluster.unharmed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sigterm_ends_a_node_whose_disk_hangs() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    let delay = preload_slow_sync(&mut cluster, 3).await?;
     cluster.start_all().await?;
     fs::write(&delay, "3600000")?;
     // Node 3 then wants to write down its peer's new process.

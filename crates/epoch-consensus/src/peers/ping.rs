@@ -133,6 +133,7 @@ impl Consensus {
         let position = self.peers.log.on_disk();
         let last_log_id = position.last.as_ref().map(encode).transpose();
         let (flushes, now) = (*self.peers.log.flushes(), clock::boot());
+        let hung = self.snapshots.hangs_for(now);
         let remembered = self.protocol().rollback.remembered_of_lost(from);
         let remembered = remembered.as_ref().map(encode).transpose();
         let introduction = introduction
@@ -156,8 +157,8 @@ impl Consensus {
             cannot_sign: !reports.signs,
             disk: disk.into(),
             tls_certificates: reports.tls_certificates.clone(),
-            flush_us: Some(clock::us(flushes.time(now))),
-            usual_flush_us: flushes.usual_time(now).map(clock::us),
+            flush_us: Some(clock::us(flushes.time(now).max(hung.unwrap_or_default()))),
+            usual_flush_us: flushes.usual_time(now).max(hung).map(clock::us),
             flush_without_you_us: protocol.flush_without(from).map(clock::us),
             slow_disk: protocol.has_slow_disk(),
             stuck: protocol.is_stuck(),

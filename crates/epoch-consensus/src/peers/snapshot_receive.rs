@@ -74,14 +74,14 @@ impl Consensus {
                     meta,
                     file_bytes: chunk.file_bytes,
                     received: 0,
-                    incoming: self
-                        .stored_or_stop(self.snapshots.receive().map_err(ReceiveError::from))?,
+                    incoming: self.stored_or_stop(begin(&self.snapshots).await)?,
                 }
             }
         };
         if chunk.offset == partial.received && !chunk.data.is_empty() {
             partial.received += chunk.data.len() as u64;
-            partial.incoming = self.stored_or_stop(push(partial.incoming, chunk.data).await)?;
+            let pushed = push(&self.snapshots, partial.incoming, chunk.data).await;
+            partial.incoming = self.stored_or_stop(pushed)?;
         }
         if partial.received < partial.file_bytes {
             let received = partial.received;
@@ -89,7 +89,8 @@ impl Consensus {
             return self.chunk_answer(received, None);
         }
         tracing::info!(node = self.identity.me, from, "snapshot received");
-        let stored = self.stored_or_stop(finish(partial.incoming, partial.meta).await)?;
+        let finished = finish(&self.snapshots, partial.incoming, partial.meta).await;
+        let stored = self.stored_or_stop(finished)?;
         let response = self.install(vote, stored).await?;
         self.chunk_answer(partial.file_bytes, Some(&response))
     }
@@ -147,30 +148,38 @@ pub(crate) async fn receive(
     meta: RaftSnapshotMeta,
     mut parts: Streaming<SnapshotPart>,
 ) -> Result<StoredSnapshot, ReceiveError> {
-    let mut incoming = snapshots.receive()?;
+    let mut incoming = begin(snapshots).await?;
     while let Some(part) = parts.message().await? {
         let Some(snapshot_part::Part::Data(data)) = part.part else {
             let why = "an envelope in the middle of a snapshot";
             return Err(Status::invalid_argument(why).into());
         };
-        incoming = push(incoming, data).await?;
+        incoming = push(snapshots, incoming, data).await?;
     }
-    finish(incoming, meta).await
+    finish(snapshots, incoming, meta).await
+}
+
+async fn begin(snapshots: &SnapshotStore) -> Result<IncomingSnapshot, ReceiveError> {
+    let store = snapshots.clone();
+    let beginning = os::flushing(snapshots.timed(move || store.receive()));
+    Ok(beginning.await.map_err(cancelled)??)
 }
 
 async fn push(
+    snapshots: &SnapshotStore,
     mut incoming: IncomingSnapshot,
     data: Bytes,
 ) -> Result<IncomingSnapshot, ReceiveError> {
-    let pushing = os::blocking(move || incoming.push(&data).map(|()| incoming));
+    let pushing = os::blocking(snapshots.timed(move || incoming.push(&data).map(|()| incoming)));
     Ok(pushing.await.map_err(cancelled)??)
 }
 
 async fn finish(
+    snapshots: &SnapshotStore,
     incoming: IncomingSnapshot,
     meta: RaftSnapshotMeta,
 ) -> Result<StoredSnapshot, ReceiveError> {
-    let finishing = os::flushing(move || incoming.finish(&meta));
+    let finishing = os::flushing(snapshots.timed(move || incoming.finish(&meta)));
     Ok(finishing.await.map_err(cancelled)??)
 }
 

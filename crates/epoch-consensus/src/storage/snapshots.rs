@@ -1,7 +1,8 @@
 //! Snapshot files as openraft sees them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use epoch_machine::State;
 use epoch_store::FileSystem;
@@ -10,6 +11,7 @@ use epoch_store::snapshot::{self, Chunks, ReadSnapshotError, SnapshotFile, Write
 use openraft::storage::Snapshot;
 
 use crate::clock;
+use crate::timing::FLUSH_HANGS_AFTER;
 use crate::types::{AppliedMeta, LogId, RaftSnapshotMeta, TypeConfig};
 use crate::wire::{self, WireError};
 
@@ -105,6 +107,8 @@ pub(crate) struct SnapshotStore {
     stored: snapshot::Snapshots,
     /// Whether a peer needs a snapshot that does not exist yet.
     wanted: Arc<AtomicBool>,
+    /// The boot time at which the running write of an incoming snapshot began.
+    writing_since: Arc<Mutex<Weak<Duration>>>,
 }
 
 impl SnapshotStore {
@@ -112,6 +116,7 @@ impl SnapshotStore {
         Self {
             stored: snapshots,
             wanted: Arc::default(),
+            writing_since: Arc::default(),
         }
     }
 
@@ -165,6 +170,33 @@ impl SnapshotStore {
         self.stored.verify_newest()
     }
 
+    /// Times `write`, a step in storing an incoming snapshot, from now until it has run or is dropped.
+    pub(crate) fn timed<T, W: FnOnce() -> T>(&self, write: W) -> impl FnOnce() -> T + use<T, W> {
+        let mut running = self.writing_since();
+        // A write that hangs outlives its call, and must not be hidden by the next one.
+        let since = running.upgrade().unwrap_or_else(|| Arc::new(clock::boot()));
+        *running = Arc::downgrade(&since);
+        move || {
+            let written = write();
+            drop(since);
+            written
+        }
+    }
+
+    /// How long such a write has run, if it hangs. The log is idle meanwhile, so its flushes show
+    /// nothing. A shorter time says little about the disk, because a write also builds the state.
+    pub(crate) fn hangs_for(&self, now: Duration) -> Option<Duration> {
+        let since = self.writing_since().upgrade()?;
+        Some(now.saturating_sub(*since)).filter(|time| *time >= FLUSH_HANGS_AFTER)
+    }
+
+    fn writing_since(&self) -> MutexGuard<'_, Weak<Duration>> {
+        self.writing_since
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Creates the file for an incoming snapshot. Blocks.
     pub(crate) fn receive(&self) -> Result<IncomingSnapshot, SnapshotError> {
         Ok(IncomingSnapshot(
             self.stored.receive()?,
