@@ -442,8 +442,8 @@ async fn permit_operator(caller: &Caller) {
             .map(str::to_owned)
             .into(),
     };
-    loop {
-        let node = caller.any_node();
+    // In turn: random choices can miss the only node that answers until the run has ended.
+    for node in (1..=caller.nodes).cycle() {
         let mut client = PermissionServiceClient::new(caller.connection(node, OPERATOR));
         if caller
             .bounded(node, caller.ttl, client.grant(request.clone()))
