@@ -100,6 +100,13 @@ pub(crate) fn spawn_helper(work: impl FnOnce() + Send + 'static) {
     }
 }
 
+/// Drops a value whose drop blocks. Without a thread for that, and in a simulation, it is dropped here.
+pub(crate) fn drop_in_background(value: impl Send + 'static) {
+    if simulated().is_none() {
+        let _detached = thread::Builder::new().spawn(move || drop(value));
+    }
+}
+
 type Job<T> = Box<dyn FnOnce(&mut T) + Send>;
 
 /// A thread that owns a `T`, and runs jobs on it in order. It ends with its last handle.

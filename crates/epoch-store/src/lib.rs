@@ -44,9 +44,9 @@ pub use folder_lock::{FolderLock, LockError};
 pub use format::{read_drill_format, readable};
 pub use fs::{File, FileSystem, FolderHold};
 pub use log::{
-    DiskError, ENTRY_BYTES_MAX, Log, LogOptions, LogReader, LogReport, LogWriteError, MarkSyncer,
-    OPAQUE_BYTES_MAX, OpenError, Purged, ReadError, SegmentReport, TornTail, ZeroFiller, has_log,
-    inspect as inspect_log,
+    DeletedSegments, DiskError, ENTRY_BYTES_MAX, Log, LogOptions, LogReader, LogReport,
+    LogWriteError, MarkSyncer, OPAQUE_BYTES_MAX, OpenError, Purged, ReadError, SegmentReport,
+    TornTail, ZeroFiller, has_log, inspect as inspect_log,
 };
 pub use real_fs::RealFs;
 #[cfg(any(test, feature = "sim"))]

@@ -79,7 +79,7 @@ use self::record::{
     put_truncate, put_vote,
 };
 use self::scan::LogScan;
-use self::segment::ActiveSegment;
+use self::segment::{ActiveSegment, SegmentFile};
 use crate::folder_lock::FolderLock;
 use crate::fs::FileSystem;
 
@@ -99,6 +99,11 @@ pub struct Purged {
     /// The caller's log id for that index.
     pub log_id: Bytes,
 }
+
+/// The segments that a purge has deleted, which are still open. Dropping this frees their blocks, and can
+/// take over a second for each GiB. So a caller with writes to do drops it on another thread.
+#[derive(Debug, Default)]
+pub struct DeletedSegments(Vec<SegmentFile>);
 
 /// One node's log and vote. Calls block until the disk has answered.
 #[derive(Debug)]
@@ -261,11 +266,16 @@ impl Log {
     ///
     /// # Errors
     /// [`LogWriteError`]
-    pub fn purge_to(&mut self, index: u64, log_id: Bytes) -> Result<(), LogWriteError> {
+    pub fn purge_to(
+        &mut self,
+        index: u64,
+        log_id: Bytes,
+    ) -> Result<DeletedSegments, LogWriteError> {
         check_size("log id", &log_id, OPAQUE_BYTES_MAX)?;
         index_after(index)?;
         if self.purged().is_some_and(|purged| index <= purged.index) {
-            return self.check_poisoned();
+            self.check_poisoned()?;
+            return Ok(DeletedSegments::default());
         }
         let purged = Purged { index, log_id };
         let mut payload = Vec::new();
@@ -353,19 +363,19 @@ impl Log {
 
     /// Removes fully purged segments, lowest first. Each removal is durable before the next: if a
     /// crash undid one but not a later one, the log would have a gap.
-    fn remove_unused_segments(&self) -> Result<(), DiskError> {
+    fn remove_unused_segments(&self) -> Result<DeletedSegments, DiskError> {
+        let mut deleted = DeletedSegments::default();
         loop {
             let Some((number, path)) = self.reader.index().unused_segment(self.active.number)
             else {
-                return Ok(());
+                return Ok(deleted);
             };
             self.fs
                 .remove(&path)
                 .and_then(|()| self.fs.sync_folder(&self.folder))
                 .during("remove", &path)?;
-            // Closing a removed file frees its blocks, so do that outside the index's lock.
             let removed = self.reader.index_mut().remove_segment(number);
-            drop(removed);
+            deleted.0.extend(removed);
         }
     }
 

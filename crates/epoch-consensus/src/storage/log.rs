@@ -377,9 +377,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let failed = |error| failed(ErrorSubject::Log(log_id), ErrorVerb::Delete, error);
         let bytes = encode(&log_id).map_err(failed)?;
-        self.run(move |log| log.purge_to(log_id.index, bytes))
-            .await
-            .map_err(failed)?;
+        let purging = self.run(move |log| log.purge_to(log_id.index, bytes));
+        let deleted = purging.await.map_err(failed)?;
+        // No append or vote may wait until the disk has freed that space.
+        os::drop_in_background(deleted);
         tracing::info!(index = log_id.index, "log purged");
         self.refresh_position()
     }

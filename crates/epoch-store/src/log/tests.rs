@@ -133,6 +133,19 @@ fn a_purge_removes_the_segments_that_hold_no_entry_any_more() {
 }
 
 #[test]
+fn a_purge_leaves_it_to_the_caller_to_close_the_deleted_segments() {
+    let (fs, mut log) = new_log();
+    let first = Arc::downgrade(&log.active.file.handle);
+    log.append(&entries(0..10, 300)).unwrap();
+    log.append(&entries(10..20, 300)).unwrap();
+    let deleted = log.purge_to(19, "last".into()).unwrap();
+    assert!(!segments(&fs).contains(&segment(1)));
+    assert_eq!(first.strong_count(), 1);
+    drop(deleted);
+    assert_eq!(first.strong_count(), 0);
+}
+
+#[test]
 fn a_log_has_one_owner_at_a_time_and_readers_do_not_count() {
     let (fs, log) = new_log();
     let refused = open(&fs).unwrap_err();

@@ -59,7 +59,7 @@ fn assert_poisoned(log: &mut Log, next: u64) {
         log.save_vote("later".into()),
         log.truncate_from(next),
         log.truncate_from(next.saturating_sub(1)),
-        log.purge_to(next + 9, "later".into()),
+        log.purge_to(next + 9, "later".into()).map(drop),
         log.save_committed("later".into()),
     ];
     // A call may also be refused for its index. What matters is that none is accepted.

@@ -131,10 +131,10 @@ impl LogModel {
                 log.truncate_from(next.saturating_sub(*back).max(self.first()))
             }
             LogCall::Purge(back) => match next.checked_sub(back + 1) {
-                Some(index) => log.purge_to(index, purged(index).log_id),
+                Some(index) => log.purge_to(index, purged(index).log_id).map(drop),
                 None => Ok(()),
             },
-            LogCall::PurgeBeyond(by) => log.purge_to(next + by, purged(next + by).log_id),
+            LogCall::PurgeBeyond(by) => log.purge_to(next + by, purged(next + by).log_id).map(drop),
             LogCall::Committed(committed) => log.save_committed(Bytes::from(vec![*committed])),
             LogCall::Fill => Ok(log.filler.fill().map(drop).during("fill", folder())?),
             LogCall::SyncMark => Ok(log.mark_syncer().sync().during("sync", folder())?),

@@ -276,7 +276,7 @@ impl<'a> CrashingNode<'a> {
     }
 
     fn purge(&self, store: &mut Recovered, index: u64) -> Result<(), ProcessEnd> {
-        self.alive(store.log.purge_to(index, "log id".into()))
+        self.alive(store.log.purge_to(index, "log id".into()).map(drop))
     }
 
     /// An error is a violation unless the process has crashed.
