@@ -1,5 +1,7 @@
 //! What a holder does with its grants: `release`, `transfer` and `certify`.
 
+mod settle;
+
 use epoch_core::{Epoch, Scope};
 use epoch_proto::v1;
 
@@ -34,7 +36,7 @@ impl GrantArgs {
             epoch: self.epoch.get(),
             session_id: self.session.id()?,
         };
-        let answer = cli.client()?.release(request).await?;
+        let answer = settle::release(&cli.client()?, request).await?;
         cli.printer.result(&answer, || match answer.released {
             true => "released",
             false => "it is free already",

@@ -3,6 +3,7 @@
 mod clusters;
 mod late;
 mod relay;
+mod release;
 mod removals;
 
 use anyhow::{Result, ensure};

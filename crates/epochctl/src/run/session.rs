@@ -109,8 +109,13 @@ impl<'a> RunSession<'a> {
         });
         match timeout(RELEASE_TIMEOUT, releasing).await {
             Ok(Ok(())) => {}
+            Ok(Err(error)) if error.outcome_unknown() => {
+                note(format!("the release was not confirmed: {error}"));
+            }
             Ok(Err(error)) => note(format!("the scope was not released: {error}")),
-            Err(_elapsed) => note("the scope was not released in time, and expires"),
+            Err(_elapsed) => {
+                note("the release was not confirmed in time; if it failed, the grant expires")
+            }
         }
     }
 
