@@ -54,6 +54,7 @@ pub use os::{Worker, blocking};
 pub use peers::attempts::Attempts;
 pub use peers::identity::Sender;
 pub use peers::network::{PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES, Traffic};
+pub use peers::reports::KeyReport;
 pub use peers::service::PeerServer;
 pub use peers::streams::PeerStreams;
 pub use protocol::CannotLead;

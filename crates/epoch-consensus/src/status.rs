@@ -7,7 +7,8 @@ use epoch_core::NodeId;
 use epoch_machine::{Format, Leadership, Readable};
 use epoch_proto::raft::{Disk, HistoryFinding, TlsValidity};
 
-use crate::{CannotLead, Consensus, TimeEstimate, clock};
+use crate::timing::FLUSH_HANGS_AFTER;
+use crate::{CannotLead, Consensus, KeyReport, TimeEstimate, clock};
 
 /// All crates of the workspace have one version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -70,13 +71,17 @@ impl Consensus {
 
     /// How long a flush usually takes on this node, or on a reachable peer that reports it.
     pub fn usual_flush_of(&self, node: NodeId) -> Option<Duration> {
+        let is_current = node == self.identity.me || self.is_reachable(node);
+        self.last_known_flush_of(node).filter(|_| is_current)
+    }
+
+    fn last_known_flush_of(&self, node: NodeId) -> Option<Duration> {
         if node == self.identity.me {
             let now = clock::boot();
             let of_log = self.peers.log.flushes().usual_time(now);
             return of_log.max(self.snapshots.hangs_for(now));
         }
         let reported = self.peers.reports.lock().last_answer(node)?.usual_flush_us;
-        let reported = reported.filter(|_| self.is_reachable(node));
         reported.map(Duration::from_micros)
     }
 
@@ -133,20 +138,40 @@ impl Consensus {
         self.protocol().could_lead(peer, since)
     }
 
-    /// Tells the peers whether this node has a key that signs certificates now.
-    pub fn set_signs(&self, signs: bool) {
-        self.peers.reports.lock().signs = signs;
+    /// Tells the peers about this node's signing keys.
+    pub fn set_key_report(&self, keys: KeyReport) {
+        self.peers.reports.lock().keys = keys;
     }
 
-    /// Whether a member with such a key has answered a ping since the boot time `since`. A node signs
-    /// only the grants that it has applied, so one that is lost or stalled does not count.
-    pub fn a_peer_signs(&self, since: Duration) -> bool {
-        let members = self.other_members();
+    /// This node's report on its keys, or a peer's by its last answer.
+    pub fn key_report(&self, node: NodeId) -> Option<KeyReport> {
         let reports = self.peers.reports.lock();
-        let follows =
-            |peer| members.contains_key(&peer) && !self.is_lost(peer) && !reports.is_stalled(peer);
-        let mut answers = reports.answers_since(since);
-        answers.any(|answer| !answer.cannot_sign && follows(answer.node))
+        if node == self.identity.me {
+            return Some(reports.keys);
+        }
+        reports.last_answer(node).map(|answer| KeyReport {
+            signs: !answer.cannot_sign,
+            is_unwritable: answer.keys_unwritable,
+        })
+    }
+
+    /// Whether a member with a key that signs has answered a ping since the boot time `since`. A node
+    /// signs only the grants that it has applied, so one that is lost or left behind does not count.
+    pub fn a_peer_signs(&self, since: Duration) -> bool {
+        self.other_members().into_keys().any(|peer| {
+            self.answered_since(peer, since)
+                && self.key_report(peer).is_some_and(|keys| keys.signs)
+                && !self.is_left_behind(peer)
+        })
+    }
+
+    /// Whether a follower applies no new entries: it is stalled, or its disk hangs. Each new leader takes
+    /// a while to find it stalled, but pings go on reporting the disk. A leader's disk leaves nobody
+    /// behind, because nothing commits without it.
+    pub fn is_left_behind(&self, node: NodeId) -> bool {
+        let hangs = self.last_known_flush_of(node) >= Some(FLUSH_HANGS_AFTER);
+        let leads = || self.leader().is_some_and(|(leader, _)| leader == node);
+        self.is_stalled(node) || hangs && !leads()
     }
 
     /// Tells the peers what this node's listeners present.

@@ -4,6 +4,7 @@
 //! its metrics and `epochctl status` agree, and a status from an older node can be judged too.
 
 mod clocks;
+mod keys;
 mod nodes;
 mod pace;
 #[cfg(test)]
@@ -13,7 +14,6 @@ mod tls;
 pub use self::clocks::{CLOCKS_APART_MS_MAX, ClockSummary};
 pub use self::nodes::{VoterCount, state};
 pub use self::pace::{FLUSH_HANGS_MS, FLUSH_MS_MAX, ROUND_TRIP_MS_MAX, pace};
-use crate::duration;
 use crate::v1::{Finding, Health, StatusResponse};
 
 /// There is no finding.
@@ -40,7 +40,7 @@ pub fn assess(status: &StatusResponse) -> Health {
     findings.extend(nodes::findings(status));
     findings.extend(pace::findings(status));
     findings.extend(clocks::findings(status));
-    findings.extend(bundle(status));
+    findings.extend(keys::findings(status));
     findings.extend(tls::findings(status));
     findings.extend(
         status
@@ -117,27 +117,4 @@ fn rollback(status: &StatusResponse) -> Option<Finding> {
         format!("the cluster's disks were rolled back: {evidence}"),
         "check recent sessions, records and permission changes, and find the cause",
     ))
-}
-
-fn bundle(status: &StatusResponse) -> Option<Finding> {
-    let bundle = status.bundle?;
-    let end = match bundle.left_s {
-        0 => "has expired, so resources refuse every certificate".to_owned(),
-        left_s => format!("expires in {}", duration::rough(left_s)),
-    };
-    if bundle.needs_root {
-        return Some(finding(
-            "bundle_needs_root",
-            format!("too few nodes are left to renew the trust bundle, which {end}"),
-            "sign the next one with the root key: `epochctl key sign --help`",
-        ));
-    }
-    // The leader renews a bundle after a third of its lifetime.
-    (bundle.left_s < bundle.lifetime_s / 2).then(|| {
-        finding(
-            "bundle_overdue",
-            format!("the trust bundle was not renewed, and {end}"),
-            "start the nodes that are down; the leader's log says what else it lacks",
-        )
-    })
 }

@@ -1,6 +1,7 @@
 //! Adding and removing nodes under load.
 
 use anyhow::{Result, ensure};
+use epoch_proto::health::FLUSH_HANGS_MS;
 use epoch_tests::cluster::{Cluster, array, number};
 use epoch_tests::command_line::run_epochctl;
 use epoch_tests::eventually;
@@ -176,6 +177,19 @@ async fn beside_a_hung_last_signer_nothing_is_claimed_granted_or_removed() -> Re
     let session = client.open("worker", "1h").await?;
     for node in cluster.clients() {
         eventually!(node.cluster().await?["health"]["verdict"] == "unavailable");
+    }
+
+    // A new leader has not found any follower stalled yet, and must go by the reported flush.
+    let hangs = |node: &Value| node["flush_us"].as_u64() >= Some(FLUSH_HANGS_MS * 1_000);
+    for node in cluster.clients() {
+        eventually!(array(&node.cluster().await?, "nodes")?.iter().any(hangs));
+    }
+    let transfer = json!({"node": well});
+    client.transfer_leader(&transfer).await?;
+    eventually!(cluster.metric(well, "epochd_is_leader").await? == 1);
+    eventually!(cluster.metric(leader, "epochd_followers_stalled").await? == 0);
+    for node in cluster.clients() {
+        assert_eq!(node.cluster().await?["health"]["verdict"], "unavailable");
     }
 
     let refused = client.acquire("scope", &session, 1).await?;

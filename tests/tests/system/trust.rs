@@ -10,7 +10,7 @@ use epoch_client::{Client, TrustFollower, TrustSettings};
 use epoch_core::{KeyId, Trust, Verifier, VerifyError};
 use epoch_proto::v1;
 use epoch_tests::clock::unix_ms;
-use epoch_tests::cluster::Cluster;
+use epoch_tests::cluster::{Cluster, array};
 use epoch_tests::command_line::{Subprocess, captured, epochctl};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::json_client::JsonClient;
@@ -203,5 +203,85 @@ async fn nodes_are_ready_only_once_one_of_them_can_sign() -> Result<()> {
     for client in cluster.clients() {
         JsonGrant::acquire(&client, client.url()).await?;
     }
+    cluster.unharmed()
+}
+
+/// Waits until these are the kinds of every node's findings about keys.
+async fn until_key_findings(cluster: &Cluster, expected: &[&str]) -> Result<()> {
+    for node in cluster.clients() {
+        wait::until("the status has the findings", async || {
+            let status = node.cluster().await?;
+            let findings = array(&status["health"], "findings")?.iter();
+            let kinds = findings.filter_map(|finding| finding["kind"].as_str());
+            let of_keys = Vec::from_iter(kinds.filter(|kind| kind.starts_with("key")));
+            ensure!(of_keys == expected, "{status}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_cannot_erase_its_key_drops_it_and_is_reported_until_it_has_another()
+-> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let leader = cluster.leader().await?;
+    let folder = cluster.folder(leader).join("keys");
+    // Permissions would not stop root.
+    fs::remove_dir_all(&folder)?;
+    fs::write(&folder, "")?;
+    let retire = ["key", "retire", "--node", &leader.to_string()];
+    cluster.epochctl_ok(&retire).await?;
+    until_key_findings(&cluster, &["keys_unwritable"]).await?;
+    fs::remove_file(&folder)?;
+    until_key_findings(&cluster, &["key_missing"]).await?;
+    add_offered_key(&cluster, leader).await?;
+    until_key_findings(&cluster, &[]).await?;
+    cluster.unharmed()
+}
+
+/// Has the root key put a node's unendorsed key into the bundle.
+async fn add_offered_key(cluster: &Cluster, node: u64) -> Result<()> {
+    let client = cluster.library_client()?;
+    let offered = wait::until("the node offers a key", async || {
+        let mut keys = client
+            .keys(v1::KeysRequest::default())
+            .await?
+            .keys
+            .into_iter();
+        keys.find(|key| key.node == node && key.state == "unendorsed")
+            .context("no offer")
+    });
+    let added = format!("{node}={}", offered.await?.x);
+    let [chain, root] =
+        ["chain.json", "root-key.json"].map(|name| cluster.path().join(name).display().to_string());
+    fs::write(&chain, cluster.epochctl(&["key", "bundle"]).await?.stdout)?;
+    let sign = ["key", "sign", &chain, "--root", &root, "--add", &added];
+    let next = cluster.epochctl(&sign).await?.stdout;
+    cluster.epochctl_ok(&["key", "submit", next.trim()]).await?;
+    // The next chain may come from any node.
+    cluster.agreed().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_key_is_no_signer_while_its_successor_ages() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    for id in [2, 3] {
+        fs::remove_dir_all(cluster.folder(id).join("keys"))?;
+    }
+    cluster.start_all().await?;
+    until_key_findings(&cluster, &["key_missing"; 2]).await?;
+    for id in [2, 3] {
+        add_offered_key(&cluster, id).await?;
+    }
+    let client = cluster.library_client()?;
+    assert_eq!(keys(&client, "aging").await?.len(), 2);
+    assert_eq!(keys(&client, "signing").await?.len(), 1);
+    let retired = cluster.epochctl(&["key", "retire", "--node", "1"]).await?;
+    retired.exits(1, &["no node could sign"])?;
+    let removed = cluster.epochctl(&["member", "remove", "1"]).await?;
+    removed.exits(6, &["no node could sign"])?;
+    JsonGrant::acquire(cluster.client(1)?, "scope").await?;
     cluster.unharmed()
 }

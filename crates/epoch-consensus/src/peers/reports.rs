@@ -16,8 +16,7 @@ pub(crate) struct Reports(Arc<Mutex<KnownReports>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct KnownReports {
-    /// Whether this node has a key that signs certificates now.
-    pub(crate) signs: bool,
+    pub(crate) keys: KeyReport,
     /// What this node's listeners present.
     pub(crate) tls_certificates: Vec<TlsValidity>,
     /// What is wrong with this node's history.
@@ -32,6 +31,15 @@ pub(crate) struct KnownReports {
     answers: BTreeMap<NodeId, (Duration, PingResponse)>,
     /// Each verified peer's latest introduction.
     introductions: BTreeMap<NodeId, Introduced>,
+}
+
+/// What a node reports about its own signing keys.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct KeyReport {
+    /// Whether it has a key that signs certificates now.
+    pub signs: bool,
+    /// Whether it fails to store or erase a key.
+    pub is_unwritable: bool,
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -33,9 +33,19 @@ pub(super) fn outage(status: &StatusResponse) -> Option<Finding> {
     ))
 }
 
-/// Why grants may time out, if writes need a disk that is too slow for a client's default deadline.
+/// Why grants may time out, if they need a disk that is too slow for a client's default deadline.
 pub(super) fn time_outs(status: &StatusResponse) -> Option<String> {
-    waits_for_disks(status, FLUSH_TIMES_OUT_MS)
+    waits_for_disks(status, FLUSH_TIMES_OUT_MS).or_else(|| waits_for_signers(status))
+}
+
+/// Names the nodes that sign certificates, if all have such a disk. A node signs only what it has stored.
+fn waits_for_signers(status: &StatusResponse) -> Option<String> {
+    let signs = |node: &&Node| !node.cannot_sign && state(node) == "up";
+    let signers = Vec::from_iter(voters(status).filter(signs));
+    let is_slow = |node: &&Node| node.flush_us >= Some(FLUSH_TIMES_OUT_MS * 1_000);
+    let are_slow = !signers.is_empty() && signers.iter().all(is_slow);
+    let named = Vec::from_iter(signers.iter().map(|node| format!("node {}", node.id))).join(" or ");
+    are_slow.then(|| format!("certificates wait for the disk of {named}"))
 }
 
 /// Names the disks whose flushes take `flush_ms` or longer, if no write succeeds without one of them.

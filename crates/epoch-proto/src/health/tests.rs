@@ -244,3 +244,28 @@ fn beside_a_hung_disk_a_voter_counts_if_the_leader_reaches_it() {
         "unavailable disk_hangs node_stalled disk_slow"
     );
 }
+
+#[test]
+fn a_missing_key_is_a_finding_and_one_that_is_too_new_is_not() {
+    assert_eq!(
+        judged(|status| status.nodes[2].cannot_sign = true),
+        "healthy"
+    );
+    let found = judged(|status| status.nodes[2].key_missing = true);
+    assert_eq!(found, "degraded key_missing");
+    let found = judged(|status| status.nodes[2].keys_unwritable = true);
+    assert_eq!(found, "degraded keys_unwritable");
+}
+
+#[test]
+fn grants_may_time_out_if_the_only_signer_has_a_very_slow_disk() {
+    let mut status = healthy();
+    status.nodes[2].flush_us = Some(6_000_000);
+    status.nodes[1].cannot_sign = true;
+    assert!(assess(&status).summary.contains("leads and grants"));
+    status.nodes[0].cannot_sign = true;
+    assert_eq!(
+        assess(&status).summary,
+        "node 2 leads, but grants may time out: certificates wait for the disk of node 3"
+    );
+}

@@ -395,11 +395,14 @@ impl Api {
         if node != self.node.id && !consensus.is_reachable(node) {
             return None;
         }
+        if self.node.would_leave_only_lost_keys(|key| key.node == node) {
+            return Some(NodeNeeded::ToSign { until_s: None });
+        }
         let needed = self.node.state.read().needed_of(node)?;
         // No bundle is worth waiting for a stalled node. But if it is the only one that signs
         // certificates, mending it ends the outage, and removing it would rule that out.
         let is_last_signer = matches!(needed, NodeNeeded::ToSign { .. });
-        (is_last_signer || !consensus.is_stalled(node)).then_some(needed)
+        (is_last_signer || !consensus.is_left_behind(node)).then_some(needed)
     }
 
     /// Gives a leaving node the time to sign the bundle that drops retired keys.
@@ -424,7 +427,7 @@ impl Api {
                 };
                 let refusal =
                     format!("no node could sign certificates without node {node}: {cause}");
-                match self.node.consensus.is_stalled(node) {
+                match self.node.consensus.is_left_behind(node) {
                     true => format!(
                         "{refusal}. Node {node} is stalled: if it cannot be mended, stop it and try again"
                     ),

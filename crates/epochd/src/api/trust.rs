@@ -39,8 +39,9 @@ impl Api {
             .await?;
         let state = self.node.state.read();
         let current = state.bundle().ok_or_else(no_bundle)?;
-        let keys = state
-            .signing_keys()
+        let keys = self
+            .node
+            .mark_lost_keys(&state.signing_keys())
             .into_iter()
             .map(|key| v1::NodeSigningKey {
                 node: key.node,
@@ -72,6 +73,15 @@ impl Api {
         let kid = request.kid.parse().in_field("kid")?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::RETIRE, AccessTarget::Nothing)?;
+        if self
+            .node
+            .would_leave_only_lost_keys(|key| key.key.id() == kid)
+        {
+            return Err(ApiError::invalid(
+                "without this key no node could sign certificates now: wait until a new key is \
+                 signing (epochctl key list)",
+            ));
+        }
         let retired = self.operate(RetireKey { by, kid }).await?;
         Ok(v1::RetireResponse { retired })
     }

@@ -27,6 +27,7 @@ mod queues;
 mod rate_limits;
 mod readiness;
 mod renewals;
+mod signers;
 mod status;
 #[cfg(test)]
 pub(crate) mod test_values;

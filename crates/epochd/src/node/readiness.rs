@@ -117,7 +117,7 @@ impl Node {
     /// Whether this node, or one that it can reach, could sign a new grant's certificate now.
     pub(crate) fn check_signer_reachable(&self) -> Result<(), Unready> {
         let has_key = self.keys.signer(&self.state.read()).is_some();
-        if has_key && !self.consensus.is_stalled(self.id) {
+        if has_key && (self.serving().is_some() || !self.consensus.is_left_behind(self.id)) {
             return Ok(());
         }
         let answered = clock::boot().saturating_sub(ANSWERED_WITHIN);

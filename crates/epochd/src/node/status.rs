@@ -1,6 +1,7 @@
 //! This node's view of the cluster, for the Status call, the page and the metrics.
 
 use epoch_core::{NodeId, Principal};
+use epoch_machine::KeyStatus;
 use epoch_proto::raft::{HistoryFinding, TlsValidity};
 use epoch_proto::{health, v1};
 
@@ -12,6 +13,7 @@ impl Node {
     pub(crate) fn status(&self, caller: Option<&Principal>) -> v1::StatusResponse {
         let consensus = &self.consensus;
         let view = consensus.view_now();
+        let keyless = self.voters_without_keys();
         let nodes = view.members.iter().map(|(id, member)| v1::Node {
             id: *id,
             client: member.addresses.client.clone(),
@@ -28,6 +30,11 @@ impl Node {
             round_trip_us: consensus.round_trip_to(*id).map(clock::us),
             flush_us: consensus.usual_flush_of(*id).map(clock::us),
             cannot_connect: consensus.cannot_connect(*id),
+            cannot_sign: consensus.key_report(*id).is_some_and(|keys| !keys.signs),
+            key_missing: keyless.contains(id),
+            keys_unwritable: consensus
+                .key_report(*id)
+                .is_some_and(|keys| keys.is_unwritable),
             version: consensus.version_of(*id),
             history_findings: consensus
                 .history_findings(*id)
@@ -64,6 +71,25 @@ impl Node {
         };
         status.health = Some(health::assess(&status));
         status
+    }
+
+    /// Voters and keys come from one state: a promotion endorses the key before the node votes.
+    fn voters_without_keys(&self) -> Vec<NodeId> {
+        let state = self.state.read();
+        if state.bundle().is_none() {
+            return Vec::new();
+        }
+        let mut keys = state.signing_keys();
+        keys.retain(|key| {
+            let will_sign = matches!(
+                key.status,
+                KeyStatus::Offered | KeyStatus::Aging | KeyStatus::Signing
+            );
+            will_sign && !state.has_lost_keys(key.node)
+        });
+        let mut members = state.members();
+        members.retain(|id, member| member.voter && keys.iter().all(|key| key.node != *id));
+        members.into_keys().collect()
     }
 
     /// A removal first changes Raft's membership, and then the state. If the leader fails in between,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use epoch_consensus::KeyReport;
 use epoch_consensus::clock::ticks;
 use epoch_core::{Bundle, KeyId, KeyOffer, NodeId, Signature, SignedBundle, TextKind};
 use epoch_machine::commands::{OfferKey, PutBundle};
@@ -18,6 +19,7 @@ use futures::stream::FuturesUnordered;
 
 use super::Node;
 use super::cosigning::{own_signature, verified};
+use super::keys::KeysError;
 use super::proposer::Urgency;
 
 const INTERVAL: Duration = Duration::from_millis(300);
@@ -29,12 +31,28 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut tick = ticks(INTERVAL);
     // Failures are retried, so each is logged only once.
     let mut logged = None;
+    let mut report = KeyReport::default();
     loop {
         tick.tick().await;
-        let signs = node.keys.signer(&node.state.read()).is_some();
-        node.metrics.key_signs.set(u8::from(signs));
-        node.consensus.set_signs(signs);
-        let why = maintain(&node).await.err().map(|it| format!("{it:#}"));
+        // Before the work below, which may wait for the disk.
+        report.signs = node.keys.signer(&node.state.read()).is_some();
+        node.metrics.key_signs.set(u8::from(report.signs));
+        node.consensus.set_key_report(report);
+        if node.leader().is_err() {
+            continue;
+        }
+        let offer = update_own_keys(&node);
+        report.is_unwritable = offer.as_ref().is_err_and(anyhow::Error::is::<KeysError>);
+        let offered = match offer {
+            Ok(Some(offer)) => offer_key(&node, offer).await,
+            other => other.map(drop),
+        };
+        // Also if this node's own keys fail. Otherwise a retired key would stay trusted while it leads.
+        let maintained = maintain_bundle(&node).await;
+        let why = offered
+            .and(maintained)
+            .err()
+            .map(|error| format!("{error:#}"));
         if let Some(why) = why.as_ref().filter(|why| logged.as_ref() != Some(*why)) {
             tracing::warn!(node = node.id, "trust: {why}");
         }
@@ -42,14 +60,14 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn maintain(node: &Arc<Node>) -> Result<()> {
-    if node.leader().is_err() {
-        return Ok(());
-    }
+/// Erases the spent keys, and returns the offer of a new one if that is wanted.
+fn update_own_keys(node: &Node) -> Result<Option<KeyOffer>> {
     node.keys.erase_spent(&node.state.read())?;
-    if let Some(offer) = wanted_offer(node)? {
-        offer_key(node, offer).await?;
-    }
+    wanted_offer(node)
+}
+
+/// Renews the bundle on the leader. Also fails if the bundle needs an operator.
+async fn maintain_bundle(node: &Arc<Node>) -> Result<()> {
     if let Some(leadership) = node.serving() {
         renew_bundle(node, leadership).await?;
         let now_ms = node.known_ms();

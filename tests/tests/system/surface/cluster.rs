@@ -61,7 +61,8 @@ async fn serves_status(cluster: &Cluster, id: u64) -> Result<()> {
     for node in nodes {
         let leads = node["id"] == number(&status, "leader")?;
         let mut fields =
-            "id client peer admin role formats stalled state tls_certificates version history_findings cannot_connect".to_owned();
+            "id client peer admin role formats stalled state tls_certificates version history_findings cannot_connect \
+             cannot_sign key_missing keys_unwritable".to_owned();
         if node["id"] != status["node"] {
             fields += " round_trip_us";
         }

@@ -1,0 +1,53 @@
+//! Findings about the signing keys and the trust bundle.
+
+use super::finding;
+use crate::duration;
+use crate::v1::{Finding, Node, StatusResponse};
+
+pub(super) fn findings(status: &StatusResponse) -> impl Iterator<Item = Finding> {
+    let of_nodes = status.nodes.iter().filter_map(of_node);
+    bundle(status).into_iter().chain(of_nodes)
+}
+
+fn of_node(node: &Node) -> Option<Finding> {
+    let id = node.id;
+    // This comes first: such a node cannot offer the key that would replace a missing one.
+    if node.keys_unwritable {
+        return Some(finding(
+            "keys_unwritable",
+            format!("node {id} cannot store or erase a signing key"),
+            "make keys/ in its data folder writable; its log has the error",
+        ));
+    }
+    node.key_missing.then(|| {
+        finding(
+            "key_missing",
+            format!("node {id} votes, but counts as having no signing key"),
+            "add its unendorsed key from `epochctl key list` with the root key: `epochctl key sign \
+             --help`; if you have put its old key back, retire the unendorsed one instead",
+        )
+    })
+}
+
+fn bundle(status: &StatusResponse) -> Option<Finding> {
+    let bundle = status.bundle?;
+    let end = match bundle.left_s {
+        0 => "has expired, so resources refuse every certificate".to_owned(),
+        left_s => format!("expires in {}", duration::rough(left_s)),
+    };
+    if bundle.needs_root {
+        return Some(finding(
+            "bundle_needs_root",
+            format!("too few nodes are left to renew the trust bundle, which {end}"),
+            "sign the next one with the root key: `epochctl key sign --help`",
+        ));
+    }
+    // The leader renews a bundle after a third of its lifetime.
+    (bundle.left_s < bundle.lifetime_s / 2).then(|| {
+        finding(
+            "bundle_overdue",
+            format!("the trust bundle was not renewed, and {end}"),
+            "start the nodes that are down; the leader's log says what else it lacks",
+        )
+    })
+}

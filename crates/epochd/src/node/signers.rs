@@ -1,0 +1,42 @@
+//! Which keys really sign certificates.
+//!
+//! Once the root key has added a key for a node that lost its own, the state looks as after a rotation:
+//! the old key seems to sign until the new one is old enough. Only that node's report shows otherwise.
+//! Without it, an operator could retire or remove the last real signer.
+
+use epoch_machine::{KeyStatus, SigningKeyInfo};
+
+use super::Node;
+
+impl Node {
+    /// The state's `keys`, with the lost ones as only verifying.
+    pub(crate) fn mark_lost_keys(&self, keys: &[SigningKeyInfo]) -> Vec<SigningKeyInfo> {
+        let mut marked = keys.to_vec();
+        for key in marked.iter_mut().filter(|key| self.is_lost(key, keys)) {
+            key.status = KeyStatus::Verifying;
+        }
+        marked
+    }
+
+    /// Whether a key that `leaves` signs, and only lost ones would seem to sign after it. Takes the
+    /// state's lock.
+    pub(crate) fn would_leave_only_lost_keys(
+        &self,
+        leaves: impl Fn(&SigningKeyInfo) -> bool,
+    ) -> bool {
+        let keys = self.state.read().signing_keys();
+        let signing = keys.iter().filter(|key| key.status == KeyStatus::Signing);
+        let (lost, real): (Vec<_>, Vec<_>) = signing.partition(|key| self.is_lost(key, &keys));
+        !lost.is_empty() && !real.is_empty() && real.into_iter().all(leaves)
+    }
+
+    fn is_lost(&self, key: &SigningKeyInfo, all: &[SigningKeyInfo]) -> bool {
+        let report = self.consensus.key_report(key.node);
+        // Without a successor, the key may have begun to sign since that report.
+        let is_successor =
+            |next: &SigningKeyInfo| next.node == key.node && next.status == KeyStatus::Aging;
+        key.status == KeyStatus::Signing
+            && report.is_some_and(|keys| !keys.signs)
+            && all.iter().any(is_successor)
+    }
+}
