@@ -254,6 +254,11 @@ impl Protocol {
         self.is_quorum(|voter| self.is_reachable(voter))
     }
 
+    /// The last log id on a peer's disk, by its last answer.
+    pub(crate) fn last_log_id_of(&self, peer: NodeId) -> Option<LogId> {
+        self.peers.get(&peer)?.last_log_id
+    }
+
     /// Whether `peer` accepts entries that are not on its leader's disk yet.
     pub(crate) fn accepts_unflushed(&self, peer: NodeId) -> bool {
         let answer = self.answer_since(peer, self.recently());

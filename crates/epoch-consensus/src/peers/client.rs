@@ -11,6 +11,7 @@ use openraft::{OptionalSend, RaftNetwork, RaftNetworkFactory};
 
 use crate::Addresses;
 use crate::openraft_09::commit_notice::Appends;
+use crate::openraft_09::log_probe::LogProbe;
 use crate::peers::link::{AppendRequest, AppendResponse, PeerCallError, PeerLink};
 use crate::peers::network::Peers;
 use crate::timing::{ASK_AGAIN_AFTER, RESEND_AFTER};
@@ -23,6 +24,7 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
         PeerClient {
             link: PeerLink::new(self.clone(), target, node.peer.clone()),
             appends: Appends::default(),
+            probe: LogProbe::default(),
             failing: None,
         }
     }
@@ -33,6 +35,7 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 pub(crate) struct PeerClient {
     link: PeerLink,
     appends: Appends,
+    probe: LogProbe,
     /// Why the last snapshot was not sent, so that it is logged once.
     failing: Option<String>,
 }
@@ -78,6 +81,10 @@ impl RaftNetwork<TypeConfig> for PeerClient {
         request: AppendRequest,
         _option: RPCOption,
     ) -> RpcResult<AppendResponse> {
+        let reported = self.link.protocol().last_log_id_of(self.link.target);
+        let checked = self.probe.check(&request, reported);
+        // After this kind of error, openraft does not pause.
+        checked.map_err(|cut| NetworkError::new(&cut))?;
         let answer = self.appends.send(&self.link, request).await;
         answer.map_err(|error| {
             let why = error_chain(&error);

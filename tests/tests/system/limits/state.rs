@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use epoch_client::Client;
 use epoch_proto::v1::{
     AcquireManyRequest, CloseRequest, DeleteRecordRequest, Grant, KeysRequest, OpenRequest,
@@ -207,6 +207,51 @@ async fn records_and_backups_being_sent() -> Result<()> {
     for_each(written.len().try_into()?, 4_096, delete).await?;
     rig.passed("the records are deleted").await?;
     rig.change_leader_and_restart().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_resends_little_of_a_long_log() -> Result<()> {
+    const LOG_MIB: u64 = 128;
+    let mut cluster = Cluster::init()?;
+    for id in cluster.ids() {
+        // Without snapshots and checkpoints, an idle node writes almost only to its peers.
+        cluster.set_environment(id, "EPOCHD_SNAPSHOT_LOG_BYTES", (4_u64 << 30).to_string())?;
+    }
+    let mut rig = Rig::on(cluster.started().await?, &[]).await?;
+    let client = &rig.client.clone();
+    let session_id = scale::open(client, "tenant").await?;
+    let put = PutRecordRequest {
+        scope: "large".to_owned(),
+        epoch: scale::acquire(client, "large", &session_id, 1).await?,
+        session_id,
+        value: vec![7; 4_096],
+        ..PutRecordRequest::default()
+    };
+    for_each(LOG_MIB * 256, 64, async |_| {
+        Ok(client.record_put(put.clone()).await?)
+    })
+    .await?;
+    let before = written_mib(&rig.cluster).await?;
+    rig.change_leader().await?;
+    client.record_put(put).await?;
+    let sent = written_mib(&rig.cluster).await? - before;
+    rig.passed(&format!("that has taken {sent} MiB")).await?;
+    ensure!((1..LOG_MIB / 4).contains(&sent), "{sent} MiB were sent");
+    rig.cluster.unharmed()
+}
+
+/// What all nodes have written to files and sockets, once they have the same log.
+async fn written_mib(cluster: &Cluster) -> Result<u64> {
+    cluster.agreed().await?;
+    let mut bytes = 0;
+    for id in cluster.ids() {
+        let counters = std::fs::read_to_string(format!("/proc/{}/io", cluster.pid(id)?))?;
+        let written = counters
+            .lines()
+            .find_map(|line| line.strip_prefix("wchar: "));
+        bytes += written.context("no wchar")?.parse::<u64>()?;
+    }
+    Ok(bytes >> 20)
 }
 
 #[tokio::test(flavor = "multi_thread")]
