@@ -285,3 +285,46 @@ async fn a_lost_key_is_no_signer_while_its_successor_ages() -> Result<()> {
     JsonGrant::acquire(cluster.client(1)?, "scope").await?;
     cluster.unharmed()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_retirements_at_once_do_not_count_on_the_lost_key_of_a_stopped_node() -> Result<()> {
+    let mut cluster = Cluster::init()?;
+    fs::remove_dir_all(cluster.folder(3).join("keys"))?;
+    cluster.start_all().await?;
+    add_offered_key(&cluster, 3).await?;
+    let client = cluster.library_client()?;
+    let real = keys(&client, "signing").await?;
+    for node in [1, 2] {
+        client.rotate_keys(v1::RotateRequest { node }).await?;
+    }
+    eventually!(keys(&client, "aging").await?.len() == 3);
+    // The others forget what node 3 has reported.
+    cluster.kill_all()?;
+    for id in [1, 2] {
+        cluster.start_node(id)?;
+    }
+    for id in [1, 2] {
+        let reported = async || cluster.client(id)?.cluster().await;
+        eventually!(
+            array(&reported().await?, "nodes")?
+                .iter()
+                .filter(|node| node["state"] == "up" && node["cannot_sign"] == false)
+                .count()
+                == 2
+        );
+    }
+    let leader = cluster.leader_client().await?;
+    let retire = |kid: &KeyId| {
+        client.retire_key(v1::RetireRequest {
+            kid: kid.to_string(),
+        })
+    };
+    let results = futures::future::join_all(real.iter().map(retire)).await;
+    assert_eq!(
+        (results.len(), results.iter().flatten().count()),
+        (2, 1),
+        "{results:?}"
+    );
+    JsonGrant::acquire(&leader, "scope").await?;
+    cluster.unharmed()
+}

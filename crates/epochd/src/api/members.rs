@@ -95,9 +95,12 @@ impl Api {
         .await
     }
 
-    /// Runs one membership change at a time, each on the result of the previous one. The change
+    /// Runs one change of members or signers at a time, each on the result of the previous one. The change
     /// completes even if its caller disconnects.
-    async fn exclusively<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+    pub(super) async fn exclusively<
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    >(
         &self,
         rpc: rpcs::Rpc,
         change: impl FnOnce(Self, ClusterView) -> F + Send + 'static,

@@ -73,16 +73,24 @@ impl Api {
         let kid = request.kid.parse().in_field("kid")?;
         forward_unless_leader!(self, request);
         let by = self.admit(rpcs::RETIRE, AccessTarget::Nothing)?;
+        // Two retirements or removals at once could each count on the other's key.
+        self.exclusively(rpcs::RETIRE, async move |api, _view| {
+            api.retire_key(RetireKey { by, kid }).await
+        })
+        .await
+    }
+
+    async fn retire_key(&self, command: RetireKey) -> Result<v1::RetireResponse> {
         if self
             .node
-            .would_leave_only_lost_keys(|key| key.key.id() == kid)
+            .would_leave_only_lost_keys(|key| key.key.id() == command.kid)
         {
             return Err(ApiError::invalid(
                 "without this key no node could sign certificates now: wait until a new key is \
                  signing (epochctl key list)",
             ));
         }
-        let retired = self.operate(RetireKey { by, kid }).await?;
+        let retired = self.operate(command).await?;
         Ok(v1::RetireResponse { retired })
     }
 

@@ -12,13 +12,16 @@ impl Node {
     /// The state's `keys`, with the lost ones as only verifying.
     pub(crate) fn mark_lost_keys(&self, keys: &[SigningKeyInfo]) -> Vec<SigningKeyInfo> {
         let mut marked = keys.to_vec();
-        for key in marked.iter_mut().filter(|key| self.is_lost(key, keys)) {
+        for key in marked
+            .iter_mut()
+            .filter(|key| self.is_lost(key, keys) == Some(true))
+        {
             key.status = KeyStatus::Verifying;
         }
         marked
     }
 
-    /// Whether a key that `leaves` signs, and only lost ones would seem to sign after it. Takes the
+    /// Whether a key that `leaves` signs, and all that would remain may be lost. Takes the
     /// state's lock.
     pub(crate) fn would_leave_only_lost_keys(
         &self,
@@ -26,17 +29,19 @@ impl Node {
     ) -> bool {
         let keys = self.state.read().signing_keys();
         let signing = keys.iter().filter(|key| key.status == KeyStatus::Signing);
-        let (lost, real): (Vec<_>, Vec<_>) = signing.partition(|key| self.is_lost(key, &keys));
+        let (lost, real): (Vec<_>, Vec<_>) =
+            signing.partition(|key| self.is_lost(key, &keys) != Some(false));
         !lost.is_empty() && !real.is_empty() && real.into_iter().all(leaves)
     }
 
-    fn is_lost(&self, key: &SigningKeyInfo, all: &[SigningKeyInfo]) -> bool {
-        let report = self.consensus.key_report(key.node);
-        // Without a successor, the key may have begun to sign since that report.
+    /// `None` if only its node could tell, and that has not reported yet.
+    fn is_lost(&self, key: &SigningKeyInfo, all: &[SigningKeyInfo]) -> Option<bool> {
+        // Without a successor, the key may have begun to sign since the last report.
         let is_successor =
             |next: &SigningKeyInfo| next.node == key.node && next.status == KeyStatus::Aging;
-        key.status == KeyStatus::Signing
-            && report.is_some_and(|keys| !keys.signs)
-            && all.iter().any(is_successor)
+        if key.status != KeyStatus::Signing || !all.iter().any(is_successor) {
+            return Some(false);
+        }
+        Some(!self.consensus.key_report(key.node)?.signs)
     }
 }

@@ -212,12 +212,9 @@ async fn records_and_backups_being_sent() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_resends_little_of_a_long_log() -> Result<()> {
     const LOG_MIB: u64 = 128;
-    let mut cluster = Cluster::init()?;
-    for id in cluster.ids() {
-        // Without snapshots and checkpoints, an idle node writes almost only to its peers.
-        cluster.set_environment(id, "EPOCHD_SNAPSHOT_LOG_BYTES", (4_u64 << 30).to_string())?;
-    }
-    let mut rig = Rig::on(cluster.started().await?, &[]).await?;
+    // Without snapshots and checkpoints, an idle node writes almost only to its peers.
+    let cluster = Cluster::start_with(&["--snapshot-log-bytes", "4294967296"]).await?;
+    let mut rig = Rig::on(cluster, &[]).await?;
     let client = &rig.client.clone();
     let session_id = scale::open(client, "tenant").await?;
     let put = PutRecordRequest {
