@@ -24,7 +24,7 @@ fn of_node(node: &Node) -> Option<Finding> {
             "key_missing",
             format!("node {id} votes, but counts as having no signing key"),
             "add its unendorsed key from `epochctl key list` with the root key: `epochctl key sign \
-             --help`; if you have put its old key back, retire the unendorsed one instead",
+             --help`; or put its old key back, restart it, and retire the unendorsed one",
         )
     })
 }
