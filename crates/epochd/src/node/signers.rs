@@ -21,7 +21,7 @@ impl Node {
         marked
     }
 
-    /// Whether a key that `leaves` signs, and all that would remain may be lost. Takes the
+    /// Whether `leaves` selects every real signer, while other keys only seem to sign. Takes the
     /// state's lock.
     pub(crate) fn would_leave_only_lost_keys(
         &self,

@@ -47,7 +47,7 @@ pub(super) async fn run(node: Arc<Node>) {
             Ok(Some(offer)) => offer_key(&node, offer).await,
             other => other.map(drop),
         };
-        // Also if this node's own keys fail. Otherwise a retired key would stay trusted while it leads.
+        // A leader renews the bundle even if its own keys fail. Otherwise retired keys stay trusted.
         let maintained = maintain_bundle(&node).await;
         let why = offered
             .and(maintained)
