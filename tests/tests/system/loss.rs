@@ -133,9 +133,11 @@ async fn restart_renews_no_session(planned: bool) -> Result<()> {
     cluster.start_all().await?;
     let [leader, restarted, informed] = cluster.roles().await?;
     let client = cluster.client(leader)?.clone();
-    let live = client.open("live", "1h").await?;
     client.open("dead", "10s").await?;
     cluster.kill(restarted)?;
+    // With a whole log, that node could win an election and be deposed before it serves. TTLs may
+    // restart then (limits.md).
+    let live = client.open("live", "1h").await?;
     proxies.pass_to(restarted, Pass::Nothing)?;
     eventually!(remaining(&client).await? < Duration::from_secs(3));
 
@@ -149,6 +151,8 @@ async fn restart_renews_no_session(planned: bool) -> Result<()> {
         cluster.terminate(leader).await?;
         // The successor has no quorum, and steps down.
         eventually!(cluster.metric(informed, "epochd_is_leader").await? == 0);
+        // The outage outlasts its calls to that node, so its next call finds a broken connection.
+        tokio::time::sleep(Duration::from_secs(2)).await;
     } else {
         cluster.kill(leader)?;
     }

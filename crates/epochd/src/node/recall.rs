@@ -25,27 +25,54 @@ use crate::clock;
 /// leader's notes.
 const STRAGGLERS_WITHIN: Duration = Duration::from_millis(300);
 
+/// How often one peer is asked. After an outage, the first call can fail on what is left of the old
+/// connection. Without a majority's answers, every dead session's TTL would restart.
+const TRIES_MAX: u8 = 3;
+
+/// One call to one peer.
+struct Question {
+    peer: NodeId,
+    address: String,
+    tries: u8,
+}
+
 /// A new leader's question to the voters: when was each session last renewed?
 pub(super) struct Recall {
     leadership: Leadership,
-    asking: FuturesUnordered<JoinHandle<Result<RecallAnswer, Status>>>,
+    asking: FuturesUnordered<JoinHandle<(Question, Result<RecallAnswer, Status>)>>,
 }
 
 impl Recall {
     /// Asks at once, so that the answers arrive while the leader commits its first batch.
     pub(super) fn begin(node: &Arc<Node>, leadership: Leadership) -> Self {
-        let view = node.consensus.view_now();
-        let asking = others(node, &view).map(|(peer, address)| {
-            let asking = recall_from(Arc::clone(node), peer, address, leadership.term);
+        let asking = FuturesUnordered::new();
+        let recall = Self { leadership, asking };
+        for (peer, address) in others(node, &node.consensus.view_now()) {
+            recall.ask(
+                node,
+                Question {
+                    peer,
+                    address,
+                    tries: 0,
+                },
+            );
+        }
+        recall
+    }
+
+    fn ask(&self, node: &Arc<Node>, mut question: Question) {
+        let (node, term) = (Arc::clone(node), self.leadership.term);
+        question.tries += 1;
+        self.asking.push(tokio::spawn(async move {
+            let asking = recall_from(&node, question.peer, &question.address, term);
             let late = |_elapsed| Err(Status::deadline_exceeded("no answer"));
-            tokio::spawn(async move { timeout(ANSWER_WITHIN, asking).await.unwrap_or_else(late) })
-        });
-        let asking = asking.collect();
-        Self { leadership, asking }
+            let answer = timeout(ANSWER_WITHIN, asking).await.unwrap_or_else(late);
+            (question, answer)
+        }));
     }
 
     /// Call this after that batch. `None` if nothing is known.
-    pub(super) async fn finish(mut self, node: &Node) -> Option<Recalled> {
+    pub(super) async fn finish(mut self, node: &Arc<Node>) -> Option<Recalled> {
         let view = node.consensus.view_now();
         let led = node.state.read().led_before(self.leadership);
         let before = node.renewals().last_to_serve(&led);
@@ -60,8 +87,9 @@ impl Recall {
         let is_majority =
             |asked: &BTreeSet<NodeId>| view.voters.has_majority(|voter| asked.contains(&voter));
         let mut answers = vec![own];
-        self.gather(&mut answers, is_majority, |_| true).await;
-        let informed = self.gather(&mut answers, is_majority, |one| one.is_informed(last));
+        let any = self.gather(node, &mut answers, is_majority, |_| true);
+        let _has_majority = timeout(ANSWER_WITHIN, any).await;
+        let informed = self.gather(node, &mut answers, is_majority, |one| one.is_informed(last));
         let _all_are_informed = timeout(STRAGGLERS_WITHIN, informed).await;
         for answer in answers.iter_mut().filter(|it| !it.is_informed(last)) {
             answer.has_more = false;
@@ -79,6 +107,7 @@ impl Recall {
     /// Collects answers until those that count are a majority, or there are no more.
     async fn gather(
         &mut self,
+        node: &Arc<Node>,
         answers: &mut Vec<RecallAnswer>,
         is_majority: impl Fn(&BTreeSet<NodeId>) -> bool,
         counts: impl Fn(&RecallAnswer) -> bool,
@@ -88,10 +117,11 @@ impl Recall {
             counting.map(|one| one.node).collect()
         };
         while !is_majority(&counting(answers))
-            && let Some(Ok(answer)) = self.asking.next().await
+            && let Some(Ok((question, answer))) = self.asking.next().await
         {
             match answer {
                 Ok(answer) => answers.push(answer),
+                Err(_) if question.tries < TRIES_MAX => self.ask(node, question),
                 Err(status) => tracing::debug!(error = status.message(), "nothing recalled"),
             }
         }
@@ -99,9 +129,9 @@ impl Recall {
 }
 
 async fn recall_from(
-    node: Arc<Node>,
+    node: &Node,
     peer: NodeId,
-    address: String,
+    address: &str,
     term: u64,
 ) -> Result<RecallAnswer, Status> {
     let request = RecallRequest {
@@ -110,7 +140,7 @@ async fn recall_from(
         takes_pages: true,
     };
     let asked = clock::boot();
-    let answer = client(&node, peer, &address)?.recall(request).await?;
+    let answer = client(node, peer, address)?.recall(request).await?;
     let answer = answer.into_inner();
     let now = clock::boot();
     // Counted from the request, so that network delay makes it earlier.
