@@ -1,75 +1,71 @@
 //! Finds out whether a release has worked although its answer was lost.
 //!
-//! If a waiter gets the scope meanwhile, the retry is refused like the release of a revoked grant. Only
-//! the history tells the two apart.
+//! If a waiter gets the scope meanwhile, the retry is refused like the release of a revoked grant. The
+//! release has worked if the session held the grant before, and the history shows it as released: no
+//! other session could have done that.
 
 use std::time::Duration;
 
 use epoch_client::Client;
 use epoch_core::Reason;
-use epoch_proto::health::CLOCKS_APART_MS_MAX;
 use epoch_proto::v1::{self, ReleaseRequest, ReleaseResponse};
-use tokio::time::Instant;
+use tokio::time::timeout;
 
 use crate::exit::CliResult;
 use crate::history::search;
 use crate::output::note;
 
+/// Others may be waiting for the scope, so the look before its release is short.
+const LOOK_WITHIN: Duration = Duration::from_secs(2);
+
 pub(super) async fn release(
     client: &Client,
     request: ReleaseRequest,
 ) -> CliResult<ReleaseResponse> {
-    let begun = Instant::now();
+    let was_held = is_held(client, request.clone()).await;
     let error = match client.release(request.clone()).await {
         Ok(answer) => return Ok(answer),
         Err(error) => error,
     };
-    let has_ended = matches!(
-        error.reason(),
-        Some(Reason::EpochSuperseded | Reason::SessionExpired)
-    );
-    if has_ended && error.outcome_unknown() {
-        match has_released(client, request, begun).await {
-            Some(true) => return Ok(ReleaseResponse { released: true }),
-            Some(false) => {}
-            None => note("an unanswered attempt may have released it: see `epochctl history`"),
+    if has_ended(error.reason()) && error.outcome_unknown() {
+        match (was_held, ended_by_release(client, request).await) {
+            (Some(true), Some(true)) => return Ok(ReleaseResponse { released: true }),
+            (Some(false), _) | (_, Some(false)) => {}
+            _ => note("an unanswered attempt may have released it: see `epochctl history`"),
         }
     }
     Err(error.into())
 }
 
-/// Whether the command that began at `begun` has released the grant. `None` if that cannot be told.
-async fn has_released(client: &Client, request: ReleaseRequest, begun: Instant) -> Option<bool> {
+fn has_ended(reason: Option<Reason>) -> bool {
+    matches!(
+        reason,
+        Some(Reason::EpochSuperseded | Reason::SessionExpired)
+    )
+}
+
+/// Whether the session holds the grant. `None` if the look fails.
+async fn is_held(client: &Client, request: ReleaseRequest) -> Option<bool> {
+    // Reading the scope needs another verb, and reading the session would claim its other grants.
+    let certifying = client.certify(v1::CertifyRequest {
+        scope: request.scope,
+        epoch: request.epoch,
+        session_id: request.session_id,
+        ..v1::CertifyRequest::default()
+    });
+    match timeout(LOOK_WITHIN, certifying).await.ok()? {
+        Ok(_certificate) => Some(true),
+        Err(error) => has_ended(error.reason()).then_some(false),
+    }
+}
+
+/// `None` if the history cannot be read, or does not show the grant's end.
+async fn ended_by_release(client: &Client, request: ReleaseRequest) -> Option<bool> {
     let of_grant = v1::ListHistoryRequest {
-        scope: request.scope.clone(),
+        scope: request.scope,
         epoch: Some(request.epoch),
         ..v1::ListHistoryRequest::default()
     };
     let history = search::grants(client, of_grant, 1).await.ok()?.list;
-    let grant = history.grants.first()?;
-    if grant.cause.as_deref() != Some("released") {
-        return Some(false);
-    }
-    // The two times may be from different nodes.
-    let ago_ms = history.now_ms.saturating_sub(grant.end_ms?);
-    if Duration::from_millis(ago_ms.saturating_sub(CLOCKS_APART_MS_MAX)) > begun.elapsed() {
-        return None;
-    }
-
-    // The caller may have named another holder's epoch, or a stale one of a scope that it holds again.
-    let session = client.get_session(v1::GetSessionRequest {
-        session_id: request.session_id,
-        limit: 1,
-        page: None,
-    });
-    let session = session.await.ok()?;
-    if grant.holder != Some(session.holder) {
-        return Some(false);
-    }
-    let scope = client.get(v1::GetRequest {
-        scope: request.scope,
-        queue_limit: 0,
-    });
-    let holds_it = scope.await.ok()?.session == Some(session.session);
-    (!holds_it).then_some(true)
+    Some(history.grants.first()?.cause.as_deref()? == "released")
 }

@@ -12,9 +12,10 @@ enum Case {
     Released,
     RevokedBefore,
     HistoryDenied,
+    LookDenied,
     /// The same session takes the scope again.
     HeldAgain,
-    /// The holder releases it, and the command names another session.
+    /// The holder releases it, and the command names another session with the same holder name.
     OfStranger,
 }
 
@@ -27,7 +28,7 @@ async fn release(cluster: &Cluster, case: Case) -> Result<ProcessOutput> {
         _ => client.open("next", "1h").await?,
     };
     let caller = match case {
-        Case::OfStranger => client.open("stranger", "1h").await?,
+        Case::OfStranger => client.open("first", "1h").await?,
         _ => session.clone(),
     };
     let grant = client.acquire(scope, &session, 1).await?;
@@ -52,7 +53,9 @@ async fn release(cluster: &Cluster, case: Case) -> Result<ProcessOutput> {
                 }
                 client.acquire(scope, &next, 2).await?.ok()?;
                 call.fail(Code::Unavailable)?;
-            } else if call.is("List") && case == Case::HistoryDenied {
+            } else if call.is("List") && case == Case::HistoryDenied
+                || call.is("Certify") && case == Case::LookDenied
+            {
                 call.fail(Code::PermissionDenied)?;
             } else {
                 tokio::spawn(call.pass_on());
@@ -75,7 +78,8 @@ async fn a_release_that_worked_is_told_from_a_revocation() -> Result<()> {
         (Case::Released, 0, "released"),
         (Case::RevokedBefore, 4, ""),
         (Case::HistoryDenied, 4, ""),
-        (Case::HeldAgain, 4, ""),
+        (Case::LookDenied, 4, ""),
+        (Case::HeldAgain, 0, "released"),
         (Case::OfStranger, 4, ""),
     ] {
         let output = release(&cluster, case).await?;
@@ -84,10 +88,14 @@ async fn a_release_that_worked_is_told_from_a_revocation() -> Result<()> {
             (Some(code), printed),
             "{output:?}"
         );
+        // Certify refuses a stranger as it refuses a holder that has lost its permission.
         let is_in_doubt = output.stderr.contains("may have released it");
         assert_eq!(
             is_in_doubt,
-            matches!(case, Case::HistoryDenied | Case::HeldAgain),
+            matches!(
+                case,
+                Case::HistoryDenied | Case::LookDenied | Case::OfStranger
+            ),
             "{output:?}"
         );
     }
