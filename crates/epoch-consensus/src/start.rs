@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use epoch_core::{ClusterId, Incarnation, NodeId};
 use epoch_machine::{State, Unreadable};
-use epoch_store::LogOptions;
 use epoch_store::recovery::{self, RecoverError, Recovered, Recovery, StorePaths};
+use epoch_store::{LogOptions, MarkSyncer};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use openraft::SnapshotPolicy;
@@ -145,6 +145,7 @@ impl Consensus {
         replay::check_formats(&reader, meta.map(|meta| meta.index))?;
         let applied = meta.map(snapshots::applied_of).transpose()?;
         let unusable = |error: types::StorageError| StartError::Core(error.to_string());
+        let mark = found.log.mark_syncer();
         let mut log = LogStore::new(found.log, me, Arc::clone(host)).map_err(unusable)?;
         owner.finish(log.was_new(), applied.is_some())?;
         let applied = applied.unwrap_or_default();
@@ -213,11 +214,16 @@ impl Consensus {
             storage: config.storage,
             background,
         };
-        let tasks = vec![
-            ("pings", consensus.clone().watch_peers(peers_file).boxed()),
-            ("retention", retention.run().boxed()),
-        ];
+        let tasks = consensus.tasks(peers_file, mark, retention);
         Ok((consensus, tasks))
+    }
+
+    fn tasks(&self, peers_file: PeersFile, mark: MarkSyncer, retention: Retention) -> Tasks {
+        vec![
+            ("pings", self.clone().watch_peers(peers_file).boxed()),
+            ("disk probes", self.clone().probe_idle_disk(mark).boxed()),
+            ("retention", retention.run().boxed()),
+        ]
     }
 
     async fn watch_peers(self, peers_file: PeersFile) {

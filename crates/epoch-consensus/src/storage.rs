@@ -3,6 +3,7 @@
 pub(crate) mod background;
 pub(crate) mod backup;
 pub(crate) mod folder_owner;
+pub(crate) mod idle_probe;
 pub(crate) mod json_file;
 pub(crate) mod log;
 pub(crate) mod log_status;

@@ -44,8 +44,10 @@ pub(crate) const ROUND_TRIP_MAX: Duration = ms(ROUND_TRIP_MS_MAX);
 pub(crate) const COMMITS_ALLOWED: u32 = 6;
 /// A commit counts as at most this long there, so that a disk that hangs does not stop all timers.
 pub(crate) const COMMIT_TIME_MAX: Duration = ms(4_000);
-/// Flushes are forgotten once the log has been idle this long: the disk may have recovered.
+/// Once the log has been idle this long, only probes count: the disk may have recovered.
 pub(crate) const FLUSH_COUNTS_FOR: Duration = ms(5_000);
+/// A fast disk is probed after this time without a flush.
+pub(crate) const PROBE_DISK_AFTER: Duration = ms(4_000);
 /// A flush that has run for this long is shown to operators at once.
 pub(crate) const FLUSH_SHOWN_AFTER: Duration = ms(1_000);
 /// Nobody counts on a voter whose flush has run for this long.

@@ -25,6 +25,7 @@ mod history;
 mod holder_key;
 mod host;
 mod identity;
+mod idle_disk;
 mod inspect;
 mod interop;
 mod layers;

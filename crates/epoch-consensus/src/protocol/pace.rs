@@ -8,7 +8,7 @@ use epoch_proto::health::FLUSH_MS_MAX;
 use super::{PeerStatus, Protocol};
 use crate::timing::{
     COMMIT_TIME_MAX, COMMITS_ALLOWED, FLUSH_ASSUMED, FLUSH_COUNTS_FOR, FLUSH_HANGS_AFTER,
-    FLUSH_SHOWN_AFTER, LOG_IDLE_AFTER, SLOW_DISK,
+    FLUSH_SHOWN_AFTER, LOG_IDLE_AFTER, PROBE_DISK_AFTER, SLOW_DISK,
 };
 use crate::types::LogId;
 
@@ -26,6 +26,15 @@ impl Samples {
     fn median(self) -> Duration {
         median(self.0.into_iter().flatten())
     }
+
+    fn newest(self) -> Option<Duration> {
+        self.0[0]
+    }
+
+    /// The median, or the newest if that is higher.
+    fn cautious(self) -> Duration {
+        self.median().max(self.newest().unwrap_or_default())
+    }
 }
 
 /// The higher of two in the middle, and zero without any.
@@ -35,13 +44,20 @@ fn median(times: impl Iterator<Item = Duration>) -> Duration {
     times.get(times.len() / 2).copied().unwrap_or_default()
 }
 
-/// The writes of this node's log, which run one after another.
+/// The writes of this node's log, which run one after another, and the probes of its disk between them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Flushes {
     unfinished: usize,
     /// When the running write began, or else when the last one ended.
     since: Duration,
+    /// The log's flushes, for time-outs.
     samples: Samples,
+    /// Flushes and probes, for operators. They are never forgotten, only replaced.
+    shown: Samples,
+    /// When the newest of those ended.
+    measured: Duration,
+    /// When the running probe began, unless a flush has ended since.
+    probe_begun: Option<Duration>,
 }
 
 impl Flushes {
@@ -56,7 +72,31 @@ impl Flushes {
     pub(crate) fn on_flushed(&mut self, now: Duration) -> Duration {
         let took = now.saturating_sub(self.since);
         self.samples = self.samples.with(took);
+        self.show(took, now);
         took
+    }
+
+    /// Whether the caller must probe the disk now. A slow one is probed without a pause, so that its
+    /// recovery shows soon.
+    pub(crate) fn begin_probe_if_due(&mut self, now: Duration) -> bool {
+        let is_slow = self.shown.cautious() > Duration::from_millis(FLUSH_MS_MAX);
+        let is_due = self.is_idle(now) && (is_slow || now >= self.measured + PROBE_DISK_AFTER);
+        if is_due {
+            self.probe_begun = Some(now);
+        }
+        is_due
+    }
+
+    pub(crate) fn on_probed(&mut self, now: Duration) {
+        if let Some(begun) = self.probe_begun {
+            self.show(now.saturating_sub(begun), now);
+        }
+    }
+
+    fn show(&mut self, took: Duration, now: Duration) {
+        self.shown = self.shown.with(took);
+        self.measured = now;
+        self.probe_begun = None;
     }
 
     pub(crate) fn on_done(&mut self, now: Duration) {
@@ -73,29 +113,29 @@ impl Flushes {
 
     /// How long a flush takes at `now`. This rises at once, even before a slow flush has ended.
     pub(crate) fn time(&self, now: Duration) -> Duration {
-        let (recent, running) = (self.recent(now), self.running(now));
-        let ended = recent.median().max(recent.0[0].unwrap_or_default());
-        self.once_ended(ended).max(running.unwrap_or_default())
+        self.time_with_probes_from(FLUSH_SHOWN_AFTER, now)
     }
 
-    /// For operators. A single long flush counts until the log is idle, or a faster one has ended. Of an
-    /// idle log, only good news stays.
+    /// Probes count only if they take `least` or longer.
+    fn time_with_probes_from(&self, least: Duration, now: Duration) -> Duration {
+        let ended = self.once_ended(self.recent(now).cautious());
+        let probed = self.usual_time(now).filter(|time| *time >= least);
+        ended.max(self.running(now).max(probed).unwrap_or_default())
+    }
+
+    /// For operators. A single long flush or probe counts until a faster one has ended.
     pub(crate) fn usual_time(&self, now: Duration) -> Option<Duration> {
-        let last = self.samples.0[0].filter(|_| !self.is_idle(now));
-        let latest = self
-            .running(now)
-            .max(last.map(|took| self.once_ended(took)));
+        let last = self.shown.newest().map(|took| self.once_ended(took));
+        let probing = self.probe_begun.map(|begun| now.saturating_sub(begun));
+        let latest = last.max(self.running(now)).max(probing);
         let long = latest.filter(|time| *time >= FLUSH_SHOWN_AFTER);
-        let is_shown = |usual: &Duration| {
-            self.recent(now).0[0].is_some() || *usual <= Duration::from_millis(FLUSH_MS_MAX)
-        };
-        let usual = self.samples.0[0].map(|_| self.once_ended(self.samples.median()));
-        usual.filter(is_shown).max(long)
+        let usual = last.map(|_| self.once_ended(self.shown.median()));
+        usual.max(long)
     }
 
     /// A disk no longer hangs once its flush has ended, unless the one before took as long.
     fn once_ended(&self, took: Duration) -> Duration {
-        let [last, before, ..] = self.samples.0;
+        let [last, before, ..] = self.shown.0;
         match last.min(before) >= Some(FLUSH_HANGS_AFTER) {
             true => took,
             false => took.min(FLUSH_HANGS_AFTER.saturating_sub(Duration::from_millis(1))),
@@ -193,7 +233,13 @@ impl Protocol {
     /// and their disks are much faster.
     pub(crate) fn has_slow_disk(&self) -> bool {
         let (factor, margin) = SLOW_DISK;
-        let faster_than = self.own_flush().saturating_sub(margin + self.round_trip()) / factor;
+        // Nodes probe at different times. If all disks stall, the others must have noticed by now:
+        // none of them could be elected, and sessions need a leader.
+        let own = self
+            .disk
+            .flushes
+            .time_with_probes_from(FLUSH_HANGS_AFTER, self.now.boot);
+        let faster_than = own.saturating_sub(margin + self.round_trip()) / factor;
         let mut rivals = self
             .able_voters()
             .filter(|(_, it)| it.knows_time && !it.quiet);

@@ -287,6 +287,11 @@ fn the_turns_stay_apart_when_slow_flushes_are_forgotten() {
         node.on_campaign();
         node.wait(flush);
         node.flushes_in(flush);
+        // The disk has recovered.
+        let idle = node.now.boot + crate::timing::LOG_IDLE_AFTER;
+        while node.disk.flushes.begin_probe_if_due(idle) {
+            node.disk.flushes.on_probed(idle);
+        }
         node.campaigns_after(|_| ())
     };
     assert_eq!(turn_of(1), FLUSH_COUNTS_FOR);
@@ -372,7 +377,7 @@ fn a_peer_that_is_silent_or_whose_disk_hangs_is_not_working() {
 }
 
 #[test]
-fn a_flush_counts_while_it_runs_and_is_forgotten_when_the_log_is_idle() {
+fn a_flush_counts_while_it_runs_and_is_shown_until_a_probe_is_faster() {
     let mut node = voter(1);
     let times = |node: &Protocol| {
         (
@@ -387,12 +392,38 @@ fn a_flush_counts_while_it_runs_and_is_forgotten_when_the_log_is_idle() {
     node.disk.flushes.on_flushed(node.now.boot);
     node.disk.flushes.on_done(node.now.boot);
     assert_eq!(times(&node), (SECOND, Some(SECOND)));
-    node.wait(crate::timing::LOG_IDLE_AFTER);
-    assert_eq!(times(&node), (SECOND, Some(ms(2))));
-    node.flushes_in(SECOND);
-    assert_eq!(times(&node), (SECOND, Some(SECOND)));
     node.wait(FLUSH_COUNTS_FOR);
-    assert_eq!(times(&node), (Duration::ZERO, None));
+    assert_eq!(times(&node), (SECOND, Some(SECOND)));
+    assert!(node.disk.flushes.begin_probe_if_due(node.now.boot));
+    node.wait(ms(2));
+    node.disk.flushes.on_probed(node.now.boot);
+    assert_eq!(times(&node), (Duration::ZERO, Some(ms(2))));
+    assert!(!node.disk.flushes.begin_probe_if_due(node.now.boot));
+}
+
+#[test]
+fn a_probe_costs_the_lead_only_if_it_hangs_and_the_others_do_not() {
+    let mut node = voter(1);
+    node.wait(crate::timing::PROBE_DISK_AFTER);
+    assert!(node.disk.flushes.begin_probe_if_due(node.now.boot));
+    node.wait(SECOND);
+    assert_eq!(node.disk.flushes.usual_time(node.now.boot), Some(SECOND));
+    assert_eq!(node.own_flush(), SECOND);
+    let is_slow_beside = |node: &mut Protocol, flush: Duration| {
+        let flush_us = Some(clock::us(flush));
+        node.hears(2, |it| {
+            (it.flush_us, it.flush_without_you_us) = (flush_us, flush_us)
+        });
+        node.has_slow_disk()
+    };
+    assert!(!is_slow_beside(&mut node, ms(2)));
+    node.wait(FLUSH_HANGS_AFTER);
+    assert!(is_slow_beside(&mut node, ms(2)));
+    assert!(!is_slow_beside(&mut node, SECOND * 5));
+    node.flushes_in(ms(2));
+    assert_eq!(node.own_flush(), ms(2));
+    node.disk.flushes.on_probed(node.now.boot);
+    assert_eq!(node.disk.flushes.usual_time(node.now.boot), Some(ms(2)));
 }
 
 #[test]

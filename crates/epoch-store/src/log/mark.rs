@@ -41,6 +41,16 @@ impl MarkSyncer {
     pub fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
     }
+
+    /// Syncs after a write that changes nothing, so that this takes as long as a small flush.
+    ///
+    /// # Errors
+    /// What the disk reports.
+    pub fn rewrite_and_sync(&self) -> io::Result<()> {
+        // The padding of the second slot: in a new file, only the first is valid.
+        self.0.write_at(&[0], FILE_BYTES as u64 - 1)?;
+        self.sync()
+    }
 }
 
 impl SyncedMark {
@@ -116,7 +126,8 @@ mod tests {
         assert_eq!(read().unwrap(), None);
         SyncedMark::create(&fs, folder).unwrap();
         for frame in 1..=5 {
-            SyncedMark::open(&fs, folder, frame).unwrap();
+            let mark = SyncedMark::open(&fs, folder, frame).unwrap();
+            mark.syncer().rewrite_and_sync().unwrap();
             assert_eq!(read().unwrap(), Some(frame));
         }
         fs.overwrite(&path, SLOT_BYTES as u64 + 9, &[1]).unwrap();
