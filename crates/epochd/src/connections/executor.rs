@@ -13,6 +13,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::coop;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_util::sync::CancellationToken;
 
 /// So many calls of a connection have a task of their own.
 const TASKS_MAX: usize = 1_024;
@@ -24,13 +25,19 @@ pub(super) struct CallExecutor {
     tasks: Arc<Semaphore>,
     /// To the shared task. It ends after the connection and its last call.
     others: Arc<OnceLock<mpsc::UnboundedSender<Call>>>,
+    /// How many more calls the shared task takes before the connection is crowded.
+    room: Arc<Semaphore>,
+    crowded: CancellationToken,
 }
 
-impl Default for CallExecutor {
-    fn default() -> Self {
+impl CallExecutor {
+    /// Cancels `crowded` if more than `calls_max` calls run at once. Those still run.
+    pub(super) fn new(calls_max: usize, crowded: CancellationToken) -> Self {
         Self {
             tasks: Arc::new(Semaphore::new(TASKS_MAX)),
             others: Arc::default(),
+            room: Arc::new(Semaphore::new(calls_max.saturating_sub(TASKS_MAX))),
+            crowded,
         }
     }
 }
@@ -41,9 +48,13 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for CallEx
             tokio::spawn(call.map(move |_| drop(permit)));
             return;
         }
+        let place = Arc::clone(&self.room).try_acquire_owned();
+        if place.is_err() {
+            self.crowded.cancel();
+        }
         let others = self.others.get_or_init(spawn_shared_task);
         // That fails only while the runtime shuts down.
-        drop(others.send(call.map(drop).boxed()));
+        drop(others.send(call.map(move |_| drop(place)).boxed()));
     }
 }
 
@@ -69,14 +80,14 @@ fn within_budget(mut call: Call) -> impl Future<Output = ()> {
 #[cfg(test)]
 mod tests {
     use hyper::rt::Executor as _;
-    use tokio_util::sync::CancellationToken;
 
     use super::*;
 
     #[tokio::test]
     async fn other_tasks_run_while_the_calls_of_a_broken_connection_end() {
         const CALLS: usize = 20 * TASKS_MAX;
-        let (executor, broken) = (CallExecutor::default(), CancellationToken::new());
+        let executor = CallExecutor::new(CALLS, CancellationToken::new());
+        let broken = CancellationToken::new();
         let [begun, ended] = [(); 2].map(|()| Arc::new(Semaphore::new(0)));
         for _ in 0..CALLS {
             let (begun, broken, ended) = (Arc::clone(&begun), broken.clone(), Arc::clone(&ended));

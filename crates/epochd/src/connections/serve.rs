@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use axum::http::{Request, Response};
 use epoch_consensus::PEER_WINDOW_BYTES;
-use epoch_machine::WAITS_MAX;
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -21,13 +20,14 @@ use tonic::body::Body;
 
 use super::Coalescing;
 use super::executor::CallExecutor;
-use crate::node::WATCHES_MAX;
 
-/// The most concurrent calls on one connection. HTTP/2 silently delays calls beyond this, so it
-/// exceeds all long-lived calls together: a cluster's waits, a node's watches and as many loss
-/// streams. Those have their own limits, with refusals that name them.
-const STREAMS_MAX: u32 = 1 << 20;
-const _: () = assert!(WAITS_MAX + 2 * WATCHES_MAX < STREAMS_MAX as usize);
+/// The HTTP/2 library keeps a connection's calls in one array, and copies it under a lock when it doubles.
+/// With half a million calls, that can pause the node for longer than a leader's lease.
+const CROWDED_ABOVE: usize = 100_000;
+/// The most concurrent calls on one connection. HTTP/2 silently delays calls beyond this, but only a
+/// caller that ignores the GOAWAY of a crowded connection gets that far.
+const STREAMS_MAX: u32 = 1 << 18;
+const _: () = assert!(2 * CROWDED_ABOVE < STREAMS_MAX as usize);
 /// How much a caller may send on one connection before this node reads it. The HTTP/2 library
 /// closes a connection whose unread small messages take half of this, at 256 bytes each. That is
 /// 8,192 messages here, more than arrive between two reads.
@@ -44,6 +44,8 @@ pub(crate) struct Http2Limits {
     /// and on calls that broke the rules of HTTP/2 (in total). One more closes the connection, with
     /// all its calls.
     reset_streams_max: usize,
+    /// With more open calls, the caller is asked to use a new connection for further ones (GOAWAY).
+    crowded_above: usize,
 }
 
 impl Http2Limits {
@@ -52,15 +54,17 @@ impl Http2Limits {
     pub(crate) const CLIENT: Self = Self {
         stream_window_bytes: None,
         reset_streams_max: 1_024,
+        crowded_above: CROWDED_ABOVE,
     };
     /// A peer forwards the calls of many clients, and their cancellations.
     pub(crate) const PEER: Self = Self {
         stream_window_bytes: Some(PEER_WINDOW_BYTES),
         reset_streams_max: usize::MAX,
+        crowded_above: CROWDED_ABOVE,
     };
 
-    fn server(self) -> Builder<CallExecutor> {
-        let mut server = Builder::new(CallExecutor::default());
+    fn server(self, crowded: CancellationToken) -> Builder<CallExecutor> {
+        let mut server = Builder::new(CallExecutor::new(self.crowded_above, crowded));
         // With a timer, a request's headers must arrive within 30 s.
         server.http1().timer(TokioTimer::new());
         server
@@ -91,17 +95,18 @@ pub(crate) async fn serve<I, F>(
 {
     let mut connections = pin!(connections.take_until(stop.cancelled()));
     while let Some((connection, caller)) = connections.next().await {
-        let (respond, stop) = (respond.clone(), stop.clone());
+        let (respond, closing) = (respond.clone(), stop.child_token());
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
             respond(caller.clone(), request.map(Body::new)).map(Ok::<_, Infallible>)
         });
         tasks.spawn(async move {
-            let (server, stream) = (limits.server(), TokioIo::new(Coalescing::new(connection)));
+            let server = limits.server(closing.clone());
+            let stream = TokioIo::new(Coalescing::new(connection));
             let mut serving = pin!(server.serve_connection(stream, service));
             let ended = tokio::select! {
                 biased;
                 ended = &mut serving => ended,
-                () = stop.cancelled() => {
+                () = closing.cancelled() => {
                     serving.as_mut().graceful_shutdown();
                     serving.await
                 }
@@ -110,5 +115,60 @@ pub(crate) async fn serve<I, F>(
                 tracing::debug!(%error, "a connection has failed");
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use tokio::net::TcpListener;
+    use tokio::sync::mpsc;
+    use tonic::codegen::Service as _;
+    use tonic::transport::Channel;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_crowded_connection_keeps_its_calls_and_further_ones_take_another() {
+        const CROWD: usize = 1_100;
+        let limits = Http2Limits {
+            crowded_above: CROWD,
+            ..Http2Limits::PEER
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = format!("http://{}", listener.local_addr().unwrap());
+        let connections = futures::stream::unfold(listener, |listener| async move {
+            Some((listener.accept().await.unwrap(), listener))
+        });
+        let (arrived, mut arrivals) = mpsc::unbounded_channel();
+        let may_answer = CancellationToken::new();
+        let awaited = may_answer.clone();
+        let respond = move |caller, _request| {
+            arrived.send(caller).unwrap();
+            let waiting = awaited.clone().cancelled_owned();
+            waiting.map(|()| Response::new(Body::empty()))
+        };
+        let (tasks, stop) = Default::default();
+        tokio::spawn(serve(connections, limits, respond, tasks, stop));
+
+        let mut channel = Channel::from_shared(address).unwrap().connect_lazy();
+        let (mut callers, mut calls) = (Vec::new(), Vec::new());
+        for _ in 0..CROWD + 100 {
+            poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
+            let mut call = Box::pin(channel.call(Request::new(Body::empty())));
+            tokio::select! {
+                caller = arrivals.recv() => {
+                    callers.push(caller.unwrap());
+                    calls.push(call);
+                }
+                // A call that crosses the GOAWAY may fail.
+                answer = &mut call => assert!(answer.is_err()),
+            }
+        }
+        assert_eq!(callers[0], callers[CROWD]);
+        assert_ne!(callers.first(), callers.last());
+        may_answer.cancel();
+        futures::future::try_join_all(calls).await.unwrap();
     }
 }

@@ -14,6 +14,7 @@ use super::{BYSTANDERS, Rig, for_each, is_over_limit};
 
 const WAITS: u64 = 1_000_000;
 const WAITS_FOR_A_SCOPE: u64 = 10_000;
+const CALLS_OF_A_CONNECTION: usize = 100_000;
 
 /// What a node allows on its client listener. It has this process's limit on open files.
 fn client_sockets() -> Result<u64> {
@@ -22,7 +23,7 @@ fn client_sockets() -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waits_whose_connection_breaks() -> Result<()> {
+async fn waits_whose_connections_break() -> Result<()> {
     let (mut rig, all) = (Rig::start().await?, setting("EPOCH_WAITS", WAITS)?);
     let client = &rig.client.clone();
     let open = (0..=WAITS_FOR_A_SCOPE).map(|_| scale::open(client, "waiter"));
@@ -37,9 +38,14 @@ async fn waits_whose_connection_breaks() -> Result<()> {
         wait: Duration::from_hours(1).try_into().ok(),
         ..AcquireRequest::default()
     };
-    let streams = RawStreams::to(&rig.cluster.addresses(rig.leader())?[0]).await?;
-    let mut waiting = Vec::new();
+    let [listener, ..] = &rig.cluster.addresses(rig.leader())?;
+    let (mut connections, mut waiting) = (Vec::new(), Vec::new());
     for scope in 1..=all / WAITS_FOR_A_SCOPE {
+        let current = waiting.len() / CALLS_OF_A_CONNECTION;
+        if current == connections.len() {
+            connections.push(RawStreams::to(listener).await?);
+        }
+        let streams = &connections[current];
         scale::acquire(client, &format!("queue/{scope}"), &holder, scope).await?;
         for some in sessions[1..].chunks(2_500) {
             for session in some {
@@ -59,7 +65,7 @@ async fn waits_whose_connection_breaks() -> Result<()> {
             .map_err(Into::into),
     )?;
     rig.passed(&format!("{all} acquires wait")).await?;
-    drop(streams);
+    drop(connections);
     rig.until("epochd_waits", 0).await?;
     rig.passed("they have ended").await?;
     rig.change_leader_and_restart().await
