@@ -46,7 +46,7 @@ pub(crate) const COMMITS_ALLOWED: u32 = 6;
 pub(crate) const COMMIT_TIME_MAX: Duration = ms(4_000);
 /// Once the log has been idle this long, only probes count: the disk may have recovered.
 pub(crate) const FLUSH_COUNTS_FOR: Duration = ms(5_000);
-/// A fast disk is probed after this time without a flush.
+/// A fast disk is probed at the first tick after this time without a flush, so every 5 s.
 pub(crate) const PROBE_DISK_AFTER: Duration = ms(4_000);
 /// A flush that has run for this long is shown to operators at once.
 pub(crate) const FLUSH_SHOWN_AFTER: Duration = ms(1_000);

@@ -76,7 +76,7 @@ impl Flushes {
         took
     }
 
-    /// Whether the caller must probe the disk now. A slow one is probed without a pause, so that its
+    /// Whether the caller must probe the disk now. A slow one is probed at every tick, so that its
     /// recovery shows soon.
     pub(crate) fn begin_probe_if_due(&mut self, now: Duration) -> bool {
         let is_slow = self.shown.cautious() > Duration::from_millis(FLUSH_MS_MAX);

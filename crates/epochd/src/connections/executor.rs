@@ -1,7 +1,7 @@
 //! Where the calls of one HTTP/2 connection run.
 //!
-//! When a connection breaks, all its calls wake at once. With a task each, a million waiting acquires would
-//! stand before the heartbeats in the runtime's queue for seconds. So beyond [`TASKS_MAX`], the calls share
+//! When a connection breaks, all its calls wake at once. With a task each, 100,000 waiting acquires would
+//! stand before the heartbeats in the runtime's queue. So beyond [`TASKS_MAX`], the calls share
 //! one task, which polls a few of them in each turn.
 
 use std::future::poll_fn;
