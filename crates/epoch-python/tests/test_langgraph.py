@@ -269,3 +269,23 @@ def test_a_read_inside_the_callers_transaction_raises_the_fence_with_it(
         with client.grant(saver.scope_of(thread)) as g, db.transaction():
             assert saver.get_tuple(config_of(thread)) is None
         assert db.execute(fence, [g.scope]).fetchall() == [{"epoch": g.epoch}]
+
+
+@pytest.mark.parametrize("sql", ["SELECT 1 / 0", "SELECT pg_terminate_backend(pg_backend_pid())"])
+def test_a_write_raises_if_another_user_of_the_connection_has_aborted_it(
+    client: epochd.Client, url: str, thread: str, sql: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put = PostgresSaver.put
+
+    def put_and_catch(saver: Any, *args: Any) -> RunnableConfig:
+        saved = put(saver, *args)
+        with pytest.raises(psycopg.Error):
+            saver.conn.execute(sql)
+        return saved
+
+    monkeypatch.setattr(PostgresSaver, "put", put_and_catch)
+    with team("sync", url, 1) as (worker,):
+        worker.holds(client, thread)
+        with pytest.raises(psycopg.Error, match="nothing .* stored"):
+            worker.puts(config_of(thread), "lost")
+    assert rows(url, thread) == [[], [], []]

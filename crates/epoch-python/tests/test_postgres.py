@@ -23,7 +23,6 @@ from support import TESTS, former_grant, in_event_loop, revoke, until
 
 import epochd
 from epochd._drivers import is_disconnect
-from epochd._drivers.psycopg import Psycopg
 
 STEPS = sorted((TESTS.parents[1] / "epoch-guard/sql/postgres").iterdir())
 
@@ -280,28 +279,8 @@ async def test_a_call_that_may_wait_for_a_predecessor_has_no_certificate_among_i
                 assert calls_with_certificate()[-1]
 
 
-@pytest.mark.parametrize("autocommit", [False, True])
-def test_psycopg_sends_begin_and_the_admission_in_one_round_trip(
-    client: epochd.Client, pooler_url: str, scope: str, tmp_path: Path, autocommit: bool
-) -> None:
-    with (
-        psycopg.connect(pooler_url, autocommit=autocommit) as db,
-        client.grant(scope, barriers=[db]) as g,
-        (tmp_path / "trace").open("w") as trace,
-    ):
-        db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
-        with g.transaction(db):
-            assert db.execute("SHOW transaction_isolation").fetchone() == ("serializable",)
-        db.pgconn.trace(trace.fileno())
-        with g.transaction(db):
-            db.pgconn.untrace()
-        assert db.autocommit == autocommit
-    messages = (tmp_path / "trace").read_text()
-    assert (messages.count('"BEGIN ISOLATION'), messages.count("ReadyForQuery")) == (1, 1)
-
-
 @in_event_loop
-async def test_another_tasks_statement_stays_out_of_the_pipeline_of_begin(
+async def test_two_tasks_never_share_a_transaction_or_hide_its_abort(
     client: epochd.Client, pooler_url: str, scope: str
 ) -> None:
     connecting = psycopg.AsyncConnection.connect(pooler_url, autocommit=True)
@@ -311,23 +290,32 @@ async def test_another_tasks_statement_stays_out_of_the_pipeline_of_begin(
             async with g.transaction(db):
                 pass
 
-        writing = asyncio.create_task(write())
-        while not db.pgconn.pipeline_status and not writing.done():
-            await asyncio.sleep(0)
-        with pytest.raises(epochd.UsageError, match="another task"):
-            await g.advance(db)
-        assert await (await db.execute("SELECT 7")).fetchone() == (7,)
-        await writing
-        assert db.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
+        # While a statement is in flight, neither block can send its BEGIN.
+        async with db.lock:
+            first = asyncio.create_task(write())
+            with pytest.raises(epochd.UsageError, match="another task"):
+                await asyncio.create_task(write())
+        await first
+        with pytest.raises(Exception, match="has aborted"):
+            async with g.transaction(db):
+                failing = asyncio.create_task(db.execute("SELECT 1 / 0"))
+                await asyncio.sleep(0)
+        assert isinstance(failing.exception(), psycopg.errors.DivisionByZero)
 
 
-def test_an_error_that_ends_the_connection_in_a_pipeline_is_kept(database_url: str) -> None:
-    async def terminate(driver: Psycopg) -> None:
-        async with driver.transaction():
-            await driver.row("SELECT pg_terminate_backend(pg_backend_pid()) FROM pg_sleep(0.5)")
+def test_comments_that_a_tracer_adds_to_statements_change_nothing(
+    client: epochd.Client, database_url: str, scope: str
+) -> None:
+    def comment(*event: Any) -> tuple[str, Any]:
+        statement, values = event[2:4]
+        return f"{statement} /*traceparent='00-1-2-01'*/", values
 
-    with psycopg.connect(database_url) as db, pytest.raises(psycopg.errors.AdminShutdown):
-        asyncio.run(terminate(Psycopg(db)))
+    engine = engine_of(database_url)
+    sqlalchemy.event.listen(engine, "before_cursor_execute", comment, retval=True)
+    with client.grant(scope) as g, engine.connect() as db:
+        for revision in (1, 2):
+            with g.transaction(db) as admission:
+                assert admission.revision == revision
 
 
 def test_a_serializable_barrier_outlasts_the_commit_that_it_waits_for(

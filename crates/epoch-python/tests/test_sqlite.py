@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -61,6 +62,8 @@ def test_a_protected_table_is_open_only_inside_a_transaction_block(
         assert_closed(db)
         with g.transaction(writer, intent="a"):
             writer.execute(INSERT)
+            with pytest.raises(epochd.UsageError, match="already"), g.transaction(writer):
+                pytest.fail("the block has begun")
         assert_closed(db)
         with g.transaction(writer, intent="a"), pytest.raises(sqlite3.IntegrityError):
             writer.execute(INSERT)
@@ -196,3 +199,11 @@ def test_missing_tables_another_version_and_odd_names(
             g.advance(db)
         with pytest.raises(epochd.NotReady, match=r"epochd\.sqlite\.install"):
             g.admit(empty)
+
+
+def test_a_tracers_proxy_counts_as_its_connection(
+    client: epochd.Client, db: sqlite3.Connection, scope: str
+) -> None:
+    proxy: Any = SimpleNamespace(__wrapped__=db)
+    with client.grant(scope) as g, g.transaction(proxy):
+        assert db.in_transaction

@@ -10,7 +10,7 @@ from typing import Any
 from ._drivers import driver_for, kinds_of
 from ._errors import UsageError
 from ._gateway.http import Gateway
-from ._gateway.tools import is_fenced, raise_tool_barrier
+from ._gateway.tools import is_tool_client, raise_tool_barrier
 from ._grant import Grant
 from ._objects.store import ObjectStore
 
@@ -36,7 +36,9 @@ def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
         elif lend := _lender(target, _LENDERS):
             with lend() as connection:
                 grant.advance(connection)
-        elif is_fenced(target) or _lender(target, _ASYNC_LENDERS) or driver_for(target).is_async:
+        elif (
+            is_tool_client(target) or _lender(target, _ASYNC_LENDERS) or driver_for(target).is_async
+        ):
             raise UsageError(
                 f"the barrier's {type(target).__name__} is async; use `async with` for the grant"
             )
@@ -48,7 +50,7 @@ def raise_barriers(grant: Grant, targets: Sequence[object]) -> None:
 async def raise_barriers_async(grant: Grant, targets: Sequence[Any]) -> None:
     """As `raise_barriers`. A blocking connection may be bound to its thread, so it blocks here."""
     for target in targets:
-        if is_fenced(target):
+        if is_tool_client(target):
             await raise_tool_barrier(target, grant._lease)
         elif isinstance(target, ObjectStore):
             await grant.objects(target).aadvance()

@@ -20,7 +20,7 @@ from concurrent.futures import Future
 from . import _native
 from ._errors import Error, from_json
 from ._reply import Reply
-from ._threads import is_in_hub, os_thread_id, start_os_thread
+from ._threads import is_in_hub, os_thread_id, refuse_eventlet, start_os_thread
 
 log = logging.getLogger("epochd")
 
@@ -34,6 +34,7 @@ class Calls:
     """The native runtime of this process, and the calls that it has not answered yet."""
 
     def __init__(self) -> None:
+        refuse_eventlet()
         try:
             self.runtime = _native.Runtime()
         except OSError as error:

@@ -31,12 +31,10 @@ def current_grant(scope: str | None = None) -> Grant:
     )
 
 
-def current_lease(scope_prefix: str) -> Lease | None:
-    """The lease of the innermost block whose scope begins with `scope_prefix`."""
-    for lease, _ in _current.get():
-        if lease.arguments.scope.startswith(scope_prefix) and not lease.is_abandoned:
-            return lease
-    return None
+def current_leases(scope_prefix: str) -> list[Lease]:
+    """The leases of the blocks whose scope begins with `scope_prefix`, the innermost first."""
+    leases = (lease for lease, _ in _current.get() if not lease.is_abandoned)
+    return [lease for lease in leases if lease.arguments.scope.startswith(scope_prefix)]
 
 
 def set_current(lease: Lease, grant: Grant) -> None:

@@ -9,6 +9,12 @@ from typing import Any
 
 from . import _native
 
+#: PostgreSQL answers the COMMIT of such a transaction with a rollback, and with no error.
+ABORTED = (
+    "an error that was caught has aborted the transaction, and nothing of it is stored; let the "
+    "error leave the block, or run the statement that may fail in a savepoint"
+)
+
 
 class Error(Exception):
     """Anything that epochd reports. Its text says what happened and what to do next."""

@@ -136,6 +136,9 @@ class Grant:
         Read inside the block what the write depends on. If an earlier read made the driver begin a
         transaction, the block takes that over. It is the only way to change a protected table in
         SQLite.
+
+        If the block ends without an error, its transaction is committed. If an error that was
+        caught has aborted it, or it was rolled back inside the block, the end raises `UsageError`.
         """
         write = Write(self.scope if scope is None else scope, intent, payload, expected_revision)
         guard = self._guard(connection)

@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
 
-from ._drivers import Driver, diagnose
+from ._drivers import Driver, diagnose, is_disconnect
 from ._errors import Error, GrantLost, Refused, UsageError
 from ._lease import Lease, log
-from ._transactions import Place
+from ._transactions import Admitted, Place
 from ._write import Admission, Write
 
 #: What the commit of a refused transaction says.
 REFUSED = "the epochd guard refused this transaction, and all of it was rolled back"
+ROLLED_BACK = (
+    "the transaction has ended with a rollback inside its block, and what it wrote is not stored; "
+    "to undo a transaction, raise an error, and catch it outside the block"
+)
 #: Above READ COMMITTED, a barrier gets this if the predecessor that it waits for commits.
 _SERIALIZATION_FAILURE = "40001"
 _BARRIER_RETRIES = 5
@@ -22,7 +32,7 @@ _BARRIER_RETRIES = 5
 class Guard(ABC):
     """One grant's calls on one connection."""
 
-    #: Where the last admission ran, if the database has several backends.
+    #: Where the last admission ran, if other connections can reach that database.
     place: Place | None = None
 
     def __init__(self, driver: Driver, lease: Lease) -> None:
@@ -34,11 +44,10 @@ class Guard(ABC):
         await self._require_transaction()
         async with self._all_or_nothing(write):
             admission = await self._admit(write)
-            # A successor that got the scope before the commit could read what is about to change.
             if (is_open := await self.driver.watch()) is not None:
-                self.lease.keep_for(is_open, self.place)
-                await self.driver.notify_end(self.lease.on_transaction_end)
-                await self.driver.veto_commit(self.lease.loss_while_kept)
+                has_failed = await self.driver.watch_failure(is_open)
+                connection_id = await self.driver.connection_id()
+                await self._keep_for(Admitted(connection_id, self.place, is_open, has_failed))
             await self.driver.reload()
         return admission
 
@@ -49,8 +58,45 @@ class Guard(ABC):
             block = self.driver.transaction()
         else:
             block = await self._take_over("commit or roll it back first, or call admit() in it")
-        async with block:
-            yield await self.admit(write)
+        is_intact = None
+        with self._explaining_disconnect(), ExitStack() as after_block:
+            async with block:
+                yield await self._admit_block(write, after_block)
+                self._require_unmarked()
+                is_intact = await self._is_intact()
+        if is_intact is None:
+            # The driver's block has swallowed an exception, as psycopg does with its `Rollback`.
+            raise UsageError(ROLLED_BACK)
+        if not is_intact:
+            await self._require_committed()
+
+    @contextmanager
+    def _explaining_disconnect(self) -> Iterator[None]:
+        """A successor ends the connection of a stalled holder, which must not try again."""
+        try:
+            yield
+        except Exception as error:
+            if is_disconnect(error) and (loss := self.lease.real_loss()) is not None:
+                raise loss from error
+            raise
+
+    async def _admit_block(self, write: Write, after_block: ExitStack) -> Admission:
+        await self._require_transaction()
+        async with self._all_or_nothing(write):
+            admission = await self._admit(write)
+            is_open = await self.driver.watch() or (lambda: True)
+            connection_id = await self.driver.connection_id()
+            admitted = Admitted(connection_id, self.place, is_open, is_block=True)
+            after_block.callback(admitted.end)
+            await self._keep_for(admitted)
+            await self.driver.reload()
+        return admission
+
+    async def _keep_for(self, admitted: Admitted) -> None:
+        """A successor that got the scope before the commit could read what is about to change."""
+        self.lease.transactions.add(admitted)
+        await self.driver.notify_end(self.lease.on_transaction_end)
+        await self.driver.veto_commit(self.lease.loss_while_kept)
 
     async def finish(self, intent: str, outcome: bytes) -> None:
         await self._require_transaction()
@@ -110,6 +156,25 @@ class Guard(ABC):
 
     async def _before_transaction(self) -> None:  # noqa: B027 - most databases need nothing
         """Does what is better committed apart from the caller's work."""
+
+    def _require_unmarked(self) -> None:
+        if self.driver.is_marked_for_rollback():
+            raise UsageError(
+                "the transaction was aborted by an error that was caught, or marked for rollback, "
+                "and nothing of it is stored; let an error leave the block, or run the statement "
+                "that may fail in a savepoint"
+            )
+
+    async def _is_intact(self) -> bool:
+        """Whether the block's commit will store the admitted transaction. False if that has ended.
+
+        It raises if what is open now must not commit.
+        """
+        return True
+
+    async def _require_committed(self) -> None:
+        """After a block whose transaction was not intact, raises unless its caller committed it."""
+        raise UsageError(ROLLED_BACK)
 
     async def _require_transaction(self) -> None:
         if await self.driver.autocommits():

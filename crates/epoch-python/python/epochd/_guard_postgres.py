@@ -6,9 +6,19 @@ import json
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from ._drivers import Row, diagnose
-from ._errors import Error, GrantLost, NotReady, Refused, Unavailable, from_json
-from ._guard import REFUSED, Guard
+from ._drivers import Row, diagnose, is_aborted
+from ._drivers.errors import TRANSACTION_FAILED
+from ._errors import (
+    ABORTED,
+    Error,
+    GrantLost,
+    NotReady,
+    Refused,
+    Unavailable,
+    UsageError,
+    from_json,
+)
+from ._guard import REFUSED, ROLLED_BACK, Guard
 from ._transactions import Place
 from ._write import Admission, Write
 
@@ -38,8 +48,11 @@ _SET_CERTIFICATE = f"""SELECT
     pg_catalog.to_regprocedure(CAST(:challenge AS text)) IS NOT NULL,
     pg_catalog.to_regprocedure(CAST(:verified AS text)) IS NOT NULL, {_PLACE}"""
 _CERTIFICATE_AS_SET = "pg_catalog.current_setting('epochd.certificate')"
-#: libpq's PQTRANS_INERROR.
-_TRANSACTION_FAILED = 3
+#: Each admission locks the fence's row, so its transaction has an id.
+_TRANSACTION_ID = "CAST(pg_catalog.pg_current_xact_id_if_assigned() AS text)"
+# A session that has joined a test's transaction commits into that, which stays the current one.
+_HAS_COMMITTED = f"""pg_catalog.pg_xact_status(CAST(CAST(:id AS text) AS xid8)) = 'committed'
+    OR {_TRANSACTION_ID} = CAST(:id AS text)"""
 
 # The COMMIT of a failed transaction reports no error. But that of a live one runs the query of a
 # held cursor, and this one fails with the text in its message.
@@ -82,6 +95,8 @@ class PostgresGuard(Guard):
     _may_wait = False
     #: The certificate that this call has set in the open transaction.
     _set: str | None = None
+    #: The id of the transaction that this call has admitted.
+    _transaction_id: str | None = None
 
     async def _admit(self, write: Write) -> Admission:
         replayed, revision, outcome = await self._present(
@@ -101,7 +116,8 @@ class PostgresGuard(Guard):
 
     async def _before_transaction(self) -> None:
         """Imports a new key now. In the caller's transaction, other importers wait for its end."""
-        if self.lease.has_offered_keys:
+        # A transaction around this call may be such an importer.
+        if self.lease.has_offered_keys or self.lease.transactions.around_caller().any_open():
             return
         self.lease.has_offered_keys = True
         # `admit` meets the same error, and knows what to do about it.
@@ -110,6 +126,39 @@ class PostgresGuard(Guard):
                 row = await self._call(_NEEDS_BUNDLES)
                 if row is not None and row[0]:
                     await self._import_bundles()
+
+    async def _is_intact(self) -> bool:
+        """Asks the server: a driver's status cannot tell this transaction from a later one."""
+        is_open = await self.driver.in_transaction()
+        if not is_open and not await self.driver.runs_without_begin():
+            return False
+        try:
+            await self.driver.flush()
+            current = await self.driver.row(f"SELECT {_TRANSACTION_ID}")
+        except Exception as error:
+            if is_aborted(error):
+                raise UsageError(ABORTED) from None
+            raise
+        if current == (self._transaction_id,):
+            return True
+        if not await self._has_committed():
+            raise UsageError(ROLLED_BACK)
+        if is_open and current == (None,) and not await self.driver.runs_without_begin():
+            # Only reads have followed the caller's commit.
+            return False
+        raise UsageError(
+            "the transaction has ended with a commit inside its block: what came before is stored, "
+            "and what came after was not admitted; leave the commit to transaction()"
+        )
+
+    async def _require_committed(self) -> None:
+        async with self.driver.transaction():
+            if not await self._has_committed():
+                raise UsageError(ROLLED_BACK)
+
+    async def _has_committed(self) -> bool:
+        values = {"id": self._transaction_id}
+        return await self.driver.row(f"SELECT {_HAS_COMMITTED}", values) == (True,)
 
     async def _import_bundles(self) -> None:
         chain = await self.driver.result(self.lease.cluster.fetch_chain())
@@ -123,17 +172,21 @@ class PostgresGuard(Guard):
         """
         route = await self.driver.route()
         self._set = None
-        self._may_wait = route not in self.lease.routes or self.lease.earlier.any_open()
+        around = self.lease.transactions.around_caller(await self.driver.connection_id())
+        may_wait_for_itself = self.lease.earlier.any_open() or around.any_open()
+        self._may_wait = route not in self.lease.routes or may_wait_for_itself
         installed = _Installed()
         if self._may_wait:
             installed, place = await self._set_certificate()
             await self.driver.result(self.lease.unblocked(place))
+            await self.driver.result(self.lease.unnested(around, place))
         try:
-            *row, database, backend = await self._call_when_ready(function, installed, values)
+            answer = await self._call_when_ready(function, installed, values)
         except NotReady:
             # After a restore, the route may lead to an older guard.
             self.lease.routes.discard(route)
             raise
+        *row, self._transaction_id, database, backend = answer
         self.place = Place(database, backend)
         # An older guard is asked each time, since it may be upgraded while the grant is held.
         if all(installed):
@@ -185,7 +238,8 @@ class PostgresGuard(Guard):
     async def _call(self, function: str, condition: str = "", **values: Any) -> Row | None:
         schema = self.lease.cluster.schema
         version = f"{schema}.require_version({_VERSION})"
-        sql = f"SELECT *, {_PLACE} FROM {schema}.{function} WHERE {version} {condition}"
+        columns = f"*, {_TRANSACTION_ID}, {_PLACE}"
+        sql = f"SELECT {columns} FROM {schema}.{function} WHERE {version} {condition}"
         return await self._query(sql, values)
 
     async def _query(self, sql: str, values: dict[str, Any]) -> Row | None:
@@ -215,7 +269,7 @@ class PostgresGuard(Guard):
         """Returns what the guard has, and where the transaction runs."""
         connection = await self.driver.interpolator()
         # Then this statement fails too, and its text is logged.
-        fails = connection is not None and connection.info.transaction_status == _TRANSACTION_FAILED
+        fails = connection is not None and connection.info.transaction_status == TRANSACTION_FAILED
         values = {
             "certificate": _Secret("" if fails else self.certificate),
             "challenge": f"{self.lease.cluster.schema}.challenge(text, text)",

@@ -10,6 +10,7 @@ from . import _native
 from ._drivers import Driver, Row
 from ._errors import NotReady, Refused, UsageError, from_json, translated
 from ._guard import REFUSED, Guard
+from ._transactions import Place
 from ._verify import now_ms, verified
 from ._write import Admission, Write
 
@@ -89,6 +90,7 @@ class SqliteGuard(Guard):
             raise
 
     async def _release_admitted(self) -> None:
+        self._require_unmarked()
         try:
             await self.driver.flush()
             await self.driver.run("RELEASE epochd_admitted")
@@ -96,8 +98,8 @@ class SqliteGuard(Guard):
             if "no such savepoint" not in str(error):
                 raise
             raise UsageError(
-                "the block committed or rolled back the guard's transaction; leave that to "
-                "transaction(), and check what the block wrote"
+                "the transaction has ended inside its block, by a commit, a rollback or an error "
+                "that was caught; leave its end to transaction(), and check what the block wrote"
             ) from error
 
     async def _close_if_committed(self) -> None:
@@ -110,7 +112,7 @@ class SqliteGuard(Guard):
     async def _admit(self, write: Write) -> Admission:
         self._attempt = (write.scope, "write")
         certificate = await self._verify()
-        await lock(self.driver)
+        await self._lock_unless_nested()
         if not self._owns_transaction:
             await self._require_writable_tables()
         keys = {"scope": write.scope, "intent": write.intent}
@@ -134,6 +136,16 @@ class SqliteGuard(Guard):
             return Admission(True, recorded[2], recorded[1] or None)
         await self._record_write(write, revision + 1, intents)
         return Admission(False, revision + 1)
+
+    async def _lock_unless_nested(self) -> None:
+        main = await self.driver.row("PRAGMA database_list")
+        # A database in memory has no file.
+        if main is not None and (file := main[2]):
+            connection_id = await self.driver.connection_id()
+            self.place = Place(file, connection_id)
+            around = self.lease.transactions.around_caller(connection_id)
+            await self.driver.result(self.lease.unnested(around, self.place))
+        await lock(self.driver)
 
     async def _require_writable_tables(self) -> None:
         if await self.driver.row(_HAS_PROTECTED_TABLE) and not await self.driver.row(_IS_OPEN):
@@ -178,7 +190,7 @@ class SqliteGuard(Guard):
     async def _advance(self) -> bool:
         self._attempt = (self.lease.arguments.scope, "barrier")
         certificate = await self._verify()
-        await lock(self.driver)
+        await self._lock_unless_nested()
         raises, refusal = await self._decide_advance(certificate)
         if refusal is not None:
             raise from_json(refusal)

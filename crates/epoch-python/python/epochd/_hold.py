@@ -13,11 +13,12 @@ from ._calls import awaitable
 from ._canceller import Canceller
 from ._current import set_current, unset_current
 from ._drivers import is_disconnect
-from ._errors import GrantLost, UsageError
+from ._errors import ABORTED, GrantLost, UsageError
 from ._gateway.ending import raise_ending
 from ._grant import Grant
 from ._lease import Lease, release, release_async
 from ._session import RELEASE_SECONDS
+from ._transactions import Transactions
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 
@@ -79,9 +80,11 @@ class Hold:
         lease = self._leave()
         if lease.is_inherited:
             return
+        admitted = lease.transactions
         loss = _end(lease, error)
         release([lease], _release_timeout(error))
         _raise_loss(lease, loss, error)
+        _raise_abort(admitted, error)
 
     async def __aenter__(self) -> Grant:
         lease = self._begin()
@@ -116,6 +119,7 @@ class Hold:
         if lease.is_inherited:
             return _nothing()
         was_cancelled_by_loss = self._canceller.stop(error)
+        admitted = lease.transactions
         loss = _end(lease, error)
         if isinstance(error, GeneratorExit):
             # A coroutine that is being closed must not suspend.
@@ -124,6 +128,7 @@ class Hold:
         async def finish() -> None:
             await release_async([lease], _release_timeout(error))
             _raise_loss(lease, loss, None if was_cancelled_by_loss else error)
+            _raise_abort(admitted, error)
 
         return finish()
 
@@ -170,6 +175,12 @@ def _raise_loss(lease: Lease, loss: GrantLost | None, error: BaseException | Non
             raise loss
     elif is_disconnect(error) and (loss := lease.real_loss()) is not None:
         raise loss from error
+
+
+def _raise_abort(admitted: Transactions, error: BaseException | None) -> None:
+    """Not every driver lets the commit raise, and the block must not report its work as done."""
+    if error is None and admitted.any_failed():
+        raise UsageError(ABORTED)
 
 
 def _release_timeout(error: BaseException | None) -> float | None:

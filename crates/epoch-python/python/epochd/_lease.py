@@ -17,11 +17,16 @@ from ._calls import awaitable, calls, can_wait
 from ._calls import log as log
 from ._cluster import Cluster
 from ._errors import CallInDoubt, Error, GrantLost, ScopeHeld, UsageError, translated
+from ._guesses import Guesses
 from ._reply import Reply
 from ._session import POLL_MS_LAST, RELEASE_SECONDS, Session, sessions_of, when_closed
 from ._settings import Duration, GrantArguments, seconds
-from ._threads import Caller, caller
+from ._threads import Caller, caller, refuse_eventlet
 from ._transactions import Place, Transactions
+
+#: How long a call waits for a transaction inside which it runs, if another task or thread may end
+#: that. Nothing shows whether the transaction waits for the call in turn.
+_NESTED_WAIT_SECONDS = 10.0
 
 #: The leases of this process that have started, and that are not released or kept yet.
 _started: set[Lease] = set()
@@ -38,6 +43,7 @@ class Lease:
     _tripwire: weakref.ref[_native.Tripwire]
 
     def __init__(self, cluster: Cluster, arguments: GrantArguments) -> None:
+        refuse_eventlet()
         self.cluster = cluster
         self.arguments = arguments
         #: Whether a database was already given the chance to import this grant's key.
@@ -46,10 +52,7 @@ class Lease:
         self.earlier = Transactions()
         #: The call to a gateway that has ended this block's writes.
         self.call_in_doubt: CallInDoubt | None = None
-        #: The intent ids of the tool calls that got no answer, by a hash of the call.
-        self.unanswered: dict[bytes, list[str]] = {}
-        #: That hash and the intent id of each tool call that has returned a task, by the task's id.
-        self.tool_tasks: dict[str, tuple[bytes, str]] = {}
+        self.guesses = Guesses()
         self.granted = Reply()
         #: The cluster has taken the grant, or the lease has ended.
         self.lost = Reply()
@@ -157,12 +160,10 @@ class Lease:
         with translated():
             self._session.native.progress()
 
-    def keep_for(self, is_open: Callable[[], bool], place: Place | None) -> None:
-        """Keeps the scope after the block's end, for as long as this transaction is open.
-
-        The results thread calls `is_open`, so it must not block.
-        """
-        self._session.transactions.add(is_open, place)
+    @property
+    def transactions(self) -> Transactions:
+        """The scope is kept after the block's end, for as long as one of these is open."""
+        return self._session.transactions
 
     def unblocked(self, place: Place) -> Future[str]:
         """Done when no earlier block's transaction holds the fence that `place` needs.
@@ -170,15 +171,29 @@ class Lease:
         Usually only the caller can end that transaction, so it would wait in the database for good.
         But a thread pool may commit it in another thread, so it gets the block's `wait`.
         """
-        reply, deadline = Reply(), time.monotonic() + self.arguments.wait
         message = (
             f"{self.arguments.scope!r} is kept for a transaction that this thread or task admitted "
             "earlier on another connection to this database, and this call would wait for it; "
             "commit that transaction first, or use its connection and give no `barriers`"
         )
+        return self._when_ended(self.earlier, place, self.arguments.wait, message)
+
+    def unnested(self, around: Transactions, place: Place) -> Future[str]:
+        """As `unblocked`, for the transactions inside which the caller runs."""
+        message = (
+            f"this call runs inside a transaction that has admitted {self.arguments.scope!r} on "
+            "another connection to this database, and would wait for it; write on that "
+            "transaction's connection, or end it first"
+        )
+        wait = 0 if around.callers_blocks().any_blocks(place) else _NESTED_WAIT_SECONDS
+        return self._when_ended(around, place, wait, message)
+
+    def _when_ended(self, others: Transactions, place: Place, wait: float, message: str) -> Reply:
+        reply = Reply()
+        deadline = time.monotonic() + wait
 
         def poll() -> None:
-            if not self.earlier.any_blocks(place):
+            if not others.any_blocks(place):
                 reply.settle()
             elif self._has_left or time.monotonic() >= deadline:
                 reply.settle(UsageError(message))
@@ -313,6 +328,10 @@ class Lost:
 
     def __repr__(self) -> str:
         return f"<epochd.Lost {self.is_set()}>"
+
+
+def held_leases() -> list[Lease]:
+    return [lease for lease in _started.copy() if lease.granted.done() and not lease.over.done()]
 
 
 def leases_of(cluster: Cluster) -> list[Lease]:

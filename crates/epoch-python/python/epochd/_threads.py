@@ -1,4 +1,4 @@
-"""Threads and waiting, with and without gevent. Only this module knows about gevent.
+"""Threads and waiting, with and without gevent. Only this module knows about greenlets.
 
 gevent may patch the standard library after this package is imported, so each call looks again.
 """
@@ -14,6 +14,8 @@ import weakref
 from importlib import import_module
 from typing import Any, Callable
 
+from ._errors import UsageError
+
 #: A weak reference: a task that nobody can resume must be freed, and its lease with it.
 Caller = Callable[[], object]
 
@@ -24,6 +26,16 @@ def _gevent() -> Any:
     gevent = sys.modules.get("gevent")
     is_patched = getattr(getattr(gevent, "monkey", None), "is_anything_patched", None)
     return gevent if is_patched is not None and is_patched() else None
+
+
+def refuse_eventlet() -> None:
+    """Under eventlet, each wait of this package would stop all green threads, the holder's too."""
+    is_patched = getattr(sys.modules.get("eventlet.patcher"), "is_monkey_patched", None)
+    if is_patched is not None and any(map(is_patched, ("thread", "socket", "select", "time"))):
+        raise UsageError(
+            "eventlet has patched this process, and epochd would hang in it; use gevent, threads "
+            "or processes, as with `--pool gevent` in Celery or `--worker-class gevent` in Gunicorn"
+        )
 
 
 def _unpatched(name: str) -> Any:

@@ -29,7 +29,7 @@ try:
     from langgraph.checkpoint.postgres.aio import AsyncPostgresSaver
     from langgraph.checkpoint.postgres.aio import Conn as AsyncConn
     from langgraph.checkpoint.serde.base import SerializerProtocol
-    from psycopg import AsyncConnection, AsyncPipeline, Connection, Pipeline
+    from psycopg import AsyncConnection, AsyncPipeline, Connection, OperationalError, Pipeline
     from psycopg.errors import SerializationFailure
     from psycopg.rows import DictRow, dict_row
 except ImportError as error:
@@ -173,6 +173,7 @@ class FencedSaver(PostgresSaver):
             for scope, grant in owned:
                 grant.admit(db, scope=scope)
             yield db
+            _require_connected(db)
 
     @contextmanager
     def _connection(self) -> Iterator[Connection[DictRow]]:
@@ -317,6 +318,7 @@ class AsyncFencedSaver(AsyncPostgresSaver):
             for scope, grant in owned:
                 await grant.admit(db, scope=scope)
             yield db
+            _require_connected(db)
 
     @asynccontextmanager
     async def _connection(self) -> AsyncIterator[AsyncConnection[DictRow]]:
@@ -328,6 +330,12 @@ class AsyncFencedSaver(AsyncPostgresSaver):
         else:
             async with self.conn.connection() as db:
                 yield db
+
+
+def _require_connected(db: Connection[DictRow] | AsyncConnection[DictRow]) -> None:
+    """If another user of the connection has met its loss, psycopg's block ends in silence."""
+    if db.closed:
+        raise OperationalError("the connection is closed, and nothing was stored; connect again")
 
 
 def _thread(config: RunnableConfig) -> str:

@@ -169,6 +169,64 @@ async def test_threads_and_tasks_share_a_client(client: epochd.Client, stage: St
     assert [seen["Epoch-Certificate"] == seen["Wanted"] for seen in api.seen] == [True] * 8
 
 
+@pytest.mark.parametrize("is_fenced", [False, True])
+def test_each_view_of_a_shared_client_keeps_its_own_grant(
+    client: epochd.Client, stage: Stage, http: Http, is_fenced: bool
+) -> None:
+    own, other = stage.api(), stage.api()
+    gateway = epochd.Gateway(own.url)
+    shared = gateway.fence(http.client) if is_fenced else http.client
+    shared.headers["Job"] = "any"
+    with client.grant(new_job()) as a, client.grant(new_job()) as b:
+        for_a = gateway.bind(a, shared)
+        for_b = gateway.bind(b, for_a)
+        for_b.headers["Job"] = "b"
+        contextvars.Context().run(lambda: http.wait(for_b.post(own.url)))
+        http.wait(for_b.aclose() if hasattr(for_b, "aclose") else for_b.close())
+        http.wait(for_a.post(f"{own.url}/redirect?{other.url}"))
+        http.post(own.url)
+        assert [(seen["Epoch-Certificate"], seen["Job"]) for seen in own.seen + other.seen] == [
+            (b.certificate, "b"),
+            (a.certificate, "any"),
+            (b.certificate if is_fenced else None, "any"),
+            (None, "any"),
+        ]
+    with pytest.raises(epochd.UsageError, match="is no grant"):
+        gateway.bind(shared, a)
+
+
+def test_a_bound_client_writes_nothing_after_its_block(
+    client: epochd.Client, stage: Stage, http: Http
+) -> None:
+    gateway = epochd.Gateway(url := stage.gateway(stage.api().url, "--proof"))
+    with client.grant(new_job(), proof=True, barriers=[gateway]) as g:
+        bound = gateway.bind(g, http.client)
+        http.wait(bound.post(f"{url}/mail", json={"to": "ada"}))
+    with client.grant(g.scope, proof=True), pytest.raises(epochd.GrantLost, match="released"):
+        http.wait(bound.post(f"{url}/mail", json={"to": "late"}))
+    assert stage.take_mails() == ["ada"]
+
+
+def test_an_unbound_client_warns_once_of_an_unrelated_grant(
+    client: epochd.Client,
+    stage: Stage,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("epochd._gateway.source._has_warned", False)
+    gateway = epochd.Gateway(stage.api().url)
+    session = stage.enter_context(gateway.fence(requests.Session()))
+    with client.grant(new_job()):
+        queues_consumer = contextvars.copy_context()
+        with client.grant(new_job()) as g:
+            session.post(gateway.url)
+            queues_consumer.run(gateway.bind(g, session).post, gateway.url)
+            assert not caplog.text
+            for _ in range(2):
+                queues_consumer.run(session.post, gateway.url)
+    assert caplog.text.count("gateway.bind(g, client)") == 1
+
+
 def test_a_barrier_waits_for_a_call_in_flight(client: epochd.Client, stage: Stage) -> None:
     api, job = stage.api(), new_job()
     gateway = epochd.Gateway(stage.gateway(api.url, "--wait", "0s"))
@@ -240,9 +298,9 @@ def test_an_sdk_ends_with_superseded(client: epochd.Client, stage: Stage) -> Non
 
     api = stage.api()
     gateway = epochd.Gateway(stage.gateway(api.url))
-    http = gateway.fence(openai.DefaultHttpxClient())
-    sdk = openai.OpenAI(api_key="key", base_url=gateway.url, http_client=http)
-    with sdk, pytest.raises(epochd.Superseded), client.grant(new_job(), ttl="1h") as g:
+    http = stage.enter_context(openai.DefaultHttpxClient())
+    with pytest.raises(epochd.Superseded), client.grant(new_job(), ttl="1h") as g:
+        sdk = openai.OpenAI(api_key="key", base_url=gateway.url, http_client=gateway.bind(g, http))
         sdk.files.delete("first")
         revoke(g)
         with client.grant(g.scope, barriers=[gateway]):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import shutil
@@ -187,13 +188,14 @@ async def test_a_task_keeps_its_intent_until_its_result_arrives(client: epochd.C
     mail: Any = epochd.fence_tools(Client("http://127.0.0.1/never-connected"))
     send = mock.AsyncMock(return_value=mock.Mock(task_id="one", meta=None))
     waits = mock.AsyncMock(side_effect=[TimeoutError, None, None])
+
+    async def begin_and_wait(*_: object) -> None:
+        await asyncio.create_task(call_fenced(mail._epochd, "send", {}, None, send))
+        await waits()
+
     async with client.grant(new_job()):
         for _ in range(3):
-            task = await call_fenced(mail._epochd, "send", {}, None, send)
-            with (
-                mock.patch.object(Client, "_resolve_claimed_result", waits),
-                suppress(TimeoutError),
-            ):
-                await mail._resolve_claimed_result("send", task, None)
+            with mock.patch.object(Client, "call_tool_mcp", begin_and_wait), suppress(TimeoutError):
+                await mail.call_tool_mcp("send", {})
     first, retry, new = (call.kwargs["meta"]["epochd/intent"] for call in send.call_args_list)
     assert first == retry != new

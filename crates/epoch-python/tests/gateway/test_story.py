@@ -54,6 +54,7 @@ class Cast:
     stage: Stage
     a: Mailer
     b: Mailer
+    has_model: bool
 
     def hand_over(self, barrier: bool, expires: bool) -> str:
         """Unless its lease expires, A is revoked and knows nothing of that."""
@@ -82,7 +83,8 @@ def cast(
             target = [stage.gateway(stage.api().url, "--proof", "--intent", "{body.to}")]
         else:
             target = stage.tools(transport, "--proof", "--intent", "{arguments.to}")
-        yield Cast(stage, *(Mailer(stage, name, library, target) for name in "ab"))
+        a, b = (Mailer(stage, name, library, target) for name in "ab")
+        yield Cast(stage, a, b, has_model=transport != "api")
 
 
 @pytest.mark.parametrize("barrier", [False, True])
@@ -110,6 +112,20 @@ def test_without_a_barrier_a_mails_first_and_b_gets_the_replay(cast: Cast) -> No
     cast.let_b_mail("ada")
     assert cast.a.say("grace") == "Superseded"
     assert cast.stage.take_mails() == []
+
+
+def test_the_model_reads_that_a_result_is_a_replay(cast: Cast) -> None:
+    if not cast.has_model:
+        pytest.skip("a replayed HTTP answer has a header")
+    notice = "REPLAYED: this is the stored result of an earlier call. The tool was not run again."
+    for worker in (cast.a, cast.b):
+        worker.begin(new_job(), barrier=False)
+        read = []
+        for _ in range(2):
+            assert worker.say("ada") == "turn"
+            read.append(worker.say("?"))
+        assert (worker.say(""), cast.stage.take_mails()) == ("done", ["ada"])
+        assert [("sent" in text, text.count(notice)) for text in read] == [(True, 0), (True, 1)]
 
 
 @pytest.mark.parametrize("barrier", [False, True] if IS_LONG else [False])

@@ -2,6 +2,8 @@
 
 For each job, it reads the grant's arguments. At each turn it prints `turn`, and reads a recipient,
 or an empty line to end the run. Then it prints how the block ended. One client serves all jobs.
+The holder `a` binds it to each grant, and any other takes the grant from its context.
+After the line `?`, it prints what its model has last read.
 """
 
 from __future__ import annotations
@@ -18,16 +20,26 @@ from unittest import mock
 
 import epochd
 
-Mailer = tuple[object, Callable[[], Awaitable[object]]]
+Mailer = tuple[object, Callable[[epochd.Grant], Awaitable[object]]]
 
 os.environ.update(OPENAI_AGENTS_DISABLE_TRACING="1", LANGSMITH_TRACING="false")
 holder, library, target, *arguments = sys.argv[1:]
 stack = contextlib.AsyncExitStack()
 
 
-def turn() -> str:
+def turn(last_read: object = None) -> str:
     print("turn")
-    return input()
+    while (line := input()) == "?":
+        print(repr(last_read))
+    return line
+
+
+def fenced_http(gateway: epochd.Gateway, g: epochd.Grant, client: Any) -> Any:
+    return gateway.bind(g, client) if holder == "a" else gateway.fence(client)
+
+
+def fenced_tools(g: epochd.Grant, server: Any) -> Any:
+    return epochd.fence_tools(server, grant=g if holder == "a" else None)
 
 
 @contextlib.contextmanager
@@ -42,9 +54,10 @@ async def with_httpx() -> Mailer:
     import httpx
 
     gateway = epochd.Gateway(target)
-    http = await stack.enter_async_context(gateway.fence(httpx.AsyncClient(timeout=60)))
+    shared = await stack.enter_async_context(httpx.AsyncClient(timeout=60))
 
-    async def run() -> None:
+    async def run(g: epochd.Grant) -> None:
+        http = fenced_http(gateway, g, shared)
         while to := turn():
             (await http.post(f"{target}/mail", json={"to": to})).raise_for_status()
 
@@ -55,9 +68,10 @@ async def with_requests() -> Mailer:
     import requests
 
     gateway = epochd.Gateway(target)
-    http = gateway.fence(requests.Session())
+    shared = requests.Session()
 
-    async def run() -> None:
+    async def run(g: epochd.Grant) -> None:
+        http = fenced_http(gateway, g, shared)
         while to := turn():
             http.post(f"{target}/mail", json={"to": to}).raise_for_status()
 
@@ -68,11 +82,12 @@ async def with_mcp() -> Mailer:
     from mcp import Client, StdioServerParameters
 
     server = StdioServerParameters(command=target, args=arguments) if arguments else target
-    mail = await stack.enter_async_context(epochd.fence_tools(Client(server)))
+    mail = await stack.enter_async_context(Client(server))
 
-    async def run() -> None:
-        while to := turn():
-            await mail.call_tool("send", {"to": to})
+    async def run(g: epochd.Grant) -> None:
+        content = None
+        while to := turn(content):
+            content = (await fenced_tools(g, mail).call_tool("send", {"to": to})).content
 
     return mail, run
 
@@ -84,7 +99,7 @@ async def with_openai() -> Mailer:
 
     class Model(ScriptedModel):
         async def get_response(self, *args: Any, **kwargs: Any) -> Any:
-            to = turn()
+            to = turn(kwargs["input"][-1].get("output"))
             call = function_call("send", {"to": to}, call_id=uuid.uuid4().hex)
             step = ScriptedModel([[call if to else assistant_message("done")]])
             return await step.get_response(*args, **kwargs)
@@ -94,9 +109,14 @@ async def with_openai() -> Mailer:
         if arguments
         else MCPServerStreamableHttp({"url": target}, client_session_timeout_seconds=60)
     )
-    mail = await stack.enter_async_context(epochd.fence_tools(server))
-    agent = Agent(name="mailer", model=Model(), mcp_servers=[mail])
-    return mail, lambda: Runner.run(agent, "Mail.")
+    server.use_structured_content = holder == "a"
+    await stack.enter_async_context(server)
+
+    async def run(g: epochd.Grant) -> None:
+        agent = Agent(name="mailer", model=Model(), mcp_servers=[fenced_tools(g, server)])
+        await Runner.run(agent, "Mail.")
+
+    return server, run
 
 
 def fastmcp_target() -> Any:
@@ -110,17 +130,17 @@ async def with_pydantic() -> Mailer:
     from pydantic_ai.mcp import MCPToolset
     from pydantic_ai.models.function import FunctionModel
 
-    async def model(*_: object) -> ModelResponse:
-        to = turn()
+    async def model(messages: list[Any], _: object) -> ModelResponse:
+        to = turn(messages[-1].parts[-1].content)
         return ModelResponse([ToolCallPart("send", {"to": to}) if to else TextPart("done")])
 
     # With a function for the headers, each run builds a client of its own.
     headers: Any = None if arguments else lambda _: {"X-Run": "1"}
-    mail = epochd.fence_tools(MCPToolset(fastmcp_target(), init_timeout=60, headers=headers))
+    mail = MCPToolset(fastmcp_target(), init_timeout=60, headers=headers)
     if arguments:
         await stack.enter_async_context(mail)
-    agent = Agent(FunctionModel(model), toolsets=[mail])
-    return mail, lambda: agent.run("Mail.")
+    agent = Agent(FunctionModel(model))
+    return mail, lambda g: agent.run("Mail.", toolsets=[fenced_tools(g, mail)])
 
 
 async def with_langchain() -> Mailer:
@@ -133,14 +153,20 @@ async def with_langchain() -> Mailer:
         def bind_tools(self, *_: Any, **__: Any) -> Any:
             return self
 
-    def message() -> AIMessage:
-        to = turn()
+        async def ainvoke(self, input: Any, *_: Any, **__: Any) -> AIMessage:
+            return message(turn(input[-1].content))
+
+    def message(to: str) -> AIMessage:
         call = {"name": "send", "args": {"to": to}, "id": uuid.uuid4().hex}
         return AIMessage("done", tool_calls=[call] if to else [])
 
-    mail = epochd.fence_tools(MCPAdapter(fastmcp_target()))
-    agent = create_agent(Model(messages=iter(message, None)), await mail.list_tools())
-    return mail, lambda: agent.ainvoke({"messages": [{"role": "user", "content": "Mail."}]})
+    mail = MCPAdapter(fastmcp_target())
+
+    async def run(g: epochd.Grant) -> None:
+        agent = create_agent(Model(messages=iter(())), await fenced_tools(g, mail).list_tools())
+        await agent.ainvoke({"messages": [{"role": "user", "content": "Mail."}]})
+
+    return mail, run
 
 
 async def main() -> None:
@@ -151,8 +177,8 @@ async def main() -> None:
             barriers = [barrier] if job.pop("barrier") else []
             try:
                 with unaware() if job.pop("unaware") else contextlib.nullcontext():
-                    async with client.grant(**job, wait=60, proof=True, barriers=barriers):
-                        await run()
+                    async with client.grant(**job, wait=60, proof=True, barriers=barriers) as g:
+                        await run(g)
                 print("done")
             except epochd.Error as error:
                 print(type(error).__name__)

@@ -14,9 +14,10 @@ async def main(server: list[str]) -> None:
         args=["stdio", "--scope-prefix", "jobs/", "--", *server],
         env={name: value for name, value in os.environ.items() if name.startswith("EPOCH")},
     )
-    mail = epochd.fence_tools(Client(wrapper))
-    async with epochd.connect() as client, mail, client.grant("jobs/42", barriers=[mail]):
-        print((await mail.call_tool("send", {"to": "grace"})).structured_content)
+    mail = Client(wrapper)
+    async with epochd.connect() as client, mail, client.grant("jobs/42", barriers=[mail]) as g:
+        tools = epochd.fence_tools(mail, grant=g)
+        print((await tools.call_tool("send", {"to": "grace"})).structured_content)
 
 
 asyncio.run(main(sys.argv[1:]))

@@ -9,9 +9,9 @@ from pydantic_ai.mcp import MCPToolset
 
 
 async def main(url: str) -> None:
-    mail = epochd.fence_tools(MCPToolset(url))
-    agent = Agent("test", toolsets=[mail])
-    async with epochd.connect() as client, client.grant("jobs/42", wait=30, barriers=[mail]):
+    mail = MCPToolset(url)
+    async with epochd.connect() as client, client.grant("jobs/42", wait=30, barriers=[mail]) as g:
+        agent = Agent("test", toolsets=[epochd.fence_tools(mail, grant=g)])
         print((await agent.run("Mail the report.")).output)
 
 

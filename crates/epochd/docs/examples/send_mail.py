@@ -6,7 +6,8 @@ import epochd
 import httpx
 
 mail = epochd.Gateway(sys.argv[1])
-http = mail.fence(httpx.Client(base_url=mail.url))
-with epochd.connect() as client, client.grant("jobs/42", wait=30, barriers=[mail]):
+shared = httpx.Client(base_url=mail.url)
+with epochd.connect() as client, client.grant("jobs/42", wait=30, barriers=[mail]) as g:
+    http = mail.bind(g, shared)
     sent = http.post("/mail", content="Hello, Ada", headers={"Idempotency-Key": "greeting"})
     print(sent.status_code, "replayed" if "Idempotent-Replayed" in sent.headers else "sent")

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from .._errors import UsageError
 from .base import Driver, Row
-from .errors import diagnose, is_disconnect
+from .errors import diagnose, is_aborted, is_disconnect
 
 __all__ = [
     "AsyncConnection",
@@ -16,6 +16,7 @@ __all__ = [
     "Row",
     "diagnose",
     "driver_for",
+    "is_aborted",
     "is_disconnect",
     "kinds_of",
 ]
@@ -39,6 +40,8 @@ def kinds_of(value: object) -> set[tuple[str, str]]:
 
 
 def driver_for(connection: object) -> Driver:
+    # OpenTelemetry puts a proxy around a connection of sqlite3.
+    connection = getattr(connection, "__wrapped__", connection)
     kinds = kinds_of(connection)
     if kinds & {("psycopg", "Connection"), ("psycopg", "AsyncConnection")}:
         from .psycopg import Psycopg

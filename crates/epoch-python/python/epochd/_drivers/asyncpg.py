@@ -7,9 +7,12 @@ import weakref
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
-from asyncpg.transaction import Transaction, TransactionState
+from asyncpg import Connection
+from asyncpg.pool import PoolConnectionProxy
+from asyncpg.transaction import Transaction
 
-from .base import PLACEHOLDER, Driver, IsOpen, Row, Values
+from .._supported import require_parts, require_referrers
+from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Row, Values
 
 
 class Asyncpg(Driver):
@@ -17,6 +20,10 @@ class Asyncpg(Driver):
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
+        require_parts("asyncpg", Connection, "_top_xact")
+        require_parts("asyncpg", Transaction, "_id", "_nested", "_state")
+        require_parts("asyncpg", PoolConnectionProxy, "_con")
+        require_referrers()
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
         values = values or {}
@@ -36,6 +43,9 @@ class Asyncpg(Driver):
     async def autocommits(self) -> bool:
         return not await self.in_transaction()
 
+    async def runs_without_begin(self) -> bool:
+        return True
+
     def transaction(self) -> AbstractAsyncContextManager[object]:
         return self._entered(self._connection.transaction())
 
@@ -45,7 +55,7 @@ class Asyncpg(Driver):
         blocks: list[Any] = [
             found for found in gc.get_referrers(self._raw()) if isinstance(found, Transaction)
         ]
-        names = [b._id for b in blocks if b._nested and b._state is TransactionState.STARTED]
+        names = [b._id for b in blocks if b._nested and b._state.name == "STARTED"]
         # The names end in a rising hexadecimal number.
         return sorted(names, key=lambda name: (len(name), name))
 
@@ -67,9 +77,51 @@ class Asyncpg(Driver):
 
         return is_open
 
+    async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
+        connection = self._raw()
+        # Before asyncpg 0.29.
+        if not hasattr(connection, "add_query_logger"):
+            return None
+        if connection not in _logs or not _logs[connection].is_open():
+            _logs[connection] = _QueryLog(connection, is_open)
+        return _logs[connection].has_failed
+
     async def route(self) -> object:
         return self._raw()
 
     def _raw(self) -> Any:
         """Not a pool's proxy."""
         return getattr(self._connection, "_con", self._connection)
+
+
+class _QueryLog:
+    """Follows one transaction's statements: asyncpg does not say whether it is aborted."""
+
+    def __init__(self, connection: Any, is_open: IsOpen) -> None:
+        self.is_open = is_open
+        self._connection = weakref.ref(connection)
+        self._is_aborted = False
+        self._has_lost_commit = False
+        connection.add_query_logger(self._record)
+
+    def has_failed(self) -> bool:
+        return self._has_lost_commit or (self._is_aborted and self.is_open())
+
+    def _record(self, logged: Any) -> None:
+        if logged.exception is None:
+            # In an aborted transaction, only a rollback and a commit succeed.
+            is_commit = logged.query.lstrip().upper().startswith(("COMMIT", "END"))
+            self._has_lost_commit |= self._is_aborted and is_commit
+            self._is_aborted = False
+        elif getattr(logged.exception, "severity", None):
+            # Only the server's errors have a severity. The client's own abort nothing.
+            self._is_aborted = True
+        connection = self._connection()
+        if connection is not None and not self.is_open():
+            connection.remove_query_logger(self._record)
+            if _logs.get(connection) is self:
+                del _logs[connection]
+
+
+#: One log for each connection, however many grants its transaction admits.
+_logs: weakref.WeakKeyDictionary[Any, _QueryLog] = weakref.WeakKeyDictionary()

@@ -22,6 +22,9 @@ Values = Mapping[str, Any]
 #: Whether one particular transaction has not ended yet. Any thread may call it. It does no I/O, and
 #: does not keep a connection alive that the caller has dropped.
 IsOpen = Callable[[], bool]
+#: Whether an error has aborted that transaction, and no rollback or failed commit has shown that
+#: the caller knows. It has the same constraints.
+HasFailed = Callable[[], bool]
 #: The error that a commit must raise, if any.
 Veto = Callable[[], Optional[Exception]]
 
@@ -53,14 +56,27 @@ class Driver(ABC):
 
     @abstractmethod
     def transaction(self) -> AbstractAsyncContextManager[object]:
-        """Begins a transaction, and commits it or rolls it back.
-
-        BEGIN may wait for this object's next statement, so run one before the caller's code.
-        """
+        """Begins a transaction, and commits it or rolls it back."""
 
     @abstractmethod
     async def watch(self) -> IsOpen | None:
         """Watches the open transaction. None if nothing needs to wait for its end."""
+
+    async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
+        """Watches a transaction that the caller will commit, for an error that aborts it."""
+        return None
+
+    def is_marked_for_rollback(self) -> bool:
+        """Whether a framework will roll the transaction back at its block's end, in silence."""
+        return False
+
+    async def runs_without_begin(self) -> bool:
+        """Whether a statement after the transaction's end would commit by itself."""
+        return False
+
+    async def connection_id(self) -> int:
+        """Tells the open transaction's connection from all others that are open."""
+        return id(await self.route())
 
     async def is_implicit(self) -> bool:
         """Whether the driver began the open transaction by itself, and holds no changes back."""

@@ -9,17 +9,23 @@ import weakref
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Callable
 
-from django.db import transaction
+from django.db import connections, transaction
+from django.utils.connection import ConnectionProxy
 
 from .._errors import UsageError
+from .._supported import require_parts
 from . import driver_for
-from .base import Driver, IsOpen, Row, Values
+from .base import Driver, HasFailed, IsOpen, Row, Values
 
 
 class Django(Driver):
     def __init__(self, given: Any) -> None:
         # `django.db.connection` is a proxy for the calling thread's connection.
-        self._connection = given._connections[given._alias] if "_alias" in vars(given) else given
+        self._connection: Any = (
+            connections[given.alias] if isinstance(given, ConnectionProxy) else given
+        )
+        require_parts("django", self._connection, "atomic_blocks", "savepoint_ids")
+        require_parts("django", transaction.atomic(), "_from_testcase")
         vendor = self._connection.vendor
         if vendor not in ("postgresql", "sqlite"):
             raise UsageError(f"there is no guard for {vendor}; use PostgreSQL or SQLite")
@@ -50,6 +56,9 @@ class Django(Driver):
     async def is_implicit(self) -> bool:
         return self._is_manual()
 
+    async def runs_without_begin(self) -> bool:
+        return await self._raw().runs_without_begin()
+
     async def autocommits(self) -> bool:
         return bool(self._connection.get_autocommit())
 
@@ -79,6 +88,13 @@ class Django(Driver):
             return connection is not None and connection.savepoint_ids[:tests] == savepoints
 
         return is_open if await self.in_transaction() else None
+
+    async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
+        # In a test's transaction, a refusal that was reported leaves the same state.
+        return None if self._test_blocks() else await self._raw().watch_failure(is_open)
+
+    def is_marked_for_rollback(self) -> bool:
+        return bool(self._connection.in_atomic_block and self._connection.get_rollback())
 
     async def notify_end(self, callback: Callable[[], None]) -> None:
         if not self._test_blocks():

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+#: libpq's PQTRANS_INERROR.
+TRANSACTION_FAILED = 3
 #: The server ended the session: it was terminated, it crashed, or a time-out ran out.
 _SESSION_ENDED = ("57P01", "57P02", "57P05", "25P03", "25P04")
+_IN_FAILED_TRANSACTION = "25P02"
 _CONNECTION_EXCEPTION_CLASS = "08"
 #: What drivers say of a lost connection where they have no SQLSTATE for it.
 _LOST = (
@@ -26,6 +29,11 @@ def diagnose(error: BaseException) -> tuple[str, str | None]:
     if diagnostics is not None:
         return diagnostics.sqlstate or "", diagnostics.message_detail
     return getattr(error, "sqlstate", None) or "", getattr(error, "detail", None)
+
+
+def is_aborted(error: BaseException) -> bool:
+    """Whether a statement failed because an earlier error had aborted its transaction."""
+    return diagnose(error)[0] == _IN_FAILED_TRANSACTION
 
 
 def is_disconnect(error: BaseException) -> bool:

@@ -12,7 +12,8 @@ from typing import Any
 
 import sqlalchemy
 from sqlalchemy import orm
-from sqlalchemy.orm.session import _sessions
+
+from .._supported import require_parts
 
 #: Objects per query, which keeps its parameters within the limits of the drivers.
 _BATCH = 500
@@ -20,13 +21,17 @@ _BATCH = 500
 
 def sessions_on(connection: Any) -> list[Any]:
     """The sessions whose transaction uses `connection`. A connection does not know them."""
-    sessions = [alive() for alive in _sessions.valuerefs()]
+    require_parts("sqlalchemy", orm.session, "_sessions")
+    sessions = [alive() for alive in orm.session._sessions.valuerefs()]
     roots = [session.get_transaction() for session in sessions if session is not None]
+    for root in filter(None, roots):
+        require_parts("sqlalchemy", root, "_connections")
     return [root.session for root in roots if root is not None and connection in root._connections]
 
 
 def reload(session: Any, engine: Any) -> None:
     """Reads again what is loaded from `engine` and has no pending change. It flushes nothing."""
+    require_parts("sqlalchemy", session, "_warn_on_events")
     if session._warn_on_events:
         # Called from a mapper event. The flush has planned its statements from these objects.
         return

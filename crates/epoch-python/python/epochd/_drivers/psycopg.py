@@ -3,38 +3,42 @@
 from __future__ import annotations
 
 import gc
+import sys
 import weakref
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
-from contextvars import ContextVar
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any, Callable
 
 import psycopg
 import psycopg.sql
-from psycopg.pq import TransactionStatus
+from psycopg.errors import InFailedSqlTransaction
+from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 from psycopg.transaction import BaseTransaction
 
-from .base import PLACEHOLDER, Driver, Row, Values
+from .._errors import ABORTED, UsageError
+from .._supported import require_parts, require_referrers
+from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Row, Values
 
 # A closed connection has no status; its next statement says so.
 _NO_TRANSACTION = (TransactionStatus.IDLE, TransactionStatus.UNKNOWN)
-_HELD: ContextVar[_HeldLock | None] = ContextVar("epochd_held_lock", default=None)
+#: The driver that is in `transaction`, by the id of its connection.
+_blocks: dict[int, Driver] = {}
 
 
 class Psycopg(Driver):
     def __init__(self, connection: Any) -> None:
         self._connection = connection
         self.is_async = isinstance(connection, psycopg.AsyncConnection)
-        #: What ends the transaction whose BEGIN goes out with the next statement.
-        self._unsent: AsyncExitStack | None = None
+        require_parts("psycopg", connection, "wait", "_num_transactions")
+        require_parts("psycopg", psycopg.Transaction(connection), "_stack_index", "_savepoint_name")
+        require_referrers()
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
         # A plain cursor, whatever factories the caller has set.
         kind: Any = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
         async with self._entered(kind(self._connection, row_factory=tuple_row)) as cursor:
-            block, self._unsent = self._unsent, None
-            async with self._synced() if block is None else self._after_begin(block):
+            async with self._synced():
                 query = PLACEHOLDER.sub(r"%(\1)s", sql) if values else sql
                 # Behind a pooler, a prepared statement may be on another server connection.
                 await self._done(cursor.execute(query, values, prepare=False))
@@ -46,15 +50,15 @@ class Psycopg(Driver):
         return 0
 
     async def in_transaction(self) -> bool:
-        if self._is_beginning():
-            return True
         async with self._synced():
             status = self._connection.info.transaction_status
-        return self._unsent is not None or status not in _NO_TRANSACTION
+        return status not in _NO_TRANSACTION
 
     async def is_implicit(self) -> bool:
-        is_explicit = self._is_beginning() or self._connection._num_transactions
-        return not self._connection.autocommit and not is_explicit
+        return not self._connection.autocommit and not self._connection._num_transactions
+
+    async def runs_without_begin(self) -> bool:
+        return bool(self._connection.autocommit)
 
     async def autocommits(self) -> bool:
         is_open = not self._connection.closed
@@ -62,15 +66,18 @@ class Psycopg(Driver):
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
-        async with AsyncExitStack() as block:
-            if self._can_pipeline():
-                self._unsent = block
-            else:
-                await block.enter_async_context(self._entered(self._connection.transaction()))
-            try:
+        # Until BEGIN is answered, the connection looks idle. A second block would then be a
+        # savepoint, whose end commits nothing.
+        if _blocks.setdefault(id(self._connection), self) is not self:
+            raise UsageError(
+                "the connection is in a transaction already, which another task began; give each "
+                "task or thread a connection of its own"
+            )
+        try:
+            async with self._entered(self._connection.transaction()):
                 yield
-            finally:
-                self._unsent = None
+        finally:
+            del _blocks[id(self._connection)]
 
     async def savepoints(self) -> list[str]:
         # A block whose savepoint is gone leaves the transaction failed, and its COMMIT silent. Only
@@ -90,107 +97,32 @@ class Psycopg(Driver):
         watch = getattr(self._connection.wait, "__self__", None)
         return watch if isinstance(watch, _Watch) else _Watch(self._connection)
 
+    async def watch_failure(self, is_open: IsOpen) -> HasFailed:
+        return (await self.watch()).has_failed
+
     async def notify_end(self, callback: Callable[[], None]) -> None:
         (await self.watch()).callbacks.add(callback)
 
     def _owner(self) -> Any:
         return self._connection
 
-    def _is_beginning(self) -> bool:
-        """Whether some thread or task is in `_after_begin`."""
-        return isinstance(self._connection.lock, _HeldLock)
-
-    def _can_pipeline(self) -> bool:
-        pgconn = self._connection.pgconn
-        is_idle = pgconn.transaction_status == TransactionStatus.IDLE
-        return is_idle and not pgconn.pipeline_status and psycopg.Pipeline.is_supported()
-
-    @asynccontextmanager
-    async def _after_begin(self, block: AsyncExitStack) -> AsyncIterator[None]:
-        """Sends BEGIN and the statement inside in one round trip."""
-        connection = self._connection
-        # In a pipeline, connection.transaction() would wait for the answer to BEGIN.
-        kind: Any = psycopg.AsyncTransaction if self.is_async else psycopg.Transaction
-        async with self._alone(), self._pipeline():
-            await block.enter_async_context(self._entered(kind(connection)))
-            # The connection still looks idle, so a cursor would send a second BEGIN.
-            autocommit, connection._autocommit = connection.autocommit, True
-            try:
-                yield
-            finally:
-                connection._autocommit = autocommit
-
-    @asynccontextmanager
-    async def _pipeline(self) -> AsyncIterator[None]:
-        """psycopg's own pipeline drops the server's error if the connection ends after it."""
-        errors: list[psycopg.Error] = []
-
-        def noting(*results: Any) -> None:
-            try:
-                type(pipeline)._process_results(pipeline, *results)
-            except psycopg.Error as error:
-                errors.append(error)
-                raise
-
-        try:
-            async with self._entered(self._connection.pipeline()) as pipeline:
-                pipeline._process_results = noting
-                yield
-        except psycopg.OperationalError as error:
-            raise next(iter(errors), error) from None
-        finally:
-            # A cycle would keep a forgotten connection open.
-            pipeline = None
-
-    @asynccontextmanager
-    async def _alone(self) -> AsyncIterator[None]:
-        """Keeps the statements of other threads and tasks out, until several calls have ended."""
-        async with self._entered(self._connection.lock):
-            held = self._connection.lock = _HeldLock(self._connection.lock)
-            token = _HELD.set(held)
-            try:
-                yield
-            finally:
-                self._connection.lock = held.lock
-                _HELD.reset(token)
-
     @asynccontextmanager
     async def _synced(self) -> AsyncIterator[None]:
         """In pipeline mode, a nested pipeline waits for all results as it begins and ends."""
         connection = self._connection
-        if connection.closed or self._is_beginning() or not connection.pgconn.pipeline_status:
+        if connection.closed or not connection.pgconn.pipeline_status:
             yield
         else:
             async with self._entered(self._connection.pipeline()):
                 yield
 
 
-class _HeldLock:
-    """Stands in for the connection's lock, which is not reentrant, and lets its holder pass."""
-
-    def __init__(self, lock: Any) -> None:
-        self.lock = lock
-
-    def __enter__(self) -> None:
-        if _HELD.get() is not self:
-            self.lock.acquire()
-
-    def __exit__(self, *_: object) -> None:
-        if _HELD.get() is not self:
-            self.lock.release()
-
-    async def __aenter__(self) -> None:
-        if _HELD.get() is not self:
-            await self.lock.acquire()
-
-    async def __aexit__(self, *_: object) -> None:
-        self.__exit__()
-
-
 class _Watch:
     """Stands in for the connection's `wait`, which ends every exchange, until the transaction ends.
 
     psycopg has no hook for a commit, and its status cannot tell one transaction from the next.
+    It also reports the commit of an aborted transaction as a success, so this makes that raise. The
+    error is the driver's own: after any other, Django would keep its `on_commit` hooks.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -199,28 +131,57 @@ class _Watch:
         self.callbacks: set[Callable[[], None]] = set()
         is_async = isinstance(connection, psycopg.AsyncConnection)
         connection.wait = self._wait_async if is_async else self._wait
+        connection.commit = self._commit_async if is_async else self._commit
 
     def __call__(self) -> bool:
         connection = self._connection()
         return not self._has_ended and connection is not None and not connection.closed
 
-    def _wait(self, *args: Any, **kwargs: Any) -> Any:
+    def has_failed(self) -> bool:
         connection: Any = self._connection()
-        try:
+        return self() and (
+            connection.pgconn.transaction_status == TransactionStatus.INERROR
+            or connection.pgconn.pipeline_status == PipelineStatus.ABORTED
+        )
+
+    def _commit(self) -> None:
+        connection: Any = self._connection()
+        has_failed = self.has_failed()
+        type(connection).commit(connection)
+        if has_failed:
+            raise InFailedSqlTransaction(ABORTED)
+
+    async def _commit_async(self) -> None:
+        connection: Any = self._connection()
+        has_failed = self.has_failed()
+        await type(connection).commit(connection)
+        if has_failed:
+            raise InFailedSqlTransaction(ABORTED)
+
+    def _wait(self, *args: Any, **kwargs: Any) -> Any:
+        with self._exchange() as connection:
             return type(connection).wait(connection, *args, **kwargs)
-        finally:
-            self._note(connection)
 
     async def _wait_async(self, *args: Any, **kwargs: Any) -> Any:
-        connection: Any = self._connection()
-        try:
+        with self._exchange() as connection:
             return await type(connection).wait(connection, *args, **kwargs)
+
+    @contextmanager
+    def _exchange(self) -> Iterator[Any]:
+        connection: Any = self._connection()
+        was_in_failed_block = self.has_failed() and connection._num_transactions
+        try:
+            yield connection
         finally:
             self._note(connection)
+        # The outermost block has ended. Without an exception, its caller expects a commit.
+        if was_in_failed_block and not connection._num_transactions and sys.exc_info()[1] is None:
+            raise InFailedSqlTransaction(ABORTED)
 
     def _note(self, connection: Any) -> None:
         if connection.pgconn.transaction_status in _NO_TRANSACTION:
             self._has_ended = True
             vars(connection).pop("wait", None)
+            vars(connection).pop("commit", None)
             while self.callbacks:
                 self.callbacks.pop()()

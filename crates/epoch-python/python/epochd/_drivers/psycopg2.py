@@ -10,13 +10,15 @@ from typing import Any
 import psycopg2
 from psycopg2 import extensions
 
-from .base import PLACEHOLDER, Driver, IsOpen, Row, Values
+from .._supported import require_parts, unsupported
+from .base import PLACEHOLDER, Driver, HasFailed, IsOpen, Row, Values
 
 _NO_TRANSACTION = (extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STATUS_UNKNOWN)
 
 
 class Psycopg2(Driver):
     def __init__(self, connection: Any) -> None:
+        require_parts("psycopg2", connection, "binary_types")
         self._connection = connection
 
     async def row(self, sql: str, values: Values | None = None) -> Row | None:
@@ -37,6 +39,11 @@ class Psycopg2(Driver):
 
     async def is_implicit(self) -> bool:
         return not self._connection.autocommit
+
+    async def runs_without_begin(self) -> bool:
+        # After a COMMIT in plain SQL, psycopg2 believes that its transaction is still open.
+        has_begun = self._connection.status == extensions.STATUS_BEGIN
+        return bool(self._connection.autocommit or (has_begun and not await self.in_transaction()))
 
     async def autocommits(self) -> bool:
         is_open = not self._connection.closed
@@ -63,6 +70,11 @@ class Psycopg2(Driver):
     async def watch(self) -> IsOpen:
         return _Watch(self._connection)
 
+    async def watch_failure(self, is_open: IsOpen) -> HasFailed:
+        connection = weakref.proxy(self._connection)
+        failed = extensions.TRANSACTION_STATUS_INERROR
+        return lambda: is_open() and connection.info.transaction_status == failed
+
 
 class _Watch:
     """psycopg2 counts commits and rollbacks, but shows that only by invalidating named cursors."""
@@ -73,6 +85,8 @@ class _Watch:
             # A cursor holds its connection, so only the connection may hold the cursor. This dict
             # is the one place that it has for that; psycopg2 looks up only numbers in it.
             connection.binary_types[self._key] = extensions.cursor(connection, "epochd_watch")
+            if not _is_valid(connection.binary_types[self._key]):
+                raise unsupported("psycopg2", "does not show when a transaction ends")
 
     def __call__(self) -> bool:
         connection = self._connection()

@@ -10,19 +10,25 @@ from typing import Any, Callable
 
 import sqlalchemy
 
-from .._errors import UsageError
-from .base import Driver, IsOpen, Row, Values, Veto
+from .._errors import ABORTED, UsageError
+from .._supported import other_references, require_parts
+from . import driver_for
+from .base import Driver, HasFailed, IsOpen, Row, Values, Veto
+from .errors import TRANSACTION_FAILED, is_aborted
 from .sqlite3 import sqlite_autocommits
 
 #: The vetoes of each open transaction, and the connections whose commits ask for them.
 _vetoes: weakref.WeakKeyDictionary[Any, set[Veto]] = weakref.WeakKeyDictionary()
 _listening: weakref.WeakSet[Any] = weakref.WeakSet()
+#: The PostgreSQL transactions that their callers commit, and that may be aborted by then.
+_unchecked: weakref.WeakSet[Any] = weakref.WeakSet()
 #: What to call as each open transaction ends.
 _callbacks: weakref.WeakKeyDictionary[Any, set[Callable[[], None]]] = weakref.WeakKeyDictionary()
 
 
 class SqlAlchemy(Driver):
     def __init__(self, given: Any) -> None:
+        require_parts("sqlalchemy", sqlalchemy.NestedTransaction, "_savepoint", "_previous_nested")
         # A scoped session is called for its session.
         self._given = given() if callable(given) else given
         self.is_async = hasattr(self._given, "run_sync")
@@ -51,9 +57,11 @@ class SqlAlchemy(Driver):
             return False
         if not self._is_session:
             # A connection does not record who began. But a caller or a session that did so holds
-            # the transaction, beside the connection and this call.
-            return sys.getrefcount(self._blocking._transaction) <= 2
+            # the transaction, beside the connection.
+            require_parts("sqlalchemy", self._blocking, "_transaction")
+            return other_references(self._blocking, "_transaction") == 0
         session, transaction = self._blocking, self._blocking.get_transaction()
+        require_parts("sqlalchemy", transaction, "_connections")
         engines = {connection.engine for connection, *_ in transaction._connections.values()}
         has_changes = session.new or session.dirty or session.deleted
         is_automatic = transaction.origin.name == "AUTOBEGIN"
@@ -76,6 +84,31 @@ class SqlAlchemy(Driver):
     async def watch(self) -> IsOpen:
         alive = weakref.ref((await self._blocking_connection()).get_transaction())
         return lambda: getattr(alive(), "is_active", False)
+
+    async def watch_failure(self, is_open: IsOpen) -> HasFailed | None:
+        connection = await self._blocking_connection()
+        if not self.is_sqlite:
+            _unchecked.add(connection.get_transaction())
+            _listen(connection)
+        # After a flush has failed, `commit()` raises, but `with session.begin()` ends in silence.
+        if not self._is_session or self._blocking.get_transaction().origin.name == "AUTOBEGIN":
+            return None
+        session = weakref.proxy(self._blocking)
+        admitted = weakref.ref(session.get_transaction())
+        return lambda: not session.is_active and session.get_transaction() is admitted()
+
+    def is_marked_for_rollback(self) -> bool:
+        return self._is_session and not self._blocking.is_active
+
+    async def runs_without_begin(self) -> bool:
+        # After a COMMIT in plain SQL, these two send no new BEGIN.
+        name = self._bind.dialect.driver
+        if name not in ("asyncpg", "psycopg2") or not await self.in_transaction():
+            return False
+        return not await driver_for((await self._pooled()).driver_connection).in_transaction()
+
+    async def connection_id(self) -> int:
+        return id(await self._blocking_connection())
 
     async def veto_commit(self, veto: Veto) -> None:
         connection = await self._blocking_connection()
@@ -194,8 +227,24 @@ def _call_back(connection: Any) -> None:
 
 
 def _ask_vetoes(connection: Any) -> None:
-    for veto in _vetoes.get(connection.get_transaction(), ()):
+    for veto in (*_vetoes.get(connection.get_transaction(), ()), lambda: _abort_of(connection)):
         if (error := veto()) is not None:
             # After a failed commit SQLAlchemy sends no ROLLBACK, so a later commit would store it.
             connection.dialect.do_rollback(connection.connection)
             raise error
+
+
+def _abort_of(connection: Any) -> Exception | None:
+    if connection.get_transaction() not in _unchecked:
+        return None
+    # psycopg and psycopg2 know without a round trip.
+    info = getattr(connection.connection.driver_connection, "info", None)
+    if info is not None:
+        return UsageError(ABORTED) if info.transaction_status == TRANSACTION_FAILED else None
+    try:
+        connection.exec_driver_sql("SELECT 1").close()
+    except sqlalchemy.exc.DBAPIError as error:
+        if not is_aborted(error):
+            raise
+        return UsageError(ABORTED)
+    return None

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import functools
 import sqlite3
-import sys
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from typing import Any
 
+from .._supported import other_references
 from .base import Driver, IsOpen, Row, Values
+
+#: The ids of the connections that are in `transaction`. A second block would commit the first.
+_in_block: set[int] = set()
 
 
 class Sqlite3(Driver):
@@ -38,6 +41,8 @@ class Sqlite3(Driver):
         return self._connection.in_transaction
 
     async def can_begin(self) -> bool:
+        if id(self._connection) in _in_block:
+            return False
         # With autocommit=False a transaction is always open, and the block takes it over.
         return self._autocommit is False or not self._connection.in_transaction
 
@@ -49,17 +54,25 @@ class Sqlite3(Driver):
         if not self._connection.in_transaction:
             await self.run("BEGIN")
         try:
+            _in_block.add(id(self._connection))
             yield
             await self._end("COMMIT")
         except BaseException:
             await self._end("ROLLBACK")
             raise
+        finally:
+            _in_block.discard(id(self._connection))
 
     async def watch(self) -> IsOpen | None:
         if self._autocommit is False:
             # Reads are in the transaction too, so SQLite itself refuses a write after a stale one.
             return None
+        # Now, because the watch has no caller to tell of an unsupported interpreter.
+        _references_if_dropped()
         return _watches.setdefault(id(self._connection), _Watch(self._connection))
+
+    def _owner(self) -> Any:
+        return self._connection
 
     async def _end(self, statement: str) -> None:
         # Not commit() and rollback(), which do nothing with autocommit=True.
@@ -83,7 +96,7 @@ class _Watch:
             return False
 
     def references(self) -> int:
-        return sys.getrefcount(self._connection)
+        return other_references(self, "_connection")
 
 
 #: One watch for each connection, by its id.
@@ -94,9 +107,9 @@ _watches: weakref.WeakValueDictionary[int, _Watch] = weakref.WeakValueDictionary
 def _references_if_dropped() -> int:
     """Some versions of Python let a connection refer to itself."""
     watch = _Watch(sqlite3.connect(":memory:"))
-    references = watch.references()
-    watch._connection.close()
-    return references
+    with closing(watch._connection):
+        # Without the reference of `closing`.
+        return watch.references() - 1
 
 
 def sqlite_autocommits(connection: Any) -> bool:

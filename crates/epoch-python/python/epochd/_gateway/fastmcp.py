@@ -8,11 +8,10 @@ from fastmcp import Client
 from fastmcp.client.transports.config import MCPConfigTransport
 from mcp import ClientSession
 
-from .._current import current_lease
 from .._errors import UsageError
 from .._lease import Lease
-from .mcp import raise_barrier
-from .tools import ToolSettings, fence
+from .mcp import awaiting_tasks, raise_barrier
+from .tools import ToolSettings, fence_part
 
 
 class FencedClient(Client[Any]):
@@ -20,19 +19,11 @@ class FencedClient(Client[Any]):
 
     @property
     def session(self) -> ClientSession:
-        return fence(super().session, self._epochd)
+        return fence_part(self, super().session)
 
-    async def _resolve_claimed_result(self, name: str, result: Any, *args: Any, **more: Any) -> Any:
-        """Waits for a task. If the wait fails, the call that began the task has no answer."""
-        lease = current_lease(self._epochd.scope_prefix)
-        begun = lease.tool_tasks.pop(getattr(result, "task_id", ""), None) if lease else None
-        try:
-            return await super()._resolve_claimed_result(name, result, *args, **more)
-        except BaseException:
-            if lease and begun:
-                call, intent = begun
-                lease.unanswered.setdefault(call, []).append(intent)
-            raise
+    async def call_tool_mcp(self, *args: Any, **options: Any) -> Any:
+        with awaiting_tasks():
+            return await super().call_tool_mcp(*args, **options)
 
     def _epochd_prepare(self, _: ToolSettings) -> None:
         transport = self.transport

@@ -10,12 +10,14 @@ from typing import TypeVar
 from urllib.parse import quote, urlsplit
 
 from .._errors import Error, UsageError, from_gateway
+from .._grant import Grant
 from .._lease import Lease
 from .._settings import Duration, seconds, text
 from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, attempt_seconds, raise_unless_retried
 from .ending import note_gateway
-from .http_clients import origins_of
+from .http_clients import origins_of, view_of
 from .http_wire import headers_for, json_object, origin_of, refusal_of
+from .source import bound_to
 
 HttpClient = TypeVar("HttpClient")
 
@@ -27,10 +29,9 @@ _ANSWER_BYTES_MAX = 64 * 1024
 class Gateway:
     """An `epoch-gateway` that serves HTTP. It fences clients, and can be one of `barriers`.
 
-    A request to the scheme, host and port of `url` carries the innermost grant whose scope begins
-    with `scope_prefix`. A barrier is sent under the path of `url`, and is repeated for
-    `barrier_wait` while an earlier call is in flight or the gateway cannot serve. It has its own
-    connection, which uses `barrier_tls`.
+    Only requests to the scheme, host and port of `url` carry a grant. A barrier is sent under the
+    path of `url`, and is repeated for `barrier_wait` while an earlier call is in flight or the
+    gateway cannot serve. It has its own connection, which uses `barrier_tls`.
     """
 
     def __init__(
@@ -52,17 +53,31 @@ class Gateway:
         self._tls = barrier_tls
         note_gateway()
 
-    def fence(self, client: HttpClient) -> HttpClient:
-        """Changes and returns a client of httpx or httpx2, or a `requests.Session`.
+    def bind(self, grant: Grant, client: HttpClient) -> HttpClient:
+        """A view of a client of httpx or httpx2, or of a `requests.Session`, for one grant.
 
-        Its requests to this gateway carry the grant of the block in which they are sent, and a
-        refusal raises this package's error. All other requests stay as they are.
+        Its requests to this gateway carry `grant`, whichever thread or task sends them, and a
+        refusal raises this package's error. After the grant's block it writes nothing.
+
+        `client` stays as it is. The view shares its connections and cookies, and has a copy of its
+        other settings. Closing the view closes nothing.
         """
-        prefix = origins_of(client).setdefault(self._origin, self._scope_prefix)
-        if prefix != self._scope_prefix:
+        lease = bound_to(grant)
+        view: HttpClient = view_of(client)
+        origins_of(view)[self._origin] = lease
+        return view
+
+    def fence(self, client: HttpClient) -> HttpClient:
+        """Changes and returns a client, so that it takes each request's grant from the context.
+
+        That is the innermost grant whose scope begins with `scope_prefix`. Behind a shared queue or
+        pool it can be another job's, so prefer `bind`.
+        """
+        source = origins_of(client).setdefault(self._origin, self._scope_prefix)
+        if source != self._scope_prefix:
             raise UsageError(
-                f"this client is fenced for {self._origin} with scope_prefix={prefix!r}; use "
-                "another client for another prefix"
+                f"this client has a grant or another scope_prefix for {self._origin}; use "
+                "another client"
             )
         return client
 

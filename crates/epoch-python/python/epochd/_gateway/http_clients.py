@@ -7,22 +7,32 @@ redirect, so the certificate is on a request only while it is being sent.
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
 
-from .._current import current_lease
 from .._drivers import kinds_of
 from .._errors import CallInFlight, UsageError
+from .._supported import require_parts
 from .call import BARRIER_PAUSE_SECONDS, BARRIER_WAIT_SECONDS, refused
 from .http_wire import headers_for, origin_of, refusal_of
+from .source import Source, lease_from
 
 if TYPE_CHECKING:
     import requests
 
-#: The scope prefix of each gateway that a client is fenced for, by origin.
-Origins = dict[str, str]
+#: The source of the grant for each gateway that a client is fenced for, by origin.
+Origins = dict[str, Source]
+
+_CLIENTS = {
+    ("httpx", "AsyncClient"),
+    ("httpx", "Client"),
+    ("httpx2", "AsyncClient"),
+    ("httpx2", "Client"),
+    ("requests", "Session"),
+}
 
 #: Marks a request to another origin, in a field that its redirects inherit. Without it, any site
 #: could redirect a request to the gateway, and so write under the worker's grant.
@@ -33,30 +43,90 @@ def origins_of(client: Any) -> Origins:
     """The client's gateways. The first call installs the hooks."""
     if hasattr(client, "_epochd_origins"):
         return cast(Origins, client._epochd_origins)
-    kinds, origins = kinds_of(client), Origins()
-    is_async = kinds & {("httpx", "AsyncClient"), ("httpx2", "AsyncClient")}
-    if is_async or kinds & {("httpx", "Client"), ("httpx2", "Client")}:
-        # Not `event_hooks`: they do not see a request fail, and cannot send it again.
-        send: Any = _send_httpx_async if is_async else _send_httpx
-        client._send_single_request = functools.partial(send, origins, client._send_single_request)
-    elif ("requests", "Session") in kinds:
+    library = _library_of(client)
+    origins = Origins()
+    if library == "requests":
         # Not `mount`: it matches by prefix, and would compete with the user's adapters.
         get_adapter = client.get_adapter
         client.get_adapter = lambda url: _RequestsAdapter(origins, get_adapter(url))
     else:
-        raise UsageError(
-            f"a {type(client).__name__} cannot be fenced; give a Client or AsyncClient of httpx or "
-            "httpx2, or a requests.Session. For MCP, use epochd.fence_tools"
-        )
+        # Not `event_hooks`: they do not see a request fail, and cannot send it again.
+        require_parts(library, client, "_send_single_request")
+        is_async = (library, "AsyncClient") in kinds_of(client)
+        send: Any = _send_httpx_async if is_async else _send_httpx
+        client._send_single_request = functools.partial(send, origins, client._send_single_request)
     client._epochd_origins = origins
     return origins
+
+
+def view_of(client: Any) -> Any:
+    """A copy on the same connections, with hooks and gateways of its own."""
+    is_requests = _library_of(client) == "requests"
+    kind: type = type(client)
+    view: Any = object.__new__(kind if isinstance(client, _View) else _view_class(kind))
+    # Some clients close their connections when they are freed.
+    vars(view).update(vars(client), _epochd_owner=client)
+    # A header that one job sets, such as an idempotency key, must not reach another's requests.
+    view.headers = client.headers.copy()
+    if is_requests:
+        for name in ("adapters", "params", "proxies"):
+            setattr(view, name, copy.copy(getattr(client, name)))
+    hooks = "hooks" if is_requests else "event_hooks"
+    setattr(view, hooks, {event: copy.copy(own) for event, own in getattr(client, hooks).items()})
+    inherited = vars(view).pop("_epochd_origins", None)
+    if inherited is not None:
+        # The client's hook would put its own grant in place of the view's.
+        delattr(view, "get_adapter" if is_requests else "_send_single_request")
+        origins_of(view).update(inherited)
+    return view
+
+
+def _library_of(client: object) -> str:
+    for library, _ in kinds_of(client) & _CLIENTS:
+        return library
+    raise UsageError(
+        f"a {type(client).__name__} cannot be fenced; give a Client or AsyncClient of httpx or "
+        "httpx2, or a requests.Session. For MCP, use epochd.fence_tools"
+    )
+
+
+class _View:
+    """An SDK closes the client that it was given, while other jobs still use the connections."""
+
+
+class _BlockingView(_View):
+    def close(self) -> None:
+        pass
+
+    def __enter__(self) -> _View:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+
+class _AsyncView(_View):
+    async def aclose(self) -> None:
+        pass
+
+    async def __aenter__(self) -> _View:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        pass
+
+
+@functools.cache
+def _view_class(kind: type) -> type:
+    view = _AsyncView if hasattr(kind, "aclose") else _BlockingView
+    return type(kind.__name__, (view, kind), {"__module__": kind.__module__})
 
 
 class _Hop:
     """One request to a gateway, which is sent again while its first attempt is in flight."""
 
-    def __init__(self, prefix: str, request: Any, is_body_kept: bool) -> None:
-        self._lease, self._request, self._url = current_lease(prefix), request, str(request.url)
+    def __init__(self, source: Source, request: Any, is_body_kept: bool) -> None:
+        self._lease, self._request, self._url = lease_from(source), request, str(request.url)
         is_repeatable = is_body_kept and "idempotency-key" in request.headers
         self._deadline = time.monotonic() + (BARRIER_WAIT_SECONDS if is_repeatable else 0)
 
@@ -80,11 +150,11 @@ class _Hop:
 
 
 def _httpx_hop(origins: Origins, request: Any) -> _Hop | None:
-    prefix = origins.get(origin_of(str(request.url)) or "")
-    if prefix is None or _FOREIGN in request.extensions:
+    source = origins.get(origin_of(str(request.url)) or "")
+    if source is None or _FOREIGN in request.extensions:
         request.extensions = {**request.extensions, _FOREIGN: True}
         return None
-    return _Hop(prefix, request, type(request.stream).__name__ == "ByteStream")
+    return _Hop(source, request, type(request.stream).__name__ == "ByteStream")
 
 
 def _send_httpx(origins: Origins, send: Any, request: Any) -> Any:
@@ -129,12 +199,12 @@ class _RequestsAdapter:
 
     def send(self, request: requests.PreparedRequest, **options: Any) -> Any:
         url = str(request.url)
-        prefix = self._origins.get(origin_of(url))
-        if prefix is None or _FOREIGN in request.hooks:
+        source = self._origins.get(origin_of(url))
+        if source is None or _FOREIGN in request.hooks:
             request.hooks = {**request.hooks, _FOREIGN: []}
             return self._inner.send(request, **options)
         sent = request.copy()
-        hop = _Hop(prefix, sent, sent.body is None or isinstance(sent.body, (bytes, str)))
+        hop = _Hop(source, sent, sent.body is None or isinstance(sent.body, (bytes, str)))
         while True:
             with hop.credentials():
                 response = self._inner.send(sent, **options)

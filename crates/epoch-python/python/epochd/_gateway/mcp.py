@@ -7,24 +7,69 @@ import functools
 import hashlib
 import json
 import time
-import uuid
-from collections.abc import Awaitable
-from typing import Any, Callable, TypeVar
+from collections.abc import Awaitable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import replace
+from typing import Any, Callable, NamedTuple, TypeVar
 
 from mcp import Client, ClientSession, MCPError, types
 from pydantic_core import to_jsonable_python
 
-from .._current import current_lease
 from .._errors import CallInDoubt, Error, GrantLost, UsageError, from_gateway
+from .._guesses import Attempt, Guesses
 from .._lease import Lease
 from .call import BARRIER_PAUSE_SECONDS, attempt_seconds, credentials, raise_unless_retried, refused
-from .tools import ToolSettings, fence
+from .source import lease_from
+from .tools import ToolSettings, fence_part
 
 Result = TypeVar("Result")
 
 _BARRIER_TOOL = "epochd/barrier"
 #: A tool call has no URL of its own, so its proof names this one.
 _PROOF_URL = "https://mcp.invalid/"
+#: The text that the gateway appends to the `content` of a replayed result.
+REPLAYED = "REPLAYED: this is the stored result of an earlier call. The tool was not run again."
+_UNANSWERED_CODES = (types.REQUEST_TIMEOUT, types.CONNECTION_CLOSED)
+#: After any other error, the tool may have acted.
+_NOT_RUN_CODES = (types.INVALID_REQUEST, types.METHOD_NOT_FOUND, types.INVALID_PARAMS)
+
+
+class Answer(NamedTuple):
+    guesses: Guesses
+    attempt: Attempt
+    result: object
+
+
+_collectors: ContextVar[tuple[list[Answer], ...]] = ContextVar("epochd.answers", default=())
+
+
+@contextmanager
+def collected_answers() -> Iterator[list[Answer]]:
+    """What the gateway answers within a framework's method, which does not return all of it."""
+    answers: list[Answer] = []
+    token = _collectors.set((*_collectors.get(), answers))
+    try:
+        yield answers
+    finally:
+        _collectors.reset(token)
+
+
+@contextmanager
+def awaiting_tasks() -> Iterator[None]:
+    """If the wait for a task fails, the call that began the task has no answer."""
+    with collected_answers() as answers:
+        try:
+            yield
+        except BaseException:
+            for guesses, attempt, result in answers:
+                if getattr(result, "task_id", None):
+                    guesses.unanswered(replace(attempt, unanswered_at=None))
+            raise
+
+
+def is_replay(result: object) -> bool:
+    return bool(_meta_of(result).get("epochd/replayed"))
 
 
 async def call_fenced(
@@ -34,16 +79,15 @@ async def call_fenced(
     meta: Any,
     send: Callable[..., Awaitable[Result]],
 ) -> Result:
-    """Calls `send(meta=...)` under the current grant, and raises the refusals that end a run."""
-    lease = current_lease(settings.scope_prefix)
+    """Calls `send(meta=...)` under the client's grant, and raises the refusals that end a run."""
+    lease = lease_from(settings.source)
     if lease is None:
         result = await send(meta=meta)
     elif lease.call_in_doubt is not None:
         # Middleware has swallowed the error. The model would repeat the call in other words.
         raise lease.call_in_doubt
     else:
-        # Each fenced server has its own settings, which outlast its sessions.
-        call = json.dumps([id(settings), tool, to_jsonable_python(arguments)], sort_keys=True)
+        call = json.dumps([settings.server_id, tool, to_jsonable_python(arguments)], sort_keys=True)
         meta = {**(meta or {}), **_meta_for(lease, tool)}
         result = await _send_with_intent(lease, hashlib.sha256(call.encode()).digest(), meta, send)
     if refusal := _refusal_of(result):
@@ -56,23 +100,24 @@ async def call_fenced(
 async def _send_with_intent(
     lease: Lease, call: bytes, meta: dict[str, Any], send: Callable[..., Awaitable[Result]]
 ) -> Result:
-    """A model repeats a call that timed out. With the same intent id, the tool runs only once."""
-    if "epochd/intent" in meta:
-        return await send(meta=meta)
-    earlier = lease.unanswered.get(call)
-    intent, is_answered = earlier.pop() if earlier else uuid.uuid4().hex, False
+    guesses = lease.guesses
+    attempt = guesses.begin(None if "epochd/intent" in meta else call)
     try:
-        result = await send(meta={**meta, "epochd/intent": intent})
-        is_answered = _refusal_of(result) is None
-        if task := getattr(result, "task_id", None):
-            lease.tool_tasks[task] = call, intent
-        return result
-    except MCPError as error:
-        is_answered = error.code not in (types.REQUEST_TIMEOUT, types.CONNECTION_CLOSED)
+        result = await send(meta={"epochd/intent": attempt.intent, **meta})
+    except BaseException as error:
+        if isinstance(error, MCPError) and error.code not in _UNANSWERED_CODES:
+            guesses.answered(attempt, has_written=error.code not in _NOT_RUN_CODES)
+        else:
+            guesses.unanswered(attempt)
         raise
-    finally:
-        if not is_answered:
-            lease.unanswered.setdefault(call, []).append(intent)
+    if _refusal_of(result) is None:
+        is_write = _meta_of(result).get("epochd/revision") is not None
+        guesses.answered(attempt, has_written=is_write and not is_replay(result))
+    else:
+        guesses.refused(attempt)
+    for answers in _collectors.get():
+        answers.append(Answer(guesses, attempt, result))
+    return result
 
 
 async def raise_barrier(
@@ -103,8 +148,12 @@ def _meta_for(lease: Lease, tool: str) -> Any:
     return {f"epochd/{name}": value for name, value in values.items()}
 
 
+def _meta_of(result: object) -> dict[str, Any]:
+    return getattr(result, "meta", None) or {}
+
+
 def _refusal_of(result: object) -> Error | None:
-    meta = getattr(result, "meta", None) or {}
+    meta = _meta_of(result)
     if "epochd/reason" not in meta:
         return None
     call = meta.get("epochd/call")
@@ -136,7 +185,11 @@ class FencedClient(Client):
     @property
     def session(self) -> ClientSession:
         # Not `call_tool`: one call can take several rounds, and each needs a proof of its own.
-        return fence(super().session, self._epochd)
+        return fence_part(self, super().session)
+
+    async def call_tool(self, *args: Any, **options: Any) -> types.CallToolResult:
+        with awaiting_tasks():
+            return await super().call_tool(*args, **options)
 
     async def _epochd_barrier(self, lease: Lease) -> None:
         await raise_barrier(self._epochd, self.session, lease)

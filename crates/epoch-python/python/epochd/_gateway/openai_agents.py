@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import functools
+import json
 from typing import Any
 
 from agents import RunContextWrapper
 from agents.mcp import MCPServer
 from agents.tool import ToolErrorFunction
-from mcp.types import CallToolResult
+from mcp.types import CallToolResult, TextContent
 
 from .._lease import Lease
+from .._supported import require_parts
 from .ending import ending_in
-from .mcp import call_fenced, raise_barrier
+from .mcp import REPLAYED, call_fenced, is_replay, raise_barrier
 from .tools import ToolSettings
 
 
@@ -26,7 +28,17 @@ class FencedServer(MCPServer):
         own: Any = super()
         send = functools.partial(own.call_tool, tool_name, arguments)
         result: CallToolResult = await call_fenced(self._epochd, tool_name, arguments, meta, send)
+        structured = result.structured_content
+        hides_content = self.use_structured_content and structured is not None
+        if is_replay(result) and hides_content and not result.is_error:
+            # The model would read only the structured content, which has no room for the notice.
+            texts = (json.dumps(structured, ensure_ascii=False), REPLAYED)
+            content = [TextContent(type="text", text=text) for text in texts]
+            return result.model_copy(update={"content": content, "structured_content": None})
         return result
+
+    def _epochd_prepare(self, _: ToolSettings) -> None:
+        require_parts("agents", MCPServer, "_get_failure_error_function")
 
     def _get_failure_error_function(
         self, agent_failure_error_function: ToolErrorFunction | None

@@ -1,18 +1,21 @@
-"""`fence_tools`, and the one way in which it changes a library's object."""
+"""`fence_tools`, and how it changes a library's object or makes a view of it."""
 
 from __future__ import annotations
 
 import functools
-from dataclasses import dataclass
+import uuid
+from dataclasses import dataclass, field
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from .._drivers import kinds_of
 from .._errors import UsageError
+from .._grant import Grant
 from .._lease import Lease
 from .._settings import Duration, seconds, text
 from .call import BARRIER_WAIT_SECONDS
 from .ending import note_gateway
+from .source import Source, bound_to
 
 Server = TypeVar("Server")
 
@@ -30,49 +33,103 @@ _SUBCLASSES = {
 
 @dataclass(frozen=True)
 class ToolSettings:
-    scope_prefix: str
+    source: Source
     barrier_wait: float
+    #: Tells the server from others. It outlasts sessions, and all views of one client share it.
+    server_id: str = field(compare=False)
 
 
 def fence_tools(
-    server: Server, *, scope_prefix: str = "", barrier_wait: Duration = BARRIER_WAIT_SECONDS
+    server: Server,
+    *,
+    grant: Grant | None = None,
+    scope_prefix: str = "",
+    barrier_wait: Duration = BARRIER_WAIT_SECONDS,
 ) -> Server:
-    """Changes and returns the client of one MCP server that is behind `epoch-gateway`.
+    """A view of the client of one MCP server behind `epoch-gateway`, whose calls carry `grant`.
 
     `server` is an `MCPServer` of OpenAI Agents, an `MCPToolset` of Pydantic AI, an `MCPAdapter` of
-    LangChain, or a client of `mcp` or `fastmcp`. Each of its tool calls carries the innermost grant
-    whose scope begins with `scope_prefix`. `Superseded` and `CallInDoubt` end the run; the model
-    reads all other refusals. The result can be one of the `barriers` of an `async with` block.
+    LangChain, or a client of `mcp` or `fastmcp`. The view shares its connection, and changes
+    nothing that it or another view sends. After the grant's block, no fenced tool runs through it.
+    `Superseded` and `CallInDoubt` end the run; the model reads all other refusals.
+
+    Without `grant`, it changes and returns `server` itself. As one of a block's `barriers`, that
+    waits for `barrier_wait`. Its calls carry the context's innermost grant whose scope begins with
+    `scope_prefix`. Behind a shared queue or pool, that can be another job's.
     """
-    prefix, wait = text("scope_prefix", scope_prefix), seconds("barrier_wait", barrier_wait)
-    fence(server, ToolSettings(prefix, wait))
+    prefix = text("scope_prefix", scope_prefix)
+    wait = seconds("barrier_wait", barrier_wait)
+    if grant is not None and (prefix or wait != BARRIER_WAIT_SECONDS):
+        raise UsageError(
+            "a bound client picks no grant and raises no barrier; leave scope_prefix and "
+            "barrier_wait out, and give the block barriers=[fence_tools(server, barrier_wait=...)]"
+        )
+    _require_tool_client(server)
+    server_id = vars(server).setdefault("_epochd_id", uuid.uuid4().hex)
+    source = prefix if grant is None else bound_to(grant)
+    fenced = fence(server, ToolSettings(source, wait, server_id))
     note_gateway()
-    return server
+    return fenced
 
 
 def fence(server: Server, settings: ToolSettings) -> Server:
-    """Gives the object a subclass. Frameworks copy clients, and a copy keeps its class."""
-    if not is_fenced(server):
-        kind: type = type(server)
-        found = kinds_of(server) & _SUBCLASSES.keys()
-        if not found:
-            known = ", ".join(".".join(name) for name in _SUBCLASSES)
-            raise UsageError(f"a {kind.__name__} cannot be fenced; give one server's {known}")
-        subclass = _subclass(kind, *_SUBCLASSES[found.pop()])
-        if hasattr(subclass, "_epochd_prepare"):
-            subclass._epochd_prepare(server, settings)
-        server.__class__ = subclass
-    if vars(server).setdefault("_epochd", settings) != settings:
+    """Gives the object, or a view of it, a subclass. Frameworks copy clients with their class."""
+    kind: Any = type(server)
+    if not _is_fenced(server):
+        kind = _subclass(kind, *_require_tool_client(server))
+        if hasattr(kind, "_epochd_prepare"):
+            kind._epochd_prepare(server, settings)
+    if isinstance(settings.source, Lease):
+        view: Any = object.__new__(_view_class(kind))
+        # Not a copy: either object may connect, reconnect or count its users.
+        view.__dict__ = vars(server)
+        view._epochd = settings
+        view._epochd_part = None
+        return cast(Server, view)
+    if getattr(server, "_epochd", settings) != settings:
         raise UsageError("this client is fenced with other settings; use another client for these")
+    server.__class__ = kind
+    vars(server).setdefault("_epochd", settings)
     return server
 
 
-def is_fenced(server: object) -> bool:
-    return hasattr(type(server), "_epochd_barrier")
+def fence_part(owner: Any, part: Server) -> Server:
+    """Fences the client or session inside `owner` alike. Libraries compare these by identity."""
+    if not isinstance(owner._epochd.source, Lease):
+        return fence(part, owner._epochd)
+    if owner._epochd_part is None or vars(owner._epochd_part) is not vars(part):
+        owner._epochd_part = fence(part, owner._epochd)
+    return cast(Server, owner._epochd_part)
+
+
+def is_tool_client(server: object) -> bool:
+    return bool(kinds_of(server) & _SUBCLASSES.keys())
 
 
 async def raise_tool_barrier(server: Any, lease: Lease) -> None:
-    await server._epochd_barrier(lease)
+    fenced = server if _is_fenced(server) else fence_tools(server, grant=Grant(lease))
+    await fenced._epochd_barrier(lease)
+
+
+def _is_fenced(server: object) -> bool:
+    return hasattr(type(server), "_epochd_barrier")
+
+
+def _require_tool_client(server: object) -> tuple[str, str]:
+    """Returns its entry of `_SUBCLASSES`."""
+    for found in kinds_of(server) & _SUBCLASSES.keys():
+        return _SUBCLASSES[found]
+    known = ", ".join(".".join(name) for name in _SUBCLASSES)
+    raise UsageError(f"a {type(server).__name__} cannot be fenced; give one server's {known}")
+
+
+@functools.cache
+def _view_class(fenced: type) -> type:
+    """A view keeps its grant in a slot, which is all that it does not share with its client."""
+    if hasattr(fenced, "_epochd_part"):
+        return fenced
+    members = {"__module__": fenced.__module__, "__slots__": ("_epochd", "_epochd_part")}
+    return type(fenced.__name__, (fenced,), members)
 
 
 @functools.cache
