@@ -6,11 +6,13 @@ mod failure;
 mod fence;
 pub(crate) mod hook;
 pub(crate) mod install;
+mod memory;
 mod pre_push;
 mod program;
 mod push;
 mod remote;
 mod settings;
+mod targets;
 
 use epoch_core::Intent;
 use epoch_guard::document::Action;

@@ -1,9 +1,11 @@
 //! `epochctl git` and `epochctl guard git`, with real git and a real cluster.
 
 mod arguments;
+mod coding_agent;
 mod hook;
 mod late;
 mod pitfalls;
+mod refused;
 mod site;
 
 use std::fs;

@@ -6,9 +6,9 @@
 use clap::{Arg, ArgAction, ArgMatches};
 use epoch_core::PayloadDigest;
 
-use super::fence::FENCE_REFS;
 use super::program::Git;
 use super::remote::{branch_setting, upstream_remote};
+use super::targets::{self, sides, upstream_target};
 use crate::exit::{CliError, CliResult};
 
 /// Options as `git push -h` writes them. Each also has a form with `no-`.
@@ -147,15 +147,7 @@ impl GitPushArgs {
             plan.add_default(git, remote)?;
         }
         for refspec in &mut plan.refspecs {
-            // A negative refspec would take the fence out of the push.
-            let target = sides(refspec).1.trim_start_matches('^');
-            let covers_fences = target
-                .split_once('*')
-                .is_some_and(|(start, _)| FENCE_REFS.starts_with(start));
-            if covers_fences || target.starts_with(FENCE_REFS) {
-                let message = format!("the refspec {refspec} covers the fences in {FENCE_REFS}");
-                return Err(CliError::usage(message, "name branches or tags"));
-            }
+            targets::check(git, remote, refspec)?;
             if self.has("force") && !refspec.starts_with(['+', '^']) {
                 refspec.insert(0, '+');
             }
@@ -212,20 +204,10 @@ fn mapped(git: &Git, remote: &str, source: String) -> CliResult<String> {
         let message = format!("remote.{remote}.push is set, so --force needs the target");
         return Err(CliError::usage(message, format!("write {source}:BRANCH")));
     }
-    let upstream = git.value(&format!(
-        "branch.{}.merge",
-        source.trim_start_matches("refs/heads/")
-    ));
-    Ok(match (git.value("push.default"), upstream) {
-        (Some("upstream" | "tracking"), Some(upstream)) => format!("{source}:{upstream}"),
-        _ => source,
+    Ok(match upstream_target(git, &source) {
+        Some(upstream) => format!("{source}:{upstream}"),
+        None => source,
     })
-}
-
-/// A refspec's source and target.
-fn sides(refspec: &str) -> (&str, &str) {
-    let refspec = refspec.strip_prefix('+').unwrap_or(refspec);
-    refspec.rsplit_once(':').unwrap_or((refspec, refspec))
 }
 
 impl PushPlan {

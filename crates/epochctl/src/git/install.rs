@@ -16,7 +16,9 @@ use crate::{escape, files};
 
 /// The setting that lists the refs which git gives to the hook. Without the hook, it refuses them.
 const ROUTES: &str = "receive.procreceiverefs";
-const ROUTED: [&str; 2] = ["refs/x-epoch", "refs/heads"];
+/// The hook needs all refs: of a refused push that is not atomic, git still moves those that the hook
+/// does not get. Older versions set only the first two, and know an installed guard by the first.
+const ROUTED: [&str; 3] = ["refs/x-epoch", "refs/heads", "refs"];
 const SCRIPT_HEAD: &str = "#!/bin/sh\n# Written by `epochctl guard git`.\n";
 
 #[derive(Debug, clap::Args)]

@@ -12,6 +12,7 @@ use epoch_lab::planted::Bug;
 use super::arguments::PushPlan;
 use super::failure::{failure, unknown};
 use super::fence::{FenceEntry, SEED, fence_ref, notice_ref};
+use super::memory::FenceMemory;
 use super::program::{self, GitOutput};
 use super::remote::{GitRemote, RemoteFence};
 use super::{hook, pre_push};
@@ -41,6 +42,7 @@ impl FencedPush<'_> {
         let (mut locked, mut is_renewed) = (0, false);
         for attempt in 1..=ATTEMPTS_MAX {
             let decided = self.decide(&seen);
+            self.check_memory(&decided)?;
             let Some(state) = decided.next.filter(|_| decided.writes || !is_dry) else {
                 return Ok(self.replayed(decided.answer?, &seen).await);
             };
@@ -56,7 +58,8 @@ impl FencedPush<'_> {
             } else {
                 Vec::new()
             };
-            let message = FenceEntry::new(state, refs).message();
+            let entry = FenceEntry::new(state, refs);
+            let message = entry.message();
             let commit = git
                 .commit(seen.commit(), if seeds { SEED } else { &message })
                 .await?;
@@ -67,6 +70,7 @@ impl FencedPush<'_> {
                 continue;
             } else if pushed.succeeded {
                 if !is_dry {
+                    self.memory().record(&entry.state);
                     self.remote.remember(&commit).await;
                 }
                 return match writes {
@@ -118,22 +122,42 @@ impl FencedPush<'_> {
     /// A fence that this grant left is probably current, and the lease catches it if not.
     async fn likely_fence(&self) -> CliResult<RemoteFence> {
         let seen = self.remote.last_seen().await.unwrap_or_default();
+        // The copy may be from an older epochctl, and the fetch may prune it.
+        self.memory().record_remote(&seen);
         let is_own = |it: &FenceDocument| it.is_at(&self.writer.certificate) && !it.is_notice_due();
-        match seen.state().is_some_and(is_own) && self.decide(&seen).writes {
+        let is_likely = seen.state().is_some_and(is_own) && self.memory().check().is_ok();
+        match is_likely && self.decide(&seen).writes {
             true => Ok(seen),
-            false => self.remote.fetch().await,
+            false => self.fetch().await,
         }
+    }
+
+    fn memory(&self) -> FenceMemory {
+        FenceMemory::new(self.remote.git, &self.writer.certificate)
+    }
+
+    /// Stops a worker whom the remote admits only because it has lost a fence. A refusal or a replayed
+    /// write that changes nothing stands: it says whether the intent took effect.
+    fn check_memory(&self, decided: &Transition) -> CliResult {
+        let is_barrier = matches!(self.action, Action::Barrier { .. });
+        match decided.next.is_some() || is_barrier && decided.answer.is_ok() {
+            true => self.memory().check(),
+            false => Ok(()),
+        }
+    }
+
+    async fn fetch(&self) -> CliResult<RemoteFence> {
+        let seen = self.remote.fetch().await?;
+        self.memory().record_remote(&seen);
+        Ok(seen)
     }
 
     async fn fetch_again(&self, attempt: u64, pushed: &GitOutput) -> CliResult<RemoteFence> {
         tokio::time::sleep(backoff(attempt)).await;
-        self.remote
-            .fetch()
-            .await
-            .map_err(|error| match pushed.is_final() {
-                true => error,
-                false => unknown(&error.message),
-            })
+        self.fetch().await.map_err(|error| match pushed.is_final() {
+            true => error,
+            false => unknown(&error.message),
+        })
     }
 
     fn decide(&self, seen: &RemoteFence) -> Transition {

@@ -96,6 +96,24 @@ const REFUSED_WITH_A_FENCE: &[(&str, &str, &str)] = &[
     ("", "origin +refs/*:refs/*", "covers the fences"),
     ("", "origin main:refs/x-epoch/x", "covers the fences"),
     ("", "origin main ^refs/x-epoch/*", "covers the fences"),
+    ("", "origin :x-epoch/x", "covers the fences"),
+    ("", "origin HEAD:refs/for/main", "cannot be fenced"),
+    ("", "origin main main:refs/pull/1/head", "cannot be fenced"),
+    (
+        "config remote.origin.push HEAD:refs/for/main",
+        "",
+        "cannot be fenced",
+    ),
+    (
+        "config remote.origin.push refs/heads/*:refs/for/*",
+        "origin main",
+        "cannot be fenced",
+    ),
+    (
+        "config push.default upstream; config branch.main.merge refs/for/main",
+        "origin main",
+        "cannot be fenced",
+    ),
     ("", "--recurse-submodules=on-demand", "submodule"),
     ("remote set-url --add origin ../other", "", "several URLs"),
     // Without --atomic, git would push `main`.

@@ -25,10 +25,10 @@ async fn a_ref_that_the_server_drops_from_an_atomic_push_is_an_error() -> Result
         .exits(1, &["rejected the fence"])?;
     assert_eq!(site.read().await?, "base");
 
-    bare.git("config transfer.hideRefs refs/pull").await?;
+    bare.git("config transfer.hideRefs refs/hidden").await?;
     // The second call must not count as a replay.
     for _ in 0..2 {
-        let push = site.run(&a, "git push origin HEAD:refs/pull/1 --intent i");
+        let push = site.run(&a, "git push origin HEAD:refs/hidden/1 --intent i");
         push.await?.exits(1, &["not all of the pushed refs"])?;
     }
     shell.cluster.unharmed()

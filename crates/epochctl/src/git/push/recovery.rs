@@ -29,7 +29,8 @@ impl FencedPush<'_> {
             note("the push took effect, but its answer was lost; run `git fetch`");
             return Ok(());
         }
-        let message = "the server has moved the fence, but not all of the pushed refs";
+        let message = "the server has moved the fence, but not all of the pushed refs; those that \
+                       git does not list as rejected may have moved";
         Err(match is_latest && self.retract(now).await? {
             true => CliError::local(message, "correct what git reports, and push again"),
             false => CliError::local(message, "push again, with a new intent id or none"),
