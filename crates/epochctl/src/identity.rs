@@ -36,7 +36,8 @@ pub(crate) struct RuleArgs {
     /// One of the tokens' `aud`. Choose a name that only this cluster uses.
     #[arg(long)]
     audience: String,
-    /// The tokens' `sub`. After the owner it may have a `*`, as in `repo:acme/*`.
+    /// The tokens' `sub`. After the owner it may have a `*`, as in `repo:acme/*`. It needs no
+    /// owner if a --claim gives a GitHub id or a Keycloak role.
     #[arg(long, value_name = "PATTERN")]
     subject: String,
     /// A further claim that must match; repeatable. Write a nested one as /outer/inner.
@@ -47,6 +48,7 @@ pub(crate) struct RuleArgs {
     #[arg(long)]
     principal: String,
     /// Use this JSON Web Key Set for all rules of the issuer, and never ask it. `-` is stdin.
+    /// If other rules have the issuer, only an existing rule can change the set, and one key must stay.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["issuer_ca", "discovery"])]
     keys: Option<String>,
     /// Fetch the issuer's keys, now and from now on, trusting only this CA (PEM).

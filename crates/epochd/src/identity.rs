@@ -2,7 +2,8 @@
 //!
 //! [`jwt`] parses a token, [`keys`] verifies its signature, and [`rule`] finds its principal.
 //! [`token`] joins these steps and caches the result. The leader keeps the issuers' keys current:
-//! [`refresh`] decides when, and [`fetch`] asks the issuer.
+//! [`refresh`] decides when, and [`fetch`] asks the issuer. [`shared_keys`] limits how an operator
+//! changes them.
 
 pub(crate) mod fetch;
 mod jwt;
@@ -11,6 +12,7 @@ mod pattern;
 pub(crate) mod refresh;
 mod refusal;
 pub(crate) mod rule;
+pub(crate) mod shared_keys;
 mod template;
 mod token;
 

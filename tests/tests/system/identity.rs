@@ -4,7 +4,9 @@ mod cost;
 mod discovery;
 mod issuer;
 mod leases;
+mod platforms;
 mod rules;
+mod shared_keys;
 mod signer;
 mod tokens;
 

@@ -1,7 +1,7 @@
 //! Operators' calls for identity rules.
 
 use epoch_core::trimmed;
-use epoch_machine::commands::{PutIdentityRule, RemoveIdentityRule};
+use epoch_machine::commands::{PutIdentityRule, PutIssuerKeys, RemoveIdentityRule};
 use epoch_machine::{
     BoundedList, ClaimMatch, Format, ISSUER_CA_BYTES_MAX, IdentityRule, IdentityText, IdentityView,
     IssuerKeys, IssuerSource, TokenIssuer,
@@ -11,7 +11,8 @@ use epoch_proto::v1;
 use super::access::AccessTarget;
 use super::parse::InField as _;
 use super::{Api, ApiError, Result, rpcs};
-use crate::identity::{fetch, keys, rule};
+use crate::identity::{fetch, keys, rule, shared_keys};
+use crate::node::Urgency;
 
 impl Api {
     pub(super) async fn put_identity_rule(
@@ -46,6 +47,29 @@ impl Api {
                 .note_success(&issuer.name, self.node.now_ms());
         }
         Ok(v1::PutIdentityRuleResponse { replaced })
+    }
+
+    /// Call it while the access gate is closed. Two puts at once could otherwise both find the
+    /// issuer unknown.
+    pub(super) async fn check_shared_keys(&self, put: &PutIdentityRule) -> Result<()> {
+        if put.source.is_some() {
+            self.await_earlier_proposals().await?;
+        }
+        let known = self.node.state.read().identity();
+        shared_keys::check(put, &known).map_err(|why| ApiError::field("issuer", why))
+    }
+
+    /// A put that has timed out may still be in the log, where a check of the state would miss it.
+    /// This commits a command behind it that changes nothing, since no issuer has a blank name.
+    async fn await_earlier_proposals(&self) -> Result<()> {
+        let issuer = TokenIssuer {
+            name: IdentityText::parse(" ").in_field("issuer")?,
+            source: IssuerSource::default(),
+        };
+        let keys = IssuerKeys::default();
+        let command = PutIssuerKeys { issuer, keys }.into();
+        self.node.proposer.propose(command, Urgency::Now).await?;
+        Ok(())
     }
 
     /// A source that does not work is refused now, instead of each workload later.

@@ -175,6 +175,9 @@ impl Api {
         let changing = tokio::spawn(async move {
             let _closed = api.node.access_gate.close().await;
             api.check_token_still_valid()?;
+            if let Command::PutIdentityRule(put) = &command {
+                api.check_shared_keys(put).await?;
+            }
             let outcome = api.node.proposer.propose(command, Urgency::Now).await;
             api.node.wake_waiting_calls();
             Ok(outcome?)

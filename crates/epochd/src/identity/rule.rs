@@ -28,10 +28,12 @@ pub(crate) fn check(rule: &IdentityRule) -> Result<(), (&'static str, String)> {
         let why = "it is not a pattern; give the exact audience that names this cluster";
         return Err(("audience", why.to_owned()));
     }
-    if !pattern::names_owner(subject.as_str()) {
+    if !pattern::names_owner(subject.as_str()) && !rule.claims.iter().any(excludes_strangers) {
         let why = format!(
             "{subject} could match anyone's workload; give an exact subject, or a kind and a whole \
-             owner before the first *, as in repo:acme/* or system:serviceaccount:agents:*"
+             owner before the first *, as in repo:acme/* or system:serviceaccount:agents:*, or an \
+             exact claim: GitHub's repository_owner_id or repository_id, or a Keycloak role that \
+             is no default, in /realm_access/roles or /resource_access/CLIENT/roles"
         );
         return Err(("subject", why));
     }
@@ -46,6 +48,24 @@ pub(crate) fn check(rule: &IdentityRule) -> Result<(), (&'static str, String)> {
     Ok(())
 }
 
+/// Whether only an owner or an administrator can give a workload this claim. Most claims are not so:
+/// anyone's repository can have `ref=refs/heads/main`. So an unknown claim does not count.
+fn excludes_strangers(wanted: &ClaimMatch) -> bool {
+    let value = wanted.value.as_str();
+    let path = Vec::from_iter(wanted.claim.as_str().split('/'));
+    let is_assigned = match path[..] {
+        ["repository_owner_id" | "repository_id"] => true,
+        // Keycloak gives the excepted roles to every user, also to one who registers.
+        ["", "realm_access", "roles"] => {
+            !matches!(value, "offline_access" | "uma_authorization")
+                && !value.starts_with("default-roles-")
+        }
+        ["", "resource_access", client, "roles"] => client != "account",
+        _ => false,
+    };
+    is_assigned && !value.contains('*')
+}
+
 /// The most specific of an issuer's rules that the claims match, and its principal for them.
 pub(super) fn choose<'a>(
     mut rules: Vec<&'a IdentityRule>,
@@ -57,7 +77,7 @@ pub(super) fn choose<'a>(
         return Err(LoginRefusal::Audience(shown(audience)));
     }
     let text = subject.as_str().unwrap_or_default();
-    rules.retain(|rule| pattern::matches(rule.subject.as_str(), text));
+    rules.retain(|rule| !text.is_empty() && pattern::matches(rule.subject.as_str(), text));
     rules.sort_by_key(|rule| precedence(rule));
     let mut first_mismatch = None;
     for rule in rules {
