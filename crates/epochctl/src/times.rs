@@ -145,6 +145,8 @@ mod tests {
         ] {
             assert_eq!(parse_ms(text), Ok(1_700_000_000_500), "{text}");
         }
-        assert!(parse_ms("yesterday").unwrap_err().contains("write a time"));
+        for text in ["yesterday", "2023-11-14 03:00-03:30"] {
+            assert!(parse_ms(text).unwrap_err().contains("write a time"));
+        }
     }
 }

@@ -5,12 +5,18 @@ use std::ops::RangeInclusive;
 use epoch_proto::duration;
 use jiff::civil::{Date, Time};
 use jiff::fmt::strtime::{self, BrokenDownTime};
-use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+use jiff::tz::{Offset, TimeZone};
 use jiff::{Timestamp, ToSpan as _, ZonedDateTime};
 
 const HELP: &str = "write a time as in 03:12, 'yesterday 3:12pm', '2026-01-31 03:12 UTC', \
                     2026-01-31T03:12:00+01:00 or '2h ago'. Give another zone than yours as an offset, \
-                    or as in Europe/Berlin";
+                    or as in Europe/Berlin. For a period, give --since and --until";
+const RANGE_OR_OFFSET: &str = "it could be a period, or a time with an offset from UTC. For a period, \
+                               give --since and --until. Write an offset as in '03:12 UTC-05:00'";
+const CLOCKS_CHANGE: &str =
+    "a change of the clocks skips or repeats it: add its offset, as in UTC+2";
+/// February 29 comes within this many days.
+const UNDATED_DAYS_MAX: usize = 8 * 366;
 const CLOCKS: [&str; 5] = ["%T%.f", "%R", "%I:%M:%S%.f%p", "%I:%M%p", "%I%p"];
 /// Not 01/02/2026, which has two readings.
 const DATES: &str = "|%F|%Y/%m/%d|%b %d|%B %d|%d %b|%d %B|%b %d %Y|%B %d %Y|%d %b %Y|%d %B %Y";
@@ -55,6 +61,14 @@ fn ago(text: &str, now: Timestamp) -> Option<Timestamp> {
     let text = text.trim_start_matches("now-").trim_start_matches('-');
     // A bare 0 may mean 1970, and a plus means the future.
     let text = Some(text.trim_end_matches("ago")).filter(|it| *it != "0" && !it.contains('+'))?;
+    // `duration::parse` ignores spaces, and would read `1 30m` as 130 minutes.
+    let words = Vec::from_iter(text.split_whitespace());
+    let splits_number = |[left, right]: &[&str; 2]| {
+        left.ends_with(char::is_numeric) && right.starts_with(char::is_numeric)
+    };
+    if words.array_windows().any(splits_number) {
+        return None;
+    }
     now.checked_sub(duration::parse(text).ok()?).ok()
 }
 
@@ -67,14 +81,17 @@ fn on_calendar(text: &str, now: &ZonedDateTime) -> Result<Period, String> {
             text.get(length..)?
         ))
     });
-    let mut words = words(compact.as_deref().unwrap_or(text));
+    let text = compact.as_deref().unwrap_or(text);
+    let mut words = words(text);
     // Go prints the zone's abbreviation after its offset.
     if matches!(&words[..], [_date, _time, offset, name] if offset.starts_with(['+', '-'])
         && name.len() <= 4 && name.ends_with(['t', 'c']))
     {
         words.pop();
     }
-    let zone = take(&mut words, |word| zone(word, now));
+    let (zone, zone_word) =
+        take(&mut words, |word| Some((zone(word, now)?, word.to_owned()))).unzip();
+    let zone_word = zone_word.unwrap_or_default();
     let zone = zone.unwrap_or_else(|| now.time_zone().clone());
     let (clock, length_ms) = take(&mut words, clock).unzip();
     if clock.is_none() && words.is_empty() {
@@ -82,30 +99,76 @@ fn on_calendar(text: &str, now: &ZonedDateTime) -> Result<Period, String> {
     }
     let today = zone.to_datetime(now.timestamp()).date();
     let days = days(&words.join(" "), today).ok_or(HELP)?;
-    let on = |day: &Date| zone.to_ambiguous_timestamp(day.to_datetime(clock.unwrap_or_default()));
-    let period = |start: Timestamp| {
-        // A day has 23 to 25 hours.
-        let next = start.to_zoned_datetime(zone.clone()).tomorrow();
-        let day_ms = next.map_or(1, |it| {
-            it.timestamp().as_millisecond() - start.as_millisecond()
-        });
-        (start, length_ms.unwrap_or(day_ms))
-    };
-    if let [day] = &days[..] {
-        if clock.is_some() && on(day).is_ambiguous() {
-            return Err("a change of the clocks skips or repeats it: add its offset".to_owned());
-        }
-        // Only the last hours of the year 9999 are out of range.
-        return Ok(period(on(day).compatible().unwrap_or(Timestamp::MAX)));
+    if !is_clearly_zone(&zone_word, text, length_ms) {
+        return Err(RANGE_OR_OFFSET.to_owned());
     }
-    days.iter()
-        .map(on)
-        .filter(|it| !matches!(it.offset(), AmbiguousOffset::Gap { .. }))
-        .flat_map(|it| [it.later(), it.earlier()])
-        .flatten()
-        .find(|time| *time <= now.timestamp())
-        .map(period)
-        .ok_or_else(|| HELP.to_owned())
+    let start = latest_past(&days, clock, &zone, now.timestamp())?;
+    // People write EST in July too, and mean the local time.
+    let local = now.time_zone().to_offset_info(start);
+    if is_abbreviation(&zone_word) && local.offset() != zone.to_offset(start) {
+        return Err(format!(
+            "the local zone was {} then: leave the zone out, or give an offset, as in UTC+2",
+            local.abbreviation()
+        ));
+    }
+    // A day has 23 to 25 hours.
+    let next = start.to_zoned_datetime(zone).tomorrow();
+    let day_ms = next.map_or(1, |next| {
+        next.timestamp().as_millisecond() - start.as_millisecond()
+    });
+    Ok((start, length_ms.unwrap_or(day_ms)))
+}
+
+/// The time on the first of `days` on which it has passed, or else on the last.
+fn latest_past(
+    days: &[Date],
+    clock: Option<Time>,
+    zone: &TimeZone,
+    now: Timestamp,
+) -> Result<Timestamp, &'static str> {
+    let on = |day: &Date| zone.to_ambiguous_timestamp(day.to_datetime(clock.unwrap_or_default()));
+    let has_passed = |day: &&Date| on(day).compatible().is_ok_and(|time| time <= now);
+    let time = on(days.iter().find(has_passed).or(days.last()).ok_or(HELP)?);
+    if clock.is_some() && time.is_ambiguous() {
+        return Err(CLOCKS_CHANGE);
+    }
+    // Only the last hours of the year 9999 are out of range.
+    Ok(time.compatible().unwrap_or(Timestamp::MAX))
+}
+
+/// False for a signed number that may be something else, as in `03:00-03:30`, `3pm -4` or `today -1`.
+/// A minus begins an offset only in the forms that programs print. `clock_ms` is the precision of the
+/// time of day, if `text` has one.
+fn is_clearly_zone(word: &str, text: &str, clock_ms: Option<i64>) -> bool {
+    let Some(digits) = word.strip_prefix(['+', '-']) else {
+        return true;
+    };
+    let has_minutes = digits.len() > 2;
+    if word.starts_with('+') {
+        // No zone is 15 hours ahead, so `03:00+15` means minutes.
+        let is_hours = digits.parse::<u8>().is_ok_and(|hours| hours < 15);
+        return has_minutes || (is_hours && clock_ms.is_some());
+    }
+    let mut numbers = text.split(|letter: char| !letter.is_ascii_digit());
+    let has_year = numbers.any(|number| number.len() == 4 && number >= "1970" && number != digits);
+    let has_seconds = clock_ms.is_some_and(|ms| ms <= 1_000);
+    let is_iso = ["%FT", "%Ft"]
+        .iter()
+        .any(|start| BrokenDownTime::parse_prefix(start, text).is_ok());
+    let stands_alone = text.split_whitespace().any(|typed| typed == word);
+    match digits.matches(':').count() {
+        // No zone has had seconds in its offset since 1972.
+        2.. => false,
+        // As in mail headers and the logs of web servers.
+        0 if stands_alone && has_minutes => true,
+        _ if stands_alone => has_year && (has_seconds || has_minutes),
+        _ => has_year && (has_seconds || is_iso) && text.ends_with(word),
+    }
+}
+
+/// Whether a word that [`zone`] has understood is an abbreviation of the local zone.
+fn is_abbreviation(word: &str) -> bool {
+    word.chars().all(char::is_alphabetic) && !matches!(word, "" | "z" | "utc" | "gmt")
 }
 
 /// In lower case. The time of day and the zone become one word each.
@@ -175,7 +238,7 @@ fn zone(word: &str, now: &ZonedDateTime) -> Option<TimeZone> {
     offset.or(local.map(|it| it.offset())).map(TimeZone::fixed)
 }
 
-/// The day that a text names, or the latest three that it fits.
+/// The day that a text names, or the latest two that it fits.
 fn days(text: &str, today: Date) -> Option<Vec<Date>> {
     let formats = DATES.split('|');
     let mut formats = formats.flat_map(|it| ["", "%a ", "%A "].map(|day| format!("{day}{it}")));
@@ -187,13 +250,18 @@ fn days(text: &str, today: Date) -> Option<Vec<Date>> {
     if let Some(year) = given.year() {
         return Some(vec![given.to_date().ok().filter(|_| year >= 1_000)?]);
     }
-    let past = today.series((-1).days()).take_while(|it| it.year() >= 1970);
-    let fitting = past.filter(|day| {
-        given.month().is_none_or(|it| it == day.month())
-            && given.day().is_none_or(|it| it == day.day())
-            && given.weekday().is_none_or(|it| it == day.weekday())
-    });
-    Some(fitting.take(3).collect())
+    let has_weekday = |day: &Date| {
+        given
+            .weekday()
+            .is_none_or(|weekday| weekday == day.weekday())
+    };
+    let past = today.series((-1).days()).take(UNDATED_DAYS_MAX);
+    let Some(date) = given.month().zip(given.day()) else {
+        return Some(past.filter(has_weekday).take(2).collect());
+    };
+    let dated = past.filter(|day| (day.month(), day.day()) == date);
+    // A weekday that does not fit the date is a slip, and no way to name an earlier year.
+    Some(dated.take(2).take_while(has_weekday).collect())
 }
 
 #[cfg(test)]
@@ -235,9 +303,12 @@ mod tests {
             2026-12-30 03:12|2026/12/30 03:12|2026-12-30T03:12|2026-12-29 21:12:00-05|07:42+05:30|\
             2026-12-30 04:12:00 +0200|Wed Dec 30 03:12:00 CET 2026|Wed Dec 30 02:12:00 AM UTC 2026|\
             Wed, 30 Dec 2026 02:12:00 GMT|Dec 30 03:12:00|December 30, 2026 3:12\u{202f}AM|\
-            wednesday 03:12|04:12 CEST|04:12 (UTC+2)|9:12 pm America/New_York|10h48m|-648m|\
+            wednesday 03:12|03:12 CET|04:12 (UTC+2)|9:12 pm America/New_York|10h48m|-648m|\
             now-648m|10 hours 48 minutes ago|1798596720|@1798596720|1798596720000|\
-            30/Dec/2026:02:12:00 +0000|20261230T021200Z|Wed Dec 30 03:12:00 2026";
+            30/Dec/2026:02:12:00 +0000|20261230T021200Z|Wed Dec 30 03:12:00 2026|\
+            21:12 UTC-05:00|21:12 -0500|2026-12-29T21:12-05:00|2026-12-29 21:12 -05:00|\
+            2026-12-29 22:42:00-03:30|2026-12-29 21:12:00 -0500 EST|29/Dec/2026:21:12:00 -0500|\
+            Tue Dec 29 23:12:00 -03 2026|20261229T211200-0500|Wed Dec 30 03:12";
         let half = "2026-12-30T02:12:00.500Z (10h 47m ago)|2026-12-30 03:12:00.500123+01|\
             2026-12-30 03:12:00,500|1798596720.5|1798596720.500999|1798596720500000000|\
             30/Dec/2026:03:12:00.500|2026-12-30 02:12:00.5 +0000 UTC|Dec 30, 2026 @ 03:12:00.500|\
@@ -257,13 +328,36 @@ mod tests {
     }
 
     #[test]
-    fn a_time_of_day_is_the_latest_past_one_when_the_clocks_change() {
-        for (now, time) in [
-            ("2026-10-25T01:00Z", "2026-10-25T00:30:00.000Z"),
-            ("2026-10-25T02:00Z", "2026-10-25T01:30:00.000Z"),
-            ("2026-03-30T00:00Z", "2026-03-28T01:30:00.000Z"),
+    fn a_time_that_a_change_of_the_clocks_skips_or_repeats_needs_its_offset() {
+        for (text, now) in [
+            ("02:30", "2026-10-25T02:00Z"),
+            ("02:30", "2026-03-30T00:00Z"),
+            ("sunday 02:30", "2026-03-31T00:00Z"),
+            ("Oct 25 02:30", NOW),
+            ("Mar 29 02:30", NOW),
         ] {
-            assert_eq!(in_berlin("02:30", now).unwrap(), time);
+            assert_eq!(in_berlin(text, now).unwrap_err(), CLOCKS_CHANGE, "{text}");
+        }
+        for (zone, hour) in [("CEST", 0), ("UTC+2", 0), ("CET", 1)] {
+            let time = in_berlin(&format!("Oct 25 02:30 {zone}"), NOW);
+            assert_eq!(time, Ok(format!("2026-10-25T0{hour}:30:00.000Z")));
+        }
+    }
+
+    #[test]
+    fn a_period_is_never_read_as_a_time_with_an_offset() {
+        let periods = "03:00-03:30|3:00-3:30|03:00 -03:30|03:00 - 03:30|03:00–03:30|03:00-04|3:00-4|\
+            03:00-15|03:00-0330|19:00-2000|23:00-01:00|3pm -4|3:00pm-4|3-4pm|03:00:00-03:30|\
+            03:00:00-03:30:00|03:00-03:30 UTC|03:00..03:30|03:00 to 03:30";
+        for day in ["", "yesterday ", "Dec 29 "] {
+            for text in periods.split('|').map(|times| format!("{day}{times}")) {
+                assert!(period(&text, NOW).expect_err(&text).contains("--since"));
+            }
+        }
+        let dated = "2026-12-29 03:00-03:30|2026-12-29 03:00:00-03:30:00|2026-12-29T03:00-03:30 UTC|\
+            2026-12-29 -03|Dec 20 -22|today -1|monday +2|03:00+15|2h-1h";
+        for text in dated.split('|') {
+            assert!(period(text, NOW).expect_err(text).contains("--since"));
         }
     }
 
@@ -271,7 +365,7 @@ mod tests {
     fn an_unclear_time_is_refused() {
         let unclear = "|utc|0|0312|20261230|1841763041280001|25:00|13:00pm|03:12 04:12|03:12 CST|\
             01/02/2026|26-12-30|2026-02-30|feb 30|Dec 2026|+2h|5M|99999y|é:é|2026-10-25 02:30|\
-            2026-03-29 02:30";
+            2026-03-29 02:30|1 30m|Jul 1 03:12 CET|04:12 CEST|Mon Dec 29 03:12";
         for text in unclear.split('|') {
             assert_eq!(in_berlin(text, NOW).ok(), None, "{text}");
         }
