@@ -80,6 +80,7 @@ const OPTIONALS: &[&str] = &[
     "ListHistoryRequest.since_ms",
     "ListHistoryRequest.until_ms",
     "ListHistoryRequest.page",
+    "HistoryGap.rolled_back",
     "HistoryGrant.holder",
     "HistoryGrant.principal",
     "HistoryGrant.metadata",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_machine::{Format, Leadership, Readable};
-use epoch_proto::raft::{Disk, HistoryFinding, TlsValidity};
+use epoch_proto::raft::{Disk, HistoryFinding, LostPeriod, TlsValidity};
 
 use crate::timing::FLUSH_HANGS_AFTER;
 use crate::{CannotLead, Consensus, KeyReport, TimeEstimate, clock};
@@ -203,6 +203,20 @@ impl Consensus {
             Some(answer) if is_reachable => answer.history_findings.clone(),
             _ => Vec::new(),
         }
+    }
+
+    /// Sets the rollbacks of the cluster that this node reports to its peers.
+    pub fn set_lost_periods(&self, periods: Vec<LostPeriod>) {
+        self.peers.reports.lock().lost_periods = periods;
+    }
+
+    /// The rollbacks of the cluster in each peer's last answer, however old that is.
+    pub fn lost_periods_of_peers(&self) -> Vec<LostPeriod> {
+        let reports = self.peers.reports.lock();
+        let answers = reports.answers_since(Duration::ZERO);
+        answers
+            .flat_map(|answer| answer.lost_periods.clone())
+            .collect()
     }
 
     /// The version of this node's binary, or of a peer's by its last answer.

@@ -177,13 +177,13 @@ impl Fate {
             Some(grant) if is_claimed(grant) => Finding::Matches,
             Some(_) => Finding::Differs,
             None if !is_current => Finding::OtherIncarnation,
-            None if found.covers(start_ms) => Finding::Missing,
+            None if found.has_whole_log(start_ms) => Finding::Missing,
             None => Finding::OutOfReach,
         };
         let (mut next, mut next_is_certain) = (None, false);
         if let Some(grant) = &grant {
             next = search::next(client, grant, now_ms).await?;
-            next_is_certain = found.covers(grant.end_ms.unwrap_or(now_ms)) && !is_restored(grant);
+            next_is_certain = found.has_successors_of(grant);
         }
         if !next_is_certain {
             found.note_limits();

@@ -223,11 +223,19 @@ impl HistoryQuery {
         let is_restored = answer
             .grants()
             .any(|it| it.cause.as_deref() == Some("restore"));
+        let has_grants = !answer.found.list.grants.is_empty();
+        let from_ms = self.since_ms().unwrap_or(0);
         let verdict = match (self.instant(), answer.complete) {
-            (_, false) if is_restored && self.at.is_some() => {
+            _ if has_grants && answer.found.is_rolled_back(from_ms) => {
+                "The history cannot tell who held it in the time that a rollback erased. It has:"
+            }
+            (_, false) if is_restored => {
                 "The history cannot tell who held it between the backup and its restore. It has:"
             }
-            _ if !answer.found.list.grants.is_empty() => "",
+            _ if has_grants && self.at.is_some() && !answer.found.covers(from_ms) => {
+                "The history does not cover all of that time. It has:"
+            }
+            _ if has_grants => "",
             _ if answer.previous.is_some() => "Nobody held it then. The grant before:",
             (Some(_), true) => "Nobody held it then.",
             (Some(_), false) => "The history cannot tell who held it then.",

@@ -167,6 +167,7 @@ impl Consensus {
             cannot_connect: reports.cannot_connect.clone(),
             version: Some(crate::status::VERSION.to_owned()),
             history_findings: reports.history_findings.clone(),
+            lost_periods: reports.lost_periods.clone(),
             last_log_id: last_log_id.map_err(internal)?,
         })
     }

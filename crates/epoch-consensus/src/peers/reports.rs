@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use epoch_core::NodeId;
 use epoch_machine::Readable;
-use epoch_proto::raft::{HistoryFinding, PingResponse, TlsValidity};
+use epoch_proto::raft::{HistoryFinding, LostPeriod, PingResponse, TlsValidity};
 
 use crate::clock;
 use crate::timing::ANSWER_VALID_FOR;
@@ -21,6 +21,8 @@ pub(crate) struct KnownReports {
     pub(crate) tls_certificates: Vec<TlsValidity>,
     /// What is wrong with this node's history.
     pub(crate) history_findings: Vec<HistoryFinding>,
+    /// The rollbacks of the cluster that this node knows of.
+    pub(crate) lost_periods: Vec<LostPeriod>,
     /// Whether this node is writing a snapshot or checkpoint. Its peers postpone theirs.
     pub(crate) saving: bool,
     /// The followers that this node, as leader, finds stalled.

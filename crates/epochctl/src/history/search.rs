@@ -25,11 +25,31 @@ pub(crate) struct FoundGrants {
 }
 
 impl FoundGrants {
-    /// Whether the history has every grant that was held from this time on. A grant is stored at its
-    /// end, so any later gap may hide it.
+    /// Whether the history has every grant that was held from this time on.
     pub(crate) fn covers(&self, from_ms: u64) -> bool {
+        self.has_whole_log(from_ms) && !self.is_rolled_back(from_ms)
+    }
+
+    /// Whether the node has all of the cluster's log from this time on. A grant is stored at its end,
+    /// so any later gap may hide it.
+    pub(crate) fn has_whole_log(&self, from_ms: u64) -> bool {
+        let mut holes = self.list.gaps.iter().filter(|gap| !gap.rolled_back());
         (self.list.since_ms..=self.list.now_ms).contains(&from_ms)
-            && self.list.gaps.iter().all(|gap| gap.until_ms < from_ms)
+            && holes.all(|gap| gap.until_ms < from_ms)
+    }
+
+    /// Whether a known rollback may have erased grants or their ends from this time on.
+    pub(crate) fn is_rolled_back(&self, from_ms: u64) -> bool {
+        let mut gaps = self.list.gaps.iter();
+        gaps.any(|gap| gap.rolled_back() && gap.until_ms >= from_ms)
+    }
+
+    /// Whether no later grant of its scope can be missing. A restore or a rollback brings back grants
+    /// that had ended, so their logged end is not where their successors begin.
+    pub(crate) fn has_successors_of(&self, grant: &HistoryGrant) -> bool {
+        self.has_whole_log(grant.end_ms.unwrap_or(self.list.now_ms))
+            && !self.is_rolled_back(grant.start_ms)
+            && grant.cause() != "restore"
     }
 
     /// Says what may be missing.
@@ -38,9 +58,15 @@ impl FoundGrants {
         note(format!("the history reaches back to {since}"));
         for gap in &self.list.gaps {
             let [since, until] = [gap.since_ms, gap.until_ms].map(times::local);
-            note(format!(
-                "it lacks the grants that ended from {since} to {until}; see `epochctl status`"
-            ));
+            note(match gap.rolled_back() {
+                true => format!(
+                    "a rollback of the disks erased history between {since} and {until}: grants may \
+                     be missing, or may have ended earlier; look in an archive from before it"
+                ),
+                false => format!(
+                    "it lacks the grants that ended from {since} to {until}; see `epochctl status`"
+                ),
+            });
         }
         if self.truncated {
             note(
@@ -115,8 +141,7 @@ pub(super) async fn previous(
 ) -> CliResult<Option<HistoryGrant>> {
     let found = grants(client, during(scope.as_str(), 0, at_ms), NEIGHBOURS_MAX).await?;
     let last = found.list.grants.iter().rfind(|it| it.holder.is_some());
-    let is_certain = |it: &&HistoryGrant| found.covers(it.end_ms.unwrap_or(at_ms));
-    Ok(last.filter(is_certain).cloned())
+    Ok(last.filter(|grant| found.has_successors_of(grant)).cloned())
 }
 
 /// The first grant with a holder after this one. Nodes list the latest first, and millions may
@@ -167,6 +192,7 @@ mod tests {
             let gap = HistoryGap {
                 since_ms: 40,
                 until_ms: 50,
+                rolled_back: None,
             };
             Ok(ListHistoryResponse {
                 grants: grants[number].iter().map(grant).collect(),

@@ -106,17 +106,32 @@ impl Api {
         let gaps = gaps.iter().map(|gap| v1::HistoryGap {
             since_ms: gap.since_ms,
             until_ms: gap.until_ms.unwrap_or(applied_ms),
+            rolled_back: None,
         });
+        let since_ms = since_ms.unwrap_or(applied_ms);
         Ok(v1::ListHistoryResponse {
             grants,
             next_page,
-            since_ms: since_ms.unwrap_or(applied_ms),
+            since_ms,
             gaps: gaps
+                .chain(self.rollback_gaps(query, since_ms))
                 .filter(|gap| gap.until_ms >= *query.period_ms.start())
                 .collect(),
             node: node.id,
             now_ms: node.now_ms().max(applied_ms),
             incarnation: node.seed.incarnation.to_string(),
+        })
+    }
+
+    /// The rollbacks since `reach_ms` that began by the query's end. Unlike other gaps, a later one
+    /// hides nothing: the grants that were held before it came back with the disks.
+    fn rollback_gaps(&self, query: &Query, reach_ms: u64) -> impl Iterator<Item = v1::HistoryGap> {
+        let mut periods = self.node.lost_periods();
+        periods.retain(|lost| lost.until_ms >= reach_ms && lost.since_ms <= *query.period_ms.end());
+        periods.into_iter().map(move |lost| v1::HistoryGap {
+            since_ms: lost.since_ms.max(reach_ms),
+            until_ms: lost.until_ms,
+            rolled_back: Some(true),
         })
     }
 

@@ -1,8 +1,9 @@
 //! The rollback alarm. A valid certificate of an epoch that the log does not contain proves that
-//! the cluster's disks were rolled back. The alarm changes no state and refuses nothing: the next
-//! epoch is higher anyway, because epochs contain the time.
+//! the cluster's disks were rolled back. The alarm marks a gap in the history. It refuses nothing:
+//! the next epoch is higher anyway, because epochs contain the time.
 
 use epoch_core::{Epoch, KeySet, Reason, Scope, Verifier};
+use epoch_history::start_ms;
 
 use super::{Api, Result};
 
@@ -29,7 +30,29 @@ impl Api {
             .denials
             .record(who.as_ref(), call, target, Reason::EpochForked);
         self.node.prove_rollback(why);
+        self.mark_history(scope, epoch).await;
         Ok(())
+    }
+
+    /// Marks the history as unreliable from the latest time that is known to have survived.
+    async fn mark_history(&self, scope: &Scope, lost: Epoch) {
+        let lost_ms = start_ms(lost.get(), u64::MAX);
+        let mut known = self.node.lost_periods().into_iter();
+        // Otherwise each further proof of one rollback would lengthen its gap.
+        if known.any(|period| (period.since_ms..=period.until_ms).contains(&lost_ms)) {
+            return;
+        }
+        let survived_ms = {
+            let state = self.node.state.read();
+            let held = state.scope(scope, 0).held;
+            let held_ms = held.map(|grant| start_ms(grant.epoch.get(), state.now_ms()));
+            // A time after the lost grant's is from after the rollback.
+            let times = held_ms.into_iter().chain([state.now_ms()]);
+            times.filter(|ms| *ms < lost_ms).max()
+        };
+        self.node
+            .record_lost_history(survived_ms.unwrap_or(0))
+            .await;
     }
 
     /// The certificate's epoch, if this node's state does not contain it.

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod peers;
+mod rollbacks;
 mod upkeep;
 mod witness;
 
@@ -26,6 +27,7 @@ use tokio::sync::Semaphore;
 
 use self::checkpoints::Checkpoints;
 pub(crate) use self::peers::HistoryServer;
+use self::rollbacks::Rollbacks;
 use super::Node;
 use crate::seed::Seed;
 use crate::settings::HistorySettings;
@@ -49,9 +51,10 @@ pub(crate) struct NodeHistory {
     data_dir: PathBuf,
     settings: HistorySettings,
     checkpoints: Checkpoints,
+    rollbacks: Rollbacks,
     /// The lacking entries that no peer gave at the last attempt.
     unavailable: ArcSwap<Vec<Range<u64>>>,
-    /// By kind, and the number of the witness.
+    /// By kind, and a number for each of its sources, such as a witness.
     findings: Mutex<BTreeMap<(&'static str, usize), HistoryFinding>>,
 }
 
@@ -74,6 +77,7 @@ impl NodeHistory {
             data_dir: paths.folder.clone(),
             settings: settings.clone(),
             checkpoints: Checkpoints::default(),
+            rollbacks: Rollbacks::load(paths),
             unavailable: ArcSwap::default(),
             findings: Mutex::default(),
         }

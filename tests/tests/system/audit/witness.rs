@@ -4,6 +4,7 @@ use std::fs::{self, File};
 
 use anyhow::{Context as _, Result, ensure};
 use axum::Router;
+use axum::http::StatusCode;
 use axum::routing::post;
 use epoch_tests::cluster::{Cluster, array, text};
 use epoch_tests::command_line::{Subprocess, captured, run};
@@ -50,10 +51,23 @@ async fn no_grant_waits_for_a_witness_and_status_names_one_that_answers_garbage(
         &format!("{garbled}: its answer is not a cosignature"),
     )
     .await?;
+    ensure!(array(&history(cluster, "s").await?.json()?, "gaps")?.is_empty());
     // That takes three time-outs.
     if std::env::var_os("EPOCHD_LONG").is_some() {
         status_says(cluster, &format!("not cosigned by the witness {hanging}")).await?;
     }
+    cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_fork_that_a_witness_reports_is_a_gap_in_the_history() -> Result<()> {
+    let (url, listener) = listen().await?;
+    let refuse = async |_: String| StatusCode::UNPROCESSABLE_ENTITY;
+    let router = Router::new().route("/add-checkpoint", post(refuse));
+    tokio::spawn(axum::serve(listener, router).into_future());
+    let cluster = &mut Cluster::start_with(&[&format!("--history-witness={url}")]).await?;
+    status_says(cluster, "rolled back").await?;
+    eventually!(history(cluster, "s").await?.json()?["gaps"][0]["rolled_back"] == true);
     cluster.unharmed()
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use epoch_tests::cluster::{Cluster, number, text};
-use epoch_tests::command_line::run;
+use epoch_tests::command_line::{epochctl, run};
 use epoch_tests::grants::JsonGrant;
 use epoch_tests::report::{Byline, Reports, pinned_guard};
 use epoch_tests::shell::Shell;
@@ -96,6 +96,7 @@ async fn one_screen_shows_a_stall_the_takeover_and_the_refused_write() -> Result
         assert_eq!(found["truncated"], flags.contains("limit"));
     }
     databases_are_only_read(&shell, reports).await?;
+    run_passes_no_filter_on(&shell).await?;
     nobody_is_said_only_where_the_history_knows(&shell).await?;
     shell.cluster.unharmed()
 }
@@ -130,6 +131,23 @@ async fn databases_are_only_read(shell: &Shell, reports: Reports) -> Result<()> 
     Ok(())
 }
 
+async fn run_passes_no_filter_on(shell: &Shell) -> Result<()> {
+    shell.json("revoke audited --free").await?;
+    let epochctl = epochctl("", ["--help"])?;
+    let program = epochctl.as_std().get_program().to_string_lossy();
+    for (line, of_others) in [
+        ("history", "stall_limit"),
+        ("history --database r?.db", "SUPERSEDED"),
+        ("history export -", "stall_limit"),
+        ("audit", "audited"),
+    ] {
+        let line = format!("run job --holder c --ttl 1m -- {program} {line}");
+        let printed = shell.table(line).await?;
+        ensure!(printed.contains(of_others), "{printed}");
+    }
+    Ok(())
+}
+
 async fn nobody_is_said_only_where_the_history_knows(shell: &Shell) -> Result<()> {
     shell.json("revoke s").await?;
     let end_ms = number(&shell.json("history s").await?["grants"][1], "end_ms")?;
@@ -142,6 +160,10 @@ async fn nobody_is_said_only_where_the_history_knows(shell: &Shell) -> Result<()
         shell
             .fails(format!("history {wrong}"), 2, "INVALID_ARGUMENT")
             .await?;
+    }
+    for flag in ["--at", "--since", "--until"] {
+        let output = shell.run(["history", flag, "03:00-03:30"]).await?;
+        output.exits(2, &["could be a period"])?;
     }
     let local = run(shell
         .command("history s --at 3:12pm")?
@@ -250,6 +272,97 @@ async fn explain_follows_a_grant_through_a_raise_a_rollback_and_a_restore() -> R
     let it = explained(&restored, &kept, json!([1, false, "matches"])).await?;
     assert_eq!(it["history"]["grant"]["cause"], "restore");
     explained(&restored, &lost, json!([1, false, "other_incarnation"])).await?;
+    prints(&restored, "history kept --since 1h", "cannot tell").await?;
+    // Others may have held it between the backup and the restore.
+    let free = restored.json("history kept --at now").await?;
+    ensure!(free["previous"].is_null(), "{free}");
     shell.cluster.unharmed()?;
     restored.cluster.unharmed()
+}
+
+/// Rolls back a handover of `s` from ann to bob. Returns their grants.
+async fn lose_a_handover(shell: &mut Shell) -> Result<[Value; 2]> {
+    let copy = |shell: &Shell, id| shell.cluster.path().join(format!("copy-{id}"));
+    let ann = shell.session("ann").await?;
+    let kept = shell.json(format!("acquire s --session {ann}")).await?;
+    shell.cluster.agreed().await?;
+    shell.cluster.kill_all()?;
+    for id in shell.cluster.ids() {
+        folder::copy(&shell.cluster.folder(id), &copy(shell, id))?;
+    }
+    shell.cluster.start_all().await?;
+    shell.json("revoke s").await?;
+    let bob = shell.session("bob").await?;
+    let lost = shell.json(format!("acquire s --session {bob}")).await?;
+    shell.cluster.kill_all()?;
+    for id in shell.cluster.ids() {
+        folder::roll_back(&copy(shell, id), &shell.cluster.folder(id))?;
+    }
+    shell.cluster.start_all().await?;
+    Ok([kept, lost])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reported_rollback_is_a_gap_on_every_node_and_after_a_restart() -> Result<()> {
+    let mut shell = Shell::with_nodes(3).await?;
+    eventually!(shell.table("status").await?.contains("history since"));
+    let [kept, lost] = lose_a_handover(&mut shell).await?;
+    let kept_ms = number(&kept, "epoch")? >> 10;
+    let lost_ms = number(&lost, "epoch")? >> 10;
+    let seen = text(&lost, "certificate")?;
+    let bob = shell.session("bob").await?;
+    let proof = &*format!("acquire s --session {bob} --seen {seen}");
+    shell.run(proof).await?;
+    prints(&shell, "status", "rolled back").await?;
+    let file = |shell: &Shell, id| shell.cluster.folder(id).join("rollbacks.json");
+    for id in shell.cluster.ids() {
+        eventually!(file(&shell, id).exists());
+    }
+    let gaps = shell.json("history").await?["gaps"].take();
+    assert_eq!(gaps[0]["rolled_back"], true);
+    // The same proof again does not lengthen the gap.
+    shell.run(proof).await?;
+    shell.cluster.kill_all()?;
+    shell.cluster.start_all().await?;
+
+    for client in shell.cluster.clients() {
+        let reply = client
+            .get("/v1/history", &[("at_ms", &lost_ms.to_string())])
+            .await?;
+        assert_eq!(reply.ok()?["gaps"], gaps);
+    }
+    for (flags, complete) in [
+        (format!("s --at {lost_ms}"), false),
+        (format!("other --at {lost_ms}"), false),
+        (format!("--since {kept_ms} --holder bob"), false),
+        (
+            format!("--since {kept_ms} --epoch {}", lost["epoch"]),
+            false,
+        ),
+        (format!("s --at {}", kept_ms - 1), true),
+        (
+            format!("s --at {}", number(&gaps[0], "until_ms")? + 1),
+            true,
+        ),
+    ] {
+        let found = shell.json(format!("history {flags}")).await?;
+        assert_eq!(found["complete"], complete, "{flags}: {found}");
+    }
+    prints(&shell, &format!("history s --at {lost_ms}"), "cannot tell").await?;
+    explained(&shell, seen, json!([1, true, "missing"])).await?;
+    let fate = explained(
+        &shell,
+        text(&kept, "certificate")?,
+        json!([0, true, "matches"]),
+    )
+    .await?;
+    assert_eq!(fate["history"]["next_is_certain"], false);
+
+    shell.cluster.kill_all()?;
+    for id in shell.cluster.ids() {
+        fs::write(file(&shell, id), "damaged")?;
+    }
+    shell.cluster.start_all().await?;
+    prints(&shell, &format!("history s --at {lost_ms}"), "cannot tell").await?;
+    shell.cluster.unharmed()
 }

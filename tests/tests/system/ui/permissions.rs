@@ -202,6 +202,14 @@ async fn every_viewer_learns_of_a_rollback_but_only_an_operator_of_its_scope() -
             ensure!(shown.contains("disks were rolled back"), "{shown}");
             assert_eq!(shown.contains("b/hidden"), sees_scope, "{shown}");
         }
+        let page = signed_in(&cluster, principal)
+            .await?
+            .page("?scope=a/1")
+            .await?;
+        ensure!(
+            section(&page, "timeline")?.contains("erased history"),
+            "{page}"
+        );
     }
     cluster.unharmed()
 }

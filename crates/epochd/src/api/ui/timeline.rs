@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use epoch_core::Scope;
 use epoch_machine::Format;
+use epoch_proto::raft::LostPeriod;
 use epoch_proto::v1;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -81,7 +82,7 @@ impl Timeline {
 
     fn search_if_due(&mut self, api: &Api) {
         let report = api.node.history.store.report();
-        let extent = (report.since_ms, report.lacking);
+        let extent = (report.since_ms, report.lacking, api.node.lost_periods());
         let has_changed = self.changes.take(&api.node.watches, extent);
         if has_changed || !matches!(self.found, Found::Grants(_)) {
             let (mut api, request) = (api.clone(), self.request.clone());
@@ -93,8 +94,8 @@ impl Timeline {
     }
 }
 
-/// How far back a history reaches, and which entries it lacks.
-type Extent = (Option<u64>, Vec<Range<u64>>);
+/// How far back a history reaches, which entries it lacks, and what rollbacks have erased.
+type Extent = (Option<u64>, Vec<Range<u64>>, Vec<LostPeriod>);
 
 /// Tells from memory whether a search could find something else than before.
 #[derive(Debug)]
@@ -132,7 +133,8 @@ mod tests {
     fn only_the_scopes_own_events_lost_events_and_pruning_cause_a_search() {
         let watches = Watches::default();
         let mut changes = Changes::new(&watches, &Scope::parse("a").unwrap());
-        let mut twice = |since_ms| [(); 2].map(|()| changes.take(&watches, (since_ms, vec![])));
+        let mut twice =
+            |since_ms| [(); 2].map(|()| changes.take(&watches, (since_ms, vec![], vec![])));
         watches.publish(1, vec![event("ab", 1, 0)]);
         assert_eq!(twice(None), [false, false]);
         watches.publish(2, vec![event("a", 2, 0)]);

@@ -32,6 +32,7 @@ pub(super) async fn tend(node: &Node) {
     let mut time = SteadyTime::default();
     let steady_ms = STEADY_MS_MAX.min(history.settings.bounds.age_ms / 30);
     loop {
+        node.store_lost_periods().await;
         let boot_ms = clock::ms(clock::boot());
         let now_ms = node
             .known_ms()

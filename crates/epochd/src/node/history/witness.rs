@@ -16,8 +16,13 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 const REPORT_AFTER_FAILURES: u32 = 3;
 /// Holds several post-quantum cosignatures.
 const ANSWER_BYTES_MAX: usize = 32 << 10;
-const FORKED: &str = "it has cosigned a log that this one does not continue, so the cluster's disks \
-                      were rolled back or a node's key was stolen";
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it has cosigned a log that this one does not continue, so the cluster's disks were rolled back \
+     or a node's key was stolen"
+)]
+struct Forked;
 
 struct Witness<'a> {
     node: &'a Node,
@@ -38,12 +43,14 @@ pub(super) async fn run(node: &Node, number: usize, url: &Url) {
     };
     let (mut latest, mut done, mut failures) =
         (checkpoints.latest.subscribe(), String::new(), 0_u32);
+    let mut is_fork_recorded = false;
     loop {
         let _ = timeout(RETRY_AFTER, latest.changed()).await;
         let (mut signed, mut failure) = (latest.borrow_and_update().clone(), None);
         if node.serving().is_some() && signed.note != done {
             match witness.cosign(&signed).await {
                 Ok(lines) => {
+                    is_fork_recorded = false;
                     done.clone_from(&signed.note);
                     signed.note += &lines;
                     checkpoints
@@ -57,6 +64,13 @@ pub(super) async fn run(node: &Node, number: usize, url: &Url) {
         // Every tenant sees findings, and the rest of the URL may hold a password.
         let host = url.origin().ascii_serialization();
         let lasting = failure.filter(|_| failures >= REPORT_AFTER_FAILURES);
+        let is_forked = lasting.as_ref().is_some_and(anyhow::Error::is::<Forked>);
+        // A deposed leader may merely lack its successor's entries.
+        if is_forked && !is_fork_recorded && node.reads.confirm().await.is_ok() {
+            // A witness does not say where the logs part.
+            node.record_lost_history(0).await;
+            is_fork_recorded = true;
+        }
         node.report_history(
             ("history_witness", number),
             lasting.map(|why| format!("is not cosigned by the witness {host}: {why:#}")),
@@ -76,7 +90,7 @@ impl Witness<'_> {
         }
         match status {
             StatusCode::OK => {}
-            StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY => bail!(FORKED),
+            StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY => bail!(Forked),
             StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => {
                 bail!("it does not know this log's origin or keys ({status})")
             }
@@ -94,7 +108,17 @@ impl Witness<'_> {
     /// Forgets the witness's size, so that the next attempt after a failure asks for it again.
     async fn submit(&mut self, signed: &Signed) -> Result<(StatusCode, String)> {
         let (old, size) = (std::mem::take(&mut self.size), signed.size);
-        ensure!(old <= size, FORKED);
+        let logged = self
+            .node
+            .state
+            .read()
+            .history()
+            .map_or(0, |edge| edge.size());
+        ensure!(old <= logged, Forked);
+        ensure!(
+            old <= size,
+            "it has cosigned a later checkpoint than this node's last"
+        );
         let history = &self.node.history;
         let proof = history.with_store(move |store| store.read(|it| it.consistency(old, size)));
         let proof = proof.await?.with_context(|| {
