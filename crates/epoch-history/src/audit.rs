@@ -6,6 +6,7 @@ use std::io::{self, BufRead};
 use epoch_core::{Pin, Trust};
 
 use crate::archive::Lines;
+use crate::rivals::Rivals;
 use crate::rules::{Inherited, Rules};
 use crate::{ArchiveError, BackupEnd, Checkpoint, Edge, Entry, SignedHead, append_line};
 
@@ -22,13 +23,15 @@ pub struct AuditedLog {
     pub backup: Option<BackupEnd>,
     /// How many archived entries that backup lacked. `None` without an archive of its log.
     pub lost: Option<u64>,
+    /// When a restore began a later log, if the archives have one.
+    pub replaced_ms: Option<u64>,
     rules: Rules,
 }
 
 /// Checks archives, oldest first. Each may be opened twice. Returns one result for each log.
 ///
 /// # Errors
-/// The first archive that fails, and why.
+/// The first archive that fails, and why. Two holders in different logs count against the last one.
 pub fn audit<'a, A, R: BufRead>(
     pin: &Pin,
     archives: &'a [A],
@@ -48,11 +51,22 @@ pub fn audit<'a, A, R: BufRead>(
         Ok(pass)
     };
     let Pass {
-        logs, hindsight, ..
+        logs,
+        mut hindsight,
+        ..
     } = pass(Hindsight::default())?;
-    match hindsight.backups.is_empty() && hindsight.inherited.values().all(Inherited::is_empty) {
-        true => Ok(logs),
-        false => Ok(pass(hindsight)?.logs),
+    if hindsight.backups.is_empty() && hindsight.inherited.values().all(Inherited::is_empty) {
+        return Ok(logs);
+    }
+    if logs.iter().any(AuditedLog::outlived_restore) {
+        hindsight.rivals = Rivals::among(&logs);
+    }
+    let Pass {
+        logs, hindsight, ..
+    } = pass(hindsight)?;
+    match archives.last().zip(hindsight.rivals.finish()) {
+        Some(failure) => Err(failure),
+        None => Ok(logs),
     }
 }
 
@@ -62,6 +76,7 @@ struct Hindsight {
     backups: Vec<BackupEnd>,
     /// By origin and first entry.
     inherited: BTreeMap<(String, u64), Inherited>,
+    rivals: Rivals,
 }
 
 struct Pass {
@@ -94,6 +109,10 @@ impl Pass {
         finding?;
         if previous.is_none() && !self.logs.is_empty() {
             log.lost = Some(self.link_restore(&log)?);
+            let begun_ms = log.period_ms.map(|(first_ms, _)| first_ms);
+            for old in &mut self.logs {
+                old.replaced_ms = old.replaced_ms.into_iter().chain(begun_ms).min();
+            }
         }
         self.logs.push(log);
         Ok(())
@@ -108,8 +127,12 @@ impl Pass {
         previous: Option<&Checkpoint>,
         unchecked: u64,
     ) -> Result<Result<(), ArchiveError>, ArchiveError> {
-        let (Hindsight { backups, inherited }, origin) =
-            (&mut self.hindsight, log.end().origin.clone());
+        let Hindsight {
+            backups,
+            inherited,
+            rivals,
+        } = &mut self.hindsight;
+        let origin = log.end().origin.clone();
         let inherited = inherited.entry((origin.clone(), log.first)).or_default();
         let compare = |edge: &Edge| {
             let size = edge.size();
@@ -132,6 +155,7 @@ impl Pass {
                 let checked = log.rules.check(number, &entry, inherited);
                 finding = checked.map_err(|why| ArchiveError::Rule { number, line, why });
                 log.period_ms.get_or_insert((entry.time_ms(), 0)).1 = entry.time_ms();
+                rivals.add(&origin, &entry);
                 if let Entry::Begun { backup, .. } = entry {
                     log.backup = backup;
                 }
@@ -162,6 +186,7 @@ impl AuditedLog {
             period_ms: None,
             backup: None,
             lost: None,
+            replaced_ms: None,
             rules: Rules::default(),
         }
     }
@@ -170,6 +195,19 @@ impl AuditedLog {
     #[must_use]
     pub fn end(&self) -> &Checkpoint {
         &self.head.note.checkpoint
+    }
+
+    /// Whether it has entries from after a later log began.
+    #[must_use]
+    pub fn outlived_restore(&self) -> bool {
+        let times = self.period_ms.zip(self.replaced_ms);
+        times.is_some_and(|((_, last_ms), replaced_ms)| last_ms > replaced_ms)
+    }
+
+    /// How many grants begin in its archives, and do not end in them.
+    #[must_use]
+    pub fn unended(&self) -> usize {
+        self.rules.held_count()
     }
 
     /// Fails if there are entries from `first` up to `end`.

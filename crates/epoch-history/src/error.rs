@@ -47,4 +47,12 @@ pub enum ArchiveError {
     Unrelated,
     #[error("the nodes signed a log that breaks a rule at entry {number}, line {line}: {why}")]
     Rule { number: u64, line: u64, why: String },
+    #[error(
+        "the old cluster ran on after a restore, and the archives show two holders at once of {scope:?}: {old}, and {new}"
+    )]
+    TwoHolders {
+        scope: String,
+        old: String,
+        new: String,
+    },
 }

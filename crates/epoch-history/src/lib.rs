@@ -13,6 +13,7 @@ mod entry;
 mod error;
 mod note;
 mod query;
+mod rivals;
 mod rules;
 #[cfg(test)]
 mod tests;

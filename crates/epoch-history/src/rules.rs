@@ -60,6 +60,11 @@ impl Rules {
         checked.map_err(|why| format!("{why} (scope {scope:?}, epoch {epoch})"))
     }
 
+    /// How many grants have begun and not ended.
+    pub(crate) fn held_count(&self) -> usize {
+        self.held.len()
+    }
+
     /// Every new epoch is above this, by the state machine's epoch rule.
     fn floor(&self) -> u64 {
         self.time_ms.saturating_mul(1 << 10)

@@ -2,6 +2,7 @@
 
 mod archives;
 mod leaves;
+mod rivals;
 mod rules;
 mod series;
 mod tree;

@@ -90,6 +90,10 @@ fn failed(path: &Path, error: &ArchiveError) -> CliError {
         E::Hole { .. } | E::Unrelated => {
             "add the missing archive, or verify the archives before this one separately"
         }
+        E::TwoHolders { .. } => {
+            "stop the old nodes, check what both holders wrote, and keep the archives as evidence. \
+             If the old grant ended in time, add the archive that has its end"
+        }
         E::Rule { .. } => "keep it as evidence, and report it",
         _ => "do not rely on it",
     };

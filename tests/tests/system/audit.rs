@@ -151,3 +151,27 @@ async fn archives_continue_over_a_key_rotation_and_a_restore() -> Result<()> {
     ensure!(log["backup"]["origin"] == keys["origin"]);
     new.unharmed()
 }
+
+#[tokio::test]
+async fn two_holders_on_both_sides_of_a_restore_fail_the_audit() -> Result<()> {
+    let old = &mut Cluster::start().await?;
+    export(old, "begun").await?;
+    let backup = old.path().join("backup");
+    old.epochctl_ok(&["backup", "save", &backup.to_string_lossy()])
+        .await?;
+    let new = &mut old.restored(&backup, 0)?.started().await?;
+    grow(old, "both", 1).await?;
+    export(old, "a").await?;
+    fs::copy(old.path().join("a"), new.path().join("a"))?;
+    grow(new, "other", 1).await?;
+    export(new, "b").await?;
+    let report = verify(new, "a b").await?.json()?;
+    assert_eq!(report["logs"][0]["outlived_restore"], true);
+    grow(new, "both", 1).await?;
+    export(new, "c --after b").await?;
+    verify(new, "a b c")
+        .await?
+        .exits(1, &["two holders at once", "stop the old nodes"])?;
+    old.unharmed()?;
+    new.unharmed()
+}

@@ -105,6 +105,9 @@ struct LogReport<'a> {
     bundle_sequence: u64,
     backup: Option<&'a BackupEnd>,
     lost_entries: Option<u64>,
+    replaced_ms: Option<u64>,
+    outlived_restore: bool,
+    unended_grants: usize,
     cosignatures: Vec<Cosignature<'a>>,
 }
 
@@ -138,6 +141,9 @@ impl<'a> LogReport<'a> {
             bundle_sequence: log.head.bundle.terms().sequence,
             backup: log.backup.as_ref(),
             lost_entries: log.lost,
+            replaced_ms: log.replaced_ms,
+            outlived_restore: log.outlived_restore(),
+            unended_grants: log.unended(),
             cosignatures: cosignatures.collect::<CliResult<_>>()?,
         })
     }
@@ -164,6 +170,16 @@ impl<'a> LogReport<'a> {
             rows.extend([
                 ("restored", format!("from {origin} as of {time}")),
                 ("lost", lost),
+            ]);
+        }
+        if let Some(time) = self.replaced_ms.map(rfc3339) {
+            let after = match self.outlived_restore {
+                true => "its nodes ran on after that",
+                false => "the archives do not show whether its nodes had stopped",
+            };
+            rows.extend([
+                ("replaced", format!("at {time}; {after}")),
+                ("unended", format!("{} of its grants", self.unended_grants)),
             ]);
         }
         aligned(rows.into_iter().map(|(name, it)| [name.to_owned(), it]))

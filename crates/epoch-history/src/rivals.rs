@@ -1,0 +1,128 @@
+//! Finds two holders of one scope in different logs. A restore stops no old node, so two incarnations
+//! can grant side by side, each with a log that is valid alone.
+
+use std::collections::BTreeMap;
+
+use crate::{ArchiveError, AuditedLog, Cause, Entry, start_ms};
+
+/// A scope and an epoch. Within a log, a scope's grants sort by time.
+type GrantKey = (String, u64);
+
+struct Tenure {
+    holder: String,
+    /// The first millisecond in which it is not held.
+    end_ms: u64,
+}
+
+struct LogTenures {
+    origin: String,
+    /// When a later log began; `u64::MAX` for the last one.
+    replaced_ms: u64,
+    /// The end of the grants that have none in the archives.
+    assumed_end_ms: u64,
+    /// Only the grants that are held, or that ended after `replaced_ms`. That bounds the memory.
+    grants: BTreeMap<GrantKey, Tenure>,
+}
+
+/// The default compares nothing, as in the first pass.
+#[derive(Default)]
+pub(crate) struct Rivals {
+    logs: Vec<LogTenures>,
+    found: Option<ArchiveError>,
+}
+
+impl Rivals {
+    /// Prepares the second pass over these logs.
+    pub(crate) fn among(logs: &[AuditedLog]) -> Self {
+        let logs = logs.iter().map(|log| {
+            let replaced_ms = log.replaced_ms.unwrap_or(u64::MAX);
+            LogTenures {
+                origin: log.end().origin.clone(),
+                replaced_ms,
+                // A cluster that ran on after the restore also went on renewing its leases.
+                assumed_end_ms: match log.outlived_restore() {
+                    true => u64::MAX,
+                    false => replaced_ms,
+                },
+                grants: BTreeMap::new(),
+            }
+        });
+        Self {
+            logs: logs.collect(),
+            found: None,
+        }
+    }
+
+    /// Takes the next entry of a log. All earlier logs must have been added.
+    pub(crate) fn add(&mut self, origin: &str, entry: &Entry<'_>) {
+        let Some(at) = self.logs.iter().position(|log| log.origin == origin) else {
+            return;
+        };
+        let (grant, end_ms) = match entry {
+            Entry::Begun { .. } => return,
+            Entry::Granted { grant, .. } => (grant, None),
+            // The first is a copy of an earlier log's grant, and the second is a revoke's epoch.
+            Entry::Ended(end) if end.cause == Cause::Restore || end.grant.holder.is_empty() => {
+                return;
+            }
+            Entry::Ended(end) => (&end.grant, Some(end.time_ms)),
+        };
+        let Some((log, earlier)) = self.logs.get_mut(..=at).and_then(<[_]>::split_last_mut) else {
+            return;
+        };
+        let key = (grant.scope.to_string(), grant.epoch);
+        let tenure = Tenure {
+            holder: grant.holder.to_string(),
+            end_ms: end_ms.unwrap_or(log.assumed_end_ms),
+        };
+        if end_ms.is_some() && self.found.is_none() {
+            self.found = earlier
+                .iter()
+                .find_map(|old| old.rival_of(origin, &key, &tenure));
+        }
+        if end_ms.is_some_and(|end_ms| end_ms <= log.replaced_ms) {
+            log.grants.remove(&key);
+        } else {
+            log.grants.insert(key, tenure);
+        }
+    }
+
+    /// Two holders at once, if there were any. Grants without an end are compared only now.
+    pub(crate) fn finish(mut self) -> Option<ArchiveError> {
+        while self.found.is_none()
+            && let Some(log) = self.logs.pop()
+        {
+            self.found = log.grants.iter().find_map(|(key, tenure)| {
+                self.logs
+                    .iter()
+                    .find_map(|old| old.rival_of(&log.origin, key, tenure))
+            });
+        }
+        self.found
+    }
+}
+
+impl LogTenures {
+    /// Compares a later log's grant with this log's. Those follow each other, so only the last one to
+    /// begin before its end need be checked.
+    fn rival_of(
+        &self,
+        origin: &str,
+        (scope, epoch): &GrantKey,
+        tenure: &Tenure,
+    ) -> Option<ArchiveError> {
+        let last_epoch = tenure.end_ms.saturating_mul(1 << 10);
+        let mut begun = self
+            .grants
+            .range((scope.clone(), 0)..=(scope.clone(), last_epoch));
+        let ((_, rival_epoch), rival) = begun.next_back()?;
+        (rival.end_ms > start_ms(*epoch, tenure.end_ms)).then(|| ArchiveError::TwoHolders {
+            scope: scope.clone(),
+            old: format!(
+                "{:?} with epoch {rival_epoch} of {}",
+                rival.holder, self.origin
+            ),
+            new: format!("{:?} with epoch {epoch} of {origin}", tenure.holder),
+        })
+    }
+}
