@@ -74,13 +74,22 @@ statements! {
     PRUNE_REFUSALS = "DELETE FROM main.epoch_refusal
         WHERE number <= (SELECT max(number) FROM main.epoch_refusal) - :kept";
 
-    // The name as it was created: the caller's may differ in case.
-    FIND_TABLE = r"SELECT name FROM main.sqlite_schema
+    // The name as it was created: the caller's may differ in case. Then the suffix of its triggers'
+    // names. A renamed table keeps its triggers, and PROTECT would skip a name that they have taken.
+    FIND_TABLE = r"SELECT name, (
+            WITH RECURSIVE tried (suffix) AS (
+                SELECT found.name UNION ALL SELECT suffix || '_' FROM tried WHERE EXISTS (
+                    SELECT 1 FROM main.sqlite_schema AS other
+                    WHERE other.type = 'trigger' AND other.tbl_name <> found.name COLLATE NOCASE
+                    AND other.name COLLATE NOCASE IN ('epoch_protect_insert_' || suffix,
+                        'epoch_protect_update_' || suffix, 'epoch_protect_delete_' || suffix))
+            ) SELECT max(suffix) FROM tried
+        ) FROM main.sqlite_schema AS found
         WHERE type = 'table' AND lower(name) = lower(:name)
         AND name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name NOT LIKE 'epoch\_%' ESCAPE '\'
         AND sql NOT LIKE 'CREATE VIRTUAL%'";
 
-    // A template. The trigger's name is `epoch_protect_<change in lower case>_<table>`.
+    // A template. The trigger's name is `epoch_protect_<change in lower case>_<suffix>`.
     PROTECT = "CREATE TRIGGER IF NOT EXISTS main.{trigger} BEFORE {change} ON {table}
         WHEN NOT EXISTS (SELECT 1 FROM epoch_admission)
         BEGIN

@@ -37,15 +37,16 @@ pub enum GuardError {
         /// The highest supported version.
         known: i64,
     },
-    /// The connection is already in a transaction, so the guard could not commit on its own.
+    /// The connection is already in a transaction, so the guard could not commit on its own. Or
+    /// the call is inside the closure of another write to the same file, and would wait for it.
     #[error(
-        "the connection is in a transaction; end it and pass the writes to the guard as the closure"
+        "the connection is in a transaction, or this call is inside another write to the same file; end that first, and pass the writes to the guard as one closure"
     )]
     InTransaction,
-    /// The business write ended the guard's transaction with `COMMIT` or `ROLLBACK`. It may have
-    /// taken effect, and its intent is not recorded.
+    /// The business write ended the guard's transaction with `COMMIT` or `ROLLBACK`, or hid an
+    /// error that rolled it back. It may have taken effect, and its intent is not recorded.
     #[error(
-        "the business write ended the guard's transaction; leave BEGIN, COMMIT and ROLLBACK to the guard, and check what it wrote"
+        "the business write ended the guard's transaction; leave BEGIN, COMMIT and ROLLBACK to the guard, return errors that roll back, and check what it wrote"
     )]
     TransactionEnded,
     /// The outcome is too long to be stored for replays. Everything was rolled back.

@@ -17,7 +17,7 @@ use super::fence::{self, FenceTableRow};
 use super::refusals::{self, AuditedRequest, RefusalRecord};
 use super::request::{Admitted, Presented, Write};
 use super::settings::SqliteSettings;
-use super::{intents, protect, schema};
+use super::{business, intents, protect, schema};
 
 /// Guards writes to SQLite databases. One guard serves any number of databases that have its
 /// tables.
@@ -198,24 +198,14 @@ impl SqliteGuard {
         Ok(result)
     }
 
-    /// Runs the business write, and allows it to change protected tables.
+    /// Runs the business write, and checks the length of its outcome.
     fn business<E: Error + 'static>(
         &self,
         transaction: &Transaction<'_>,
         scope: &Scope,
         business: impl FnOnce(&Transaction<'_>) -> Result<Vec<u8>, E>,
     ) -> Result<Vec<u8>, WriteError<E>> {
-        protect::open(transaction, scope.as_str())?;
-        let outcome = business(transaction);
-        let ended = transaction.is_autocommit();
-        // This must run even if the business write has committed: a leftover admission row would
-        // leave the protected tables open to everyone.
-        let closed = protect::close(transaction);
-        let outcome = outcome.map_err(WriteError::Business)?;
-        closed?;
-        if ended {
-            return Err(GuardError::TransactionEnded.into());
-        }
+        let outcome = business::run(transaction, scope, business)?;
         let (len, max) = (outcome.len(), self.settings.outcome_bytes_max);
         if len > max {
             return Err(GuardError::OutcomeTooLarge { len, max }.into());

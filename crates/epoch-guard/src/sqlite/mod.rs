@@ -8,6 +8,7 @@
 //! from backup or by a power cut with `PRAGMA synchronous` below `FULL`.
 
 mod barrier;
+mod business;
 mod error;
 mod fence;
 mod guard;

@@ -12,14 +12,14 @@ use crate::sqlite_format as sql;
 pub(super) fn protect(connection: &Connection, table: &str) -> Result<(), GuardError> {
     let step = "protect the table";
     let transaction = schema::begin_checked(connection)?;
-    let read = |row: &rusqlite::Row<'_>| row.get::<_, String>(0);
-    let name = query_row(&transaction, step, sql::FIND_TABLE, [table], read)?;
-    let name = name.ok_or_else(|| GuardError::NotATable {
+    let read = |row: &rusqlite::Row<'_>| <(String, String)>::try_from(row);
+    let found = query_row(&transaction, step, sql::FIND_TABLE, [table], read)?;
+    let (name, suffix) = found.ok_or_else(|| GuardError::NotATable {
         table: table.to_owned(),
     })?;
     let table = quoted(&name);
     for change in ["INSERT", "UPDATE", "DELETE"] {
-        let trigger = quoted(&format!("epoch_protect_{}_{name}", change.to_lowercase()));
+        let trigger = quoted(&format!("epoch_protect_{}_{suffix}", change.to_lowercase()));
         // Substitutes in one pass, because the names may contain braces.
         let pieces = sql::PROTECT.split(['{', '}']).map(|piece| match piece {
             "trigger" => &trigger,
@@ -44,8 +44,8 @@ pub(super) fn open(connection: &Connection, scope: &str) -> Result<(), GuardErro
     execute(connection, step, sql::OPEN_TABLES, [scope]).map(drop)
 }
 
-/// Protects the tables again. It must run before the commit.
-pub(super) fn close(connection: &Connection) -> Result<(), GuardError> {
+/// Protects the tables again. It must run before the commit. Returns whether they were open.
+pub(super) fn close(connection: &Connection) -> Result<bool, GuardError> {
     let step = "close the protected tables";
-    execute(connection, step, sql::CLOSE_TABLES, []).map(drop)
+    execute(connection, step, sql::CLOSE_TABLES, []).map(|deleted| deleted > 0)
 }

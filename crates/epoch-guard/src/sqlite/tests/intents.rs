@@ -95,11 +95,29 @@ fn a_crash_during_the_write_leaves_nothing() {
 #[test]
 fn a_business_write_that_ends_the_transaction_is_reported_and_leaves_tables_protected() {
     let mut db = TestDatabase::new();
-    for sql in ["COMMIT", "ROLLBACK"] {
+    for sql in ["COMMIT", "ROLLBACK", "COMMIT; BEGIN", "ROLLBACK; BEGIN"] {
         let end = |tx: &Transaction<'_>| tx.execute_batch(sql).map(|()| Vec::new());
         let error = guard_error(db.run(&TestWrite::new(42, ""), end));
         assert!(matches!(error, GuardError::TransactionEnded), "{sql}");
         let unguarded = db.connection.execute("INSERT INTO note DEFAULT VALUES", []);
         assert!(unguarded.is_err(), "{sql}");
+    }
+}
+
+#[test]
+fn a_caught_error_is_no_success_if_it_rolled_the_transaction_back() {
+    for (conflict, stored) in [("ABORT", &[42][..]), ("ROLLBACK", &[])] {
+        let mut db = TestDatabase::new();
+        let write = TestWrite::new(42, "a");
+        let written = db.run(&write, |transaction| {
+            write.add_note(transaction)?;
+            let duplicate = format!("INSERT OR {conflict} INTO note (number) VALUES (1)");
+            transaction.execute(&duplicate, []).unwrap_err();
+            transaction.execute_batch("SAVEPOINT next_item")?;
+            Ok(Vec::new())
+        });
+        assert_eq!(db.notes(), stored);
+        assert_eq!(written.is_ok(), !stored.is_empty(), "{conflict}");
+        assert_eq!(db.send(&write).unwrap().replayed, written.is_ok());
     }
 }

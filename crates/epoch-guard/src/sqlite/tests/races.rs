@@ -96,3 +96,19 @@ fn a_locked_database_is_reported_changes_nothing_and_hides_no_refusal() {
     assert_eq!(db.fence(), None);
     db.write(42, "a").unwrap();
 }
+
+#[test]
+fn a_nested_write_is_refused_only_in_the_same_file() {
+    let mut db = TestDatabase::new();
+    let mut same_file = db.connect();
+    let write = TestWrite::new(42, "a");
+    let outer = db.run(&write, |transaction| {
+        let error = guard_error(same_file.write(42, "b"));
+        assert!(matches!(error, GuardError::InTransaction), "{error}");
+        TestDatabase::new().write(42, "b").unwrap();
+        write.add_note(transaction)
+    });
+    outer.unwrap();
+    same_file.write(43, "c").unwrap();
+    assert_eq!(db.notes(), [42, 43]);
+}

@@ -90,3 +90,18 @@ fn a_refusal_is_recorded_with_its_holder_epoch_reason_and_time() {
     assert!(barrier.operation == "barrier" && barrier.reason == "CERTIFICATE_INVALID");
     assert_eq!((barrier.holder, barrier.epoch), (None, None));
 }
+
+#[test]
+fn a_table_that_takes_the_name_of_a_renamed_one_can_be_protected() {
+    let db = TestDatabase::new();
+    for old in ["first", "second"] {
+        db.sql(&format!(
+            "ALTER TABLE note RENAME TO {old}; CREATE TABLE note (x)"
+        ));
+        SqliteGuard::protect(&db.connection, "note").unwrap();
+        for table in ["note", old] {
+            let insert = format!("INSERT INTO {table} DEFAULT VALUES");
+            assert!(db.connection.execute(&insert, []).is_err(), "{table}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Runs the caller's closure, and notices if it leaves the guard's transaction or nests another.
+
+use std::cell::RefCell;
+use std::error::Error;
+
+use epoch_core::Scope;
+use rusqlite::{Connection, Transaction};
+
+use super::error::{GuardError, WriteError};
+use super::protect;
+use super::statement::execute;
+
+thread_local! {
+    /// The files of the writes whose closures this thread is in. A database in memory has none.
+    static LOCKED_FILES: RefCell<Vec<Option<String>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Whether a write on this connection would wait for a lock that its own caller holds.
+pub(super) fn is_nested(connection: &Connection) -> bool {
+    LOCKED_FILES.with_borrow(|files| {
+        let mut files = files.iter().flatten();
+        files.any(|file| connection.path() == Some(file))
+    })
+}
+
+/// An entry of [`LOCKED_FILES`], which a panic removes too.
+struct LockedFile;
+
+impl LockedFile {
+    fn of(connection: &Connection) -> Self {
+        let file = connection.path().filter(|path| !path.is_empty());
+        LOCKED_FILES.with_borrow_mut(|files| files.push(file.map(str::to_owned)));
+        Self
+    }
+}
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        LOCKED_FILES.with_borrow_mut(Vec::pop);
+    }
+}
+
+/// Runs the business write, and allows it to change protected tables.
+pub(super) fn run<E: Error + 'static>(
+    transaction: &Transaction<'_>,
+    scope: &Scope,
+    business: impl FnOnce(&Transaction<'_>) -> Result<Vec<u8>, E>,
+) -> Result<Vec<u8>, WriteError<E>> {
+    let step = "enclose the business write";
+    let _locked = LockedFile::of(transaction);
+    protect::open(transaction, scope.as_str())?;
+    // An error such as a full disk rolls the transaction back, and a closure that catches it can
+    // begin another. Only the guard's transaction has this savepoint.
+    execute(transaction, step, "SAVEPOINT epoch_business", [])?;
+    let outcome = business(transaction);
+    if execute(transaction, step, "RELEASE epoch_business", []).is_ok() {
+        let outcome = outcome.map_err(WriteError::Business)?;
+        protect::close(transaction)?;
+        return Ok(outcome);
+    }
+    if !transaction.is_autocommit() {
+        execute(transaction, step, "ROLLBACK", [])?;
+    }
+    // If the closure has committed the admission row, the protected tables are open to everyone.
+    match (outcome, protect::close(transaction)) {
+        (Err(error), Ok(false) | Err(_)) => Err(WriteError::Business(error)),
+        _ => Err(GuardError::TransactionEnded.into()),
+    }
+}
