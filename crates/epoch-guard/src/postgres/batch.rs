@@ -3,21 +3,16 @@
 use std::error::Error;
 
 use epoch_core::Scope;
-use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::call::{self, SqlCall};
 use super::driver::{Connection, Isolation, Transaction};
 use super::error::{GuardError, WriteError};
 use super::guard::PostgresGuard;
+use super::nesting::{DATABASE, LockedFences, Place, refuse_if_nested};
 
 /// A new fence takes a subtransaction, and more than 64 in one transaction slow every snapshot down.
 const BARRIERS_PER_COMMIT: usize = 32;
-
-#[derive(Deserialize)]
-struct BatchRow {
-    transaction: u64,
-}
 
 impl PostgresGuard {
     /// Runs `business` in one transaction that has admitted every scope with its certificate. It
@@ -60,23 +55,26 @@ impl PostgresGuard {
         }
         let mut transaction = call::begin(connection, self.isolation).await?;
         let result = async {
-            let id = self.present(&mut transaction, "admit", grants).await?;
-            let value = business(&mut transaction).await;
+            let place = self.present(&mut transaction, "admit", grants).await?;
+            let id = place.transaction;
+            let locked = LockedFences::new(&self.schema, place, grants);
+            let value = locked.around(business(&mut transaction)).await;
             Ok((value.map_err(WriteError::of_business)?, Some(id)))
         };
         let result = result.await;
         call::end_checked(transaction, result).await
     }
 
-    /// Calls `function` for each grant, in order. Returns the transaction's id.
+    /// Calls `function` for each grant, in order.
     async fn present(
         &self,
         transaction: &mut impl Transaction,
         function: &str,
         grants: &[(&Scope, &str)],
-    ) -> Result<u64, GuardError> {
+    ) -> Result<Place, GuardError> {
         let mut pairs = Vec::new();
         for (scope, certificate) in grants {
+            refuse_if_nested(&self.schema, transaction, scope, Some(certificate)).await?;
             pairs.push([scope.to_string(), call::without_nul(certificate)]);
         }
         let pairs = serde_json::json!(pairs).to_string();
@@ -86,11 +84,10 @@ impl PostgresGuard {
         call.rows::<IgnoredAny>(transaction).await?;
         let select = format!(
             "SELECT count(epoch_guard.{function}(pair ->> 1, pair ->> 0)),
-                pg_current_xact_id()::text::bigint AS transaction
+                pg_current_xact_id()::text::bigint AS transaction, {DATABASE} AS database
             FROM jsonb_array_elements(current_setting('epochd.grants')::jsonb) pair"
         );
         let call = SqlCall::new(&self.schema, "admit the writes", &select);
-        let row: BatchRow = call.single_row(call.rows(transaction).await?)?;
-        Ok(row.transaction)
+        call.single_row(call.rows(transaction).await?)
     }
 }

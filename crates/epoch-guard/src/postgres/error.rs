@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use epoch_core::Reason;
+use epoch_core::{Reason, Scope};
 
 use super::driver::ServerError;
 use super::refusal::SqlRefusal;
@@ -59,6 +59,15 @@ pub enum GuardError {
         "an earlier statement failed and aborted the transaction; nothing was changed; return that statement's error, or put it in a savepoint"
     )]
     TransactionAborted,
+    /// The call was made on another connection, inside the closure of a write to the same scope. It
+    /// changed nothing, and the outer write can go on.
+    #[error(
+        "this call is inside a write that has locked the fence of {scope}, and would wait for it forever; use that write's transaction, or make the call after it"
+    )]
+    Nested {
+        /// The scope of both.
+        scope: Scope,
+    },
     /// The database sent a challenge, and the cluster gave no answer. Nothing was changed.
     #[error(
         "the database may have lost fences, and the cluster did not confirm the grant; if the grant is lost, stop and save your work"
@@ -134,6 +143,7 @@ impl GuardError {
             Self::Refused { refusal, .. } => refusal.reason,
             Self::Conflict { .. } => Reason::Overloaded,
             Self::NotInstalled { .. } | Self::Unanswered { .. } => Reason::NotReady,
+            Self::Nested { .. } => Reason::InvalidArgument,
             Self::NotAllowed { .. } => Reason::PermissionDenied,
             Self::TransactionEnded | Self::TransactionAborted | Self::Postgres { .. } => {
                 Reason::Internal

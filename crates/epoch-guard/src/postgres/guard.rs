@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 use super::call::{self, SqlCall};
 use super::driver::{Connection, Isolation, Transaction};
 use super::error::{GuardError, WriteError};
+use super::nesting::{DATABASE, LockedFences, Place, refuse_if_nested};
 use super::refusal::SqlRefusal;
 use super::request::{Admitted, Write};
 use super::schema::Schema;
@@ -29,7 +30,8 @@ struct AdmissionRow {
     revision: u64,
     #[serde(deserialize_with = "call::hex")]
     outcome: Option<Vec<u8>>,
-    transaction: u64,
+    #[serde(flatten)]
+    place: Place,
 }
 
 impl PostgresGuard {
@@ -62,7 +64,7 @@ impl PostgresGuard {
     /// # Errors
     /// A refusal, also one by a protected table in `business`: it is recorded after the rollback.
     /// A [retryable](GuardError::retryable) conflict, the business write's own error, or a failure
-    /// of PostgreSQL.
+    /// of PostgreSQL. [`GuardError::Nested`] inside another write to the same scope.
     pub async fn write<C: Connection, E: Error + 'static>(
         &self,
         connection: &mut C,
@@ -137,11 +139,14 @@ impl PostgresGuard {
         write: &Write<'_>,
         business: &mut Option<impl AsyncFnOnce(&mut T) -> Result<Vec<u8>, E>>,
     ) -> Result<(Admitted, Option<u64>), WriteError<E>> {
-        let (mut admitted, id) = self.admission(transaction, write).await?;
+        let (mut admitted, place) = self.admission(transaction, write).await?;
         let Some(business) = business.take_if(|_| !admitted.replayed) else {
             return Ok((admitted, None));
         };
-        let outcome = business(transaction).await;
+        let id = place.transaction;
+        let grant = (write.scope, write.certificate.unwrap_or_default());
+        let locked = LockedFences::new(&self.schema, place, &[grant]);
+        let outcome = locked.around(business(transaction)).await;
         let outcome = admitted
             .outcome
             .insert(outcome.map_err(WriteError::of_business)?);
@@ -175,16 +180,19 @@ impl PostgresGuard {
         Ok(self.admission(transaction, write).await?.0)
     }
 
-    /// Also returns the transaction's id.
+    /// Also identifies the transaction.
     async fn admission(
         &self,
         transaction: &mut impl Transaction,
         write: &Write<'_>,
-    ) -> Result<(Admitted, u64), GuardError> {
-        let select = "SELECT replayed, revision, encode(outcome, 'hex') AS outcome,
-                pg_current_xact_id()::text::bigint AS transaction
-            FROM epoch_guard.admit($1, $2, $3, NULL, $4::bigint, decode($5, 'hex'))";
-        let call = SqlCall::new(&self.schema, "admit the write", select)
+    ) -> Result<(Admitted, Place), GuardError> {
+        refuse_if_nested(&self.schema, transaction, write.scope, write.certificate).await?;
+        let select = format!(
+            "SELECT replayed, revision, encode(outcome, 'hex') AS outcome,
+                pg_current_xact_id()::text::bigint AS transaction, {DATABASE} AS database
+            FROM epoch_guard.admit($1, $2, $3, NULL, $4::bigint, decode($5, 'hex'))"
+        );
+        let call = SqlCall::new(&self.schema, "admit the write", &select)
             .text(write.certificate)
             .text(write.scope.as_str())
             .text(write.intent.map(|intent| intent.id.as_str()))
@@ -196,7 +204,7 @@ impl PostgresGuard {
             revision: row.revision,
             replayed: row.replayed,
         };
-        Ok((admitted, row.transaction))
+        Ok((admitted, row.place))
     }
 
     /// Stores what a replay of the intent returns. Call it in the transaction that admitted it.

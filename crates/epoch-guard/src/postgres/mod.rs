@@ -14,6 +14,7 @@ mod guard;
 mod hosts;
 #[cfg(feature = "ledger")]
 mod ledger;
+mod nesting;
 mod operate;
 mod refusal;
 mod request;

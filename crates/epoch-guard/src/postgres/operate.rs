@@ -3,10 +3,11 @@
 use epoch_core::{Epoch, Incarnation, Receipt, Scope, SignedBundle};
 use serde::{Deserialize, Serialize};
 
-use super::call::SqlCall;
-use super::driver::Connection;
+use super::call::{self, SqlCall};
+use super::driver::{Connection, Isolation, Transaction};
 use super::error::GuardError;
 use super::guard::PostgresGuard;
+use super::nesting::refuse_if_nested;
 
 /// A scope's fence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,11 +79,9 @@ impl PostgresGuard {
         scope: &Scope,
         certificate: &str,
     ) -> Result<Receipt, GuardError> {
-        let select = "SELECT *, current_database() AS database FROM epoch_guard.advance($1, $2)";
-        let call = SqlCall::new(&self.schema, "raise the fence", select)
-            .text(certificate)
-            .text(scope.as_str());
-        match call.row::<AdvanceRow>(connection).await {
+        let mut transaction = call::begin(connection, Isolation::ReadCommitted).await?;
+        let advanced = self.raise(&mut transaction, scope, certificate).await;
+        match call::end(transaction, advanced).await {
             Ok(advanced) => Ok(Receipt {
                 resource: advanced.database,
                 scope: scope.clone(),
@@ -94,6 +93,20 @@ impl PostgresGuard {
                 .record_if_refused(connection, error, Some(certificate))
                 .await),
         }
+    }
+
+    async fn raise(
+        &self,
+        transaction: &mut impl Transaction,
+        scope: &Scope,
+        certificate: &str,
+    ) -> Result<AdvanceRow, GuardError> {
+        refuse_if_nested(&self.schema, transaction, scope, Some(certificate)).await?;
+        let select = "SELECT *, current_database() AS database FROM epoch_guard.advance($1, $2)";
+        let call = SqlCall::new(&self.schema, "raise the fence", select)
+            .text(certificate)
+            .text(scope.as_str());
+        call.single_row(call.rows(transaction).await?)
     }
 
     /// Whether the guard lacks the certificate's key or a current bundle. If so, fetch the
