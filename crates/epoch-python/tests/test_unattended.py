@@ -169,6 +169,31 @@ def test_a_new_guard_with_another_databases_rows_accepts_no_ended_grant(
         assert write(copy, g.certificate, scope) is None
 
 
+def test_a_table_replicated_between_install_and_protect_accepts_no_replaced_worker(
+    servers: Servers, client: epochd.Client, scope: str
+) -> None:
+    source = servers.guarded()
+    source.sql("CREATE PUBLICATION move FOR TABLE entry", "test")
+    copy = servers.empty()
+    copy.install()
+    copy.sql(f"{TABLE}; ALTER SEQUENCE entry_number_seq RESTART 100")
+    replaced = former_grant(client, scope).certificate
+    with client.grant(scope) as g, psycopg.connect(copy.url("app")) as db:
+        assert write(source, g.certificate, scope) is None
+        subscribe = f"CREATE SUBSCRIPTION move CONNECTION '{source.url('test')}' PUBLICATION move"
+        copy.sql(subscribe, "test")
+        until(lambda: copy.sql("TABLE entry"))
+        copy.sql("DROP SUBSCRIPTION move", "test")
+        copy.sql(PROTECT)
+
+        assert write(copy, replaced, scope).sqlstate == "ZE008"
+        assert "may lack fences" in copy.problems()
+        new = acquire(f"{scope}-new")
+        assert write(copy, new["certificate"], new["scope"]) is None
+        with g.transaction(db):
+            db.execute("INSERT INTO entry (id) VALUES (%s)", [scope.removeprefix("reports/")])
+
+
 def test_a_successor_of_a_paused_langgraph_worker_goes_on(
     servers: Servers, workers: Workers, report_id: str
 ) -> None:

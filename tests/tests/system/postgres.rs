@@ -1,10 +1,12 @@
 //! The PostgreSQL guard's SQL and `epochctl guard`. Its decisions are in `conformance`.
 
+mod arrivals;
 mod command_line;
 mod migrations;
 mod patience;
 mod protect;
 mod restore;
+mod situations;
 mod trust;
 mod verify;
 

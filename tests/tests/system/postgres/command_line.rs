@@ -60,7 +60,7 @@ async fn barriers_refusals_and_warnings_work_through_pgbouncer() -> Result<()> {
     assert_eq!(story["refusals"][0]["reason"], "EPOCH_SUPERSEDED");
 
     let loosen = "ALTER TABLE report OWNER TO app; GRANT owner TO app;
-        ALTER TABLE report DISABLE TRIGGER epoch_protect_delete;
+        ALTER TABLE report ENABLE TRIGGER epoch_protect_delete;
         REVOKE USAGE ON SCHEMA epoch_guard FROM PUBLIC; GRANT TRUNCATE ON epoch_guard.fence TO PUBLIC";
     postgres.sql("db", loosen).await?;
     let status = shell.run(format!("guard status {admin}")).await?.stdout;

@@ -163,3 +163,45 @@ async fn a_guard_from_a_schema_only_dump_is_named_and_mended() -> Result<()> {
     assert_eq!(super::admit(&app, &certificate, "r/1").await?, None);
     shell.cluster.unharmed()
 }
+
+#[tokio::test]
+async fn after_each_migration_the_status_shows_what_is_enforced() -> Result<()> {
+    let (mut shell, postgres) = installed().await?;
+    let status = format!("guard status --database {}", postgres.url("test", "db"));
+    let two_columns = "ADD b date; SELECT epoch_guard.protect('report', '{{ new.x }}{ A }/{b}')";
+    let swap = "RENAME a TO c; ALTER TABLE report RENAME b TO a; ALTER TABLE report RENAME c TO b";
+    let odd = r#"public.report: {{ new.x }}{b}/{It's "é" x}"#;
+    for (change, code, protects) in [
+        ("RENAME id TO a", 0, "public.report: r/{a}"),
+        (two_columns, 0, "public.report: {{ new.x }}{a}/{b}"),
+        (swap, 0, "public.report: {{ new.x }}{b}/{a}"),
+        (r#"RENAME a TO "It's ""é"" x""#, 0, odd),
+        ("DISABLE TRIGGER epoch_protect_delete", 1, ""),
+        ("ENABLE REPLICA TRIGGER epoch_protect_delete", 1, ""),
+        ("ENABLE TRIGGER ALL", 0, odd),
+        ("ADD id int; CREATE TABLE heir () INHERITS (report)", 1, odd),
+        ("DROP b CASCADE; DROP TABLE heir", 1, ""),
+        (
+            "ADD b int; SELECT epoch_guard.protect('report', 'r')",
+            0,
+            "public.report: r",
+        ),
+        (
+            "RENAME TO archive; CREATE TABLE report ()",
+            0,
+            "public.archive: r",
+        ),
+    ] {
+        postgres
+            .sql("db", &format!("ALTER TABLE report {change}"))
+            .await?;
+        let shown = shell.run(&*status).await?;
+        let tables = shown
+            .stdout
+            .lines()
+            .filter_map(|line| line.strip_prefix("protects"));
+        let tables: String = tables.map(str::trim).collect();
+        assert_eq!((shown.code, &*tables), (Some(code), protects), "{change}");
+    }
+    shell.cluster.unharmed()
+}

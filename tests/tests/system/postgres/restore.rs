@@ -67,13 +67,17 @@ async fn an_old_dump_opens_nothing_and_after_a_reseed_only_current_grants_write(
 }
 
 /// A certificate of the grant that answers the challenge.
-fn answer(scope: &str, epoch: u64, challenge: &str) -> String {
+pub(super) fn answer(scope: &str, epoch: u64, challenge: &str) -> String {
     let mut claims = claims(scope, epoch);
     claims["aud"] = json!([challenge]);
     signed(&[1], "epoch+jwt", &claims)
 }
 
-async fn challenge(client: &Client, certificate: &str, scope: &str) -> Result<Option<String>> {
+pub(super) async fn challenge(
+    client: &Client,
+    certificate: &str,
+    scope: &str,
+) -> Result<Option<String>> {
     let sql = "SELECT epoch_guard.challenge($1, $2)";
     Ok(client.query_one(sql, &[&certificate, &scope]).await?.get(0))
 }
