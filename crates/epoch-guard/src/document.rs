@@ -7,6 +7,8 @@
 //! A replaced worker that keeps writing could win that race forever. So a successor that keeps losing
 //! raises a second document, the *notice*, which writers only read. They stop when it is above them.
 
+mod older;
+
 use std::time::Duration;
 
 use epoch_core::{
@@ -17,10 +19,18 @@ use epoch_core::{
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The first format that has these documents.
+use self::older::OlderIntents;
+
+/// The first format that has these documents. One without older intents keeps it, byte for byte.
 const FORMAT: u32 = 3;
-/// How many intents a document keeps. Every write stores them all again.
+/// Programs that would forget the older intents cannot read this format.
+const FORMAT_WITH_OLDER_INTENTS: u32 = 4;
+/// How many of its latest intents a document keeps whatever their age. It keeps the others for at
+/// least 7 days.
 pub const INTENTS_MAX: usize = 256;
+/// How many intents a document holds in all: one for each object of a full scope. Every write
+/// stores them all again.
+const ALL_INTENTS_MAX: usize = 100_000;
 /// From this attempt on, a caller that would raise the fence raises the notice first.
 pub const NOTICE_ATTEMPT: u64 = 3;
 /// Reading the notice costs a request, so only one in this many writes does.
@@ -59,8 +69,10 @@ pub struct FenceDocument {
     fence: StoredFence,
     /// How many writes were admitted.
     pub revision: u64,
-    /// The oldest first.
+    /// The latest ones, the oldest of them first.
     intents: Vec<StoredIntent>,
+    #[serde(default, skip_serializing_if = "OlderIntents::is_empty")]
+    older_intents: OlderIntents,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,9 +96,10 @@ struct StoredIntent {
 
 fn known_format<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     match u32::deserialize(from)? {
-        FORMAT => Ok(FORMAT),
+        known @ (FORMAT | FORMAT_WITH_OLDER_INTENTS) => Ok(known),
         found => Err(D::Error::custom(format!(
-            "it has format {found}, and this version reads only format {FORMAT}"
+            "it has format {found}, and this version reads only formats {FORMAT} and \
+             {FORMAT_WITH_OLDER_INTENTS}"
         ))),
     }
 }
@@ -144,6 +157,12 @@ pub enum Denied {
         /// The certificate's cluster.
         presented: ClusterId,
     },
+    /// The scope has no room for a new intent. Forgetting one early would let its retry write again.
+    #[error(
+        "the scope has {ALL_INTENTS_MAX} intents, and none is old enough to be forgotten (8 days); \
+         nothing was written; use more scopes, write without an intent, or wait"
+    )]
+    TooManyIntents,
 }
 
 impl Denied {
@@ -153,6 +172,7 @@ impl Denied {
         match self {
             Self::Refused(refusal) => refusal.reason(),
             Self::OtherCluster { .. } => Reason::WrongCluster,
+            Self::TooManyIntents => Reason::TooLarge,
         }
     }
 }
@@ -189,6 +209,8 @@ impl Action {
     };
 
     /// Decides against the scope's current document, which is `None` before its first certificate.
+    ///
+    /// The only clock is the certificate's time of issue, so git's hook reaches the pusher's result.
     #[must_use]
     pub fn decide(
         &self,
@@ -196,6 +218,19 @@ impl Action {
         current: Option<&FenceDocument>,
         certificate: &Certificate,
     ) -> Transition {
+        self.decide_at(scope, current, certificate, 0)
+    }
+
+    /// For a writer whose certificate may be days old, as after a long upload. Its own clock,
+    /// `now_s`, can only lengthen an intent's life.
+    pub(crate) fn decide_at(
+        &self,
+        scope: &Scope,
+        current: Option<&FenceDocument>,
+        certificate: &Certificate,
+        now_s: u64,
+    ) -> Transition {
+        let issued_at_s = certificate.claims().validity().issued_at_s;
         let presented = certificate.claims().cluster();
         let foreign = current.filter(|current| current.cluster != presented);
         let fence = current
@@ -239,7 +274,9 @@ impl Action {
                     revision,
                 });
                 let answer = match decision.verdict {
-                    Verdict::Admit => accepted(next.count_write(intent.as_ref()), false),
+                    Verdict::Admit => next
+                        .count_write(intent.as_ref(), issued_at_s, now_s)
+                        .and_then(|revision| accepted(revision, false)),
                     Verdict::Replay(record) => accepted(record.revision, true),
                     Verdict::Refuse(refusal) => Err(refusal.into()),
                 };
@@ -259,7 +296,7 @@ impl FenceDocument {
     fn raised(current: Option<&Self>, certificate: &Certificate) -> Self {
         let fence = certificate.fence();
         Self {
-            format: FORMAT,
+            format: current.map_or(FORMAT, |current| current.format),
             scope: certificate.scope().clone(),
             cluster: certificate.claims().cluster(),
             fence: StoredFence {
@@ -271,11 +308,24 @@ impl FenceDocument {
             },
             revision: current.map_or(0, |it| it.revision),
             intents: current.map(|it| it.intents.clone()).unwrap_or_default(),
+            older_intents: current
+                .map(|current| current.older_intents.clone())
+                .unwrap_or_default(),
         }
     }
 
     /// Returns the new revision.
-    fn count_write(&mut self, intent: Option<&Intent>) -> u64 {
+    fn count_write(
+        &mut self,
+        intent: Option<&Intent>,
+        issued_at_s: u64,
+        now_s: u64,
+    ) -> Result<u64, Denied> {
+        // By the cluster's signed time, so that a writer's fast clock erases nothing.
+        self.older_intents.forget_expired(issued_at_s);
+        if intent.is_some() && self.intents.len() + self.older_intents.len() >= ALL_INTENTS_MAX {
+            return Err(Denied::TooManyIntents);
+        }
         // Only an edited document gets that far. Its revision must still change.
         self.revision = self.revision.wrapping_add(1);
         self.intents.extend(intent.map(|intent| StoredIntent {
@@ -283,9 +333,20 @@ impl FenceDocument {
             payload: intent.payload.0,
             revision: self.revision,
         }));
-        self.intents
-            .drain(..self.intents.len().saturating_sub(INTENTS_MAX));
-        self.revision
+        let surplus = self.intents.len().saturating_sub(INTENTS_MAX);
+        for displaced in self.intents.drain(..surplus) {
+            self.older_intents.add(&displaced, issued_at_s.max(now_s));
+        }
+        self.format = match self.older_intents.is_empty() {
+            true => FORMAT,
+            false => FORMAT_WITH_OLDER_INTENTS,
+        };
+        Ok(self.revision)
+    }
+
+    /// How much of the stored document its older intents take.
+    pub(crate) fn older_intents_bytes(&self) -> usize {
+        serde_json::to_vec(&self.older_intents).map_or(0, |json| json.len())
     }
 
     /// The highest epoch that the scope has seen, and its grant.
@@ -324,7 +385,9 @@ impl FenceDocument {
     /// The record of an intent that took effect. It has no outcome but its revision.
     #[must_use]
     pub fn recorded(&self, id: &IntentId) -> Option<IntentRecord> {
-        let found = self.intents.iter().find(|it| it.id == *id)?;
+        let Some(found) = self.intents.iter().find(|intent| intent.id == *id) else {
+            return self.older_intents.recorded(id);
+        };
         Some(IntentRecord {
             payload: PayloadDigest(found.payload),
             outcome: Vec::new(),

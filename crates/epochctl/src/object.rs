@@ -33,7 +33,7 @@ pub(crate) enum ObjectCommand {
         #[command(flatten)]
         write: FencedWriteArgs,
     },
-    /// Read an object, and check its digest. This needs no grant and no cluster.
+    /// Read an object, and check its digest. It needs no grant; under `run`, it raises the barrier first.
     Get {
         #[command(flatten)]
         read: ObjectReadArgs,
@@ -43,7 +43,7 @@ pub(crate) enum ObjectCommand {
         /// The file to create or replace. Default: stdout.
         file: Option<PathBuf>,
     },
-    /// List a scope's objects. This needs no grant and no cluster.
+    /// List a scope's objects. It needs no grant; under `run`, it raises the barrier first.
     List {
         #[command(flatten)]
         read: ObjectReadArgs,
@@ -71,8 +71,8 @@ pub(crate) enum ObjectCommand {
     Sweep {
         #[command(flatten)]
         store: StoreUrl,
-        /// Only this scope. Default: all.
-        #[arg(long, env = "EPOCH_SCOPE", allow_hyphen_values = true)]
+        /// Only this scope. Default: all, also under `run`.
+        #[arg(long, allow_hyphen_values = true)]
         scope: Option<Scope>,
         /// How long replaced and deleted objects stay, for readers that have begun. Default: 15m.
         #[arg(long, value_name = "DURATION", value_parser = epoch_proto::duration::parse)]
@@ -190,12 +190,30 @@ fn source(path: &Path, write: &FencedWriteArgs) -> CliResult<File> {
 }
 
 impl ObjectReadArgs {
+    /// Raises the barrier if `run` holds the scope. Otherwise the previous holder could still change
+    /// what is read, and this holder's next write would erase that change.
+    async fn open(self, cli: &Globals) -> CliResult<(ObjectGuard, Scope)> {
+        let guard = self.store.open()?;
+        let scope = required_scope(self.scope)?;
+        let Some(writer) = VerifiedWriter::of_run(cli, &scope).await? else {
+            return Ok((guard, scope));
+        };
+        // Looking first spares a grant's later reads the probe.
+        let listing = guard.list(&scope).await?;
+        if listing.is_none_or(|listing| !listing.state.is_at(&writer.certificate)) {
+            let raised = guard.advance(&scope, &writer.certificate).await;
+            raised.map_err(|error| match error {
+                ObjectError::Store(_) | ObjectError::Unconditional { .. } => CliError::from(error).with_next_step(
+"a read under `run` raises the barrier; to read without it, unset EPOCH_CERT_FILE"),
+                error => error.into(),
+            })?;
+        }
+        Ok((guard, scope))
+    }
+
     async fn get(self, cli: &Globals, key: &Key, file: Option<PathBuf>) -> CliResult {
-        let mut download = self
-            .store
-            .open()?
-            .get(&required_scope(self.scope)?, key)
-            .await?;
+        let (guard, scope) = self.open(cli).await?;
+        let mut download = guard.get(&scope, key).await?;
         if let Some(path) = file.filter(|path| path != "-" && path != "/dev/stdout") {
             save(&mut download, &path).await?;
             let json =
@@ -216,8 +234,8 @@ impl ObjectReadArgs {
     }
 
     async fn list(self, cli: &Globals, prefix: &str) -> CliResult {
-        let scope = required_scope(self.scope)?;
-        let listing = self.store.open()?.list(&scope).await?;
+        let (guard, scope) = self.open(cli).await?;
+        let listing = guard.list(&scope).await?;
         if listing.is_none() {
             note(format!("{scope} has no fence and no objects at this URL"));
         }

@@ -18,7 +18,7 @@ use crate::{files, times};
 const BUNDLE_POLLS: u32 = 400;
 const BUNDLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct WriterArgs {
     /// The scope that is written to. `run` sets the variable.
     #[arg(long, env = "EPOCH_SCOPE", allow_hyphen_values = true)]
@@ -148,6 +148,25 @@ pub(crate) fn required_scope(scope: Option<Scope>) -> CliResult<Scope> {
 }
 
 impl VerifiedWriter {
+    /// The grant of the surrounding `run`, if there is one and it is for `scope`.
+    pub(crate) async fn of_run(cli: &Globals, scope: &Scope) -> CliResult<Option<Self>> {
+        if run_file("EPOCH_CERT_FILE").is_none() {
+            return Ok(None);
+        }
+        let args = WriterArgs {
+            scope: Some(scope.clone()),
+            ..WriterArgs::default()
+        };
+        match args.verify(cli).await {
+            Ok(writer) => Ok((writer.certificate.scope() == scope).then_some(writer)),
+            // Another scope's reader does not depend on this grant.
+            Err(_) if std::env::var("EPOCH_SCOPE").is_ok_and(|own| own != scope.as_str()) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     pub(crate) fn print_receipt(&self, cli: &Globals, raised: bool) -> CliResult {
         let (incarnation, epoch) = (self.certificate.incarnation(), self.certificate.epoch());
         let (resource, scope) = (String::new(), self.scope.clone());

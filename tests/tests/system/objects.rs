@@ -1,9 +1,13 @@
 //! `epochctl object`, with real stores and a real cluster.
 
+mod certificate;
 mod files;
+mod intents;
+mod probe;
 mod s3;
 mod sample;
 mod site;
+mod stand_in;
 mod sweep;
 
 use std::fs;
@@ -33,6 +37,25 @@ async fn a_late_write_to_a_folder_is_refused_even_if_it_has_the_lock() -> Result
 async fn a_write_whose_answer_was_lost_is_not_made_twice() -> Result<()> {
     let mut shell = Shell::with_nodes(1).await?;
     checks::an_intent_takes_effect_once(&shell, &ObjectSite::folder()?).await?;
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn a_read_under_run_raises_the_barrier_of_its_own_scope() -> Result<()> {
+    let mut shell = Shell::with_nodes(1).await?;
+    for (read, code) in [(&*format!("get {KEY}"), 0), ("get missing", 1), ("list", 0)] {
+        let site = ObjectSite::folder()?;
+        let a = Writer::next(&shell, "a").await?;
+        let b = Writer::next(&shell, "b").await?;
+        succeeds(&mut site.command(&b, "list --scope other")?).await?;
+        succeeds(site.command(&b, "list")?.env("EPOCH_SCOPE", "other")).await?;
+        succeeds(site.command(&b, "list")?.env_remove("EPOCH_CERT_FILE")).await?;
+        site.writes(&a, "before").await?;
+
+        run(&mut site.command(&b, read)?).await?.exits(code, &[])?;
+        is_superseded(&run(&mut site.write(&a, "late").await?).await?)?;
+        is_superseded(&run(&mut site.command(&a, read)?).await?)?;
+    }
     shell.cluster.unharmed()
 }
 

@@ -2,6 +2,7 @@
 
 use std::error::Error as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,8 +10,8 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use object_store::path::Path;
 use object_store::{
-    Error, GetResult, ObjectStore, ObjectStoreExt as _, PutMode, PutPayloadMut, UpdateVersion,
-    WriteMultipart,
+    Error, Extensions, GetResult, ObjectStore, ObjectStoreExt as _, PutMode, PutOptions,
+    PutPayloadMut, UpdateVersion, WriteMultipart,
 };
 
 use super::content::Content;
@@ -49,7 +50,7 @@ const FINAL_ERRORS: [(&str, &str); 12] = [
     ("status code: 405", "check AWS_ENDPOINT_URL"),
     (
         "status code: 413",
-        "raise the proxy's limit on bodies to 32 MiB",
+        "raise the proxy's limit on bodies to 48 MiB",
     ),
     ("status code: 501", "use another store"),
     ("status code: 507", "free space in the store"),
@@ -60,6 +61,11 @@ pub(super) struct Bucket {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) prefix: Path,
     pub(super) name: String,
+    /// Whether `store` sends through our [transport](super::transport). If not, the probe's racing
+    /// writes can only start together.
+    pub(super) can_stall: bool,
+    /// Ceph returns an ETag in quotes, and matches it only without them. The probe finds out.
+    pub(super) unquotes_etags: Arc<AtomicBool>,
 }
 
 impl Bucket {
@@ -110,6 +116,35 @@ impl Bucket {
         }
     }
 
+    /// Like [`Store::swap`], and hands `extensions` to the transport.
+    pub(super) async fn swap_with(
+        &self,
+        path: &str,
+        old: Option<&Versioned>,
+        new: Bytes,
+        extensions: Extensions,
+    ) -> ObjectResult<bool> {
+        let mode = old.map_or(PutMode::Create, |old| {
+            let mut version = old.version.clone();
+            if self.unquotes_etags.load(Ordering::Relaxed) {
+                version.e_tag = version.e_tag.map(|tag| tag.trim_matches('"').to_owned());
+            }
+            PutMode::Update(version)
+        });
+        let options = PutOptions {
+            mode,
+            extensions,
+            ..PutOptions::default()
+        };
+        let path = self.path(path);
+        let request = self.store.put_opts(&path, new.into(), options);
+        match self.timed(request).await? {
+            Ok(_) => Ok(true),
+            Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+
     async fn send_parts(
         &self,
         parts: &mut WriteMultipart,
@@ -149,18 +184,7 @@ impl Store for Bucket {
     }
 
     async fn swap(&self, path: &str, old: Option<&Versioned>, new: Bytes) -> ObjectResult<bool> {
-        let mode = old.map_or(PutMode::Create, |old| PutMode::Update(old.version.clone()));
-        match self
-            .timed(
-                self.store
-                    .put_opts(&self.path(path), new.into(), mode.into()),
-            )
-            .await?
-        {
-            Ok(_) => Ok(true),
-            Err(Error::Precondition { .. } | Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(self.failed(error)),
-        }
+        self.swap_with(path, old, new, Extensions::new()).await
     }
 
     async fn upload(&self, path: &str, content: &mut Content) -> ObjectResult<()> {

@@ -1,5 +1,7 @@
 //! The loop that reads a pointer, decides, and replaces it if it is unchanged.
 
+use std::time::UNIX_EPOCH;
+
 use epoch_core::{Certificate, Scope};
 use futures::{StreamExt as _, stream};
 use uuid::Uuid;
@@ -7,7 +9,7 @@ use uuid::Uuid;
 use super::content::Content;
 use super::error::{ObjectError, ObjectResult};
 use super::pointer::{
-    DATA, DataName, Key, Listing, NOTICE, POINTER, POINTER_BYTES_MAX, REPLACED, SEED, StoredObject,
+    DATA, DataName, Key, LISTING_BYTES_MAX, Listing, NOTICE, POINTER, REPLACED, SEED, StoredObject,
 };
 use super::store::{Store, Versioned};
 use crate::document::{Accepted, Action, FenceDocument, NOTICE_ATTEMPT, backoff, stored_name};
@@ -114,9 +116,10 @@ impl Commit<'_> {
         let unknown = |why: &dyn std::fmt::Display| ObjectError::Unknown(why.to_string());
         let (mut failures, mut may_have_landed) = (0, false);
         for attempt in 1..=ATTEMPTS_MAX {
+            let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
             let decided = self
                 .action
-                .decide(self.scope, read.state(), self.certificate);
+                .decide_at(self.scope, read.state(), self.certificate, now_s);
             // Not while a request of this write may be on its way.
             let heeds = failures == 0 && read.state().is_some_and(FenceDocument::is_notice_due);
             let decided = match heeds && decided.writes {
@@ -227,8 +230,9 @@ impl Commit<'_> {
         let bytes = serde_json::to_vec(&Listing::new(state.clone(), writes, objects));
         let bytes = bytes.map_err(|error| ObjectError::damaged(POINTER, error))?;
         // The reserve is for intents and the fence, so that a barrier or a delete always fits.
-        if matches!(edit, Some(Edit::Put(..))) && bytes.len() as u64 + (1 << 20) > POINTER_BYTES_MAX
-        {
+        let fits = |len: usize| len as u64 + (1 << 20) <= LISTING_BYTES_MAX;
+        let has_room = fits(bytes.len()) || fits(bytes.len() - state.older_intents_bytes());
+        if matches!(edit, Some(Edit::Put(..))) && !has_room {
             return Err(ObjectError::Full);
         }
         Ok((bytes, replaced.iter().map(|it| it.data).collect()))

@@ -2,7 +2,7 @@
 
 use epoch_core::{Reason, Scope};
 
-use super::pointer::{Key, POINTER_BYTES_MAX};
+use super::pointer::{Key, LISTING_BYTES_MAX};
 use crate::document::Denied;
 
 pub(super) type ObjectResult<T> = Result<T, ObjectError>;
@@ -38,7 +38,7 @@ pub enum ObjectError {
     },
     /// The scope's list of objects is full.
     #[error(
-        "the scope's list of objects would exceed {POINTER_BYTES_MAX} bytes; delete some, or use more scopes"
+        "the scope's list of objects would exceed {LISTING_BYTES_MAX} bytes; delete some, or use more scopes"
     )]
     Full,
     /// A pointer does not parse, or an object is not what the pointer says.

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use epoch_core::{Certificate, Intent, IntentId, PayloadDigest, Scope};
 use object_store::ObjectStore;
 use object_store::path::Path;
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::bucket::Bucket;
 use super::commit::{Commit, Edit, ReadPointer, twice};
@@ -19,7 +20,11 @@ use super::store::Store;
 use super::sweep::{self, Swept};
 use crate::document::{Accepted, Action, stored_name};
 
-/// Guards any number of scopes below one prefix or folder. It probes the store before its first write.
+/// How long a passed probe counts. The server behind an endpoint can change under a running process.
+const PROBE_LIFETIME: Duration = Duration::from_secs(600);
+
+/// Guards any number of scopes below one prefix or folder. It probes the store before a write,
+/// unless it has done so in the last ten minutes.
 ///
 /// Every method can fail with [`ObjectError::Store`], [`ObjectError::Unavailable`] or
 /// [`ObjectError::Damaged`]. Those that take a certificate can also be [denied](ObjectError::Denied),
@@ -27,7 +32,7 @@ use crate::document::{Accepted, Action, stored_name};
 #[derive(Debug)]
 pub struct ObjectGuard {
     store: Arc<dyn Store>,
-    probed: OnceCell<()>,
+    probed_at: Mutex<Option<Instant>>,
     /// By the hash of the scope. Puts of one process queue here, which is cheaper than racing.
     turns: Vec<Mutex<()>>,
 }
@@ -67,6 +72,9 @@ impl ObjectGuard {
     }
 
     /// Guards a prefix in any store that has conditional writes.
+    ///
+    /// For S3, prefer [`open`](Self::open). Here the retries are the store's own, and the probe cannot
+    /// stall a request: it starts its racing writes together, which can miss an early check.
     #[must_use]
     pub fn new(store: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         let name = format!("{store}/{prefix}");
@@ -74,6 +82,8 @@ impl ObjectGuard {
             store,
             prefix,
             name,
+            can_stall: false,
+            unquotes_etags: Arc::default(),
         }))
     }
 
@@ -81,7 +91,7 @@ impl ObjectGuard {
         let turns = (0..=u8::MAX).map(|_| Mutex::default()).collect();
         Self {
             store,
-            probed: OnceCell::new(),
+            probed_at: Mutex::default(),
             turns,
         }
     }
@@ -252,9 +262,11 @@ impl ObjectGuard {
         // First, because some stores create a misspelled bucket for a write.
         let folder = stored_name(scope);
         let read = ReadPointer::of(&*self.store, &folder).await?;
-        self.probed
-            .get_or_try_init(|| twice(|| self.store.probe(&folder)))
-            .await?;
+        let mut probed_at = self.probed_at.lock().await;
+        if probed_at.is_none_or(|time| time.elapsed() >= PROBE_LIFETIME) {
+            twice(|| self.store.probe(&folder)).await?;
+            *probed_at = Some(Instant::now());
+        }
         Ok(read)
     }
 }

@@ -14,12 +14,16 @@ use super::bucket::Bucket;
 use super::error::{ObjectError, ObjectResult};
 use super::folder::Folder;
 use super::store::Store;
+use super::transport::S3Connector;
 
 /// It includes sending a part, so an upload needs about 1 Mbit/s. The library's own time-out covers
 /// a whole request, and would end every long download.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 /// The library's ten retries then take less than a request's time-out, so their error is reported.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// Above [`SILENCE_MAX`], so that a part that timed out is sent again. Below the 15 minutes for which
+/// its signature is valid.
+const RETRY_WINDOW: Duration = Duration::from_secs(540);
 /// Settings of AWS's tools that the library does not know.
 const OWN_SETTINGS: [&str; 2] = ["ca_bundle", "ec2_metadata_disabled"];
 
@@ -82,10 +86,12 @@ fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Arc<dyn Store>, 
         .with_allow_http(endpoint.is_some_and(|it| it.to_ascii_lowercase().starts_with("http://")))
         .with_timeout_disabled()
         .with_read_timeout(SILENCE_MAX);
+    let mut connector = S3Connector::default();
     if let Some(file) = settings.get("ca_bundle") {
         let unreadable = |why: String| format!("cannot read {file}: {why}; check AWS_CA_BUNDLE");
         let pem = std::fs::read(file).map_err(|error| unreadable(error.to_string()))?;
-        let roots = Certificate::from_pem_bundle(epoch_core::without_bom(&pem));
+        connector.roots_pem = epoch_core::without_bom(&pem).to_vec();
+        let roots = Certificate::from_pem_bundle(&connector.roots_pem);
         let roots = roots.map_err(|error| unreadable(error.to_string()))?;
         client = roots
             .into_iter()
@@ -93,12 +99,14 @@ fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Arc<dyn Store>, 
     }
     let mut builder = AmazonS3Builder::new()
         .with_client_options(client)
+        .with_http_connector(connector)
         .with_disable_bulk_delete(true)
         .with_retry(RetryConfig {
             backoff: BackoffConfig {
                 max_backoff: BACKOFF_MAX,
                 ..BackoffConfig::default()
             },
+            retry_timeout: RETRY_WINDOW,
             ..RetryConfig::default()
         });
     for (name, value) in &settings {
@@ -114,6 +122,8 @@ fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Arc<dyn Store>, 
         store,
         prefix,
         name,
+        can_stall: true,
+        unquotes_etags: Arc::default(),
     }))
 }
 

@@ -27,8 +27,10 @@ mod guard;
 mod location;
 mod pointer;
 mod probe;
+mod race;
 mod store;
 mod sweep;
+mod transport;
 
 pub use object_store;
 

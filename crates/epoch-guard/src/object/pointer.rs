@@ -25,7 +25,9 @@ pub(super) const REPLACED: &str = "replaced";
 pub(super) const PROBE: &str = "probe";
 
 /// Room for about 100,000 objects. Every write reads and stores the whole pointer.
-pub(super) const POINTER_BYTES_MAX: u64 = 32 << 20;
+pub(super) const LISTING_BYTES_MAX: u64 = 32 << 20;
+/// The older intents have their own room, so that they never crowd out an object or a barrier.
+pub(super) const POINTER_BYTES_MAX: u64 = LISTING_BYTES_MAX + (16 << 20);
 /// As in S3.
 const KEY_BYTES_MAX: usize = 1_024;
 

@@ -1,16 +1,31 @@
-//! Finds stores that ignore conditions. It cannot prove that a store checks them atomically.
+//! Finds stores that ignore conditions or check them too early, and how a store wants its ETags.
+//! It cannot prove that a store checks conditions atomically.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::bucket::Bucket;
 use super::error::{ObjectError, ObjectResult};
 use super::pointer::PROBE;
-use super::store::Store as _;
+use super::race;
+use super::store::{Store as _, Versioned};
+
+/// What a store does wrong, for [`ObjectError::Unconditional`].
+type StoreFault = &'static str;
 
 pub(super) async fn run(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
-    let [path, missing] = [(); 2].map(|()| format!("{folder}/{PROBE}/{}", Uuid::new_v4()));
-    let found = match fault(bucket, &path, &missing).await {
+    // Running writes keep their form of ETags until another one has passed all checks.
+    let trial = Bucket {
+        unquotes_etags: Arc::default(),
+        ..bucket.clone()
+    };
+    let path = new_path(folder);
+    let found = match fault(&trial, folder, &path).await {
         Err(ObjectError::Store(message)) if message.contains("501 Not Implemented") => {
             Some("answers a conditional write with 501 Not Implemented")
         }
@@ -18,41 +33,43 @@ pub(super) async fn run(bucket: &Bucket, folder: &str) -> ObjectResult<()> {
     };
     // A writer need not have the right to delete. A sweep removes what stays.
     drop(bucket.remove(&path).await);
-    let Some(fault) = found else { return Ok(()) };
-    drop(bucket.remove(&missing).await);
-    Err(ObjectError::Unconditional {
-        store: bucket.name.clone(),
-        fault,
-    })
+    if let Some(fault) = found {
+        let store = bucket.name.clone();
+        return Err(ObjectError::Unconditional { store, fault });
+    }
+    let unquotes = trial.unquotes_etags.load(Relaxed);
+    bucket.unquotes_etags.store(unquotes, Relaxed);
+    Ok(())
 }
 
 /// A write that must succeed is judged by what is stored, because its answer may have been lost.
-async fn fault(bucket: &Bucket, path: &str, missing: &str) -> ObjectResult<Option<&'static str>> {
-    let read = || async {
-        let vanished = || {
-            format!(
-                "{} does not have the probe that was just written",
-                bucket.name
-            )
-        };
-        bucket
-            .read(path)
-            .await?
-            .ok_or_else(|| ObjectError::Unavailable(vanished()))
-    };
+async fn fault(bucket: &Bucket, folder: &str, path: &str) -> ObjectResult<Option<StoreFault>> {
+    let started = Instant::now();
     bucket.swap(path, None, "first".into()).await?;
-    let first = read().await?;
+    let write_time = started.elapsed();
+    let first = read(bucket, path).await?;
     if first.version.e_tag.is_none() {
         return Ok(Some("returns no ETag"));
     }
-    let is_replaced = bucket.swap(path, Some(&first), "second".into()).await?;
+    let (mut is_replaced, mut is_current) = (false, false);
+    for unquotes in [false, true] {
+        bucket.unquotes_etags.store(unquotes, Relaxed);
+        is_replaced = bucket.swap(path, Some(&first), "second".into()).await?;
+        is_current = read(bucket, path).await?.bytes == "second";
+        if is_replaced || is_current {
+            break;
+        }
+    }
+    let missing = new_path(folder);
     let refused = || Bytes::from("refused");
-    let is_current = read().await?.bytes == "second";
     let (twice, stale, absent) = tokio::try_join!(
         bucket.swap(path, None, refused()),
         bucket.swap(path, Some(&first), refused()),
-        bucket.swap(missing, Some(&first), refused()),
+        bucket.swap(&missing, Some(&first), refused()),
     )?;
+    if absent {
+        drop(bucket.remove(&missing).await);
+    }
     let faults = [
         (twice, "ignores If-None-Match"),
         (stale, "ignores If-Match"),
@@ -60,7 +77,44 @@ async fn fault(bucket: &Bucket, path: &str, missing: &str) -> ObjectResult<Optio
         (!is_current && is_replaced, "serves outdated objects"),
         (!is_current, "refuses If-Match with its own ETag"),
     ];
-    Ok(faults
-        .into_iter()
-        .find_map(|(found, fault)| found.then_some(fault)))
+    match faults.into_iter().find(|(found, _)| *found) {
+        Some((_, fault)) => Ok(Some(fault)),
+        None => fault_in_races(bucket, folder, path, write_time).await,
+    }
+}
+
+async fn fault_in_races(
+    bucket: &Bucket,
+    folder: &str,
+    path: &str,
+    write_time: Duration,
+) -> ObjectResult<Option<StoreFault>> {
+    let replacing = race::has_two_winners(|| async {
+        let old = read(bucket, path).await?;
+        race::round(bucket, path, Some(&old), write_time).await
+    });
+    let creating = race::has_two_winners(|| async {
+        let path = new_path(folder);
+        let outcome = race::round(bucket, &path, None, write_time).await?;
+        drop(bucket.remove(&path).await);
+        Ok(outcome)
+    });
+    Ok(match tokio::try_join!(replacing, creating)? {
+        (true, _) => Some("checks If-Match before the body has arrived, and not again"),
+        (_, true) => Some("checks If-None-Match before the body has arrived, and not again"),
+        (false, false) => None,
+    })
+}
+
+fn new_path(folder: &str) -> String {
+    format!("{folder}/{PROBE}/{}", Uuid::new_v4())
+}
+
+async fn read(bucket: &Bucket, path: &str) -> ObjectResult<Versioned> {
+    bucket.read(path).await?.ok_or_else(|| {
+        let store = &bucket.name;
+        ObjectError::Unavailable(format!(
+            "{store} does not have the probe that was just written"
+        ))
+    })
 }

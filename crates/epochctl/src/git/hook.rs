@@ -190,7 +190,8 @@ async fn check(push: &Push) -> CliResult {
     match (is_expected || is_retraction) && is_honest {
         true => Ok(()),
         false => Err(unfenced(
-            "has a fence commit that does not follow from its certificate",
+            "has a fence commit that does not follow from its certificate, or comes from an \
+             outdated epochctl",
         )),
     }
 }

@@ -384,7 +384,7 @@ fn commands_of_operators() -> Vec<Command> {
     ]
 }
 
-fn fences() -> [Seed; 4] {
+fn fences() -> [Seed; 5] {
     let (id, digest) = (incarnation(), "ab".repeat(32));
     let position = json!({"group": 0, "index": 1, "leader": 1, "offset": 0, "term": 1});
     let data = json!({"epoch": 7, "id": id, "incarnation": id});
@@ -402,13 +402,16 @@ fn fences() -> [Seed; 4] {
         "writes": [id],
     })
     .to_string();
+    let older = json!([["cd".repeat(16), digest, 1, 2]]);
+    let older = pointer.replace(r#"mat":3"#, &format!(r#"mat":4,"older_intents":{older}"#));
     let push = "0014version=1\0atomic0000001000 ab refs/x00000005o0000";
     [
         seed("pointer", "valid-object", &pointer),
+        seed("pointer", "valid-older-intents", older),
         seed(
             "pointer",
             "refused-format",
-            pointer.replace(r#"mat":3"#, r#"mat":4"#),
+            pointer.replace(r#"mat":3"#, r#"mat":5"#),
         ),
         seed("proc_receive", "valid-push", push),
         seed("proc_receive", "refused-space", push.replace('/', " ")),

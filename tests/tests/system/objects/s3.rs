@@ -1,14 +1,16 @@
 //! SeaweedFS, which honours conditional writes, and rclone, which ignores them.
 
-use anyhow::Result;
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
 use epoch_tests::command_line::{Subprocess, run};
-use epoch_tests::s3::S3Server;
+use epoch_tests::s3::{Exchange, S3Server};
 use epoch_tests::shell::Shell;
 use serde_json::json;
 
-use super::site::{ObjectPoint, ObjectSite};
+use super::site::{KEY, ObjectPoint, ObjectSite};
 use super::sweep;
-use crate::writers::{Site as _, Writer, checks, story, succeeds};
+use crate::writers::{SCOPE, Site as _, Writer, checks, story, succeeds};
 
 async fn seaweedfs() -> Result<(Shell, ObjectSite)> {
     let (shell, server) = tokio::try_join!(Shell::with_nodes(1), S3Server::seaweedfs())?;
@@ -79,10 +81,44 @@ async fn a_store_that_ignores_conditions_is_refused_by_name() -> Result<()> {
             .await?
             .exits(1, &["UNIMPLEMENTED", &endpoint, "ignores If-"])?;
     }
-    let listed = succeeds(&mut site.command(&a, "list")?).await?.json()?;
+    let mut list = site.reader(&format!("list --scope {SCOPE}"))?;
+    let listed = succeeds(&mut list).await?.json()?;
     assert_eq!(
         (&listed["fence"], &listed["objects"]),
         (&json!(null), &json!([]))
     );
+    shell.cluster.unharmed()
+}
+
+#[tokio::test]
+async fn each_request_of_an_upload_survives_a_passing_error() -> Result<()> {
+    let (mut shell, site) = seaweedfs().await?;
+    let a = Writer::next(&shell, "a").await?;
+    // The large content goes in two parts.
+    for (status, code, size, exit) in [
+        (400, "RequestTimeout", 9 << 20, 0),
+        (400, "RequestTimeout", 1, 0),
+        (409, "OperationAborted", 2, 0),
+        (400, "InvalidArgument", 3, 1),
+    ] {
+        let content = "x".repeat(size);
+        std::fs::write(site.folder.path().join("content"), &content)?;
+        let mut put = site.command(&a, &format!("put {KEY} content"))?;
+        let mut seen = BTreeSet::new();
+        let is_first_attempt = move |request: &Exchange| {
+            !request.target.contains("/probe/")
+                && seen.insert((request.method.clone(), request.target.clone()))
+        };
+        let mut proxy = site.behind_proxy(&mut put, is_first_attempt).await?;
+        let mut running = Box::pin(run(&mut put));
+        let output = loop {
+            tokio::select! {
+                output = &mut running => break output?,
+                request = proxy.held() => request?.fail(status, code).await?,
+            }
+        };
+        output.exits(exit, &[])?;
+        ensure!((site.read().await? == content) == (exit == 0), "{code}");
+    }
     shell.cluster.unharmed()
 }

@@ -50,7 +50,10 @@ async fn a_stored_folder_and_repository_keep_their_fences_intents_and_trust() ->
     let replayed = json!({"revision": 2, "replayed": true});
 
     let listed: Value = serde_json::from_slice(&fs::read(folder.join("list.json"))?)?;
-    assert_eq!(object("list").await?, listed);
+    // Without the grant, whose barrier would change the fence.
+    let mut list = site.reader("list")?;
+    list.args(["--scope", SCOPE]);
+    assert_eq!(epochctl(list).await?, listed);
     assert_eq!(object("sweep --grace 0s").await?["removed"], 1);
     object("get manifest copy").await?;
     assert_eq!(fs::read(folder.join("work/copy"))?, b"second");

@@ -93,6 +93,15 @@ impl ObjectSite {
                 && it.target.ends_with("/pointer.json")
                 && std::mem::take(&mut is_first)
         };
+        self.behind_proxy(write, hold).await
+    }
+
+    /// Sends the write through a proxy, which holds the requests that `hold` picks.
+    pub(super) async fn behind_proxy(
+        &self,
+        write: &mut Command,
+        hold: impl FnMut(&Exchange) -> bool + Send + 'static,
+    ) -> Result<S3Proxy> {
         let proxy = self.server.as_ref().context("no S3")?.proxy(hold).await?;
         write.envs(proxy.env());
         Ok(proxy)

@@ -126,3 +126,15 @@ async fn killed_uploads_and_old_contents_go_and_foreign_files_stay() -> Result<(
     }
     shell.cluster.unharmed()
 }
+
+#[tokio::test]
+async fn a_sweep_under_run_covers_all_scopes() -> Result<()> {
+    let (mut shell, site) = (Shell::with_nodes(1).await?, ObjectSite::folder()?);
+    let a = Writer::next(&shell, "a").await?;
+    site.writes(&a, "replaced").await?;
+    site.writes(&a, "current").await?;
+    let sweeper = Writer::take(&shell, "sweeper", "cron/sweep", "10m").await?;
+    let swept = succeeds(&mut site.command(&sweeper, "sweep --grace 0s")?).await?;
+    assert_eq!(swept.json()?["removed"], 1);
+    shell.cluster.unharmed()
+}

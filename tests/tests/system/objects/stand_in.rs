@@ -1,0 +1,141 @@
+//! A small S3 server in memory, with the quirks of real ones. It checks no signature.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::Result;
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use epoch_guard::object::ObjectGuard;
+use http::{Method, StatusCode};
+use tokio::net::TcpListener;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use uuid::Uuid;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Quirks {
+    /// The header that it checks only before it reads the body, as SeaweedFS 4.09 does.
+    pub(super) checks_early: Option<&'static str>,
+    /// It serves nothing else while it reads a body.
+    pub(super) locks: bool,
+    /// It returns ETags in quotes, and matches them only without, as Ceph does.
+    pub(super) wants_unquoted: bool,
+    /// It answers this many overtaken writes with 503.
+    pub(super) failures: u32,
+}
+
+#[derive(Default)]
+struct Memory {
+    quirks: Quirks,
+    /// The ETag and the content at each path.
+    objects: BTreeMap<String, (String, Bytes)>,
+}
+
+pub(super) struct S3StandIn {
+    pub(super) guard: ObjectGuard,
+    memory: Arc<Mutex<Memory>>,
+    _server: JoinSet<std::io::Result<()>>,
+}
+
+impl S3StandIn {
+    pub(super) async fn start(quirks: Quirks) -> Result<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let endpoint = format!("http://{}", listener.local_addr()?);
+        let memory = Arc::new(Mutex::new(Memory {
+            quirks,
+            ..Memory::default()
+        }));
+        let router = Router::new()
+            .fallback(serve)
+            .with_state(Arc::clone(&memory));
+        let mut _server = JoinSet::new();
+        _server.spawn(axum::serve(listener, router).into_future());
+        let options = [
+            ("endpoint", &*endpoint),
+            // In place of any proxy that the environment names.
+            ("proxy_url", &*endpoint),
+            ("access_key_id", "test-key"),
+            ("secret_access_key", "test-secret"),
+            ("ec2_metadata_disabled", "true"),
+        ];
+        let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let guard = ObjectGuard::open("s3://bucket", options)?;
+        Ok(Self {
+            guard,
+            memory,
+            _server,
+        })
+    }
+
+    pub(super) async fn change(&self, quirks: Quirks) {
+        self.memory.lock().await.quirks = quirks;
+    }
+
+    pub(super) async fn is_empty(&self) -> bool {
+        self.memory.lock().await.objects.is_empty()
+    }
+}
+
+async fn serve(State(shared): State<Arc<Mutex<Memory>>>, request: Request) -> Response {
+    if request.method() == Method::PUT {
+        return put(&shared, request).await;
+    }
+    // Only a scope without a pointer is listed.
+    if request.uri().query().is_some() {
+        return "<ListBucketResult/>".into_response();
+    }
+    let objects = &mut shared.lock().await.objects;
+    if request.method() == Method::DELETE {
+        objects.remove(request.uri().path());
+    }
+    match objects.get(request.uri().path()).cloned() {
+        Some((etag, content)) => ([("etag", etag)], content).into_response(),
+        None => StatusCode::NOT_FOUND.into_response(),
+    }
+}
+
+async fn put(shared: &Mutex<Memory>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let condition_holds = |memory: &Memory| {
+        let stored = memory.objects.get(head.uri.path());
+        match (head.headers.get("if-match"), stored) {
+            (Some(given), Some((etag, _))) if memory.quirks.wants_unquoted => {
+                given == etag.trim_matches('"')
+            }
+            (Some(given), Some((etag, _))) => given == etag.as_str(),
+            (Some(_), None) => false,
+            (None, _) => stored.is_none() || !head.headers.contains_key("if-none-match"),
+        }
+    };
+    let memory = shared.lock().await;
+    let quirks = memory.quirks;
+    let held_early = condition_holds(&memory);
+    let kept_lock = quirks.locks.then_some(memory);
+    let Ok(content) = axum::body::to_bytes(body, usize::MAX).await else {
+        return StatusCode::BAD_REQUEST.into_response();
+    };
+    let mut memory = match kept_lock {
+        Some(memory) => memory,
+        None => shared.lock().await,
+    };
+    if !condition_holds(&memory) {
+        let checks_early = quirks
+            .checks_early
+            .is_some_and(|name| head.headers.contains_key(name));
+        if !(held_early && checks_early) {
+            return StatusCode::PRECONDITION_FAILED.into_response();
+        }
+        if memory.quirks.failures > 0 {
+            memory.quirks.failures -= 1;
+            return StatusCode::SERVICE_UNAVAILABLE.into_response();
+        }
+    }
+    let etag = format!("\"{}\"", Uuid::new_v4());
+    memory
+        .objects
+        .insert(head.uri.path().to_owned(), (etag.clone(), content));
+    [("etag", etag)].into_response()
+}
