@@ -2,8 +2,9 @@
 //   node scripts/test.js test/core/grants --test-name-pattern=revoke
 // Each run compiles into a temporary folder, so several can run at once. It needs
 // `scripts/tools node`, and the programs of `cargo build` or of EPOCHD_BIN and so on.
+// With EPOCHD_TEST_PACKED, the absolute path of a file from `npm pack`, it tests that instead of the sources.
 
-import { spawnSync } from 'node:child_process';
+import { execFileSync, spawnSync } from 'node:child_process';
 import { cpSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
@@ -37,7 +38,9 @@ try {
   symlinkSync(modules, join(cwd, 'node_modules'));
   symlinkSync('dist', join(cwd, 'src'));
   const esbuild = createRequire(join(cwd, 'package.json'))('esbuild');
-  compileSources(esbuild, join(cwd, 'dist'), 'inline');
+  const packed = process.env.EPOCHD_TEST_PACKED;
+  if (packed) execFileSync('tar', ['-xzf', packed, '--strip-components=1'], { cwd });
+  else compileSources(esbuild, join(cwd, 'dist'), 'inline');
   compileFolder(esbuild, 'test', join(cwd, 'test'), 'inline');
   const args = ['--enable-source-maps', '--test', '--test-reporter=spec', ...options, ...files];
   process.exitCode = spawnSync(process.execPath, args, { cwd, env, stdio: 'inherit' }).status ?? 1;

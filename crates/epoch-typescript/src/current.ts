@@ -4,6 +4,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { UsageError } from './errors.js';
 import type { Grant } from './grant.js';
 import type { Lease } from './lease.js';
+import { enterBlock, isContested, mayBeAnotherJob, warnOnce } from './overlap.js';
 
 interface Registry {
   /** The innermost first. */
@@ -18,9 +19,12 @@ const { blocks, leases } = ((globalThis as { [REGISTRY]?: Registry })[REGISTRY] 
   leases: new WeakMap(),
 });
 
-/** The grant of the innermost `withGrant` or `grant.run`, or the one for `scope`. */
+/**
+ * The grant of the innermost `withGrant` or `grant.run`, or the one for `scope`. Behind a shared queue
+ * it can be another job's, so prefer to pass the grant.
+ */
 export function currentGrant(scope?: string): Grant {
-  const grant = findGrant(scope);
+  const grant = implicitGrant(scope, 'currentGrant()', 'the grant that your block was given');
   if (grant) return grant;
   const wanted = scope === undefined ? 'grant' : `grant of ${JSON.stringify(scope)}`;
   throw new UsageError(
@@ -29,7 +33,23 @@ export function currentGrant(scope?: string): Grant {
   );
 }
 
-/** As `currentGrant`, without the error. */
+/** As `findGrant`. If that could pick wrongly, it warns that the call `form` has a `replacement`. */
+export function implicitGrant(scope: string | undefined, form: string, replacement: string): Grant | undefined {
+  const grant = findGrant(scope);
+  if (!grant) return undefined;
+  const isUncertain = scope === undefined ? mayBeAnotherJob(blocks.getStore() ?? []) : isContested(grant);
+  if (isUncertain) warnOnce(form, replacement);
+  return grant;
+}
+
+/** As `currentLease`, with the warning of `implicitGrant`. */
+export function implicitLease(scopePrefix: string, form: string, replacement: string): Lease | undefined {
+  const lease = currentLease(scopePrefix);
+  if (lease && mayBeAnotherJob(blocks.getStore() ?? [])) warnOnce(form, replacement);
+  return lease;
+}
+
+/** As `currentGrant`, without the error or the warning. */
 export function findGrant(scope?: string): Grant | undefined {
   return blocks.getStore()?.find((grant) => scope === undefined || grant.scope === scope);
 }
@@ -40,8 +60,8 @@ export function currentLease(scopePrefix = ''): Lease | undefined {
   return grant && leaseOf(grant);
 }
 
-export function leaseOf(grant: Grant): Lease {
-  const lease = leases.get(grant);
+export function leaseOf(grant: Grant | undefined): Lease {
+  const lease = grant && leases.get(grant);
   if (!lease) throw new UsageError('this is not a grant; give the result of `await client.grant(scope)`');
   return lease;
 }
@@ -50,8 +70,14 @@ export function register(grant: Grant, lease: Lease): void {
   leases.set(grant, lease);
 }
 
-export function runUnder<T>(grant: Grant, work: () => T): T {
+export async function runUnder<T>(grant: Grant, work: () => Promise<T>): Promise<T> {
   // A job that schedules its next run from within its block must not pile up grants.
   const outer = blocks.getStore()?.filter(({ scope }) => scope !== grant.scope) ?? [];
-  return blocks.run([grant, ...outer], work);
+  const context = [grant, ...outer];
+  const leaveBlock = enterBlock(grant, context);
+  try {
+    return await blocks.run(context, work);
+  } finally {
+    leaveBlock();
+  }
 }

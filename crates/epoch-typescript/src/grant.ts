@@ -83,7 +83,7 @@ export class Grant {
     return postgres.admit(this.#hold, tx, options);
   }
 
-  /** Begins a transaction, calls `admit`, runs `work`, and commits or rolls back. */
+  /** Begins a transaction, calls `admit`, runs `work`, and commits or rolls back. `tx` ends with `work`. */
   transaction<D extends Database, T>(db: D, work: Work<D, T>): Promise<T>;
   transaction<D extends Database, T>(db: D, options: TransactionOptions, work: Work<D, T>): Promise<T>;
   transaction<D extends Database, T>(db: D, ...rest: [Work<D, T>] | [TransactionOptions, Work<D, T>]): Promise<T> {

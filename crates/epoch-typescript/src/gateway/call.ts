@@ -12,7 +12,7 @@ export const PAUSE_MS = 250;
 const ATTEMPT_MS_MIN = 5000;
 
 export interface FenceOptions {
-  /** A call carries the innermost grant whose scope begins with this. */
+  /** A call that is not bound to a grant carries the innermost grant whose scope begins with this. */
   scopePrefix?: string;
   /** How long a barrier is repeated while a call is in flight or the gateway cannot serve. Default: 65 s. */
   barrierWait?: Duration;
@@ -44,7 +44,8 @@ export function credentials(lease: Lease | undefined, method: string, url: strin
 export function refused(lease: Lease | undefined, refusal: EpochError): EpochError {
   if (!lease) {
     if (!(refusal instanceof CertificateInvalid)) return refusal;
-    const hint = 'no grant is current here: make the call inside client.withGrant() or grant.run()';
+    const hint =
+      'the call has no grant: inside client.withGrant(), use gateway.bind(grant) or fenceTools(client, { grant })';
     return new CertificateInvalid(`${refusal.message}; ${hint}`, refusal.detail);
   }
   if (refusal instanceof CallInDoubt) return (lease.callInDoubt ??= refusal);

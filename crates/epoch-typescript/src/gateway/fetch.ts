@@ -7,7 +7,7 @@ import { nowMs, pause } from '../clock.js';
 import { CallInFlight } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { PAUSE_MS, refused, WAIT_MS } from './call.js';
-import { headersFor, parseUrl, refusalOf, startOfBody } from './wire.js';
+import { HAS_GRANT, headersFor, parseUrl, refusalOf, startOfBody } from './wire.js';
 
 const REDIRECTS_MAX = 20;
 const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
@@ -63,7 +63,8 @@ async function sendHop(lease: Lease | undefined, send: typeof fetch, url: URL, h
   for (;;) {
     hop.signal?.throwIfAborted();
     const headers = { ...hop.headers, ...headersFor(lease, hop.method, url) };
-    const response = await send(url.href, { ...hop, headers, redirect: 'manual' });
+    const init = { ...hop, headers, redirect: 'manual' as const, [HAS_GRANT]: lease !== undefined };
+    const response = await send(url.href, init);
     const refusal = await refusalOf(url.origin, response);
     if (!refusal) return response;
     const error = refused(lease, refusal);

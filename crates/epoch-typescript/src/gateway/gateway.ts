@@ -1,13 +1,14 @@
 // A gateway that serves HTTP, and its barrier.
 
 import { after } from '../clock.js';
-import { currentLease } from '../current.js';
+import { implicitLease, leaseOf } from '../current.js';
 import { type EpochError, UsageError } from '../errors.js';
+import type { Grant } from '../grant.js';
 import { type BarrierTarget, type Lease, RAISE_BARRIER } from '../lease.js';
 import { checkOptions, text } from '../values.js';
 import { type FenceOptions, type FenceSettings, membersOf, repeatBarrier, settingsOf, unreachable } from './call.js';
 import { fetchUnder } from './fetch.js';
-import { headersFor, jsonObject, parseUrl, refusalOf, startOfBody } from './wire.js';
+import { HAS_GRANT, headersFor, jsonObject, parseUrl, refusalOf, startOfBody } from './wire.js';
 
 /** The codes with which Node refuses a server's TLS certificate. */
 const UNTRUSTED = /CERT|^UNABLE_TO_VERIFY/;
@@ -17,7 +18,19 @@ export interface GatewayOptions extends FenceOptions {
   fetch?: typeof fetch;
 }
 
-/** An `epoch-gateway` that serves HTTP. It has a fenced `fetch`, and can be one of `barriers`. */
+/** A gateway for the requests of one grant. */
+export interface BoundGateway {
+  /** The URL without a final slash, for an SDK's base URL. */
+  readonly url: string;
+  /**
+   * As the global `fetch`. A request to the gateway carries the grant, and its refusal is thrown as
+   * this package's error. A path such as `/mail` is appended to `url`. Requests to other origins
+   * stay as they are.
+   */
+  readonly fetch: (input: string | URL | Request, init?: RequestInit) => Promise<Response>;
+}
+
+/** An `epoch-gateway` that serves HTTP. It gives each grant a fenced `fetch`, and can be one of `barriers`. */
 export class Gateway implements BarrierTarget {
   /** The URL without a final slash, for an SDK's base URL. */
   readonly url: string;
@@ -40,18 +53,26 @@ export class Gateway implements BarrierTarget {
     if (typeof this.#send !== 'function') throw new UsageError('the option fetch must be a function, as the global is');
   }
 
-  /**
-   * As the global `fetch`. A request to the gateway carries the current grant, and its refusal is
-   * thrown as this package's error. A path such as `/mail` is appended to `url`. Requests to other
-   * origins stay as they are.
-   */
-  readonly fetch = async (input: string | URL | Request, init?: RequestInit): Promise<Response> => {
-    const send = this.#send;
-    const target = typeof input === 'string' && /^\/(?!\/)/.test(input) ? this.url + input : input;
-    const url = parseUrl(typeof target === 'object' && 'url' in target ? target.url : String(target));
-    if (url?.origin !== this.#origin) return send(target, init);
-    return fetchUnder(currentLease(this.#settings.scopePrefix), send, target, init);
-  };
+  /** Its requests carry `grant`, wherever they are made. Once the grant has ended, only reads pass. */
+  bind(grant: Grant): BoundGateway {
+    const lease = leaseOf(grant);
+    return { url: this.url, fetch: this.#fetchWith(() => lease) };
+  }
+
+  /** As `bind(grant).fetch`, for the grant of the async context. Behind a shared queue, that can be another job's. */
+  readonly fetch = this.#fetchWith(() =>
+    implicitLease(this.#settings.scopePrefix, 'gateway.fetch', 'gateway.bind(grant).fetch'),
+  );
+
+  #fetchWith(choose: () => Lease | undefined): BoundGateway['fetch'] {
+    return async (input, init) => {
+      const send = this.#send;
+      const target = typeof input === 'string' && /^\/(?!\/)/.test(input) ? this.url + input : input;
+      const url = parseUrl(typeof target === 'object' && 'url' in target ? target.url : String(target));
+      if (url?.origin !== this.#origin || Reflect.get(init ?? {}, HAS_GRANT)) return send(target, init);
+      return fetchUnder(choose(), send, target, init);
+    };
+  }
 
   [RAISE_BARRIER](lease: Lease): Promise<void> {
     return repeatBarrier(lease, this.#settings.barrierWaitMs, (timeoutMs) => this.#sendBarrier(lease, timeoutMs));
@@ -67,7 +88,8 @@ export class Gateway implements BarrierTarget {
     const timeout = new AbortController();
     const cancelTimer = after(timeoutMs, () => timeout.abort(new Error('no answer in time')));
     try {
-      response = await send(url.href, { method: 'POST', headers, redirect: 'manual', signal: timeout.signal });
+      const init = { method: 'POST', headers, redirect: 'manual' as const, signal: timeout.signal, [HAS_GRANT]: true };
+      response = await send(url.href, init);
       const refusal = await refusalOf(this.#origin, response);
       if (refusal) return refusal;
       receipt = jsonObject(await startOfBody(response));

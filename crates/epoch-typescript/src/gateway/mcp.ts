@@ -1,75 +1,51 @@
 // Tool calls and the barrier in an MCP client.
 //
-// `request` chooses the grant and the intent. The transport adds the credentials, since one request
+// A request gets its grant and its intent once. The transport adds the credentials, since one request
 // can take several rounds: each needs a proof of its own, and the grant may be lost in between.
 
 import { randomUUID } from 'node:crypto';
-import { currentLease } from '../current.js';
 import { CallInDoubt, CertificateInvalid, type EpochError, fromGateway, GrantLost, UsageError } from '../errors.js';
-import { type BarrierTarget, type Lease, RAISE_BARRIER } from '../lease.js';
-import { checkOptions } from '../values.js';
-import {
-  credentials,
-  type FenceOptions,
-  type FenceSettings,
-  membersOf,
-  refused,
-  repeatBarrier,
-  settingsOf,
-  unreachable,
-} from './call.js';
-import { UnansweredIntents } from './intents.js';
-import { ANY_RESULT, isAnswer, outageOf, replaceRequest, sdkOf } from './sdks.js';
-import type { McpClient, Message, SdkClient, Send } from './sdks.js';
+import type { Lease } from '../lease.js';
+import { credentials, membersOf, refused, repeatBarrier, unreachable } from './call.js';
+import { digestOf, type Outcome, UnansweredIntents } from './intents.js';
+import { reportReplay } from './replays.js';
+import { ANY_RESULT, isAnswer, methodsFor, outageOf, requestOf } from './sdks.js';
+import type { Message, SdkClient, Send } from './sdks.js';
 
 /** A tool call has no URL of its own, so its proof names this one. */
 const PROOF_URL = 'https://mcp.invalid/';
-const SETTINGS = Symbol.for('epochd.fenceTools');
+/** JSON-RPC's invalid request, unknown method and invalid parameters. */
+const NOT_RUN_CODES = [-32600, -32601, -32602];
+/** For all clients together, since two of them can reach one server. */
+const unansweredOf = new WeakMap<Lease, UnansweredIntents>();
 
-/**
- * Changes and returns the client of one MCP server that is behind `epoch-gateway`.
- *
- * Each tool call carries the current grant. It throws `GrantLost` and `CallInDoubt`; the model reads
- * other refusals as the tool's error. Once it is connected, the client can be one of `barriers`.
- */
-export function fenceTools<C extends McpClient>(client: C, options: FenceOptions = {}): C & BarrierTarget {
-  checkOptions('fenceTools', options, ['scopePrefix', 'barrierWait']);
-  const settings = settingsOf(options);
-  const sdk: SdkClient & { [SETTINGS]?: string } = sdkOf(client);
-  if (sdk[SETTINGS] === undefined) {
-    const fence = new ToolFence(sdk, settings);
-    Object.assign(client, {
-      [RAISE_BARRIER]: fence.raiseBarrier.bind(fence),
-      [SETTINGS]: JSON.stringify(settings),
-    });
-  } else if (sdk[SETTINGS] !== JSON.stringify(settings)) {
-    throw new UsageError('this client is fenced with other options; use another client for these');
-  }
-  return sdk as unknown as C & BarrierTarget;
-}
-
-class ToolFence {
-  readonly #client: SdkClient;
+/** One for each client. All its views share it. */
+export class ToolFence {
+  readonly client: SdkClient;
   readonly #request: Send;
-  readonly #settings: FenceSettings;
-  readonly #unanswered = new WeakMap<Lease, UnansweredIntents>();
+  readonly #makeTools: SdkClient['toolsFromDefinitions'];
   /** The lease of each open request, by the ticket that stands in for its certificate. */
   readonly #open = new Map<unknown, Lease>();
   readonly #hooked = new WeakSet<object>();
 
-  constructor(client: SdkClient, settings: FenceSettings) {
-    this.#client = client;
-    this.#request = replaceRequest(client, this.request.bind(this));
-    this.#settings = settings;
+  constructor(client: SdkClient) {
+    this.client = client;
+    this.#request = requestOf(client);
+    this.#makeTools = client.toolsFromDefinitions;
   }
 
-  async request(message: Message, ...rest: unknown[]): Promise<unknown> {
-    const lease = currentLease(this.#settings.scopePrefix);
-    if (message.method !== 'tools/call') {
+  /** The methods of a client whose tool calls carry the grant that `choose` gives. */
+  methods(choose: () => Lease | undefined): object {
+    return methodsFor(async (message, ...rest) => {
+      if (message.method === 'tools/call') return this.#callTool(choose(), message, rest);
       const result = await this.#request(message, ...rest);
-      if (lease && endsTask(message, result)) this.#unanswered.get(lease)?.endTask(message.params?.taskId);
+      const lease = endsTask(message, result) ? choose() : undefined;
+      if (lease) unansweredOf.get(lease)?.endTask(this, message.params?.taskId);
       return result;
-    }
+    }, this.#makeTools);
+  }
+
+  async #callTool(lease: Lease | undefined, message: Message, rest: unknown[]): Promise<unknown> {
     // A framework has swallowed the error. The model would repeat the call in other words.
     if (lease?.callInDoubt) throw lease.callInDoubt;
     if (membersOf(rest[1]).task) rest[0] = orRefusal(rest[0]);
@@ -79,15 +55,16 @@ class ToolFence {
     // No model can mend a call that the program makes outside of its grant.
     const lacksGrant = !lease && error instanceof CertificateInvalid;
     if (lacksGrant || error instanceof GrantLost || error instanceof CallInDoubt) throw error;
+    if (outcomeOf(result) === 'replayed') reportReplay();
     return result;
   }
 
-  async raiseBarrier(lease: Lease): Promise<void> {
-    if (!this.#client.transport || this.#client.isClosed) {
+  async raiseBarrier(lease: Lease, waitMs: number): Promise<void> {
+    if (!this.client.transport || this.client.isClosed) {
       throw new UsageError("the barrier's MCP client is not connected; connect it before you take the grant");
     }
     const message = { method: 'tools/call', params: { name: 'epochd/barrier', arguments: {} } };
-    await repeatBarrier(lease, this.#settings.barrierWaitMs, async (timeout) => {
+    await repeatBarrier(lease, waitMs, async (timeout) => {
       let result;
       try {
         result = await this.#send(lease, message, [ANY_RESULT, { timeout }]);
@@ -104,17 +81,17 @@ class ToolFence {
 
   async #sendWithIntent(lease: Lease, message: Message, rest: unknown[]): Promise<unknown> {
     const { name = '', arguments: args, _meta } = message.params ?? {};
-    if (_meta?.['epochd/intent'] !== undefined) return this.#send(lease, message, rest);
-    const unanswered = this.#unanswered.get(lease) ?? new UnansweredIntents();
-    this.#unanswered.set(lease, unanswered);
-    const intent = unanswered.take(name, args);
+    const hasOwnIntent = _meta?.['epochd/intent'] !== undefined;
+    const unanswered = unansweredOf.get(lease) ?? new UnansweredIntents();
+    unansweredOf.set(lease, unanswered);
+    const attempt = unanswered.begin(this, hasOwnIntent ? undefined : digestOf(name, args));
+    const named = hasOwnIntent ? message : withMeta(message, [['intent', attempt.intent.id]]);
     try {
-      const result = await this.#send(lease, withMeta(message, [['intent', intent.id]]), rest);
-      const { taskId } = membersOf(membersOf(result).task ?? result);
-      if (taskId !== undefined || refusalOf(result)) unanswered.keep(intent, taskId);
+      const result = await this.#send(lease, named, rest);
+      unanswered.end(attempt, outcomeOf(result), taskIdOf(result));
       return result;
     } catch (error) {
-      if (!isAnswer(error)) unanswered.keep(intent);
+      unanswered.end(attempt, outcomeOfError(error));
       throw error;
     }
   }
@@ -131,7 +108,7 @@ class ToolFence {
   }
 
   #hookTransport(): void {
-    const { transport } = this.#client;
+    const { transport } = this.client;
     if (!transport || this.#hooked.has(transport)) return;
     this.#hooked.add(transport);
     const send = transport.send.bind(transport);
@@ -146,6 +123,23 @@ class ToolFence {
 function withMeta(message: Message, values: [string, unknown][]): Message {
   const added = Object.fromEntries(values.map(([name, value]) => [`epochd/${name}`, value]));
   return { ...message, params: { ...message.params, _meta: { ...message.params?._meta, ...added } } };
+}
+
+function outcomeOf(result: unknown): Outcome {
+  const meta = membersOf(membersOf(result)._meta);
+  if (meta['epochd/reason'] !== undefined) return 'refused';
+  if (meta['epochd/replayed']) return 'replayed';
+  if (meta['epochd/revision'] !== undefined) return 'written';
+  return taskIdOf(result) === undefined ? 'read' : 'unanswered';
+}
+
+function outcomeOfError(error: unknown): Outcome {
+  if (!isAnswer(error)) return 'unanswered';
+  return NOT_RUN_CODES.includes(Number(membersOf(error).code)) ? 'read' : 'failed';
+}
+
+function taskIdOf(result: unknown): unknown {
+  return membersOf(membersOf(result).task ?? result).taskId;
 }
 
 function refusalOf(result: unknown): EpochError | undefined {

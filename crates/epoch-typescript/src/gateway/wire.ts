@@ -8,6 +8,12 @@ import { credentials, membersOf } from './call.js';
 /** Far more than a receipt or a refusal takes. */
 const ANSWER_BYTES_MAX = 64 * 1024;
 
+/**
+ * Marks the options of a request whose grant is chosen. The `fetch` that sends it may be another
+ * `Gateway`'s, such as a replaced global one, and must not put the context's grant in its place.
+ */
+export const HAS_GRANT = Symbol.for('epochd.hasGrant');
+
 export function parseUrl(url: string, base?: URL): URL | undefined {
   const parsed = URL.canParse(url, base?.href) ? new URL(url, base) : undefined;
   return parsed && /^https?:$/.test(parsed.protocol) ? parsed : undefined;

@@ -6,9 +6,11 @@
 import { PostgresSaver } from '@langchain/langgraph-checkpoint-postgres';
 import pg from 'pg';
 import { UsageError } from '../errors.js';
+import type { Grant } from '../grant.js';
 import { sqlState, translated } from '../postgres/failures.js';
 import { admit, advance, transaction, type TransactionOptions } from '../postgres/index.js';
 import { checkOptions, text } from '../values.js';
+import { viewOf } from '../view.js';
 import { type GrantFor, ThreadScopes, withAdvice } from './scopes.js';
 
 const TABLES = ['checkpoints', 'checkpoint_blobs', 'checkpoint_writes'];
@@ -59,6 +61,11 @@ export class FencedSaver extends PostgresSaver {
     // The pool drops an idle connection that fails. Without a listener, it would end the process.
     const pool = new pg.Pool({ connectionString }).on('error', () => undefined);
     return new this(pool, undefined, options);
+  }
+
+  /** A saver on the same pool that writes only under `grant`, wherever it is called. This one stays as it is. */
+  bind(grant: Grant): this {
+    return viewOf(this, { scopes: this.scopes.boundTo(grant) });
   }
 
   /** The scope to hold while this thread runs. */

@@ -1,6 +1,6 @@
 // Maps a thread to its scope, and finds the caller's grant of it.
 
-import { currentLease, findGrant, leaseOf } from '../current.js';
+import { currentLease, implicitGrant, leaseOf } from '../current.js';
 import { GrantLost, UsageError } from '../errors.js';
 import type { Grant } from '../grant.js';
 import type { Lease } from '../lease.js';
@@ -16,13 +16,16 @@ export interface Held {
 /** As the PostgreSQL guard reads a template: doubled braces stand for one. */
 const BRACES = /\{\{|\}\}|\{\s*thread_id\s*\}/g;
 
+const fromContext: GrantFor = (scope) => implicitGrant(scope, 'FencedSaver', 'saver.bind(grant)');
+
 export class ThreadScopes {
   readonly template: string;
   readonly #grantFor: GrantFor;
   /** The leases that are known to be a thread's. */
   readonly #used = new WeakSet<Lease>();
+  #bound: Lease | undefined;
 
-  constructor(template = 'threads/{thread_id}', grantFor: GrantFor = findGrant) {
+  constructor(template = 'threads/{thread_id}', grantFor: GrantFor = fromContext) {
     if (/[{}]/.test(text('scope', template).replace(BRACES, ''))) {
       throw new UsageError(
         `the scope ${JSON.stringify(template)} may have only {thread_id} in braces, as in "threads/{thread_id}"`,
@@ -30,6 +33,12 @@ export class ThreadScopes {
     }
     this.template = template;
     this.#grantFor = grantFor;
+  }
+
+  boundTo(grant: Grant): ThreadScopes {
+    const scopes = new ThreadScopes(this.template, (scope) => (scope === grant.scope ? grant : undefined));
+    scopes.#bound = leaseOf(grant);
+    return scopes;
   }
 
   scopeOf(threadId: unknown): string {
@@ -47,10 +56,10 @@ export class ThreadScopes {
     return { scope, lease };
   }
 
-  /** Throws if the grant of the thread whose block the caller is in has ended. */
+  /** Throws if the bound grant, or that of the thread whose block the caller is in, has ended. */
   checkCurrent(): void {
     const prefix = this.template.replace(/[{}].*/s, '');
-    const lease = this.#grantFor === findGrant ? currentLease(prefix) : undefined;
+    const lease = this.#grantFor === fromContext ? currentLease(prefix) : this.#bound;
     const loss = lease && this.#used.has(lease) ? lease.loss() : undefined;
     if (loss) throw withAdvice(loss);
   }
@@ -72,6 +81,6 @@ export function withAdvice(error: unknown): unknown {
 function notHeld(scope: string): never {
   throw new UsageError(
     `nothing was stored, because ${scope} is not held here; run the graph inside ` +
-      `client.withGrant(${scope}, ...) or grant.run(...), or give the saver \`grantFor\``,
+      `client.withGrant(${scope}, ...) with saver.bind(grant), or give the saver \`grantFor\``,
   );
 }

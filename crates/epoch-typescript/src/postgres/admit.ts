@@ -4,9 +4,11 @@ import { randomUUID } from 'node:crypto';
 import { EpochError, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { bytes, checkIntent, checkOptions } from '../values.js';
+import { unsupported } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { sqlState } from './failures.js';
-import { EndedEarly, Guard } from './guard.js';
+import { EndedEarly, Guard, type Place } from './guard.js';
+import { addAdmitted, FenceWait } from './nesting.js';
 import type { Admission, Transaction, WriteOptions } from './types.js';
 import { Watch } from './watch.js';
 import { checkWrite, WRITE_OPTIONS } from './write.js';
@@ -20,7 +22,11 @@ export function admit(lease: Lease, tx: Transaction, options: WriteOptions = {})
   return Noticed.run((isAwaited) => {
     checkOptions('admit', options, WRITE_OPTIONS);
     const write = checkWrite(lease, options);
-    return guarded(lease, tx, isAwaited, (guard) => guard.admit(write));
+    return guarded(lease, tx, isAwaited, async (guard, watch) => {
+      const admission = await guard.admit(write);
+      addAdmitted(lease, watch, guard.place);
+      return admission;
+    });
   });
 }
 
@@ -36,7 +42,7 @@ async function guarded<T>(
   lease: Lease,
   tx: Transaction,
   isAwaited: () => boolean,
-  call: (guard: Guard) => Promise<T>,
+  call: (guard: Guard, watch: Watch) => Promise<T>,
 ): Promise<T> {
   const driver = driverFor(tx);
   if (driver.isPool) throw notATransaction('this is a pool or a database');
@@ -52,15 +58,20 @@ async function guarded<T>(
   // postgres.js 3 does not name the connection while its pipeline is full.
   if (!driver.connection()) await driver.query('SELECT 1');
   const connection = driver.connection();
-  if (!connection) {
-    throw new UsageError('epochd cannot follow a transaction of this version of the driver; use grant.transaction()');
-  }
+  if (!connection) throw unsupported('postgres.js');
   const watch = Watch.of(connection);
   const query = watch.own(driver.query);
+  const beforeLock = async (place: Place) => {
+    const wait = new FenceWait(lease);
+    wait.arrive(place);
+    // Otherwise two transactions that wait for each other would each take the other for idle.
+    const markIdle = watch.busy();
+    await wait.untilOthersMove().finally(markIdle);
+  };
   return watch.inTurn(async () => {
-    const guard = new Guard(lease, query, { cursor });
+    const guard = new Guard(lease, query, { cursor, beforeLock });
     try {
-      const result = await call(guard);
+      const result = await call(guard, watch);
       watch.isConfirmed = true;
       // A successor that got the scope before the commit could read what is about to change.
       lease.keepFor(watch.ended);

@@ -19,16 +19,25 @@ const REMEDIES_MAX = 5;
  */
 const CERTIFICATE = "pg_catalog.current_setting('epochd.certificate')";
 const SET_CERTIFICATE = "pg_catalog.set_config('epochd.certificate', $1::text, true) = ''";
+/** Two servers do not start in the same microsecond. */
+const DATABASE =
+  "pg_catalog.current_database() || ' ' || (EXTRACT(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1e6)::bigint";
 
 type Values = (string | null)[];
+
+/** Where a call runs, whichever pool, driver or address has led there. */
+export interface Place {
+  database: string;
+  transactionId: string;
+}
 
 export interface Circumstances {
   /** The transaction has done nothing yet, so it may commit and begin again. */
   isEmpty?: boolean;
   /** A cursor that exists only in the transaction that the call is meant for. */
   cursor?: string;
-  /** The driver's `ahead`, if the guard is known to be up to date. Then nothing needs an answer first. */
-  ahead?: Query | undefined;
+  /** Runs before a call can wait for the fence's lock. */
+  beforeLock: (place: Place) => void | Promise<void>;
 }
 
 /** The transaction ended while a call to the guard was under way. */
@@ -40,8 +49,8 @@ export class EndedEarly extends UsageError {
 
 /** One call of one grant, in an open transaction. After an `EpochError`, call `undo`. */
 export class Guard {
-  /** Whether the installed guard has every function that these calls can use, once one has asked it. */
-  isUpToDate = false;
+  /** Known once `admit` or `advance` has returned. */
+  place!: Place;
   readonly #lease: Lease;
   readonly #query: Query;
   readonly #circumstances: Circumstances;
@@ -131,10 +140,8 @@ export class Guard {
    * only if the guard knows the certificate's key and has no challenge for it.
    */
   async #whenReady<T>(scope: string, call: (condition: string) => Promise<T>): Promise<T> {
-    const { ahead } = this.#circumstances;
-    await ahead?.(`SELECT ${SET_CERTIFICATE}`, [this.#certificate]);
-    const [hasChallenges, isUpToDate] = ahead ? [true, true] : await this.#setCertificate();
-    this.isUpToDate = isUpToDate;
+    const [hasChallenges, isUpToDate] = await this.#setCertificate();
+    await this.#circumstances.beforeLock(this.place);
     const isVerified = isUpToDate ? `${this.#schema}.is_verified(${CERTIFICATE}, $1::text)` : 'false';
     const challenge = hasChallenges ? `${this.#schema}.challenge(${CERTIFICATE}, $1::text)` : 'NULL';
     const needsBundles = `${this.#schema}.needs_bundles(${CERTIFICATE})`;
@@ -182,9 +189,11 @@ export class Guard {
   /** Returns whether the guard has `challenge`, and `is_verified`. */
   async #setCertificate(condition = this.#isSameTransaction()): Promise<[boolean, boolean]> {
     const columns = `pg_catalog.to_regprocedure('${this.#schema}.challenge(text, text)') IS NOT NULL,
-      pg_catalog.to_regprocedure('${this.#schema}.is_verified(text, text)') IS NOT NULL, ${SET_CERTIFICATE}`;
+      pg_catalog.to_regprocedure('${this.#schema}.is_verified(text, text)') IS NOT NULL,
+      ${DATABASE}, pg_catalog.txid_current()::text, ${SET_CERTIFICATE}`;
     const row = await this.#select(columns, `WHERE ${condition}`, [this.#certificate]);
     if (!row) throw new EndedEarly();
+    this.place = { database: String(row[2]), transactionId: String(row[3]) };
     return [row[0] === true, row[1] === true];
   }
 

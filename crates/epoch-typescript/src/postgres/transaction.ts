@@ -1,21 +1,19 @@
 // Transactions that the package begins and ends.
 
-import { AsyncLocalStorage } from 'node:async_hooks';
 import { EpochError, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { checkOptions, kindOf } from '../values.js';
+import type { Driver, Query } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
-import { isDisconnect } from './failures.js';
-import { Guard } from './guard.js';
+import { Loan } from './drivers/loan.js';
+import { isDisconnect, sqlState } from './failures.js';
+import { Guard, type Place } from './guard.js';
+import { FenceWait, runInside } from './nesting.js';
 import type { Admission, Database, TransactionOf, TransactionOptions } from './types.js';
 import { checkWrite, WRITE_OPTIONS } from './write.js';
 
 const ISOLATION_LEVELS = ['read committed', 'repeatable read', 'serializable'];
-
-/** The transactions whose callbacks the caller is in. */
-const enclosing = new AsyncLocalStorage<{ lease: Lease; db: Database; isOpen: boolean }[]>();
-/** The schema in which a database was last seen to have an up-to-date guard. */
-const upToDate = new WeakMap<Database, string>();
+const IN_FAILED_TRANSACTION = '25P02';
 
 export async function transaction<D extends Database, T>(
   lease: Lease,
@@ -30,44 +28,39 @@ export async function transaction<D extends Database, T>(
   if (level !== undefined && !ISOLATION_LEVELS.includes(level)) {
     throw new UsageError(`isolationLevel is ${JSON.stringify(level)}; give one of: ${ISOLATION_LEVELS.join(', ')}`);
   }
-  return inNewTransaction(lease, db, async (tx) => {
-    const { query, ahead = query } = driverFor(tx);
-    if (level) await ahead(`SET TRANSACTION ISOLATION LEVEL ${level}`);
-    const admission = await callFirst(lease, db, tx, (guard) => guard.admit(write));
-    const block = { lease, db, isOpen: true };
-    try {
-      return await enclosing.run([block, ...openBlocks()], () => work(tx as TransactionOf<D>, admission));
-    } finally {
-      block.isOpen = false;
-    }
+  const loan = new Loan();
+  const committed = inNewTransaction(lease, db, async (driver, wait) => {
+    if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
+    const [admission, place] = await callFirst(lease, driver.query, wait, (guard) => guard.admit(write));
+    const block = (handle: object) => work(handle as TransactionOf<D>, admission);
+    const result = await runInside({ lease, db, place, loan }, () => driver.lend(loan, block));
+    await requireNotAborted(driver.query, place);
+    return result;
   });
+  // If the connection closes, postgres.js fails the transaction while the block still runs.
+  return loan.during(() => committed);
 }
 
 /** The barrier. It resolves once it is committed, to whether the fence rose. */
 export function advance(lease: Lease, db: Database, scope = lease.scope): Promise<boolean> {
-  return inNewTransaction(lease, db, async (tx) => {
-    const { query, ahead = query } = driverFor(tx);
+  return inNewTransaction(lease, db, async ({ query }, wait) => {
     // At a higher default level, the barrier would fail when the predecessor that it waits for commits.
-    await ahead('SET TRANSACTION ISOLATION LEVEL read committed');
-    return callFirst(lease, db, tx, (guard) => guard.advance(scope));
+    await query('SET TRANSACTION ISOLATION LEVEL read committed');
+    const [hasRisen] = await callFirst(lease, query, wait, (guard) => guard.advance(scope));
+    return hasRisen;
   });
 }
 
-function openBlocks() {
-  return enclosing.getStore()?.filter(({ isOpen }) => isOpen) ?? [];
-}
-
-async function inNewTransaction<T>(lease: Lease, db: Database, work: (tx: unknown) => Promise<T>): Promise<T> {
-  if (openBlocks().some((block) => block.lease === lease && block.db === db)) {
-    throw new UsageError(
-      `this call is inside a transaction that has locked the fence of ${JSON.stringify(lease.scope)}, ` +
-        "and would wait for it forever; use that transaction's `tx`, or make the call after it",
-    );
-  }
-  const committed = driverFor(db).transaction(work);
+async function inNewTransaction<T>(
+  lease: Lease,
+  db: Database,
+  work: (driver: Driver, wait: FenceWait) => Promise<T>,
+): Promise<T> {
+  const wait = new FenceWait(lease, db);
+  const committed = driverFor(db).transaction((tx) => work(driverFor(tx), wait));
   lease.keepFor(committed.catch(() => undefined));
   try {
-    return await committed;
+    return await Promise.race([committed, wait.stalled()]).finally(() => wait.stop());
   } catch (error) {
     if (!isDisconnect(error)) throw error;
     // A successor ends a stalled holder's connection, perhaps before the holder knows of its loss.
@@ -77,19 +70,36 @@ async function inNewTransaction<T>(lease: Lease, db: Database, work: (tx: unknow
   }
 }
 
-async function callFirst<T>(lease: Lease, db: Database, tx: unknown, call: (guard: Guard) => Promise<T>): Promise<T> {
-  const { query, ahead } = driverFor(tx);
-  const isKnown = upToDate.get(db) === lease.guardSchema;
-  const guard = new Guard(lease, query, { isEmpty: true, ahead: isKnown ? ahead : undefined });
+async function callFirst<T>(
+  lease: Lease,
+  query: Query,
+  wait: FenceWait,
+  call: (guard: Guard) => Promise<T>,
+): Promise<[T, Place]> {
+  const guard = new Guard(lease, query, { isEmpty: true, beforeLock: (place) => wait.arrive(place) });
   try {
     const result = await call(guard);
-    if (guard.isUpToDate) upToDate.set(db, lease.guardSchema);
-    return result;
+    wait.pass();
+    return [result, guard.place];
   } catch (error) {
-    // After a restore, the database may have an older guard.
-    upToDate.delete(db);
     // No failure of the connection may hide the refusal.
     if (error instanceof EpochError) await guard.undo().catch(() => undefined);
     throw error;
   }
+}
+
+/** After a failed statement or a ROLLBACK, COMMIT stores nothing and reports no error. */
+async function requireNotAborted(query: Query, { transactionId }: Place): Promise<void> {
+  const status = await query(`SELECT pg_catalog.txid_status(${transactionId})`).catch((error: unknown) => {
+    if (sqlState(error) !== IN_FAILED_TRANSACTION) throw error;
+    throw new UsageError(
+      'the transaction was aborted and nothing was stored, because a statement failed and its error was caught; ' +
+        'let the error pass, or run that statement in a savepoint',
+    );
+  });
+  if (status !== 'aborted') return;
+  throw new UsageError(
+    'the transaction was aborted inside its block, as by ROLLBACK, and its writes are not stored; ' +
+      'to undo a transaction, throw an error',
+  );
 }

@@ -1,6 +1,6 @@
 // Follows one of the caller's transactions from its first admission to its end.
 
-import { pause } from '../clock.js';
+import { nowMs, pause } from '../clock.js';
 import type { Connection, Observer, Query } from './drivers/driver.js';
 import { EndedEarly } from './guard.js';
 
@@ -23,6 +23,8 @@ export class Watch implements Observer {
   #isOpen = true;
   #lastCall: Promise<unknown> = Promise.resolve();
   #failure: { error: Error; undone: Promise<unknown> } | undefined;
+  /** The connection answers in order, so it is idle when its last statement has ended. */
+  #lastUse = { endedMs: nowMs() };
 
   static of(connection: Connection): Watch {
     return watches.get(connection.identity) ?? new Watch(connection);
@@ -61,7 +63,22 @@ export class Watch implements Observer {
     await this.#failure.undone;
   }
 
-  async statement<T>(sql: string, send: () => Promise<T>): Promise<T | undefined> {
+  isIdleSince(timeMs: number): boolean {
+    return this.#isOpen && !this.#failure && this.#lastUse.endedMs <= timeMs;
+  }
+
+  busy(): () => void {
+    const use = { endedMs: Infinity };
+    this.#lastUse = use;
+    return () => (use.endedMs = nowMs());
+  }
+
+  statement<T>(sql: string, send: () => Promise<T>): Promise<T | undefined> {
+    const markIdle = this.busy();
+    return this.#filter(sql, send).finally(markIdle);
+  }
+
+  async #filter<T>(sql: string, send: () => Promise<T>): Promise<T | undefined> {
     if (!this.#isOpen || sql.startsWith(OWN)) return send();
     const command = sql.replace(LEADING_COMMENTS, '');
     // The savepoints went with the rollback. An error for each would hide the refusal.

@@ -6,8 +6,8 @@ import { fenceTools, Gateway } from 'epochd/gateway';
 
 export async function sendMail(url: string): Promise<Response> {
   const mail = new Gateway(url);
-  const sent = await connect().withGrant('jobs/42', { wait: '30s', barriers: [mail] }, () =>
-    mail.fetch('/mail', { method: 'POST', body: 'Hello, Ada', headers: { 'Idempotency-Key': 'greeting' } }),
+  const sent = await connect().withGrant('jobs/42', { wait: '30s', barriers: [mail] }, (g) =>
+    mail.bind(g).fetch('/mail', { method: 'POST', body: 'Hello, Ada', headers: { 'Idempotency-Key': 'greeting' } }),
   );
   return sent;
 }
@@ -15,8 +15,8 @@ export async function sendMail(url: string): Promise<Response> {
 export async function callTool(url: string): Promise<unknown> {
   const mail = fenceTools(new Client({ name: 'mailer', version: '1' }));
   await mail.connect(new StreamableHTTPClientTransport(new URL(url)));
-  const result = await connect().withGrant('jobs/42', { wait: '30s', barriers: [mail] }, () =>
-    mail.callTool({ name: 'send', arguments: { to: 'grace' } }),
+  const result = await connect().withGrant('jobs/42', { wait: '30s', barriers: [mail] }, (g) =>
+    fenceTools(mail, { grant: g }).callTool({ name: 'send', arguments: { to: 'grace' } }),
   );
   await mail.close();
   return result.content;

@@ -6,7 +6,9 @@ import { CallInDoubt, CallInFlight, CertificateInvalid, NotForwarded, Superseded
 import { Gateway } from 'epochd/gateway';
 import OpenAI from 'openai';
 import { until } from '../support/cluster.js';
+import { warningsWith } from '../support/warnings.js';
 import { sendMail } from './examples.js';
+import { runQueued } from './queue.js';
 import { client, cluster, newJob, serve, startGateway } from './stage.js';
 
 let seen: { line: string; headers: IncomingHttpHeaders }[] = [];
@@ -58,6 +60,32 @@ test('the example mails once', async () => {
   await sendMail(`\ufeff${url}/\r\n`);
   assert.ok((await sendMail(url)).headers.has('idempotent-replayed'));
   assert.deepEqual(lines(), ['POST /mail Hello, Ada']);
+});
+
+// It comes before any test in which jobs overlap.
+test('the implicit form warns once, and only when there is another job', async () => {
+  const send = () => mail.fetch('/mail', post('a'));
+  await client.withGrant(job, () => client.withGrant(newJob(), send).then(send));
+  assert.equal(warningsWith('bind(grant)'), 0);
+  await runQueued(mail, () => send);
+  assert.equal(warningsWith('bind(grant)'), 1);
+});
+
+test('behind a shared queue, each bound fetch sends its own grant', async () => {
+  // The second is what a program has that replaces the global `fetch`.
+  for (const gateway of [mail, new Gateway(url, { fetch: mail.fetch })]) {
+    seen = [];
+    const endings = await runQueued(gateway, (g, name) => () => gateway.bind(g).fetch('/mail', post(name, 'key')));
+    assert.deepEqual(endings, ['ok', 'ok', 'Superseded', 'ok']);
+    assert.deepEqual(lines(), ['POST /mail a', 'POST /mail b', 'POST /mail c']);
+  }
+});
+
+test("a bound fetch writes nothing after its block, also within the successor's", async () => {
+  const { fetch: late } = await client.withGrant(job, { barriers: [mail] }, (g) => mail.bind(g));
+  await client.withGrant(job, () => assert.rejects(late('/mail', post('late')), { name: 'GrantLost' }));
+  assert.deepEqual(lines(), []);
+  assert.throws(() => mail.bind(undefined as never), /not a grant/);
 });
 
 test('the gateway refuses an unaware worker, and says whether its intent took effect', async () => {

@@ -4,18 +4,23 @@ import { readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { beforeEach, test, type TestContext } from 'node:test';
 import { createMCPClient } from '@ai-sdk/mcp';
+import { loadMcpTools, MCPAdapter } from '@langchain/mcp-adapters';
 import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/client';
 import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
 import { Client as OldClient } from '@modelcontextprotocol/sdk/client/index.js';
 import { StreamableHTTPClientTransport as OldTransport } from '@modelcontextprotocol/sdk/client/streamableHttp.js';
-import { CallInDoubt, GrantLost, Superseded, UsageError } from 'epochd';
+import { CallInDoubt, type Grant, GrantLost, Superseded, UsageError } from 'epochd';
 import { fenceTools } from 'epochd/gateway';
+import { z } from 'zod';
 import { setting, until } from '../support/cluster.js';
+import { warningsWith } from '../support/warnings.js';
 import { callTool } from './examples.js';
+import { runQueued } from './queue.js';
 import { client, cluster, folder, gatewayFlags, newJob, serve, startGateway } from './stage.js';
 
 const INFO = { name: 'test', version: '1' };
 const SENT = [{ type: 'text', text: 'sent' }];
+const REPLAYED = 'REPLAYED: this is the stored result of an earlier call. The tool was not run again.';
 const TOOL = { name: 'send', inputSchema: { type: 'object' } };
 const QUESTION = { message: 'Send?', requestedSchema: { type: 'object', properties: {} } };
 let outbox: string[] = [];
@@ -42,9 +47,9 @@ async function resultOf({ method, params = {} }: Call): Promise<object> {
   if (to === 'ask' && !params.inputResponses) {
     return { resultType: 'input_required', inputRequests: { ok: { method: 'elicitation/create', params: QUESTION } } };
   }
-  if (to) outbox.push(to);
+  if (to && to !== 'invalid') outbox.push(to);
   if (to === 'slow') await until(() => mayAnswer);
-  return params.task ? { task: { ...task, status: 'working' } } : { content: SENT };
+  return params.task ? { task: { ...task, status: 'working' } } : { content: SENT, structuredContent: { to } };
 }
 
 const server = await serve(async (request, body, response) => {
@@ -53,7 +58,8 @@ const server = await serve(async (request, body, response) => {
   const isModern = request.headers['mcp-protocol-version'] === '2026-07-28';
   const result = { ...(isModern && { resultType: 'complete' }), ...(await resultOf(call)) };
   const to = call.params?.arguments?.to;
-  const answer = to === 'error' ? { error: { code: -32603, message: 'it failed' } } : { result };
+  const code = { error: -32603, invalid: -32602 }[to ?? ''];
+  const answer = code ? { error: { code, message: 'it failed' } } : { result };
   response.writeHead(to === 'crash' ? 500 : 200, { 'content-type': 'application/json' });
   response.end(JSON.stringify({ jsonrpc: '2.0', id: call.id, ...answer }));
 });
@@ -66,7 +72,11 @@ async function oldClient(t: TestContext, at = url) {
   t.after(() => mail.close());
   const send = (args: Record<string, unknown>, signal?: AbortSignal) =>
     mail.callTool({ name: 'send', arguments: args }, undefined, { signal });
-  return { mail, send };
+  const bind = (grant: Grant) => {
+    const bound = fenceTools(mail, { grant });
+    return (to: string) => bound.callTool({ name: 'send', arguments: { to } });
+  };
+  return { mail, send, bind };
 }
 
 async function newClient(t: TestContext, at = url) {
@@ -76,7 +86,11 @@ async function newClient(t: TestContext, at = url) {
   assert.equal(mail.getNegotiatedProtocolVersion(), '2026-07-28');
   const send = (args: Record<string, unknown>, signal?: AbortSignal) =>
     mail.callTool({ name: 'send', arguments: args }, { signal });
-  return { mail: fenceTools(fenceTools(mail)), send };
+  const bind = (grant: Grant) => {
+    const bound = fenceTools(mail, { grant });
+    return (to: string) => bound.callTool({ name: 'send', arguments: { to } });
+  };
+  return { mail: fenceTools(fenceTools(mail)), send, bind };
 }
 
 async function vercelClient(t: TestContext, at = url) {
@@ -85,8 +99,29 @@ async function vercelClient(t: TestContext, at = url) {
   const tools = await mail.tools();
   const send = async (args: Record<string, unknown>, abortSignal?: AbortSignal) =>
     (await tools.send?.execute(args, { toolCallId: '1', messages: [], abortSignal })) as Record<string, unknown>;
-  return { mail, send };
+  const bind = (grant: Grant) => {
+    const bound = fenceTools(mail, { grant }).tools();
+    return async (to: string) => (await bound).send?.execute({ to }, { toolCallId: '1', messages: [] });
+  };
+  return { mail, send, bind };
 }
+
+/** Gives up on a call to `slow` while the server runs it, and then lets it end. */
+async function abandon(call: (signal: AbortSignal) => unknown): Promise<void> {
+  const abort = new AbortController();
+  const failed = assert.rejects(async () => await call(abort.signal));
+  await until(() => outbox.length);
+  abort.abort();
+  await failed;
+  mayAnswer = true;
+}
+
+/** What the model reads of the first call that is not refused as in flight. */
+const onceAnswered = (call: () => Promise<unknown>) =>
+  until(async () => {
+    const text = JSON.stringify(await call());
+    return text.includes('CALL_IN_FLIGHT') ? '' : text;
+  });
 
 beforeEach(() => {
   [outbox, mayAnswer, job] = [[], false, newJob()];
@@ -119,13 +154,40 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
       await assert.rejects(first);
       const again = () => send({ cc: 1, to: 'slow' });
       assert.match(JSON.stringify((await again()).content), /CALL_IN_FLIGHT/);
+      await assert.rejects(send({ to: 'invalid' }), /it failed/);
       mayAnswer = true;
-      await until(async () => !(await again()).isError);
+      assert.ok((await onceAnswered(async () => (await again()).content)).includes(REPLAYED));
       assert.deepEqual(outbox, ['slow']);
       await again();
       for (const to of ['error', 'error']) await assert.rejects(send({ to }), /it failed/);
     });
     assert.deepEqual(outbox, ['slow', 'slow', 'error', 'error']);
+  });
+
+  test(`${version}: after another write, an equal call is no retry`, async (t) => {
+    const { send } = await open(t);
+    await client.withGrant(job, proof, async () => {
+      await abandon((signal) => send({ to: 'slow' }, signal));
+      await send({ to: 'ada' });
+      await onceAnswered(() => send({ to: 'slow' }));
+    });
+    assert.deepEqual(outbox, ['slow', 'ada', 'slow']);
+  });
+
+  test(`${version}: views of one client each send their own grant, and nothing after their block`, async (t) => {
+    const { mail, send, bind } = await open(t);
+    const endings = await runQueued(mail, (g, name) => {
+      const bound = bind(g);
+      return () => bound(name);
+    });
+    assert.deepEqual(endings, ['ok', 'ok', 'Superseded', 'ok']);
+    const late = await client.withGrant(job, proof, (g) => bind(g));
+    await client.withGrant(job, proof, async () => {
+      await assert.rejects(late('late'), GrantLost);
+      await send({ to: 'unbound' });
+    });
+    assert.deepEqual(outbox, ['a', 'b', 'c', 'unbound']);
+    assert.equal(warningsWith('fenceTools(client, { grant })'), 1);
   });
 
   test(`${version}: after a swallowed doubt, no tool runs and the block throws`, async (t) => {
@@ -162,6 +224,54 @@ for (const [version, open] of Object.entries({ 'SDK 1': oldClient, 'SDK 2': newC
     assert.throws(() => fenceTools({} as never), UsageError);
   });
 }
+
+test('a view has tasks of its own, and a client that could go around it is refused', async (t) => {
+  const { mail } = await oldClient(t);
+  await using grant = await client.grant(job, proof);
+  const ended = await client.withGrant(newJob(), proof, (g) => fenceTools(mail, { grant: g }));
+  for (const [to, view] of Object.entries({ ended, held: fenceTools(ended, { grant }), mail, again: ended })) {
+    await view.experimental.tasks.callToolStream({ name: 'send', arguments: { to } }).next();
+  }
+  assert.deepEqual(outbox, ['held']);
+  assert.throws(() => fenceTools(mail, { grant: undefined }), /not a grant/);
+  assert.throws(() => fenceTools(mail, { grant, scopePrefix: 'jobs/' }), /only `grant`/);
+  mail.callTool = mail.callTool.bind(mail);
+  assert.throws(() => fenceTools(mail, { grant }), /callTool is replaced.*sdk 1/);
+});
+
+for (const outputSchema of [undefined, z.object({ to: z.string() })]) {
+  test(`Vercel: the model reads of a replay, ${outputSchema ? 'with' : 'without'} an output schema`, async (t) => {
+    const { mail } = await vercelClient(t);
+    await using grant = await client.grant(job, proof);
+    const schemas = { send: { inputSchema: z.object({ to: z.string() }), outputSchema } };
+    const { send } = await fenceTools(mail, { grant }).tools({ schemas });
+    const call = async (abortSignal?: AbortSignal) => {
+      const input = { to: 'slow' };
+      const output = await send.execute(input, { toolCallId: '1', messages: [], abortSignal });
+      return send.toModelOutput?.({ toolCallId: '1', input, output: output as never });
+    };
+    await abandon(call);
+    assert.ok((await onceAnswered(call)).includes(REPLAYED));
+    assert.doesNotMatch(await onceAnswered(call), /REPLAYED/);
+    assert.deepEqual(outbox, ['slow', 'slow']);
+  });
+}
+
+test("LangChain: a view's tools carry its grant, and the model reads of a replay", async (t) => {
+  process.env.LANGSMITH_TRACING = process.env.LANGCHAIN_TRACING_V2 = 'false';
+  const adapter = new MCPAdapter({ servers: { mail: { url } } });
+  t.after(() => adapter.close());
+  await using grant = await client.grant(job, proof);
+  const mail = (await adapter.getClient('mail')) ?? assert.fail();
+  const [send = assert.fail()] = await loadMcpTools('mail', fenceTools(mail, { grant }));
+  const call = async (signal?: AbortSignal) => {
+    const toolCall = { type: 'tool_call', id: '1', name: 'send', args: { to: 'slow' } };
+    return ((await send.invoke(toolCall, { signal })) as { content: unknown }).content;
+  };
+  await abandon(call);
+  assert.ok((await onceAnswered(call)).includes(REPLAYED));
+  assert.deepEqual(outbox, ['slow']);
+});
 
 test('each round of a call has its own proof, and a loss during the question stops it', async (t) => {
   const { mail, send } = await newClient(t);

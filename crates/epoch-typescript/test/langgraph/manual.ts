@@ -17,9 +17,8 @@ export async function work(client: Client, databaseUrl: string): Promise<number>
     .addEdge(START, 'answer');
 
   const saver = FencedSaver.fromConnString(databaseUrl);
-  const graph = builder.compile({ checkpointer: saver });
   const state = await client.withGrant(saver.scopeOf('7'), { wait: '30s' }, (g) =>
-    graph.invoke(
+    builder.compile({ checkpointer: saver.bind(g) }).invoke(
       { messages: [{ role: 'user', content: 'How are the reports?' }] },
       { configurable: { thread_id: '7' }, durability: 'sync', signal: g.signal },
     ),
@@ -31,12 +30,12 @@ export async function work(client: Client, databaseUrl: string): Promise<number>
 
 export function respond(client: Client, saver: FencedSaver, answer: () => Promise<object>): Promise<Response> {
   const builder = new StateGraph(MessagesAnnotation).addNode({ answer }).addEdge(START, 'answer');
-  const graph = builder.compile({ checkpointer: saver });
   const input = { messages: ['How are the reports?'] };
 
   return new Promise<Response>((resolve, reject) => {
-    const run = client.withGrant(saver.scopeOf('8'), { wait: '30s' }, async ({ signal }) => {
-      const config = { configurable: { thread_id: '8' }, signal };
+    const run = client.withGrant(saver.scopeOf('8'), { wait: '30s' }, async (g) => {
+      const graph = builder.compile({ checkpointer: saver.bind(g) });
+      const config = { configurable: { thread_id: '8' }, signal: g.signal };
       const events = await graph.stream(input, { ...config, streamMode: 'values', encoding: 'text/event-stream' });
       const [body, copy] = events.tee();
       resolve(new Response(body, { headers: { 'Content-Type': 'text/event-stream' } }));

@@ -1,4 +1,5 @@
 import assert from 'node:assert/strict';
+import { AsyncResource } from 'node:async_hooks';
 import { randomUUID } from 'node:crypto';
 import { test } from 'node:test';
 import { Annotation, Command, interrupt, START, StateGraph } from '@langchain/langgraph';
@@ -6,9 +7,11 @@ import { emptyCheckpoint } from '@langchain/langgraph-checkpoint';
 import { PostgresSaver } from '@langchain/langgraph-checkpoint-postgres';
 import { currentGrant, GrantLost } from 'epochd';
 import { FencedSaver } from 'epochd/langgraph';
+import PQueue from 'p-queue';
 import pg from 'pg';
 import { admin, client, env, formerGrant, nodes, server, waitsForLock } from '../postgres/stage.js';
 import { IS_LONG, run, until } from '../support/cluster.js';
+import { warningsWith } from '../support/warnings.js';
 import { respond, setUp, work } from './manual.js';
 
 process.env.LANGSMITH_TRACING = process.env.LANGCHAIN_TRACING_V2 = 'false';
@@ -33,6 +36,26 @@ function thread(id: string = randomUUID()) {
 
 test("the manual's worker runs, and continues its thread", async () => {
   assert.deepEqual([await work(client, server.url()), await work(client, server.url())], [2, 4]);
+});
+
+test("a bound saver never writes under its successor's grant, and an unbound one warns of that", async () => {
+  const { scope, put, count } = thread();
+  const queue = new PQueue({ concurrency: 1 });
+  const late = client.withGrant(scope, async (old) => {
+    await put(saver.bind(old));
+    await assert.rejects(thread().put(saver.bind(old)), /is not held here/);
+    await nodes.epochctl('revoke', scope);
+    await until(() => queue.pending);
+    await queue.add(() => put(saver.bind(old)));
+  });
+  const refused = assert.rejects(late, { name: 'Superseded' });
+  await until(count);
+  assert.equal(warningsWith('saver.bind'), 0);
+  await client.withGrant(scope, { wait: '1m' }, async () => {
+    await queue.add(() => until(() => queue.size).then(() => put()));
+    await refused;
+  });
+  assert.deepEqual([await count(), warningsWith('saver.bind')], [2, 1]);
 });
 
 test("a successor's read or list shuts every call of a replaced worker out", async () => {
@@ -83,8 +106,9 @@ test('a prune changes all threads or none, and goes through after a write that i
     const prune = () => saver.prune([b.id, a.id]);
     await assert.rejects(old.run(prune), GrantLost);
     assert.deepEqual([await a.count(), await b.count()], [2, 2]);
+    const pruneOutside = AsyncResource.bind(() => client.withGrant(b.scope, prune));
     const { pruned } = await g.transaction(poolOf(1), async () => {
-      const pruned = client.withGrant(b.scope, prune);
+      const pruned = pruneOutside();
       await until(waitsForLock);
       return { pruned };
     });

@@ -70,7 +70,7 @@ test("postgres3: a lost transaction's statements stay out of the next one", LIMI
   const [db, row] = [await opened(t, 'postgres3'), subject()];
   await using g = await client.grant(row.scope);
   let lost: unknown;
-  await assert.rejects(g.transaction(db.root, (tx) => db.run((lost = tx), TERMINATE_SELF)));
+  await assert.rejects(db.begin((tx) => g.admit(tx).then(() => db.run((lost = tx), TERMINATE_SELF))));
   const late = (tx: unknown) => db.run(tx, row.insert('late'));
   await g.transaction(db.root, async () => {
     await assert.rejects(late(lost), isDisconnect);

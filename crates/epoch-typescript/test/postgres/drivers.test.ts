@@ -116,7 +116,7 @@ onEach('mistakes store nothing: no await, no transaction, a caught SQL error', a
     await db.run(tx, row.insert('undone'));
     await db.run(tx, 'SELECT 1 / 0').catch(ignore);
   });
-  await assert.rejects(swallowed, /nothing was stored|division by zero/);
+  await assert.rejects(swallowed, /nothing was stored/);
   assert.deepEqual([await row.stored(), await row.fence()], [[], []]);
 });
 

@@ -1,6 +1,7 @@
 // What does not depend on the driver, and the ways to use one that only some have.
 
 import assert from 'node:assert/strict';
+import { AsyncResource } from 'node:async_hooks';
 import { test } from 'node:test';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { connect } from 'epochd';
@@ -185,18 +186,12 @@ test('a holder gets a fresh certificate when its key is retired', async (t) => {
   assert.notEqual(g.certificate, first);
 });
 
-test('pg sends BEGIN and the admission in one round trip, and commits in another', async (t) => {
-  const pool = new pg.Pool({ connectionString: server.url(), max: 1 });
-  t.after(() => pool.end());
-  let trips = 0;
-  pool.on('connect', (used) => used.on('drain', () => trips++));
-  await using g = await client.grant(subject().scope, { barriers: [pool] });
-  trips = 0;
-  const { rows } = await g.transaction(pool, { isolationLevel: 'serializable' }, (tx) => {
-    assert.equal(trips, 1);
-    return tx.query('SHOW transaction_isolation');
-  });
-  assert.deepEqual([rows, trips], [[{ transaction_isolation: 'serializable' }], 3]);
+test('a transaction has the isolation level that it asks for', async (t) => {
+  const pool = (await opened(t, 'pg')).root as pg.Pool;
+  await using g = await client.grant(subject().scope);
+  const options = { isolationLevel: 'serializable' } as const;
+  const { rows } = await g.transaction(pool, options, (tx) => tx.query('SHOW transaction_isolation'));
+  assert.deepEqual(rows, [{ transaction_isolation: 'serializable' }]);
 });
 
 test('where serializable is the default, a barrier outlasts the commit that it waits for', async (t) => {
@@ -204,8 +199,9 @@ test('where serializable is the default, a barrier outlasts the commit that it w
   const [db, pool] = [await opened(t, 'pg'), new pg.Pool({ connectionString: server.url(), options })];
   t.after(() => pool.end());
   await using g = await client.grant(subject().scope, { barriers: [pool] });
+  const advanceOutside = AsyncResource.bind(() => g.advance(pool));
   const { barrier } = await g.transaction(db.root, async () => {
-    const barrier = g.advance(pool);
+    const barrier = advanceOutside();
     await until(waitsForLock);
     return { barrier };
   });

@@ -4,29 +4,43 @@
 import type { EventEmitter } from 'node:events';
 import v8 from 'node:v8';
 import { isDisconnect } from '../failures.js';
+import { unsupported } from './driver.js';
 import { shield, type Statement3 } from './postgres-js-3.js';
 
 export interface KyselyConnection {
   executeQuery: (query: { sql: string; parameters: unknown[] }, ...rest: unknown[]) => Promise<{ rows: object[] }>;
+  streamQuery: (...values: unknown[]) => AsyncIterable<unknown>;
 }
 
 const seen = new WeakSet<object>();
+/** Connections whose driver was looked for, and was not found as expected. */
+const unreached = new WeakSet<object>();
 const ignore = () => undefined;
+
+/** As Kysely's `CompiledQuery.raw`. Some dialects read its node. */
+export function rawQuery(sql: string, parameters: unknown[] = []) {
+  return { sql, parameters, query: { kind: 'RawNode', sqlFragments: [sql], parameters: [] } };
+}
 
 export function surviveDisconnect(connection: KyselyConnection): void {
   const { executeQuery } = Object.getPrototypeOf(connection) as Partial<KyselyConnection>;
   if (!executeQuery || seen.has(connection)) return;
   seen.add(connection);
-  const send = (sql: unknown) =>
-    void executeQuery.call(connection, { sql: sql as string, parameters: [] }).catch(ignore);
+  const send = (sql: unknown) => void executeQuery.call(connection, rawQuery(sql as string)).catch(ignore);
   // A minifier renames the dialect's class, but not the driver's properties that it uses.
   const source = String(executeQuery);
   if (source.includes('.unsafe(')) overPostgresJs(connection, () => send(''));
-  else if (source.includes('rowCount')) send(pgProbe());
+  else if (source.includes('rowCount')) send(pgProbe(connection));
+}
+
+/** Call it when a statement that followed `surviveDisconnect` has been answered. */
+export function requireReached(connection: KyselyConnection): void {
+  if (unreached.has(connection)) throw unsupported("Kysely's dialect or its driver");
 }
 
 /** pg gives its connection to a query object. It sends nothing if `submit` returns an error. */
-function pgProbe() {
+function pgProbe(above: KyselyConnection) {
+  unreached.add(above);
   return {
     text: '',
     // pg replaces it, to cancel its `query_timeout`.
@@ -35,11 +49,13 @@ function pgProbe() {
     state: 'end',
     once: ignore,
     submit(connection: EventEmitter) {
+      unreached.delete(above);
       catchUnheardErrors(connection);
       return new Error('nothing to send');
     },
     // In pipeline mode, pg calls only this.
     handleError(_: Error, connection?: EventEmitter) {
+      unreached.delete(above);
       if (connection) catchUnheardErrors(connection);
       this.callback();
     },
@@ -67,7 +83,11 @@ function catchUnheardErrors(connection: EventEmitter): void {
 
 function overPostgresJs(connection: KyselyConnection, send: () => void): void {
   const statement = promisesMadeBy(send).find((made): made is Statement3 => 'handler' in made && 'options' in made);
-  if (!statement) return;
+  if (!statement) {
+    // There the dialect also takes Bun's own driver, of which no private part is used.
+    if (!('Bun' in globalThis)) unreached.add(connection);
+    return;
+  }
   let lost: Error | undefined;
   const execute = connection.executeQuery.bind(connection);
   connection.executeQuery = (...values) => (lost ? Promise.reject(lost) : execute(...values));
@@ -79,7 +99,7 @@ function overPostgresJs(connection: KyselyConnection, send: () => void): void {
     }
   };
   statement.options.onexecute = (used) => {
-    shield(used, statement, onLoss);
+    if (!shield(used, statement, onLoss)) unreached.add(connection);
     return true;
   };
 }

@@ -1,7 +1,9 @@
 // What the guard needs of a driver.
 
 import { UsageError } from '../../errors.js';
-import { sqlState } from '../failures.js';
+import type { Loan } from './loan.js';
+
+export const SUPPORTED = 'pg 8 or postgres.js 3.4 or 4, or Kysely 0.27 to 0.29 or Drizzle 0.45 over either';
 
 /**
  * Runs a statement, and gives the first column of its first row. That column and all values are
@@ -15,12 +17,12 @@ export interface Driver {
   readonly isPool: boolean;
   /** Queues the statement at once, ahead of the caller's next one. */
   readonly query: Query;
-  /** Holds a statement back, and sends it in one round trip with the next `query`, which gets its error. */
-  readonly ahead?: Query | undefined;
   /** The connection that `query` has used, unless this version of the driver hides it. */
   connection(): Connection | undefined;
-  /** Runs `work` in a new outermost transaction. Resolves only if that has committed. */
+  /** Runs `work` in a new outermost transaction. If that returns, it sends COMMIT. */
   transaction<T>(work: (tx: unknown) => Promise<T>): Promise<T>;
+  /** Runs `block` with a handle of this transaction, which sends nothing once this call has ended. */
+  lend<T>(loan: Loan, block: (handle: object) => T | Promise<T>): Promise<T>;
 }
 
 export interface Connection {
@@ -33,6 +35,8 @@ export interface Connection {
 export interface Observer {
   /** Gives what `send` gives, or undefined for a statement that is skipped. */
   statement<T>(sql: string, send: () => Promise<T>): Promise<T | undefined>;
+  /** A cursor or a stream uses the connection, until the returned function is called. */
+  busy(): () => void;
   /** The connection is closed or idle. */
   end: () => void;
 }
@@ -49,8 +53,17 @@ export function replaceMethod<O extends object, K extends keyof O>(object: O, na
   };
 }
 
+export function hasMethods(value: unknown, ...names: string[]): boolean {
+  return names.every((name) => typeof (Object(value) as Record<string, unknown>)[name] === 'function');
+}
+
 export function firstColumn(rows: readonly object[]): string | undefined {
   return rows[0] && String(Object.values(rows[0])[0]);
+}
+
+/** For a driver whose private parts are not as expected. Going on without them could let a late write pass. */
+export function unsupported(driver: string): UsageError {
+  return new UsageError(`epochd cannot follow a transaction of this version of ${driver}; use ${SUPPORTED}`);
 }
 
 export function inTransactionAlready(): UsageError {
@@ -75,37 +88,12 @@ export async function whileIdle<T>(connection: object, query: Query, work: () =>
   }
 }
 
-/** The COMMIT of a failed transaction rolls back without an error. Any other statement fails. */
-export async function requireLive(query: Query, sql = 'SELECT 1'): Promise<void> {
+/** A transaction on one idle connection. `discard` is called if it may still be open. */
+export async function plainTransaction<T>(query: Query, work: () => Promise<T>, discard?: () => void): Promise<T> {
   try {
-    await query(sql);
-  } catch (error) {
-    if (sqlState(error) !== '25P02') throw error;
-    throw new UsageError(
-      'nothing was stored, because a statement failed and its error was caught; ' +
-        'let the error pass, or run that statement in a savepoint',
-    );
-  }
-}
-
-/**
- * A transaction on one idle connection. `discard` is called if it may still be open.
- * The first statement of `work` must go through the driver's `query`.
- */
-export async function plainTransaction<T>(
-  { query, ahead }: Pick<Driver, 'query' | 'ahead'>,
-  work: () => Promise<T>,
-  discard?: () => void,
-): Promise<T> {
-  try {
-    await (ahead ?? query)('BEGIN');
+    await query('BEGIN');
     const result = await work();
-    if (ahead) {
-      await requireLive(query, 'SELECT 1; COMMIT');
-    } else {
-      await requireLive(query);
-      await query('COMMIT');
-    }
+    await query('COMMIT');
     return result;
   } catch (error) {
     await query('ROLLBACK').catch(() => discard?.());

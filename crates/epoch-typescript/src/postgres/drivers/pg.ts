@@ -1,8 +1,10 @@
 // pg, also called node-postgres.
 
 import type { EventEmitter } from 'node:events';
-import { type Driver, type Observer, plainTransaction, replaceMethod, whileIdle } from './driver.js';
-import { aheadOn, queryOn } from './pg-query.js';
+import { viewOf } from '../../view.js';
+import { firstColumn, plainTransaction, replaceMethod, unsupported, whileIdle } from './driver.js';
+import type { Driver, Observer, Query } from './driver.js';
+import { type Loan, ORIGINAL, refuseRelease } from './loan.js';
 
 export interface PgClient extends EventEmitter {
   query: (...values: unknown[]) => unknown;
@@ -17,18 +19,18 @@ export interface PgPool extends PgClient {
 type Callback = (error: unknown, result?: unknown) => void;
 type Config = string | { text?: string; submit?: unknown; callback?: Callback } | undefined;
 
+const UNPARSED = { getTypeParser: () => String };
 const ignore = () => undefined;
 
 export function pgClient(client: PgClient): Driver {
   catchErrorEvents(client);
   const query = queryOn(client);
-  const ahead = aheadOn(client);
   return {
     isPool: false,
     query,
-    ahead,
     connection: () => ({ identity: client, observe: (observer) => observe(client, observer) }),
-    transaction: (work) => whileIdle(client, query, () => plainTransaction({ query, ahead }, () => work(client))),
+    transaction: (work) => whileIdle(client, query, () => plainTransaction(query, () => work(client))),
+    lend: (loan, block) => loan.during(() => block(handleOf(client, loan))),
   };
 }
 
@@ -37,17 +39,42 @@ export function pgPool(pool: PgPool): Driver {
     isPool: true,
     query: queryOn(pool),
     connection: () => undefined,
+    // Only Drizzle can take a pool for a transaction, if it does not know the pool's class.
+    lend: () => Promise.reject(unsupported('the pool')),
     async transaction(work) {
       const client = await pool.connect();
       let isBroken = false;
       const discard = () => (isBroken = true);
       try {
-        return await plainTransaction(pgClient(client), () => work(client), discard);
+        return await plainTransaction(pgClient(client).query, () => work(client), discard);
       } finally {
         client.release(isBroken);
       }
     },
   };
+}
+
+function queryOn(client: PgClient): Query {
+  return async (text, values = []) => {
+    const { rows } = (await client.query({ text, values, types: UNPARSED })) as { rows: object[] };
+    return firstColumn(rows);
+  };
+}
+
+function handleOf(client: PgClient, loan: Loan): PgClient {
+  const query = (...values: unknown[]) => {
+    const refusal = loan.refusal();
+    if (!refusal) return client.query(...values);
+    const { submit, callback } = Object(values[0]) as Exclude<Config, string | undefined>;
+    // A cursor or a stream has no public way to be failed.
+    if (submit) throw refusal;
+    const done = typeof values.at(-1) === 'function' ? (values.at(-1) as Callback) : callback;
+    if (!done) return Promise.reject(refusal);
+    queueMicrotask(() => done(refusal));
+    return undefined;
+  };
+  const ofPool = 'release' in client ? { release: refuseRelease } : {};
+  return viewOf(client, { query, ...ofPool, [ORIGINAL]: loan.limit(() => client) });
 }
 
 /**
@@ -65,7 +92,10 @@ function observe(client: PgClient, observer: Observer): () => void {
     const config = values[0] as Config;
     const { text = '', submit, callback } = typeof config === 'string' ? { text: config } : (config ?? {});
     // A cursor or a stream has no promise to stand in for.
-    if (submit ?? callback) return original(...values);
+    if (submit ?? callback) {
+      client.once('drain', observer.busy());
+      return original(...values);
+    }
     const done = typeof values.at(-1) === 'function' ? (values.pop() as Callback) : undefined;
     const result = observer
       .statement(text, () => original(...values) as Promise<unknown>)
@@ -74,7 +104,7 @@ function observe(client: PgClient, observer: Observer): () => void {
     void result.then((sent) => done(null, sent), done);
     return undefined;
   });
-  // For a COMMIT that is not the first statement of its text.
+  // For a COMMIT that is not the first statement of its text. Without this event, the scope stays held.
   const onReady = ({ status }: { status: string }) => {
     if (status === 'I') observer.end();
   };

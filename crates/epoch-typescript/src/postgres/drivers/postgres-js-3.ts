@@ -3,7 +3,7 @@
 // else's session instead.
 
 import { sqlState } from '../failures.js';
-import { replaceMethod } from './driver.js';
+import { hasMethods, replaceMethod } from './driver.js';
 
 export interface Statement3 {
   /** Sends a statement. The pool, each transaction and each savepoint have their own. */
@@ -40,11 +40,17 @@ interface Use {
 const NO_SESSION = -1;
 const shields = new WeakMap<object, Shield>();
 
-/** Call it from the statement's `onexecute`. `onLoss` must keep the connection from being released. */
-export function shield(connection: Connection3, statement: Statement3, onLoss: (error: Error) => void): void {
+/**
+ * Call it from the statement's `onexecute`. `onLoss` must keep the connection from being released.
+ * Returns false, and changes nothing, if the driver's private parts are not as expected.
+ */
+export function shield(connection: Connection3, statement: Statement3, onLoss: (error: Error) => void): boolean {
+  const isKnown = hasMethods(connection, 'execute', 'connect', 'end') && hasMethods(connection.queue, 'push', 'remove');
+  if (!isKnown || !('pid' in Object(statement.state))) return false;
   const found = shields.get(connection) ?? new Shield(connection, statement.state);
   shields.set(connection, found);
   found.cover(statement, onLoss);
+  return true;
 }
 
 /** Makes the statements of a transaction fail once its connection is lost. */

@@ -4,14 +4,17 @@ import {
   type Connection,
   type Driver,
   firstColumn,
+  hasMethods,
   inTransactionAlready,
   type Observer,
   plainTransaction,
   type Query,
   replaceMethod,
+  unsupported,
   whileIdle,
 } from './driver.js';
 import { type Connection3, shield, type Statement3 } from './postgres-js-3.js';
+import { lendSql } from './postgres-js-handle.js';
 
 export interface Sql {
   unsafe(sql: string, values: unknown[], options: object): Statement;
@@ -34,6 +37,7 @@ interface Lease4 {
 export function postgresJs(sql: Sql): Driver {
   const isPool = 'end' in sql;
   let connection: Connection | undefined;
+  let isKnown = true;
   const onLoss = (error: Error) => {
     // The pool has taken the connection back.
     if ('release' in sql) sql.release = () => undefined;
@@ -43,14 +47,21 @@ export function postgresJs(sql: Sql): Driver {
     // Version 3 names its connection only to a statement without parameters. Both go in one round trip.
     if (!connection && values.length > 0) query('').catch(() => undefined);
     const onexecute = (used: Connection3) => {
-      shield(used, statement, onLoss);
+      isKnown = shield(used, statement, onLoss);
       connection = { identity: used, observe: (observer) => observe3(used, observer) };
       return true;
     };
-    const statement = sql.unsafe(text, values, { onexecute }).raw().execute();
-    const rows = await statement;
+    const statement = sql.unsafe(text, values, { onexecute });
+    if (!hasMethods(statement, 'handler', 'resolve', 'reject') || !Array.isArray(statement.strings)) {
+      throw unsupported('postgres.js');
+    }
+    const rows = await statement.raw().execute();
     const lease = statement.connection?.lease;
-    if (lease) connection = { identity: lease, observe: (observer) => observe4(lease, observer) };
+    if (lease) {
+      isKnown = hasMethods(lease, 'send', 'release');
+      connection = { identity: lease, observe: (observer) => observe4(lease, observer) };
+    }
+    if (!isKnown) throw unsupported('postgres.js');
     return firstColumn(rows);
   };
   return {
@@ -60,8 +71,9 @@ export function postgresJs(sql: Sql): Driver {
     async transaction(work) {
       if (isPool) return sql.begin(work);
       if ('savepoint' in sql) throw inTransactionAlready();
-      return whileIdle(sql, query, () => plainTransaction({ query }, () => work(sql)));
+      return whileIdle(sql, query, () => plainTransaction(query, () => work(sql)));
     },
+    lend: (loan, block) => lendSql(sql, loan, block),
   };
 }
 

@@ -1,7 +1,7 @@
 // The examples of typescript.md.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { connect, currentGrant, GrantLost, scope } from 'epochd';
+import { connect, GrantLost, scope } from 'epochd';
 
 const client = connect();
 const crawl = (page: number, signal: AbortSignal) => sleep(page, undefined, { signal });
@@ -10,7 +10,7 @@ try {
   await client.withGrant(scope('sites/{site}', { site: 'acme' }), { wait: '30s' }, async (g) => {
     const { text = '0' } = await g.getRecord(); // where the last holder stopped
     for (let page = Number(text) + 1; page <= 3; page++) {
-      await crawl(page, currentGrant().signal);
+      await crawl(page, g.signal);
       await g.putRecord(String(page));
     }
   });

@@ -1,0 +1,34 @@
+// Drizzle. Its errors and its log show parameters, so statements go to the driver below it.
+
+import { viewOf } from '../../view.js';
+import { type Driver, inTransactionAlready, unsupported, whileIdle } from './driver.js';
+
+export interface Drizzle extends Pick<Driver, 'transaction'> {
+  /** Private. Each statement goes through its `client`. */
+  session?: { client?: object };
+  _: object;
+  /** The builders of relational queries, by table. Each keeps the session. */
+  query: Record<string, object>;
+}
+
+export function drizzle(db: Drizzle, driverFor: (client: object) => Driver): Driver {
+  const { session } = db;
+  const client = session?.client;
+  if (!client) throw unsupported('Drizzle');
+  const below = driverFor(client);
+  return {
+    ...below,
+    async transaction(work) {
+      if ('rollback' in db) throw inTransactionAlready();
+      const run = () => db.transaction(work);
+      return below.isPool ? run() : whileIdle(client, below.query, run);
+    },
+    // Drizzle commits through `db`, so that must keep its own session.
+    lend: (loan, block) => below.lend(loan, (lent) => block(withSession(db, viewOf(session, { client: lent })))),
+  };
+}
+
+function withSession(db: Drizzle, session: object): Drizzle {
+  const builders = Object.entries(db.query).map(([table, builder]) => [table, viewOf(builder, { session })] as const);
+  return viewOf(db, { session, _: { ...db._, session }, query: Object.fromEntries(builders) });
+}

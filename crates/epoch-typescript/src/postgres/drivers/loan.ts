@@ -1,0 +1,44 @@
+// A block's use of a transaction's handle.
+//
+// A task can outlive the block that started it, as in a `Promise.all` that has failed. By then the
+// pool may have given the connection to a successor, whose admission would cover the task's write.
+
+import { UsageError } from '../../errors.js';
+
+/** A lent handle's method that gives the driver's own handle. All copies of the package know it. */
+export const ORIGINAL = Symbol.for('epochd.originalHandle');
+
+export class Loan {
+  isOpen = true;
+
+  /** Why no statement may be sent, once the block has ended. */
+  refusal(): UsageError | undefined {
+    if (this.isOpen) return undefined;
+    return new UsageError(
+      'the block of this grant.transaction() has ended, so its `tx` sends nothing more; ' +
+        'await each statement inside the block',
+    );
+  }
+
+  /** `call`, but it throws once the block has ended. */
+  limit<A extends unknown[], T>(call: (...values: A) => T): (...values: A) => T {
+    return (...values) => {
+      const refusal = this.refusal();
+      if (refusal) throw refusal;
+      return call(...values);
+    };
+  }
+
+  /** Runs the block. The loan ends before the caller can send COMMIT or ROLLBACK. */
+  async during<T>(block: () => T | Promise<T>): Promise<T> {
+    try {
+      return await block();
+    } finally {
+      this.isOpen = false;
+    }
+  }
+}
+
+export function refuseRelease(): never {
+  throw new UsageError('grant.transaction() still needs this connection, or has given it back; do not release `tx`');
+}

@@ -1,0 +1,191 @@
+// What outlives the block of `g.transaction`, and what is nested in it.
+
+import assert from 'node:assert/strict';
+import { writeFileSync } from 'node:fs';
+import { test } from 'node:test';
+import { inspect } from 'node:util';
+import { drizzle } from 'drizzle-orm/node-postgres';
+import { pgTable, text } from 'drizzle-orm/pg-core';
+import { type Transaction, UsageError } from 'epochd';
+import { CompiledQuery, Kysely, PostgresDialect } from 'kysely';
+import pg from 'pg';
+import type { Sql } from 'postgres';
+import { IS_LONG, run, until } from '../support/cluster.js';
+import { DRIVERS } from './drivers.js';
+import { admin, client, env, nodes, opened, pin, server, subject } from './stage.js';
+// It shares this file's servers, which take seconds to start.
+import './situations.js';
+
+const LIMIT = { timeout: 120_000 };
+const ignore = () => undefined;
+/** Drizzle wraps the error. */
+const hasEnded = (error: unknown) => /UsageError.*has ended/.test(inspect(error));
+
+for (const driver of DRIVERS.filter((name) => IS_LONG || !name.includes('/postgres'))) {
+  test(`${driver}: a task that outlives its block stays out of the successor's transaction`, LIMIT, async (t) => {
+    const db = await opened(t, driver);
+    for (const inSavepoint of [false, true]) {
+      const row = subject();
+      const old = await client.grant(row.scope);
+      let resume: ((value?: unknown) => void) | undefined;
+      let late: Promise<unknown> = Promise.resolve();
+      const a = async () => {
+        await until(() => resume);
+        await nodes.epochctl('revoke', row.scope);
+        await until(() => old.lost);
+        old.check();
+      };
+      const b = async (tx: unknown) => {
+        await new Promise((resolve) => (resume = resolve));
+        await assert.rejects(old.admit(tx as Transaction), hasEnded);
+        await db.run(tx, row.insert('late'));
+      };
+      const lost = old.transaction(db.root, (tx) => {
+        late = inSavepoint ? db.nested(tx, b) : b(tx);
+        return Promise.all([a(), late]);
+      });
+      await assert.rejects(lost, { name: 'GrantLost' });
+      await using g = await client.grant(row.scope);
+      await g.transaction(db.root, (outer) =>
+        db.nested(outer, async (tx) => {
+          await db.run(tx, row.insert('successor'));
+          resume?.();
+          await assert.rejects(late, hasEnded);
+        }),
+      );
+      assert.deepEqual(await row.stored(), ['successor']);
+    }
+  });
+
+  test(`${driver}: statements that are queued when the block throws are undone`, LIMIT, async (t) => {
+    const [db, row] = [await opened(t, driver), subject()];
+    await using g = await client.grant(row.scope);
+    let queued: Promise<unknown> = Promise.resolve();
+    const failed = g.transaction(db.root, (tx) => {
+      queued = Promise.allSettled(['a', 'b', 'c'].map((body) => db.run(tx, row.insert(body, 'note'))));
+      throw new Error('mine');
+    });
+    await assert.rejects(failed, /mine/);
+    await queued;
+    assert.deepEqual(await row.stored(), []);
+  });
+}
+
+test('what was prepared in a block cannot be sent after it, in any form', LIMIT, async (t) => {
+  const pool = (await opened(t, 'pg')).root as pg.Pool;
+  const row = subject();
+  const insert = row.insert('late', 'note');
+  const note = pgTable('note', { id: text() });
+  const kysely = new Kysely<{ note: { id: string } }>({ dialect: new PostgresDialect({ pool }) });
+  const calls: (() => unknown)[] = [];
+  await using g = await client.grant(row.scope);
+  await g.transaction(pool, (tx) => {
+    assert.throws(() => tx.release(), UsageError);
+    calls.push(() => new Promise((_, reject) => tx.query(insert, reject)));
+    calls.push(() => tx.query(new pg.Query(insert)));
+  });
+  await g.transaction(drizzle(pool, { schema: { note } }), async (tx) => {
+    await tx.query.note.findFirst();
+    const prepared = tx.insert(note).values({ id: row.id }).prepare('late');
+    calls.push(() => prepared.execute());
+    calls.push(() => tx.query.note.findFirst());
+  });
+  await g.transaction(kysely, (tx) => {
+    const built = tx.withoutPlugins().insertInto('note').values({ id: row.id });
+    calls.push(() => built.execute());
+    calls.push(() => tx.executeQuery(CompiledQuery.raw(insert)));
+  });
+  for (const driver of ['postgres', 'postgres3']) {
+    await g.transaction((await opened(t, driver)).root as Sql, (tx) => {
+      const built = tx`INSERT INTO ${tx('note')} VALUES (${row.id})`;
+      calls.push(() => built);
+      calls.push(() => tx.savepoint(ignore));
+    });
+  }
+  for (const call of calls) await assert.rejects(async () => await call(), hasEnded);
+  assert.deepEqual(await row.stored(), []);
+});
+
+for (const driver of ['postgres', 'postgres3']) {
+  test(`${driver}: an array of statements and a file run inside the transaction`, LIMIT, async (t) => {
+    const [sql, row] = [(await opened(t, driver)).root as Sql, subject()];
+    await using g = await client.grant(row.scope);
+    await g.transaction(sql, (tx): unknown => [tx.unsafe(row.insert('a')), tx.unsafe(row.insert('b'))]);
+    writeFileSync('late.sql', row.insert('undone', 'note'));
+    let file: Promise<unknown> = Promise.resolve();
+    const failed = g.transaction(sql, (tx) => {
+      file = tx.file('late.sql').execute();
+      return Promise.all([file, Promise.reject(new Error('mine'))]);
+    });
+    await assert.rejects(failed, /mine/);
+    await file;
+    assert.deepEqual(await row.stored(), ['a', 'b']);
+  });
+}
+
+test('no call waits for good for the transaction that it is in', LIMIT, async (t) => {
+  const cases = ['same pool', 'other pool', 'second admit', 'last connection'].map(async (kind) => {
+    const [db, other, row] = [await opened(t, 'pg'), await opened(t, 'postgres'), subject()];
+    await client.withGrant(row.scope, async (g) => {
+      const write = (tx: unknown) => db.run(tx, row.insert('inner'));
+      const inner = () => {
+        if (kind === 'same pool') return g.transaction(db.root, write);
+        if (kind === 'other pool') return g.transaction(other.root, (tx) => other.run(tx, row.insert('inner')));
+        if (kind === 'second admit') return other.begin((tx) => g.admit(tx));
+        return g.transaction(drizzle(db.root as pg.Pool), (tx) => tx.execute(row.insert('inner')));
+      };
+      const outer = async (tx: unknown) => {
+        await assert.rejects(inner(), UsageError);
+        await db.run(tx, row.insert('outer'));
+      };
+      if (kind === 'last connection') await g.transaction(db.root, outer);
+      else await db.begin((tx) => g.admit(tx).then(() => outer(tx)));
+    });
+    // The scope is kept until the abandoned transaction has ended.
+    assert.deepEqual(await client.withGrant(row.scope, { wait: '1m' }, row.stored), ['outer']);
+  });
+  const beside = async () => {
+    const [db, other] = [await opened(t, 'pg'), await opened(t, 'pg')];
+    await using g = await client.grant(subject().scope);
+    let waiting: Promise<unknown> = Promise.resolve();
+    await db.begin(async (tx) => {
+      await g.admit(tx);
+      waiting = g.transaction(other.root, ignore);
+      // Longer than an idle transaction is waited for.
+      await db.run(tx, 'SELECT pg_sleep(5.5)');
+    });
+    await waiting;
+  };
+  await Promise.all([...cases, beside()]);
+});
+
+test('a block may admit again in its own transaction, and write to another database', LIMIT, async (t) => {
+  await admin('CREATE DATABASE second');
+  const url = server.url('admin', 'second');
+  await nodes.epochctl('guard', 'install', `--database=${url}`, `--pin=${pin}`, '--writer=app');
+  const [db, same] = [await opened(t, 'pg'), await opened(t, 'postgres')];
+  const second = await opened(t, 'pg', server.url('app', 'second'));
+  await using g = await client.grant(subject().scope);
+  await g.transaction(db.root, async (tx) => {
+    assert.equal((await g.admit(tx as Transaction)).revision, 2);
+    assert.equal(await g.transaction(second.root, (_, { revision }) => revision), 1);
+    await assert.rejects(same.begin((inner) => g.admit(inner)), /wait for it forever/);
+  });
+});
+
+test("OpenTelemetry's SQL comments change nothing", LIMIT, async () => {
+  const row = subject();
+  await run(process.execPath, ['test/postgres/traced.js', row.id], { env });
+  const stored = await row.stored();
+  assert.equal(stored.filter((body) => String(body).includes('traceparent')).length, 9);
+});
+
+test('a driver with other private parts is refused, with the supported versions', LIMIT, async (t) => {
+  await using g = await client.grant(subject().scope);
+  const sql = { typed: ignore, unsafe: () => Promise.resolve([]) };
+  const kysely = { isTransaction: false, getExecutor: () => ({}) };
+  const sessionless = Object.assign(drizzle((await opened(t, 'pg')).root as pg.Pool), { session: undefined });
+  for (const db of [sql, kysely, sessionless]) {
+    await assert.rejects(g.advance(db as never), /UsageError.*this version of.*use pg 8/);
+  }
+});
