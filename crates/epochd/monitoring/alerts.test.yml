@@ -123,3 +123,42 @@ tests:
           - { labels: '{alertname="EpochdSlowDisk",node="1"}', value: 1 }
           - { labels: '{alertname="EpochdOverloaded",node="1"}', value: 1 }
           - { labels: '{alertname="EpochdConnectionsRefused",node="1"}', value: 1 }
+
+  - name: a gateway's passing faults fire nothing, lasting ones do, and a shared ledger's doubt fires once
+    interval: 1m
+    input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x40 }
+      - { series: 'up{job="epoch-gateway",instance="g"}', values: 1x40 }
+      - { series: 'up{job="epoch-gateway",instance="i"}', values: 1x4 0 1x14 0x20 }
+      - { series: 'epoch_gateway_ready{job="epoch-gateway",instance="g"}', values: 1x4 0 1x14 0x20 }
+      - { series: 'epoch_gateway_calls_in_doubt{job="epoch-gateway",instance="g"}', values: 0x2 1x2 0x14 1x20 }
+      - { series: 'epoch_gateway_calls_in_doubt{job="epoch-gateway",instance="h"}', values: 0x2 1x2 0x14 1x20 }
+      - { series: 'epoch_gateway_writes_total{job="epoch-gateway",instance="g",result="not_done"}', values: 0+1x40 }
+      - { series: 'epoch_gateway_writes_total{job="epoch-gateway",instance="g",result="done"}', values: 0+1x20 20x20 }
+      - { series: 'epoch_gateway_refusals_total{job="epoch-gateway",instance="g",reason="EPOCH_SUPERSEDED"}', values: 0+9x40 }
+      - { series: 'epoch_gateway_refusals_total{job="epoch-gateway",instance="g",reason="NOT_FORWARDED"}', values: 0x2 1x17 2+1x20 }
+    promql_expr_test:
+      - { eval_time: 5m30s, expr: *firing, exp_samples: [] }
+      - { eval_time: 20m, expr: *firing, exp_samples: [] }
+      - eval_time: 40m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="EpochGatewayDown"}', value: 1 }
+          - { labels: '{alertname="EpochGatewayNotReady"}', value: 1 }
+          - { labels: '{alertname="EpochGatewayNotForwarding"}', value: 1 }
+          - { labels: '{alertname="EpochGatewayUpstreamFailing"}', value: 1 }
+          - { labels: '{alertname="EpochGatewayCallInDoubt"}', value: 1 }
+
+  - name: the last gateway of one job is down, and that of another vanishes
+    interval: 1m
+    input_series:
+      - { series: 'up{job="epochd",instance="a"}', values: 1x10 }
+      - { series: 'up{job="epoch-gateway-mail",instance="g"}', values: 1x5 0x5 }
+      - { series: 'up{job="epoch-gateway-pay",instance="h"}', values: 1x5 stale }
+    promql_expr_test:
+      - { eval_time: 5m, expr: *firing, exp_samples: [] }
+      - eval_time: 10m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="EpochGatewayDown"}', value: 1 }
+          - { labels: '{alertname="EpochGatewayAllDown"}', value: 2 }

@@ -1,4 +1,5 @@
-# Prometheus alert rules. Scrape each cluster as one job whose name starts with "epochd".
+# Prometheus alert rules. Scrape each cluster as one job whose name starts with "epochd", and the gateways
+# of each ledger as one job whose name starts with "epoch-gateway".
 # `runbook` names a section of docs/runbook.md. To test a change: promtool test rules alerts.test.yml
 groups:
   - name: epochd
@@ -242,3 +243,65 @@ groups:
           summary: "A node of {{ $labels.job }} has had a finding for 15 minutes."
           description: "Run epochctl status: it says what to do."
           runbook: runbook.md#look-first
+
+  - name: epoch-gateway
+    rules:
+      - alert: EpochGatewayDown
+        expr: up{job=~"epoch-gateway.*"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The gateway {{ $labels.instance }} cannot be scraped."
+          description: "Start it. If it exits, its last log line names the cause."
+          runbook: runbook.md#a-gateway-forwards-nothing
+
+      - alert: EpochGatewayAllDown
+        expr: max by (job) (max_over_time(up{job=~"epoch-gateway.*"}[1d])) unless max by (job) (up{job=~"epoch-gateway.*"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No gateway of {{ $labels.job }} can be found or scraped."
+          description: "Start the gateways. If they run, check the job's service discovery and the network."
+          runbook: runbook.md#a-gateway-forwards-nothing
+
+      - alert: EpochGatewayNotReady
+        expr: epoch_gateway_ready == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The gateway {{ $labels.instance }} refuses every write."
+          description: "Get its /.epoch/readyz: the answer names the cause."
+          runbook: runbook.md#a-gateway-forwards-nothing
+
+      - alert: EpochGatewayNotForwarding
+        expr: rate(epoch_gateway_refusals_total{reason="NOT_FORWARDED"}[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The gateway {{ $labels.instance }} keeps failing to forward writes."
+          description: "Read its log. Check its ledger and its access to the cluster."
+          runbook: runbook.md#a-gateway-forwards-nothing
+
+      - alert: EpochGatewayUpstreamFailing
+        expr: rate(epoch_gateway_writes_total{result="not_done"}[5m]) > 0 unless on (job, instance) rate(epoch_gateway_writes_total{result="done"}[5m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The upstream of the gateway {{ $labels.instance }} is unreachable, or turns every write away."
+          description: "Read the gateway's log. Check the upstream, and the credential for it."
+          runbook: runbook.md#a-gateway-forwards-nothing
+
+      - alert: EpochGatewayCallInDoubt
+        expr: max by (job) (epoch_gateway_calls_in_doubt) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} calls of {{ $labels.job }} are in doubt, and block their scopes."
+          description: "Run epoch-gateway doubts. Look each call up at the upstream, and resolve it."
+          runbook: runbook.md#a-call-is-in-doubt

@@ -4,6 +4,8 @@ mod certificates;
 mod exposition;
 mod traces;
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, array, text};
 use epoch_tests::eventually;
@@ -16,6 +18,9 @@ const ALERTS: &str = include_str!("../../../crates/epochd/monitoring/alerts.yml"
 const DASHBOARD: &str = include_str!("../../../crates/epochd/monitoring/dashboard.json");
 const METRICS_PAGE: &str = include_str!("../../../crates/epochd/docs/metrics.md");
 const RUNBOOK: &str = include_str!("../../../crates/epochd/docs/runbook.md");
+
+/// In the rules, the gateway's group follows the nodes'.
+const GATEWAY_GROUP: &str = "- name: epoch-gateway\n";
 
 /// The word after each `mark` in a text.
 fn words_after<'a>(text: &'a str, mark: &'a str) -> impl Iterator<Item = &'a str> {
@@ -42,16 +47,47 @@ fn check_alerts(exposition: &Exposition, rules: &str) -> Result<()> {
 
 fn check_dashboard(exposition: &Exposition, dashboard: &str) -> Result<()> {
     let dashboard: Value = serde_json::from_str(dashboard)?;
-    for panel in array(&dashboard, "panels")? {
+    let mut panels = array(&dashboard, "panels")?.clone();
+    panels.retain(|panel| panel["type"] != "row");
+    check_panels(exposition, &panels, &dashboard["templating"]["list"][1])
+}
+
+/// `jobs` is the variable by which the panels select their job.
+fn check_panels(exposition: &Exposition, panels: &[Value], jobs: &Value) -> Result<()> {
+    for panel in panels {
         for target in array(panel, "targets")? {
             let shown = words_after(text(target, "legendFormat")?, "{{");
             let checked = exposition.check(text(target, "expr")?, shown);
             checked.with_context(|| target.to_string())?;
         }
     }
-    let clusters = text(&dashboard["templating"]["list"][1], "query")?;
-    let (metric, _job) = clusters.split_once(',').context("no label_values")?;
+    let query = text(jobs, "query")?;
+    let (metric, _job) = query.split_once(',').context("no label_values")?;
     exposition.check(&format!("{metric})"), [])
+}
+
+fn assert_documented(scraped: &str, prefix: &str) {
+    let declaration = format!("# TYPE {prefix}");
+    let mention = format!("`{prefix}");
+    let exported = BTreeSet::from_iter(words_after(scraped, &declaration));
+    let documented = BTreeSet::from_iter(words_after(METRICS_PAGE, &mention));
+    assert_eq!(exported, documented);
+}
+
+/// Checks the gateway's rules, its row of the dashboard and its list of metrics.
+pub(crate) fn check_gateway(scraped: &str) -> Result<()> {
+    let exposition = Exposition::parse(scraped)?;
+    let (_nodes, alerts) = ALERTS.split_once(GATEWAY_GROUP).context("no group")?;
+    check_alerts(&exposition, alerts)?;
+    let dashboard: Value = serde_json::from_str(DASHBOARD)?;
+    let row = array(&dashboard, "panels")?.last().context("no panel")?;
+    check_panels(
+        &exposition,
+        array(row, "panels")?,
+        &dashboard["templating"]["list"][2],
+    )?;
+    assert_documented(scraped, "epoch_gateway_");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,15 +95,10 @@ async fn the_dashboard_the_alerts_and_the_manual_name_only_what_a_node_exports()
     let mut cluster = Cluster::init_nodes(1, &[])?.started().await?;
     let scraped = cluster.admin(1)?.get("/metrics", &[]).await?.ok_text()?;
     let exposition = Exposition::parse(&scraped)?;
-    check_alerts(&exposition, ALERTS)?;
+    let (alerts, _gateways) = ALERTS.split_once(GATEWAY_GROUP).context("no group")?;
+    check_alerts(&exposition, alerts)?;
     check_dashboard(&exposition, DASHBOARD)?;
-
-    let mut exported: Vec<_> = words_after(&scraped, "# TYPE epochd_").collect();
-    let mut documented: Vec<_> = words_after(METRICS_PAGE, "`epochd_").collect();
-    exported.sort_unstable();
-    documented.sort_unstable();
-    documented.dedup();
-    assert_eq!(exported, documented);
+    assert_documented(&scraped, "epochd_");
 
     for (right, planted) in [
         ("epochd_disk_lost", "epochd_disk_gone"),
@@ -80,7 +111,7 @@ async fn the_dashboard_the_alerts_and_the_manual_name_only_what_a_node_exports()
         ("$labels.listener", "$labels.port"),
         ("#a-disk-is-bad", "#a-disk"),
     ] {
-        let checked = check_alerts(&exposition, &ALERTS.replace(right, planted));
+        let checked = check_alerts(&exposition, &alerts.replace(right, planted));
         ensure!(checked.is_err(), "{planted} was not caught");
     }
     for (right, planted) in [("_bucket", "_buckets"), ("{{reason}}", "{{node}}")] {

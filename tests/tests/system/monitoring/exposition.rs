@@ -33,8 +33,11 @@ impl Exposition {
         let mut all = Self(BTreeMap::from([("up".to_owned(), BTreeMap::new())]));
         let is_series = |line: &&str| !line.is_empty() && !line.starts_with('#');
         for line in scraped.lines().filter(is_series) {
-            let (name, rest) = line.split_at(line.find('{').context("no labels")?);
+            let (name, rest) = line.split_at(line.find(['{', ' ']).context("no value")?);
             let labels = all.0.entry(name.to_owned()).or_default();
+            if !rest.starts_with('{') {
+                continue;
+            }
             for (label, value) in pairs(bracketed(rest, '}')?.0) {
                 let values = labels.entry(label.to_owned()).or_default();
                 values.insert(value.to_owned());
