@@ -5,6 +5,7 @@ mod folder;
 mod grace;
 mod lease_deadline;
 mod lineage;
+mod open_calls;
 mod session;
 mod supervise;
 mod tree;
@@ -44,7 +45,7 @@ use crate::signals::CaughtSignals;
 /// `run` is killed, they get TERM, and KILL a second later. TERM, INT, HUP and QUIT are forwarded, as
 /// is TERM for ALRM and other signals that would end `run`; KILL follows after the grace. USR1 and USR2
 /// are only forwarded. Ctrl-Z and STOP stop the command too, and it resumes only if it still holds the
-/// scope.
+/// scope. Only `epoch-gateway stdio` and its server may first finish a tool call, within its time-out.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunArgs {
     /// The scope, such as reports/research-note.

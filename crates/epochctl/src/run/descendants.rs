@@ -1,7 +1,7 @@
 //! Finds and signals the descendants of a process, whatever their process group or session.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
+use std::path::Path;
 
 use rustix::io::Errno;
 use rustix::process::{
@@ -9,6 +9,7 @@ use rustix::process::{
 };
 
 use super::lineage::Lineage;
+use super::open_calls::OpenCalls;
 use crate::platform::{self, is_stopped, lists_processes};
 
 /// A walk misses a process whose parent exits meanwhile, so it is repeated until it finds nothing
@@ -27,25 +28,36 @@ pub(super) struct Descendants {
     asked: Option<(Signal, Vec<Pid>)>,
     /// Only if the root is no subreaper.
     lineage: Option<Lineage>,
+    open_calls: OpenCalls,
+    /// The wrappers that the latest KILL or STOP has left out, with their descendants.
+    spared: Vec<Pid>,
+}
+
+/// The processes that a walk has visited, and the wrappers that it has gone around.
+struct Walk {
+    found: Vec<Pid>,
+    spared: Vec<Pid>,
 }
 
 impl Descendants {
     /// Under a root that is a subreaper, so that no orphan leaves its tree.
-    pub(super) fn new(root: Pid, group: Pid, strangers: Vec<Pid>) -> Self {
+    pub(super) fn new(root: Pid, group: Pid, strangers: Vec<Pid>, lease_file: &Path) -> Self {
         Self {
             root,
             group,
             strangers,
             asked: None,
             lineage: None,
+            open_calls: OpenCalls::beside(lease_file),
+            spared: Vec::new(),
         }
     }
 
     /// Under a watchdog that is no subreaper.
-    pub(super) fn tracked(watchdog: Pid, group: Pid, lease_file: &OsStr) -> Self {
+    pub(super) fn tracked(watchdog: Pid, group: Pid, lease_file: &Path) -> Self {
         Self {
-            lineage: Some(Lineage::new(watchdog, group, lease_file)),
-            ..Self::new(watchdog, group, Vec::new())
+            lineage: Some(Lineage::new(watchdog, group, lease_file.as_os_str())),
+            ..Self::new(watchdog, group, Vec::new(), lease_file)
         }
     }
 
@@ -55,7 +67,7 @@ impl Descendants {
     }
 
     /// Sends KILL, STOP or CONT to each descendant. Failures are ignored: the process has ended, or
-    /// belongs to another user.
+    /// belongs to another user. KILL and STOP leave out those with [open calls](super::open_calls).
     pub(super) fn signal(&mut self, signal: Signal) {
         if signal != Signal::CONT {
             // A scan takes time, and the lease may just have ended.
@@ -67,10 +79,11 @@ impl Descendants {
                 _ = kill_process_group(self.group, signal);
             }
             // After KILL or STOP, a process forks no more, so the list of its children is complete.
-            let found = self.walk(|process| _ = kill_process(process, signal));
-            return self.signal_group_of(&found, signal);
+            let walk = self.walk_around_calls(|process| _ = kill_process(process, signal));
+            self.spared = walk.spared;
+            return self.signal_group_of(&walk.found, signal);
         }
-        let found = self.walk(|_process| {});
+        let found = self.all();
         // A shell with job control that woke first would give up its stopped children.
         for &process in found
             .iter()
@@ -82,6 +95,12 @@ impl Descendants {
         self.signal_group_of(&found, signal);
     }
 
+    /// Whether the latest KILL or STOP has left out a wrapper that no longer has an open call.
+    pub(super) fn has_spared_call_ended(&mut self) -> bool {
+        let has_ended = |wrapper| !self.open_calls.wrappers().contains(wrapper);
+        self.spared.iter().any(has_ended)
+    }
+
     /// Asks the command's process group to end, and [the orphans](Self::poll).
     ///
     /// Other groups are left to their parents. An init process or another `run` passes the signal on,
@@ -90,10 +109,7 @@ impl Descendants {
         self.signal_group(signal);
         self.asked = Some((signal, vec![self.group]));
         // These are woken next, and must not go on with their work.
-        let stopped = self
-            .walk(|_process| {})
-            .into_iter()
-            .filter(|it| is_stopped(*it));
+        let stopped = self.all().into_iter().filter(|it| is_stopped(*it));
         self.ask_groups_of(stopped.chain(self.children(self.root)).collect());
     }
 
@@ -122,7 +138,7 @@ impl Descendants {
         let new: Vec<_> = groups.filter(|group| !asked.contains(group)).collect();
         if !new.is_empty() {
             // List them first: what a handler starts for its cleanup must not get the signal.
-            for process in self.walk(|_process| {}) {
+            for process in self.walk_around_calls(|_process| {}).found {
                 if getpgid(Some(process)).is_ok_and(|group| new.contains(&group)) {
                     _ = kill_process(process, signal);
                 }
@@ -134,7 +150,7 @@ impl Descendants {
 
     /// Sends a signal to the command's process group only.
     pub(super) fn signal_group(&mut self, signal: Signal) {
-        let found = self.walk(|_process| {});
+        let found = self.all();
         self.signal_group_of(&found, signal);
     }
 
@@ -152,21 +168,49 @@ impl Descendants {
     /// Whether all have exited, and are reaped. Only the root, which reaps, gets a reliable answer.
     pub(super) fn are_gone(&mut self) -> bool {
         match lists_processes() {
-            true => self.walk(|_process| {}).is_empty(),
+            true => self.all().is_empty(),
             false => test_kill_process_group(self.group) == Err(Errno::SRCH),
         }
     }
 
-    /// Lists the descendants, parents first. Visits each before it looks for its children.
-    fn walk(&mut self, mut visit: impl FnMut(Pid)) -> Vec<Pid> {
+    /// Lists the descendants, parents first.
+    fn all(&mut self) -> Vec<Pid> {
+        self.walk(|_descendants, _process| true)
+    }
+
+    /// Visits the descendants, except each wrapper with an open call and what it has started.
+    fn walk_around_calls(&mut self, mut visit: impl FnMut(Pid)) -> Walk {
+        let mut spared = Vec::new();
+        let mut wrappers = None;
+        let found = self.walk(|descendants, process| {
+            // A wrapper leads a group of its own. So the command's group is never spared, and for
+            // most commands no file is read.
+            let is_leader = process != descendants.group && getpgid(Some(process)) == Ok(process);
+            let list = || descendants.open_calls.wrappers();
+            let is_spared = is_leader && wrappers.get_or_insert_with(list).contains(&process);
+            match is_spared {
+                true => spared.push(process),
+                false => visit(process),
+            }
+            !is_spared
+        });
+        Walk { found, spared }
+    }
+
+    /// Lists descendants, parents first. Calls `enter` for each before it looks for its children. If
+    /// that returns false, the process and its descendants are left out.
+    fn walk(&mut self, mut enter: impl FnMut(&mut Self, Pid) -> bool) -> Vec<Pid> {
         let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
         for walk in 0..WALKS_MAX {
             self.scan();
             let (count, mut next) = (found.len(), self.children(self.root));
             next.retain(|child| !self.strangers.contains(child));
             while let Some(process) = next.pop() {
-                if seen.insert(process.as_raw_pid()) {
-                    visit(process);
+                if !seen.contains(&process.as_raw_pid()) {
+                    if !enter(self, process) {
+                        continue;
+                    }
+                    seen.insert(process.as_raw_pid());
                     found.push(process);
                 }
                 next.extend(self.children(process));
@@ -213,8 +257,8 @@ mod tests {
 
         let root = Pid::from_child(&shell);
         let (stranger, own) = (started().unwrap(), started().unwrap());
-        let mut descendants = Descendants::new(root, root, vec![stranger]);
-        assert_eq!(descendants.walk(|_process| {}), [own]);
+        let mut descendants = Descendants::new(root, root, vec![stranger], Path::new("lease"));
+        assert_eq!(descendants.all(), [own]);
         shell.wait().unwrap();
         assert!(descendants.are_gone());
     }

@@ -14,6 +14,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::lease_deadline::LeaseDeadline;
+use super::open_calls;
 use crate::chain::SuppliedChain;
 use crate::output::note;
 
@@ -87,6 +88,7 @@ impl RunFolder {
         replace(&files.lease, &first.deadline.to_text())?;
         File::create_new(&files.progress)?;
         File::create_new(&files.bundles)?;
+        open_calls::create_folder(&files.lease)?;
         let lock = lock(&folder.path().join(LOCK));
         Ok(Self {
             _folder: folder,

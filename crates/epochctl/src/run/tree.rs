@@ -122,10 +122,11 @@ impl<'a> ProcessTree<'a> {
         Ok(Self {
             grant,
             descendants: match is_subreaper {
-                true => Descendants::new(watchdog, group, Vec::new()),
-                false => Descendants::tracked(watchdog, group, files.lease.as_os_str()),
+                true => Descendants::new(watchdog, group, Vec::new(), &files.lease),
+                false => Descendants::tracked(watchdog, group, &files.lease),
             },
-            orphans: strangers.map(|strangers| Descendants::new(getpid(), group, strangers)),
+            orphans: strangers
+                .map(|strangers| Descendants::new(getpid(), group, strangers, &files.lease)),
             watchdog: Some(watchdog),
             link: Some(link),
             child_signals,
@@ -238,7 +239,8 @@ impl<'a> ProcessTree<'a> {
         }
     }
 
-    /// Kills all. [`Self::next_event`] repeats that until none is left.
+    /// Kills all but those with [open calls](super::open_calls). [`Self::next_event`] repeats that until
+    /// none is left.
     pub(crate) fn kill(&mut self) {
         self.is_killed = true;
         self.descendants.signal(Signal::KILL);

@@ -14,6 +14,7 @@ use std::io::{self, BufRead as _, BufReader, ErrorKind, Lines};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
@@ -103,10 +104,10 @@ fn watch() -> io::Result<()> {
     let (reaped, received) = (sender.clone(), sender.clone());
     thread::Builder::new().spawn(move || reap(command, &reaped))?;
     thread::Builder::new().spawn(move || receive_deadlines(lines, &received))?;
-    let lease_file = env::var_os(LEASE_VARIABLE).unwrap_or_default();
+    let lease_file = PathBuf::from(env::var_os(LEASE_VARIABLE).unwrap_or_default());
     let watchdog = Watchdog {
         descendants: match is_subreaper {
-            true => Descendants::new(getpid(), command, Vec::new()),
+            true => Descendants::new(getpid(), command, Vec::new(), &lease_file),
             false => Descendants::tracked(getpid(), command, &lease_file),
         },
         socket,
@@ -175,7 +176,9 @@ impl Watchdog {
             }
             if has_expired {
                 self.descendants.signal(Signal::KILL);
-            } else if !has_paused && self.run.is_some_and(is_stopped) {
+            } else if (!has_paused || self.descendants.has_spared_call_ended())
+                && self.run.is_some_and(is_stopped)
+            {
                 // `run` would not notice a revoke. The report comes last, so that `run` resumes the
                 // descendants only after they were stopped.
                 has_paused = true;
