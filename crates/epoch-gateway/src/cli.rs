@@ -10,6 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 
+use crate::mcp::stdio::Front;
 use crate::operate::Operation;
 use crate::settings::{Settings, WrongSettings};
 use crate::{http, mcp};
@@ -73,6 +74,10 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
     if std::env::var("EPOCHD_DIE_WITH_PARENT").is_ok_and(|it| it == "true") {
         crate::platform::die_with_parent()?;
     }
+    // Before the settings are read: their file may be a pipe, which only one process can read.
+    if !server.is_empty() && Front::of_this_process().is_none() {
+        return Front::run().await;
+    }
     let settings = flags.load().context(WrongSettings)?;
     let _flushes = start_log(settings.log.as_deref().unwrap_or("info")).context(WrongSettings)?;
     let (mut terminate, mut interrupt) = (
@@ -86,7 +91,9 @@ async fn execute(cli: Cli) -> Result<ExitCode> {
         }
     };
     match server.split_first() {
-        Some((program, arguments)) => mcp::stdio::wrap(&settings, program, arguments, stop).await,
+        Some((program, arguments)) => {
+            mcp::stdio::wrap(&settings.for_stdio(), program, arguments, stop).await
+        }
         None => http::server::serve(flags, settings, stop)
             .await
             .map(|()| ExitCode::SUCCESS),

@@ -14,5 +14,9 @@ pub(crate) fn wall_ms() -> u64 {
 
 /// A monotonic time that keeps running while the machine is suspended.
 pub(crate) fn uptime() -> Duration {
+    #[cfg(all(test, feature = "planted-bugs"))]
+    if let Some(simulated) = crate::simulation::time() {
+        return simulated;
+    }
     Duration::try_from(clock_gettime(BOOT_CLOCK)).unwrap_or_default()
 }

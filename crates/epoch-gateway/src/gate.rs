@@ -1,69 +1,91 @@
 //! The one way of every write: compare, record, forward, record. It knows no protocol.
+//!
+//! Nothing is sent unless the ledger has it as an open call, and a call stays open until its
+//! outcome is known. Otherwise a successor could overtake it, or a retry repeat it.
 
 mod action;
 mod admission;
+mod barrier;
+mod readiness;
+mod resend;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
-use epoch_client::{Client, TrustFollower, TrustSettings};
 use epoch_core::Reason;
 use epoch_guard::ledger::{CALL_LEASE_MS, Entry, Finish, Outcome, RefusalRecord};
 use metrics::{counter, histogram};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use uuid::Uuid;
 
 pub(crate) use self::action::{Action, Credentials, Failure, Passed, Permit, Proof, Sent, Target};
 use self::admission::Admission;
+use self::readiness::LastProbe;
+pub(crate) use self::resend::SETTLED_BY_RESENDING;
 use crate::clock::{uptime, wall_ms};
+use crate::cluster::{Cluster, RemoteCluster};
 use crate::ledger::Ledger;
 use crate::refusal::{Refusal, Result};
-use crate::settings::{Settings, WrongSettings};
+use crate::settings::Settings;
 
 /// Several renewals can fail before a call's lease ends.
 const RENEW_EVERY: Duration = Duration::from_millis(CALL_LEASE_MS / 5);
-/// How long a late answer can still end a doubt, and how long a failed finish is tried again.
+/// How long a late answer can still end a doubt, and how long a late commit is looked for.
 const LINGER: Duration = Duration::from_secs(300);
 /// How long a drain waits for a ledger that is away.
 const LAST_OUTCOMES_WITHIN: Duration = Duration::from_secs(10);
 
 pub(crate) struct Gate {
     pub(crate) ledger: Ledger,
-    cluster: Client,
-    trust: TrustFollower,
+    cluster: Box<dyn Cluster>,
+    last_probe: LastProbe,
+    /// The last certificate whose barrier was raised for a read.
+    admitted_reader: Mutex<Option<String>>,
     /// The actions that have no result yet. It is closed by a drain.
     running: TaskTracker,
     /// The outcomes that are not stored yet.
     unstored: TaskTracker,
 }
 
+/// Who waits for an action's result.
+struct Caller<A> {
+    result: oneshot::Sender<Result<Passed<A>>>,
+    /// It is released after the reply, so that a drain waits for that.
+    _running: TaskTrackerToken,
+}
+
+impl<A> Caller<A> {
+    fn has_left(&self) -> bool {
+        self.result.is_closed()
+    }
+
+    fn reply(self, result: Result<Passed<A>>) {
+        drop(self.result.send(result));
+    }
+}
+
 impl Gate {
     pub(crate) async fn open(settings: &Settings) -> anyhow::Result<Arc<Self>> {
-        let pin = settings.pin().context(WrongSettings)?;
-        let cluster = settings.cluster().context(WrongSettings)?;
+        let connecting = RemoteCluster::prepare(settings)?;
         let ledger = Ledger::open(settings, true).await?;
         #[cfg(feature = "planted-bugs")]
         crate::planted::forget_doubts(&ledger).await?;
-        tokio::spawn(admission::warn_if_unknown(cluster.clone()));
-        let trust = TrustSettings {
-            audience: settings.audience.clone(),
-            signatures: settings.signatures.map_or(1, usize::from),
-            file: settings.trust_file(&pin),
-            // A gateway may start before its cluster, and should serve soon after it.
-            refetch_after: Duration::from_secs(2),
-            ..TrustSettings::default()
-        };
-        Ok(Arc::new(Self {
+        Ok(Self::new(ledger, connecting.await?))
+    }
+
+    pub(crate) fn new(ledger: Ledger, cluster: impl Cluster + 'static) -> Arc<Self> {
+        Arc::new(Self {
             ledger,
-            trust: TrustFollower::start(cluster.clone(), pin, trust).await?,
-            cluster,
+            cluster: Box::new(cluster),
+            last_probe: LastProbe::default(),
+            admitted_reader: Mutex::default(),
             running: TaskTracker::new(),
             unstored: TaskTracker::new(),
-        }))
+        })
     }
 
     /// Runs `send` at most once, and only after the ledger has committed the call. If this future
@@ -79,40 +101,69 @@ impl Gate {
     {
         #[cfg(feature = "planted-bugs")]
         let send = crate::planted::forward_early(&action, send);
-        let (caller, result) = oneshot::channel();
-        let running = self.running.token();
-        tokio::spawn(async move {
-            let admission = self.admit(&action, || caller.is_closed()).await;
-            let reply = |result| drop((caller.send(result), running));
-            let permit = match admission {
-                Ok(Admission::Forward(permit)) => permit,
-                Ok(Admission::Settled(passed)) => return reply(Ok(passed)),
-                Err(refusal) => return reply(Err(refusal)),
-            };
-            let (call, started) = (permit.call, uptime());
-            let mut sending = pin!(send(permit));
-            let in_time = tokio::select! {
-                biased;
-                sent = &mut sending => Some(sent),
-                _ = timeout(action.timeout, self.keep_in_flight(call)) => None,
-            };
-            histogram!("epoch_gateway_upstream_seconds").record(uptime() - started);
-            if let Some(sent) = in_time {
-                return reply(self.record(call, sent).await);
+        let work = async move |gate: Arc<Self>, caller: Caller<A>| match gate
+            .admit(&action, || caller.has_left())
+            .await
+        {
+            Ok(Admission::Forward(permit)) => {
+                gate.forward(&action, permit.call, send(permit), caller)
+                    .await;
             }
-            let cause = format!("the upstream gave no answer within {:?}", action.timeout);
-            reply(self.record(call, Err(Failure::Lost(cause))).await);
-            if let Ok(late) = timeout(LINGER, sending).await {
-                drop(self.record(call, late).await);
-            }
-        });
-        let ended = |_| {
-            Err(Refusal::because(
-                Reason::Internal,
-                "the call's task has ended",
-            ))
+            Ok(Admission::TakeOver(_)) => unreachable!("such an action goes to `pass_idempotent`"),
+            Ok(Admission::Settled(passed)) => caller.reply(Ok(passed)),
+            Err(refusal) => caller.reply(Err(refusal)),
         };
-        result.await.unwrap_or_else(ended)
+        self.detached(work).await
+    }
+
+    /// Runs `work` in a task of its own, and returns its reply.
+    async fn detached<A, F>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<Self>, Caller<A>) -> F,
+    ) -> Result<Passed<A>>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (result, reply) = oneshot::channel();
+        let caller = Caller {
+            result,
+            _running: self.running.token(),
+        };
+        tokio::spawn(work(Arc::clone(self), caller));
+        let ended = |_| Refusal::because(Reason::Internal, "the call's task has ended");
+        reply.await.map_err(ended)?
+    }
+
+    /// Keeps the call in flight while `sending` runs, and records its outcome. After the time-out,
+    /// the call is in doubt, but `sending` goes on and can still end that.
+    async fn forward<A>(
+        self: &Arc<Self>,
+        action: &Action,
+        call: Uuid,
+        sending: impl Future<Output = Sent<A>>,
+        caller: Caller<A>,
+    ) {
+        let started = uptime();
+        let mut sending = pin!(sending);
+        let in_time = tokio::select! {
+            biased;
+            sent = &mut sending => Some(sent),
+            _ = timeout(action.timeout, self.keep_in_flight(call)) => None,
+        };
+        histogram!("epoch_gateway_upstream_seconds").record(uptime() - started);
+        if let Some(sent) = in_time {
+            return caller.reply(self.record(call, sent).await);
+        }
+        let answer = if action.idempotent_for.is_some() {
+            "final answer"
+        } else {
+            "answer"
+        };
+        let cause = format!("the upstream gave no {answer} within {:?}", action.timeout);
+        caller.reply(self.record(call, Err(Failure::Lost(cause))).await);
+        if let Ok(late) = timeout(action.idempotent_for.unwrap_or(LINGER), sending).await {
+            drop(self.record(call, late).await);
+        }
     }
 
     /// Never returns.
@@ -179,11 +230,34 @@ impl Gate {
     /// Until this succeeds, the call stays open, and falls into doubt by itself.
     fn finish_later(self: &Arc<Self>, call: Uuid, outcome: Outcome) {
         let gate = Arc::clone(self);
-        self.unstored.spawn(timeout(LINGER, async move {
+        self.unstored.spawn(async move {
             while gate.finish(call, outcome.clone()).await.is_err() {
                 sleep(RENEW_EVERY).await;
             }
-        }));
+        });
+    }
+
+    /// Ends a call that was not sent, because its `begin` gave no answer. That commit may become
+    /// visible only later, as when PostgreSQL waits for a standby.
+    fn withdraw(self: &Arc<Self>, call: Uuid) {
+        let gate = Arc::clone(self);
+        let mut delays_drain = Some(self.unstored.token());
+        tokio::spawn(async move {
+            let mut pause = RENEW_EVERY;
+            while pause < LINGER {
+                match gate.finish(call, Outcome::NotDone).await {
+                    Ok(Some(_)) => return,
+                    Ok(None) => {
+                        drop(delays_drain.take());
+                        pause *= 2;
+                    }
+                    Err(error) => {
+                        tracing::debug!(%call, "the call is not withdrawn yet: {error:#}")
+                    }
+                }
+                sleep(pause).await;
+            }
+        });
     }
 
     /// Counts, logs and records a refusal. `entry` is known once the certificate has verified.

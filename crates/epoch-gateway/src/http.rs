@@ -4,6 +4,8 @@ pub(crate) mod answer;
 pub(crate) mod body;
 mod checks;
 mod dispatch;
+mod host;
+mod logins;
 pub(crate) mod relay;
 pub(crate) mod request;
 pub(crate) mod route;

@@ -1,17 +1,20 @@
 //! One asynchronous interface to the two ledgers of `epoch-guard`.
 
+mod file;
 mod postgres;
-mod sqlite;
+pub(crate) mod sqlite;
 
 use anyhow::{Context as _, Result};
-use epoch_client::Client;
-use epoch_guard::ledger::{Begun, CallRecord, Entry, Finish, Finished, RefusalRecord};
+use epoch_guard::ledger::{
+    CallRecord, Entry, Finish, Finished, Matched, Matching, RefusalRecord, Resend,
+};
 use epoch_guard::postgres::GuardError;
 use futures::FutureExt as _;
 use uuid::Uuid;
 
 use self::postgres::Pool;
 use self::sqlite::Committer;
+use crate::cluster::Cluster;
 use crate::settings::{Settings, WrongSettings};
 
 pub(crate) enum Ledger {
@@ -35,32 +38,47 @@ pub(crate) fn is_url(ledger: &str) -> bool {
 }
 
 impl Ledger {
-    pub(crate) async fn open(settings: &Settings, may_create: bool) -> Result<Self> {
+    /// Only a gateway that `will_serve` creates a ledger, and needs the guard's latest step.
+    pub(crate) async fn open(settings: &Settings, will_serve: bool) -> Result<Self> {
         let place = settings.ledger().context(WrongSettings)?;
         if !is_url(&place) {
-            let opened = Committer::open(place.as_ref(), may_create).await;
+            let opened = Committer::open(place.as_ref(), will_serve).await;
             let opened = opened.with_context(|| format!("cannot open the ledger {place:?}"));
             return opened.map(Self::Sqlite);
         }
         let pool = Pool::new(&place, settings.schema.as_deref()).context(WrongSettings)?;
         let ledger = Self::Postgres(pool);
-        ledger
-            .calls(false)
-            .await
-            .context("cannot open the ledger")?;
+        let reached = match will_serve {
+            true => ledger.probe().await,
+            false => ledger.calls(false).await.map(drop),
+        };
+        reached.context("cannot open the ledger")?;
         Ok(ledger)
     }
 
     /// PostgreSQL verifies certificates itself, and gets the bundles that it lacks from `cluster`.
-    pub(crate) async fn begin(&self, entry: &Entry, cluster: &Client) -> Result<Begun> {
+    pub(crate) async fn begin(
+        &self,
+        entry: &Entry,
+        matching: &Matching,
+        cluster: &dyn Cluster,
+    ) -> Result<Matched> {
         let pool = match self {
             Self::Sqlite(file) => {
                 let entry = entry.clone();
-                return file.write(move |batch| batch.begin(&entry)).await;
+                let matching = matching.clone();
+                return file
+                    .write(move |batch| batch.begin_matching(&entry, &matching))
+                    .await;
             }
             Self::Postgres(pool) => pool,
         };
-        let begin = || pool.run(entry, |guard, db, it| guard.begin_call(db, it).boxed());
+        let input = (entry, matching);
+        let begin = || {
+            pool.run(&input, |guard, db, (entry, matching)| {
+                guard.begin_matching(db, entry, matching).boxed()
+            })
+        };
         let begun = begin().await;
         let error = begun.as_ref().err().and_then(anyhow::Error::downcast_ref);
         if !error
@@ -69,7 +87,7 @@ impl Ledger {
         {
             return begun;
         }
-        let chain = Box::pin(cluster.bundles(0)).await?;
+        let chain = cluster.bundles().await?;
         pool.run(&chain, |guard, db, it| {
             guard.import_bundles(db, &it.0, &it.1).boxed()
         })
@@ -82,6 +100,29 @@ impl Ledger {
             Self::Sqlite(file) => file.write(move |batch| batch.renew(call)).await,
             Self::Postgres(pool) => {
                 pool.run(&call, |guard, db, it| guard.renew_call(db, *it).boxed())
+                    .await
+            }
+        }
+    }
+
+    pub(crate) async fn resend(&self, resend: Resend) -> Result<bool> {
+        match self {
+            Self::Sqlite(file) => file.write(move |batch| batch.resend(&resend)).await,
+            Self::Postgres(pool) => {
+                pool.run(&resend, |guard, db, resend| {
+                    guard.resend_call(db, resend).boxed()
+                })
+                .await
+            }
+        }
+    }
+
+    /// Fails if a call could not be committed.
+    pub(crate) async fn probe(&self) -> Result<()> {
+        match self {
+            Self::Sqlite(file) => file.probe().await,
+            Self::Postgres(pool) => {
+                pool.run(&(), |guard, db, ()| guard.probe_ledger(db).boxed())
                     .await
             }
         }

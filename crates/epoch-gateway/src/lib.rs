@@ -3,8 +3,11 @@
 //! `gate.rs` compares, records and forwards. `http/` and `mcp/` turn requests into its actions, by the
 //! rules of `rule.rs`. The library exists for the program and its tests, and has no stable API.
 
+mod addressee;
+mod check;
 mod cli;
 mod clock;
+mod cluster;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod gate;
@@ -20,6 +23,9 @@ mod platform;
 mod refusal;
 mod rule;
 mod settings;
+#[cfg(test)]
+#[cfg(feature = "planted-bugs")]
+mod simulation;
 mod template;
 
 pub use cli::run;

@@ -4,6 +4,7 @@
 mod call;
 pub(crate) mod events;
 pub(crate) mod message;
+mod read_barrier;
 mod result;
 pub(crate) mod sessions;
 pub(crate) mod stdio;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use hyper::http::response::Parts;
 
 use crate::settings::RuleSettings;
 
@@ -46,11 +47,29 @@ impl Meanings {
                 );
             }
         }
+        if settings.idempotent_for().is_some() {
+            // Such an upstream says this while the key is in use. A repetition is harmless there.
+            listed.entry("409".to_owned()).or_insert(Meaning::NotDone);
+        }
         Ok(Self(Arc::new(listed)))
     }
 
     pub(crate) fn listed(&self, code: &str) -> Option<Meaning> {
         self.0.get(code).copied()
+    }
+
+    /// An answer that asks for a retry is never done: each retry would get it again, for days.
+    pub(crate) fn of_answer(&self, head: &Parts) -> Meaning {
+        let meaning = self.of(head.status.as_str());
+        #[cfg(feature = "planted-bugs")]
+        if epoch_lab::planted::Bug::RetryStoredAsDone.is_planted() {
+            return meaning;
+        }
+        match (meaning, head.status.as_u16()) {
+            (Meaning::Done, 400..500) if asks_for_retry(head) => Meaning::NotDone,
+            (Meaning::Done, 500..) if asks_for_retry(head) => Meaning::InDoubt,
+            _ => meaning,
+        }
     }
 
     pub(crate) fn of(&self, code: &str) -> Meaning {
@@ -79,10 +98,45 @@ impl Meanings {
     }
 }
 
+/// The SDKs of Stripe and OpenAI obey `Stripe-Should-Retry` and `X-Should-Retry` before all else.
+fn asks_for_retry(head: &Parts) -> bool {
+    let mut headers = head.headers.iter();
+    match headers.find(|(name, _)| name.as_str().ends_with("should-retry")) {
+        Some((_, value)) => value.as_bytes().eq_ignore_ascii_case(b"true"),
+        None => ["retry-after", "retry-after-ms"]
+            .iter()
+            .any(|name| head.headers.contains_key(*name)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::settings::Settings;
+
+    #[test]
+    fn an_answer_that_asks_for_a_retry_is_not_done() {
+        for case @ (rule, status, (name, value), meaning) in [
+            ("", 409, ("retry-after", "1"), Meaning::NotDone),
+            ("", 400, ("stripe-should-retry", "true"), Meaning::NotDone),
+            ("", 409, ("x-should-retry", "false"), Meaning::Done),
+            ("", 202, ("retry-after", "1"), Meaning::Done),
+            ("done = [503]", 503, ("retry-after", "1"), Meaning::InDoubt),
+            (
+                "idempotent_for = '1h'",
+                409,
+                ("server", "a"),
+                Meaning::NotDone,
+            ),
+        ] {
+            let meanings = Meanings::new(&Settings::parse(rule).unwrap().rule).unwrap();
+            let answer = hyper::Response::builder()
+                .status(status)
+                .header(name, value);
+            let (head, ()) = answer.body(()).unwrap().into_parts();
+            assert_eq!(meanings.of_answer(&head), meaning, "{case:?}");
+        }
+    }
 
     #[test]
     fn a_status_has_its_default_meaning_unless_the_rule_lists_it() {

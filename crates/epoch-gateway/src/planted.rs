@@ -1,6 +1,6 @@
 //! The bugs that a test build can switch on, to prove that the tests find them.
 
-use epoch_guard::ledger::{Finish, Outcome, Resolution};
+use epoch_guard::ledger::{Finish, Matching, Outcome, Resolution};
 use epoch_lab::planted::Bug;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -45,4 +45,13 @@ pub(crate) async fn forget_doubts(ledger: &Ledger) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+pub(crate) fn widen(matching: &mut Matching) {
+    if Bug::ReplayForAnyone.is_planted() {
+        matching.addressee = None;
+    }
+    if Bug::GuessNeverEnds.is_planted() {
+        matching.is_guessed = false;
+    }
 }

@@ -3,18 +3,16 @@
 use anyhow::{bail, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use epoch_core::{IntentId, PayloadDigest, Scope};
-use epoch_guard::ledger::Call;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::{Deserialize, Serialize};
+use epoch_guard::ledger::{Call, Matching};
 use uuid::Uuid;
 
-use crate::gate::{Action, Credentials, Target};
+use crate::check::CheckRule;
+use crate::gate::{Action, Credentials, SETTLED_BY_RESENDING, Target};
 use crate::meaning::Meanings;
 use crate::refusal::{Refusal, Result};
 use crate::settings::RuleSettings;
 use crate::template::{Template, Values};
 
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 /// Different actions would share such an id.
 const UNSET: &[&str] = &[
     "null",
@@ -22,25 +20,13 @@ const UNSET: &[&str] = &[
     "undefined",
     "00000000-0000-0000-0000-000000000000",
 ];
-/// Common servers take no longer URL.
-const CHECK_BYTES_MAX: usize = 8 * 1024;
 
 pub(crate) struct Rule {
     settings: RuleSettings,
     pub(crate) meanings: Meanings,
     target: Target<Template>,
     intent: Option<Template>,
-    check: Option<Check<Template>>,
-}
-
-/// A GET that tells whether a call took effect. The ledger stores it as JSON, with its values.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Check<T = String> {
-    /// Only gateways in front of this upstream send it.
-    pub(crate) upstream: String,
-    pub(crate) path: T,
-    pub(crate) contains: Option<T>,
-    pub(crate) absent_after_ms: Option<u64>,
+    check: Option<CheckRule>,
 }
 
 /// A write, as any protocol presents it.
@@ -90,23 +76,19 @@ impl Rule {
             _ => bail!("give either a scope or a scope_prefix"),
         };
         ensure!(!settings.timeout().is_zero(), "timeout must be above 0");
-        let check = settings.check.as_ref().map(|check| {
-            let Some(upstream) = upstream else {
-                bail!("a check needs an HTTP upstream")
-            };
-            ensure!(check.path.starts_with('/'), "a check's path begins with /");
-            let template = |text| template(text, &["digest", "intent"]);
+        if let Some(kept_for) = settings.idempotent_for() {
             ensure!(
-                check.contains.is_some() || check.path.contains('{') && !check.path.contains('?'),
-                "this check needs `contains`, because a list or a search answers 200 without a hit"
+                kept_for > settings.timeout(),
+                "idempotent_for must be above timeout"
             );
-            Ok(Check {
-                upstream: upstream.to_owned(),
-                path: template(&check.path)?,
-                contains: check.contains.as_deref().map(template).transpose()?,
-                absent_after_ms: check
-                    .absent_after
-                    .map(|it| epoch_proto::duration::ceil_ms(it.0)),
+            ensure!(
+                settings.check.is_none(),
+                "give either idempotent_for or a check"
+            );
+        }
+        let check = settings.check.as_ref().map(|check| {
+            CheckRule::new(check, upstream, |text| {
+                template(text, &["digest", "intent"])
             })
         });
         let intent = settings.intent.as_ref().map(|it| template(it, &["digest"]));
@@ -152,20 +134,26 @@ impl Rule {
             None => write.intent.map(IntentId::parse),
         };
         let intent = intent.transpose().map_err(Refusal::invalid)?;
-        let values = |name: &str| match name {
-            "intent" => Ok(intent.as_ref().map(|id| id.as_str().to_owned())),
-            _ => values(name),
+        let addressee = write.credentials.addressee;
+        let idempotent_for = self.settings.idempotent_for();
+        let check = match &self.check {
+            Some(check) => Some(check.render(&values, intent.as_ref(), addressee)?),
+            None => idempotent_for.map(|_| SETTLED_BY_RESENDING.to_owned()),
         };
+        let mut matching = Matching::default();
+        // Without an intent nothing is replayed, and gateways of format 3 can compare the digest.
+        matching.addressee = addressee.digest.filter(|_| intent.is_some());
+        matching.is_guessed = self.guesses_intent();
+        let caller_key = write.intent.filter(|key| !UNSET.contains(key));
+        matching.caller_key = caller_key.and_then(|key| IntentId::parse(key).ok());
+        #[cfg(feature = "planted-bugs")]
+        crate::planted::widen(&mut matching);
         let revision = write.credentials.expected_revision.as_ref();
         let revision = revision.map(|it| it.trim().parse()).transpose();
         let wrong = |_| Refusal::invalid("the expected revision must be a whole number");
         let call = Call {
             id: Uuid::now_v7(),
-            check: self
-                .check
-                .as_ref()
-                .map(|it| it.render(&values))
-                .transpose()?,
+            check,
             intent,
             payload,
             expected_revision: revision.map_err(wrong)?,
@@ -177,32 +165,26 @@ impl Rule {
             credentials: write.credentials,
             demands_proof: self.settings.proof == Some(true),
             call: Some(call),
+            matching,
+            idempotent_for,
             wait: self.settings.wait(),
             timeout: self.settings.timeout(),
         })
     }
-}
 
-impl Check<Template> {
-    fn render(&self, values: Values<'_>) -> Result<String> {
-        // With an empty value or `..`, the check would find something else.
-        let values = |name: &str| Ok(values(name)?.filter(|it| !it.trim_matches('.').is_empty()));
-        let encoded =
-            |name: &str| Ok(values(name)?.map(|it| utf8_percent_encode(&it, RESERVED).collect()));
-        let check = Check {
-            upstream: self.upstream.clone(),
-            path: self.path.render(&encoded, false)?,
-            contains: self
-                .contains
-                .as_ref()
-                .map(|it| it.render(&values, false))
-                .transpose()?,
-            absent_after_ms: self.absent_after_ms,
+    /// Equal payloads may be two actions, unless the caller's key is part of the intent too.
+    fn guesses_intent(&self) -> bool {
+        let uses = |wanted: &str| {
+            let mut variables = self.intent.iter().flat_map(|template| &template.variables);
+            variables.any(|(name, _)| name.eq_ignore_ascii_case(wanted))
         };
-        let json = serde_json::to_string(&check)
-            .ok()
-            .filter(|it| it.len() <= CHECK_BYTES_MAX);
-        json.ok_or_else(|| Refusal::invalid("a value is too long for the route's check"))
+        uses("digest") && !uses("header.idempotency-key")
+    }
+
+    /// Whether the upstream must get the intent's key in place of the caller's, which an SDK draws
+    /// anew for each call.
+    pub(crate) fn replaces_key(&self) -> bool {
+        self.intent.is_some() && self.settings.idempotent_for().is_some()
     }
 }
 

@@ -53,6 +53,11 @@ settings! {
         listen: String,
         /// The URL of the API or the MCP server.
         upstream: String,
+        /// A name for the upstream, if its URL or command differs between gateways, or may change.
+        upstream_name: String,
+        /// The headers, or a stdio server's variables, that say on whose behalf a call is made; or
+        /// `none`. A replay needs the same values. Default: credentials and accounts, by their names.
+        party: Words,
         /// The cluster to trust, as `epochctl key pin` prints it. Default: EPOCH_PIN.
         pin: String,
         /// A SQLite file, or a PostgreSQL URL. All gateways of a resource must share it. Default:
@@ -63,7 +68,7 @@ settings! {
         /// The upstream is an MCP server.
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         mcp: bool,
-        /// For `stdio`: the certificate of calls that bring none. Default: EPOCH_CERT_FILE.
+        /// The certificate of calls that bring none. Default, for `stdio` only: EPOCH_CERT_FILE.
         certificate_file: PathBuf,
         /// A file of headers for the upstream, such as "Authorization: Bearer …".
         header_file: PathBuf,
@@ -102,7 +107,7 @@ settings! {
         public_url: String,
         /// The largest request body or MCP message. Default: 32MiB.
         body_max: Size,
-        /// Allow %2F within a path segment.
+        /// Allow %2F within a path segment of a write.
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         encoded_slashes: bool,
         /// A level, or a tracing filter. Default: info.
@@ -142,6 +147,9 @@ settings! {
         wait: Span,
         /// How long the upstream has to answer. Default: 60s.
         timeout: Span,
+        /// The API honours Idempotency-Key for so long, such as 24h. The gateway then settles a
+        /// doubt by sending the call again.
+        idempotent_for: Span,
         /// Answers that end a call for good: HTTP statuses, JSON-RPC errors or isError.
         #[arg(allow_hyphen_values = true)]
         done: Words,
@@ -189,6 +197,13 @@ impl RuleSettings {
         self.wait.map_or(Duration::from_secs(3), |it| it.0)
     }
 
+    /// With `0s`, a route opts out of the default.
+    pub(crate) fn idempotent_for(&self) -> Option<Duration> {
+        self.idempotent_for
+            .map(|span| span.0)
+            .filter(|time| !time.is_zero())
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout.map_or(Duration::from_secs(60), |it| it.0)
     }
@@ -203,11 +218,9 @@ impl Settings {
             .map(Self::read)
             .transpose()?
             .unwrap_or_default();
-        let variable = |name| std::env::var(name).ok().filter(|it| !it.trim().is_empty());
         let environment = Self {
             pin: variable("EPOCH_PIN"),
             ledger: variable("EPOCH_LEDGER"),
-            certificate_file: variable("EPOCH_CERT_FILE").map(Into::into),
             endpoints: variable("EPOCHCTL_ENDPOINTS").map(Into::into),
             ca: variable("EPOCHCTL_CA").map(Into::into),
             cert: variable("EPOCHCTL_CERT").map(Into::into),
@@ -220,6 +233,14 @@ impl Settings {
         all.read_only_tools.extend(file.read_only_tools);
         (all.route, all.tool) = (file.route, file.tool);
         Ok(all)
+    }
+
+    /// Only a wrapper takes the certificate of `epochctl run` unasked. A listener would lend it to
+    /// everyone on the host.
+    pub(crate) fn for_stdio(mut self) -> Self {
+        let inherited = variable("EPOCH_CERT_FILE").map(Into::into);
+        self.certificate_file = self.certificate_file.or(inherited);
+        self
     }
 
     fn read(path: &Path) -> Result<Self> {
@@ -310,6 +331,11 @@ impl Settings {
         self.trust_file.clone().or(beside)
     }
 
+    pub(crate) fn has_checks(&self) -> bool {
+        let mut rules = self.route.iter().chain(&self.tool).chain([&self.rule]);
+        rules.any(|rule| rule.check.is_some())
+    }
+
     pub(crate) fn body_bytes_max(&self) -> usize {
         self.body_max.map_or(32 << 20, |it| it.0)
     }
@@ -336,6 +362,13 @@ impl Settings {
         let endpoints = self.endpoints.clone().unwrap_or(local.into()).parsed()?;
         Ok(Client::connect(endpoints, options)?)
     }
+}
+
+/// An empty one counts as unset.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name)
+        .ok()
+        .filter(|value| !value.trim().is_empty())
 }
 
 /// A certificate and its key.

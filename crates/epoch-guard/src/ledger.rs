@@ -55,6 +55,73 @@ pub struct Call {
     pub check: Option<String>,
 }
 
+/// Which earlier call a call can be a retry of. By default, any with its intent id and payload.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Matching {
+    /// The digest of where the call goes, and on whose behalf. An intent that was stored with
+    /// another one is not replayed. One that was stored without any is.
+    pub addressee: Option<PayloadDigest>,
+    /// Whether the intent id was derived from the payload alone. An equal call is then a retry only
+    /// until another write, and a new *occurrence* of the intent after that.
+    pub is_guessed: bool,
+    /// The caller's own id for a guessed intent. A grant that repeats it makes a retry.
+    pub caller_key: Option<IntentId>,
+}
+
+/// So many bytes of a stored digest stand for the request, whoever it went to.
+pub(crate) const REQUEST_BYTES: usize = 16;
+
+impl Matching {
+    /// The digest that the ledger stores. It begins as the request's own, so that a call in doubt
+    /// also blocks its repetition under a renewed token.
+    #[must_use]
+    pub fn stored_digest(&self, request: PayloadDigest) -> PayloadDigest {
+        let Some(addressee) = self.addressee else {
+            return request;
+        };
+        let mut digest = PayloadDigest::of([request.0, addressee.0].as_flattened());
+        digest.0[..REQUEST_BYTES].copy_from_slice(&request.0[..REQUEST_BYTES]);
+        digest
+    }
+
+    /// The first occurrence of a guessed intent has its id. Later ones have `STEM#NUMBER`, because
+    /// the id may leave no room for a number.
+    pub(crate) fn stem(&self, call: &Call) -> Option<String> {
+        let intent = call.intent.as_ref().filter(|_| self.is_guessed)?;
+        let digest = PayloadDigest::of(intent.as_str().as_bytes());
+        Some(digest.0.map(|byte| format!("{byte:02x}"))[..16].concat())
+    }
+}
+
+/// A decision, and the intent id that it is about.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Matched {
+    /// The decision.
+    pub begun: Begun,
+    /// The call's own, or that of its occurrence if it is guessed.
+    pub intent: Option<IntentId>,
+}
+
+/// A request to send an open call again, to an upstream that acts only once for each key.
+#[derive(Debug, Clone)]
+pub struct Resend {
+    /// The open call.
+    pub call: Uuid,
+    /// Its owner repeats `call`. Anyone else gives a new id, and takes the call over if it is in
+    /// doubt. That voids the old owner's reports: its "not sent" would be false by then.
+    pub new_id: Uuid,
+    /// To take the call over, it must have this intent id.
+    pub intent: Option<IntentId>,
+    /// It must have this [stored digest](Matching::stored_digest).
+    pub payload: PayloadDigest,
+    /// It must have this [`Call::check`], by which its owner has marked how it was sent.
+    pub check: String,
+    /// It must have begun within so many milliseconds.
+    pub within_ms: u64,
+}
+
 /// The ledger's decision.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]

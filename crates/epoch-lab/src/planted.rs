@@ -90,6 +90,12 @@ bugs! {
     ForgetfulLeader,
     /// A leader acknowledges renewals without replicating them.
     RenewalsUnnoted,
+    /// A gateway replays an intent for any upstream and any party.
+    ReplayForAnyone,
+    /// A gateway takes an equal request for a retry, whatever was written since.
+    GuessNeverEnds,
+    /// A gateway stores an answer that asks for a retry as the call's outcome.
+    RetryStoredAsDone,
     /// A node saves its state without flushing its history of grants.
     HistoryNotFlushed = "history-not-flushed",
     /// Every expiry is put down to the stall limit.

@@ -22,16 +22,24 @@ macro_rules! on_both_ledgers {
 }
 
 mod answer;
+mod checks;
 mod client;
 mod credentials;
 mod fencing;
 mod framing;
 mod ledger;
+mod listener;
 mod load;
 mod mcp;
+mod mcp_conformance;
+mod monitoring;
 mod operation;
 mod outcomes;
 mod process;
+mod replays;
+mod resend;
 mod site;
 mod stored;
+mod stripe;
 mod upstream;
+mod wrapper;

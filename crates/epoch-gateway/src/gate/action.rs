@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use epoch_core::{IntentId, Scope};
-use epoch_guard::ledger::{CALL_LEASE_MS, Call, Outcome};
+use epoch_guard::ledger::{CALL_LEASE_MS, Call, Matching, Outcome};
 use uuid::Uuid;
 
+use crate::addressee::Addressee;
 use crate::clock::uptime;
 
 /// A write or a barrier, before anything is verified.
@@ -15,6 +16,9 @@ pub(crate) struct Action {
     pub(crate) demands_proof: bool,
     /// `None` for a barrier.
     pub(crate) call: Option<Call>,
+    pub(crate) matching: Matching,
+    /// How long the upstream acts only once for each idempotency key, if it does.
+    pub(crate) idempotent_for: Option<Duration>,
     /// How long open calls may hold it up.
     pub(crate) wait: Duration,
     /// How long the upstream has to answer.
@@ -29,6 +33,8 @@ impl Action {
             credentials,
             demands_proof: false,
             call: None,
+            matching: Matching::default(),
+            idempotent_for: None,
             wait,
             timeout: Duration::ZERO,
         }
@@ -49,6 +55,7 @@ pub(crate) struct Credentials {
     pub(crate) proof: Option<Proof>,
     /// A client that knows of its loss sends one that no scope reaches.
     pub(crate) expected_revision: Option<String>,
+    pub(crate) addressee: Addressee,
 }
 
 /// A proof of possession, and the request that it must be for.

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use epoch_client::v1::GetRequest;
 use epoch_core::{Presented, ProofVerifier, Reason, VerifyError};
-use epoch_guard::ledger::{Begun, Entry, Outcome};
+use epoch_guard::ledger::{Begun, Entry};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -21,12 +20,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 pub(super) enum Admission<A> {
     Forward(Permit),
+    /// An earlier attempt at this action was in doubt, and is now this gateway's to send again.
+    TakeOver(Permit),
     /// Nothing is to be sent.
     Settled(Passed<A>),
 }
 
 impl Gate {
-    /// Also notes a refusal.
+    /// Verifies the certificate, and records the call or its refusal. Only a permit allows sending.
     pub(super) async fn admit<A>(
         self: &Arc<Self>,
         action: &Action,
@@ -36,7 +37,7 @@ impl Gate {
         let admission = async {
             let entry = entry.insert(self.verify(action).await?);
             authorize(action, entry)?;
-            self.begin(entry, uptime() + action.wait, has_left).await
+            self.begin(action, entry, has_left).await
         };
         let admission = admission.await;
         if let Err(refusal) = admission {
@@ -57,7 +58,7 @@ impl Gate {
             "no certificate came with the write, in Epoch-Certificate or a tool call's _meta";
         let token =
             (token.filter(|it| !it.is_empty())).ok_or_else(|| Refusal::uncertified(missing))?;
-        let certificate = self.trust.verify(token, wall_ms()).await;
+        let certificate = self.cluster.verify(token).await;
         let certificate = certificate.map_err(|error| unverified(&error))?;
         Ok(Entry {
             scope: match &action.target {
@@ -73,26 +74,27 @@ impl Gate {
 
     async fn begin<A>(
         self: &Arc<Self>,
+        action: &Action,
         entry: &mut Entry,
-        wait_until: Duration,
         has_left: impl Fn() -> bool,
     ) -> Result<Admission<A>> {
         let id = entry.call.as_ref().map(|call| call.id).unwrap_or_default();
-        let intent = entry.call.as_ref().and_then(|call| call.intent.clone());
+        let wait_until = uptime() + action.wait;
         let (mut pause, mut has_raised) = (PAUSE_MIN, false);
         while !self.running.is_closed() {
-            let permit = Permit::new(id, Some(entry.scope.clone()).zip(intent.clone()));
-            let begun = self
+            let mut permit = Permit::new(id, None);
+            let matched = self
                 .ledger
-                .begin(entry, &self.cluster)
-                .await
-                .map_err(|error| {
-                    if error.is::<MayHaveCommitted>() {
-                        self.finish_later(id, Outcome::NotDone);
-                    }
-                    Refusal::not_forwarded(error.context("the ledger is unavailable"))
-                })?;
-            match begun {
+                .begin(entry, &action.matching, &*self.cluster)
+                .await;
+            let matched = matched.map_err(|error| {
+                if error.is::<MayHaveCommitted>() && entry.call.is_some() {
+                    self.withdraw(id);
+                }
+                unavailable(error)
+            })?;
+            permit.intent = matched.intent.map(|intent| (entry.scope.clone(), intent));
+            match matched.begun {
                 Begun::InFlight => return Ok(Admission::Forward(permit)),
                 Begun::Replay { outcome, revision } => {
                     metrics::counter!("epoch_gateway_writes_total", "result" => "replayed")
@@ -132,6 +134,12 @@ impl Gate {
                     raised,
                 } => {
                     has_raised |= raised;
+                    if in_doubt {
+                        let taken = self.take_over(action, call, permit).await;
+                        if let Some(permit) = taken.map_err(unavailable)? {
+                            return Ok(Admission::TakeOver(permit));
+                        }
+                    }
                     let waits = !is_repeat && uptime() < wait_until;
                     if waits {
                         sleep(pause).await;
@@ -152,16 +160,12 @@ impl Gate {
         Err(Refusal::not_forwarded("the gateway is shutting down"))
     }
 
-    /// Asks the cluster whether the grant is still held. Its reads are linearizable.
+    /// Asks the cluster whether the grant is still held.
     async fn confirm(&self, entry: &Entry, is_recent: bool) -> Result<()> {
         let epoch = entry.certificate.epoch();
-        let request = GetRequest {
-            scope: entry.scope.as_str().to_owned(),
-            queue_limit: 1,
-        };
-        match Box::pin(self.cluster.get(request)).await {
-            Ok(state) if state.held && state.epoch == Some(epoch.get()) => Ok(()),
-            Ok(_) => {
+        match self.cluster.is_held(&entry.scope, epoch).await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
                 let cause = format!("the grant of epoch {epoch} has ended");
                 Err(Refusal::because(Reason::EpochSuperseded, cause))
             }
@@ -172,36 +176,13 @@ impl Gate {
             ))),
         }
     }
-
-    /// Whether a write could pass now.
-    pub(crate) async fn readiness(&self) -> Result<()> {
-        // The verifier checks its bundle before it looks at the token.
-        if let Err(error) = self.trust.verifier().verify("", wall_ms())
-            && error.needs_newer_keys()
-        {
-            return Err(unverified(&error));
-        }
-        let calls = self.ledger.calls(false).await;
-        calls.map(drop).map_err(Refusal::not_forwarded)
-    }
 }
 
-/// Otherwise the first sign would be refused writes after the next restart.
-pub(super) async fn warn_if_unknown(cluster: epoch_client::Client) {
-    let request = GetRequest {
-        scope: "epoch-gateway".to_owned(),
-        queue_limit: 1,
-    };
-    let answer = Box::pin(cluster.get(request)).await;
-    if answer.is_err_and(|it| it.reason() == Some(Reason::Unauthenticated)) {
-        tracing::error!(
-            "the cluster does not know this gateway, so grants from before its start cannot write; \
-             give --token-file, with `read` on the scopes"
-        );
-    }
+pub(super) fn unavailable(error: anyhow::Error) -> Refusal {
+    Refusal::not_forwarded(error.context("the ledger is unavailable"))
 }
 
-fn unverified(error: &VerifyError) -> Refusal {
+pub(super) fn unverified(error: &VerifyError) -> Refusal {
     match error {
         VerifyError::NoBundle | VerifyError::BundleExpired { .. } => Refusal::not_forwarded(
             "the gateway has no valid trust bundle: its pin or endpoints are wrong, or the cluster is down",

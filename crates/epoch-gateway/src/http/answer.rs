@@ -59,7 +59,7 @@ pub(crate) fn refused(refusal: &Refusal) -> Answer {
     answer.map(|_| format!("{problem}\n").into())
 }
 
-pub(super) fn passed(passed: Passed<Answer>) -> Answer {
+pub(crate) fn passed(passed: Passed<Answer>) -> Answer {
     let (mut answer, revision) = match passed {
         Passed::Answered { answer, revision } => (answer, revision),
         Passed::Replay { outcome, revision } => {

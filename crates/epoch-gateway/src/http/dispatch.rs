@@ -1,21 +1,27 @@
 //! Sorts requests into the gateway's own, reads, writes and MCP messages.
 
-use std::sync::Arc;
+use std::borrow::Cow;
+use std::time::Duration;
 
 use epoch_core::Reason;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response};
+use percent_encoding::percent_decode_str;
+use tokio::time::timeout;
 
 use super::answer::{self, whole};
 use super::body::Body;
 use super::request::{self, is_read};
 use super::server::Server;
 use super::site::Site;
-use super::write;
-use crate::gate::{Action, Failure};
+use super::{host, write};
 use crate::mcp;
 use crate::refusal::{Refusal, Result};
+use crate::settings::read_text;
+
+/// A scrape must not hang with the ledger.
+const GAUGES_WITHIN: Duration = Duration::from_secs(2);
 
 impl Server {
     pub(super) async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
@@ -47,8 +53,13 @@ impl Server {
         // First, because a client that is still sending reads no refusal.
         let body = self.budget.read(head, body, timeout).await?;
         request::screen(head)?;
-        let path = request::segments(head.uri.path(), site.settings.encoded_slashes == Some(true))?;
-        if path.first().is_some_and(|it| it == ".epoch") {
+        let path = segments(&site, head)?;
+        let is_own = path.first().is_some_and(|it| it == ".epoch");
+        // Probes and scrapes come under any name.
+        if !(is_own && is_read(&head.method)) {
+            host::check(&site, head)?;
+        }
+        if is_own {
             return Box::pin(self.own(&site, head, &path[1..].join("/"))).await;
         }
         // An ingress may route by a prefix, so clients append this to their whole URL.
@@ -96,33 +107,45 @@ impl Server {
                 ));
             }
         };
+        // An MCP client's GET only listens for notifications.
+        if let Some(file) = site.certificate_file(head).filter(|_| site.tools.is_none()) {
+            let certificate = read_text(file).map_err(Refusal::uncertified)?;
+            let admitting = self.gate.admit_read(certificate, site.settings.rule.wait());
+            if let Err(refusal) = Box::pin(admitting).await {
+                return Ok(whole(answer::refused(&refusal)));
+            }
+        }
         self.reads.increment(1);
         Ok(site.upstream.pass(head, body, timeout).await)
+    }
+
+    async fn update_gauges(&self) {
+        let (doubts, readiness) = tokio::join!(
+            timeout(GAUGES_WITHIN, self.gate.ledger.calls(false)),
+            timeout(GAUGES_WITHIN, self.gate.readiness()),
+        );
+        // While the ledger is away, the last count stays.
+        if let Ok(Ok(doubts)) = doubts {
+            let count = u32::try_from(doubts.len()).unwrap_or(u32::MAX);
+            metrics::gauge!("epoch_gateway_calls_in_doubt").set(count);
+        }
+        let is_ready = matches!(readiness, Ok(Ok(())));
+        metrics::gauge!("epoch_gateway_ready").set(u8::from(is_ready));
     }
 
     async fn own(&self, site: &Site, head: &Parts, name: &str) -> Result<Response<Body>> {
         let text = |text: String| answer::typed("text/plain; charset=utf-8", text);
         let result = match (head.method.as_str(), name) {
             ("POST", "barrier") => {
-                let action = Action::barrier(site.credentials(head)?, site.settings.rule.wait());
-                let nothing = |_| async { Err(Failure::NotSent(String::new())) };
-                Arc::clone(&self.gate)
-                    .pass(action, nothing)
-                    .await
-                    .map(answer::passed)
+                let raising = self
+                    .gate
+                    .barrier(site.credentials(head)?, site.settings.rule.wait());
+                raising.await.map(answer::passed)
             }
             ("GET" | "HEAD", "healthz") => Ok(text("ok\n".into())),
             ("GET" | "HEAD", "readyz") => self.gate.readiness().await.map(|()| text("ok\n".into())),
             ("GET", "metrics") => {
-                // While the ledger is away, the last count stays.
-                let counting = tokio::time::timeout(
-                    std::time::Duration::from_secs(1),
-                    self.gate.ledger.calls(false),
-                );
-                if let Ok(Ok(doubts)) = counting.await {
-                    let count = u32::try_from(doubts.len()).unwrap_or(u32::MAX);
-                    metrics::gauge!("epoch_gateway_calls_in_doubt").set(count);
-                }
+                self.update_gauges().await;
                 Ok(text(self.metrics.render()))
             }
             _ => Err(Refusal::new(
@@ -132,4 +155,29 @@ impl Server {
         };
         Ok(whole(result.unwrap_or_else(|it| answer::refused(&it))))
     }
+}
+
+/// The path's segments. Upstreams differ on whether `%2F` ends one. That does not matter for a read
+/// that no route fences in either reading.
+fn segments<'a>(site: &Site, head: &'a Parts) -> Result<Vec<Cow<'a, str>>> {
+    let path = head.uri.path();
+    let refusal = match request::segments(path, site.settings.encoded_slashes == Some(true)) {
+        Err(refusal) if is_read(&head.method) => refusal,
+        segments => return segments,
+    };
+    let is_fenced = |path: &[Cow<'_, str>]| {
+        let mut fencing = site.routes.iter().filter(|route| route.rule.is_some());
+        fencing.any(|route| route.matches(&head.method, path).is_some())
+    };
+    let is_fenced_if_split = |decoded: &str| {
+        let parts = decoded.split('/').filter(|part| !part.is_empty());
+        is_fenced(&Vec::from_iter(parts.map(Cow::from)))
+    };
+    let segments = request::segments(path, true)?;
+    let once = segments.join("/");
+    let twice = percent_decode_str(&once).decode_utf8_lossy();
+    if is_fenced(&segments) || is_fenced_if_split(&once) || is_fenced_if_split(&twice) {
+        return Err(refusal);
+    }
+    Ok(segments)
 }

@@ -12,30 +12,33 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 
-use super::request::header;
+use super::logins::Logins;
+use super::request::{header, query};
 use super::route::Route;
 use super::upstream::Upstream;
+use crate::addressee::Parties;
 use crate::gate::{Credentials, Proof};
 use crate::mcp::sessions::Sessions;
 use crate::mcp::tools::Tools;
-use crate::refusal;
+use crate::refusal::{self, Refusal};
 use crate::settings::{Settings, pair, read_text};
 
 pub(crate) struct Site {
     pub(crate) settings: Settings,
     pub(crate) upstream: Arc<Upstream>,
-    pub(super) routes: Vec<Arc<Route>>,
+    pub(crate) routes: Vec<Arc<Route>>,
     /// If the upstream is an MCP server.
     pub(super) tools: Option<Tools>,
     pub(crate) sessions: Arc<Sessions>,
     pub(super) tls: Option<TlsAcceptor>,
     /// [`Site::files`], before they were read.
     pub(super) files: Vec<Option<(i64, i64)>>,
-    is_loopback: bool,
+    pub(super) is_loopback: bool,
+    pub(super) logins: Arc<Logins>,
 }
 
 impl Site {
-    pub(super) fn new(settings: Settings, is_loopback: bool) -> Result<Self> {
+    pub(crate) fn new(settings: Settings, is_loopback: bool) -> Result<Self> {
         let files = Self::files(&settings);
         let upstream = Arc::new(Upstream::new(&settings)?);
         let is_mcp = settings.mcp == Some(true);
@@ -66,6 +69,10 @@ impl Site {
             tls.is_some() || is_loopback || settings.allow_plaintext == Some(true),
             "other hosts can reach this address, and certificates are credentials; give --tls-cert and --tls-key, or --allow-plaintext"
         );
+        ensure!(
+            settings.certificate_file.is_none() || is_loopback || settings.tls_client_ca.is_some(),
+            "certificate_file lets every caller write; listen on loopback, or give --tls-client-ca"
+        );
         let tools = is_mcp
             .then(|| Tools::new(&settings, Some(&upstream.url)))
             .transpose()?;
@@ -75,6 +82,7 @@ impl Site {
             routes,
             tools,
             sessions: Arc::default(),
+            logins: Arc::default(),
             tls,
             files,
             is_loopback,
@@ -91,6 +99,7 @@ impl Site {
         fixed!(listen pin ledger schema endpoints ca cert key token_file audience signatures trust_file body_max log);
         Ok(Self {
             sessions: Arc::clone(&self.sessions),
+            logins: Arc::clone(&self.logins),
             ..Self::new(new, self.is_loopback)?
         })
     }
@@ -109,12 +118,38 @@ impl Site {
             .into()
     }
 
+    pub(super) fn parties(&self) -> Parties<'_> {
+        Parties {
+            settings: &self.settings,
+            url: &self.upstream.name,
+            own: &self.upstream.headers,
+        }
+    }
+
+    /// The file with the certificate of a request that brings none. Any web page can post to
+    /// loopback, so a request with an `Origin` gets none.
+    pub(crate) fn certificate_file(&self, head: &Parts) -> Option<&Path> {
+        let has = |name| head.headers.contains_key(name);
+        let file = self.settings.certificate_file.as_deref();
+        file.filter(|_| !has("epoch-certificate") && !has("origin") && !has("sec-fetch-site"))
+    }
+
     pub(crate) fn credentials(&self, head: &Parts) -> refusal::Result<Credentials> {
+        let login = self.parties().login(&head.headers);
+        let addressee = self.parties().addressee(&login, query(head));
+        if let Some(digest) = addressee.login.filter(|_| self.settings.has_checks()) {
+            self.logins.remember(digest.0, &login);
+        }
+        let certificate = match self.certificate_file(head) {
+            Some(file) => Some(read_text(file).map_err(Refusal::uncertified)?),
+            None => header(&head.headers, "epoch-certificate")?.map(Into::into),
+        };
         let host = header(&head.headers, "host")?.unwrap_or_default();
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let path = head.uri.path();
         Ok(Credentials {
-            certificate: header(&head.headers, "epoch-certificate")?.map(Into::into),
+            certificate,
+            addressee,
             expected_revision: header(&head.headers, "epoch-expected-revision")?.map(Into::into),
             proof: header(&head.headers, "epoch-proof")?.map(|text| Proof {
                 text: text.to_owned(),

@@ -15,7 +15,7 @@ use hyper::{HeaderMap, Request, Response, StatusCode, Uri, Version};
 
 use self::pool::Pool;
 pub(crate) use self::pool::{Outgoing, Reply};
-use super::answer::{self, header_line, set, whole};
+use super::answer::{self, Answer, header_line, set, whole};
 use super::body::Body;
 use super::request::{is_read, lists, media_type};
 use crate::gate::{Failure, Permit};
@@ -39,12 +39,14 @@ const HOP_BY_HOP: &[&str] = &[
 pub(crate) struct Upstream {
     /// The origin and `prefix`.
     pub(super) url: String,
+    /// Its whole URL, and the `Host` that it gets, which `header_file` can change.
+    pub(super) name: String,
     /// Put before each path. This and the next two have no final slash, and may be empty.
     prefix: String,
     pub(super) mcp_path: String,
     pub(super) public_url: String,
     /// They replace the caller's.
-    headers: HeaderMap,
+    pub(super) headers: HeaderMap,
     pool: Arc<Pool>,
 }
 
@@ -79,7 +81,12 @@ impl Upstream {
             None => String::new(),
             given => parse_url(given, "public_url")?.to_string(),
         };
+        let virtual_host = String::from_utf8_lossy(headers[HOST].as_bytes());
         Ok(Self {
+            name: format!(
+                "{scheme}://{host}{prefix}{} {virtual_host}",
+                mcp_path.trim_end_matches('/')
+            ),
             url: format!("{scheme}://{host}{prefix}"),
             prefix: prefix.to_owned(),
             mcp_path: mcp_path.trim_end_matches('/').to_owned(),
@@ -115,6 +122,17 @@ impl Upstream {
             set(request.headers_mut(), "epoch-call", permit.call);
         }
         self.send(request, false, permit).await
+    }
+
+    /// As [`call`](Self::call), and reads all of the answer.
+    pub(crate) async fn fetch(
+        &self,
+        request: Outgoing,
+        permit: Option<Permit>,
+        bytes_max: usize,
+    ) -> Result<Answer, Failure> {
+        let (head, body) = self.call(request, permit).await?.into_parts();
+        Ok(Answer::from_parts(head, body.whole(bytes_max).await?))
     }
 
     /// Forwards a request that needs no fence, and streams its answer.

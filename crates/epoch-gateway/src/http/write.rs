@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use epoch_guard::ledger::{OUTCOME_BYTES_MAX, Outcome};
 use futures::TryFutureExt as _;
-use hyper::Response;
 use hyper::body::Body as _;
 use hyper::http::request::Parts;
+use hyper::http::response;
+use hyper::{HeaderMap, Response};
 use uuid::Uuid;
 
 use super::answer::{self, Answer};
@@ -21,6 +22,9 @@ use crate::gate::{Action, Credentials, Gate, Permit, Sent};
 use crate::meaning::{Meaning, Meanings};
 use crate::refusal::{Refusal, Result};
 use crate::rule::{Rule, Write, hash};
+
+/// An idempotent upstream's answer may have this size, however small `body_max` is.
+const ANSWER_BYTES_MIN: usize = 32 << 20;
 
 pub(crate) fn action(
     credentials: Credentials,
@@ -75,16 +79,28 @@ pub(super) async fn pass(
     body: Bytes,
 ) -> Response<Body> {
     let mut request = site.upstream.request(head, body);
-    let (gate, upstream, meanings) = (gate.clone(), site.upstream.clone(), rule.meanings.clone());
+    let gate = Arc::clone(gate);
+    let upstream = Arc::clone(&site.upstream);
+    let meanings = rule.meanings.clone();
+    let keying = Keying::of(rule, &action);
+    if action.idempotent_for.is_some() {
+        let bytes_max = site.settings.body_bytes_max().max(ANSWER_BYTES_MIN);
+        // Nothing is streamed, because the answer may not be the last.
+        let attempt = async move |permit: Permit| {
+            keying.apply(request.headers_mut(), &permit);
+            let answer = upstream.fetch(request, Some(permit), bytes_max).await?;
+            Ok(with_outcome(answer, &meanings))
+        };
+        let passed = gate
+            .pass_idempotent(action, move |permit| attempt.clone()(permit))
+            .await;
+        return answer::whole(
+            passed.map_or_else(|refusal| answer::refused(&refusal), answer::passed),
+        );
+    }
     let call = |relay| {
-        let send = |permit: Permit| async move {
-            if let Some((scope, intent)) = &permit.intent
-                && !request.headers().contains_key("idempotency-key")
-            {
-                // The upstream's keys are not kept apart by scope.
-                let key = hash(&format!("{}\n{}", scope.as_str(), intent.as_str()));
-                answer::set(request.headers_mut(), "idempotency-key", key);
-            }
+        let send = move |permit: Permit| async move {
+            keying.apply(request.headers_mut(), &permit);
             let call = permit.call;
             let response = upstream.call(request, Some(permit)).await?;
             receive(response, call, &meanings, relay).await
@@ -92,6 +108,49 @@ pub(super) async fn pass(
         gate.pass(action, send).map_ok(answer::passed)
     };
     relay::respond(call, |rest| rest).await
+}
+
+/// Which `Idempotency-Key` the upstream gets. All attempts at one intent get the same.
+#[derive(Clone, Copy)]
+pub(crate) struct Keying {
+    replaces_callers: bool,
+    is_needed: bool,
+}
+
+impl Keying {
+    pub(crate) fn of(rule: &Rule, action: &Action) -> Self {
+        Self {
+            replaces_callers: rule.replaces_key(),
+            is_needed: action.idempotent_for.is_some(),
+        }
+    }
+
+    pub(crate) fn apply(self, headers: &mut HeaderMap, permit: &Permit) {
+        if headers.contains_key("idempotency-key") && !self.replaces_callers {
+            return;
+        }
+        let key = match &permit.intent {
+            // The upstream's keys are not kept apart by scope.
+            Some((scope, intent)) => hash(&format!("{}\n{}", scope.as_str(), intent.as_str())),
+            None if self.is_needed => permit.call.to_string(),
+            None => return,
+        };
+        answer::set(headers, "idempotency-key", key);
+    }
+}
+
+pub(crate) fn with_outcome(answer: Answer, meanings: &Meanings) -> (Answer, Outcome) {
+    let (head, body) = answer.into_parts();
+    let outcome = outcome(meanings.of_answer(&head), &head, &body);
+    (Answer::from_parts(head, body), outcome)
+}
+
+fn outcome(meaning: Meaning, head: &response::Parts, body: &[u8]) -> Outcome {
+    match meaning {
+        Meaning::Done => Outcome::Done(answer::encode(head.status, &head.headers, body)),
+        Meaning::NotDone => Outcome::NotDone,
+        Meaning::InDoubt => Outcome::InDoubt(format!("the upstream answered {}", head.status)),
+    }
 }
 
 /// Reads the answer to its end, because the upstream may act until then.
@@ -103,7 +162,7 @@ async fn receive(
     mut relay: Relay,
 ) -> Sent<Answer> {
     let (mut head, mut body) = response.into_parts();
-    let meaning = meanings.of(head.status.as_str());
+    let meaning = meanings.of_answer(&head);
     if meaning == Meaning::InDoubt {
         answer::set(
             &mut head.headers,
@@ -125,11 +184,7 @@ async fn receive(
             relay.stream(&head, std::mem::take(&mut rest).into()).await;
         }
     }
-    let outcome = match meaning {
-        Meaning::Done => Outcome::Done(answer::encode(head.status, &head.headers, &kept)),
-        Meaning::NotDone => Outcome::NotDone,
-        Meaning::InDoubt => Outcome::InDoubt(format!("the upstream answered {}", head.status)),
-    };
+    let outcome = outcome(meaning, &head, &kept);
     Ok((Answer::from_parts(head, rest.into()), outcome))
 }
 

@@ -64,7 +64,7 @@ impl Pool {
         match result.context(MayHaveCommitted)? {
             Err(GuardError::NotInstalled { schema } | GuardError::NotAllowed { schema, .. }) => {
                 bail!(
-                    "the schema {schema} has no ledger that this role may use; \
+                    "the schema {schema} has no ledger that this role may use, or an older one; \
                  run `epochctl guard install --database URL --pin PIN --gateway ROLE`"
                 )
             }

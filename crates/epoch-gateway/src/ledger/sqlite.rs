@@ -1,17 +1,19 @@
 //! The thread that owns the SQLite ledger. All operations that are waiting share one commit.
 
-use std::fs::{self, File};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::fs::File;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use epoch_guard::ledger::OUTCOME_BYTES_MAX;
 use epoch_guard::sqlite::{GuardError, LedgerBatch, SqliteLedger};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::MayHaveCommitted;
-use crate::clock::{uptime, wall_ms};
+use super::file::LedgerFile;
+use crate::clock::wall_ms;
 
 /// Bounds how long other processes wait for the file.
 const BATCH_MAX: usize = 256;
@@ -20,9 +22,15 @@ const QUEUED_MAX: usize = 16_384;
 /// For a disk that hangs. It is above two of SQLite's waits for a lock.
 const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 
-pub(crate) struct Committer(mpsc::Sender<Job>);
+pub(crate) struct Committer {
+    jobs: mpsc::Sender<Job>,
+    /// `None` in the simulation, which runs the jobs itself.
+    file: Option<LedgerFile>,
+    /// Whether a write has failed since the last probe began.
+    has_failed: AtomicBool,
+}
 
-pub(super) trait Operation<T>:
+pub(crate) trait Operation<T>:
     FnOnce(&mut LedgerBatch<'_>) -> Result<T, GuardError> + Send + 'static
 {
 }
@@ -31,52 +39,42 @@ impl<T, F> Operation<T> for F where
 {
 }
 
-struct Job {
+pub(crate) struct Job {
     writes: bool,
     /// `None` asks for a checkpoint.
-    operation: Option<Box<dyn Operation<()>>>,
-    committed: oneshot::Sender<Result<(), String>>,
+    pub(crate) operation: Option<Box<dyn Operation<()>>>,
+    pub(crate) committed: oneshot::Sender<Result<(), String>>,
 }
 
 impl Committer {
+    /// Whoever has the queue commits the jobs.
+    pub(crate) fn with_queue() -> (Self, mpsc::Receiver<Job>) {
+        let (jobs, queue) = mpsc::channel(QUEUED_MAX);
+        (
+            Self {
+                jobs,
+                file: None,
+                has_failed: AtomicBool::new(false),
+            },
+            queue,
+        )
+    }
+
     pub(super) async fn open(path: &Path, may_create: bool) -> Result<Self> {
-        if !path.exists() {
-            ensure!(
-                may_create,
-                "there is no such file; give the gateway's --ledger or --config"
-            );
-            fs::create_dir_all(path.parent().unwrap_or(path))?;
-            // It holds the upstream's answers.
-            File::options()
-                .append(true)
-                .create(true)
-                .mode(0o600)
-                .open(path)?;
-        }
-        let until = uptime() + Duration::from_secs(5);
-        let mut ledger = loop {
-            match SqliteLedger::open(path) {
-                // SQLite does not wait for another process that switches a new file to WAL.
-                Err(GuardError::Locked { .. }) if uptime() < until => {
-                    sleep(Duration::from_millis(20)).await
-                }
-                opened => break opened?,
-            }
-        };
+        let (file, mut ledger) = LedgerFile::open(path, may_create).await?;
         tracing::info!(?path, "the ledger is open");
         // SQLite takes no locks on this file, so closing it drops none.
         let turn = File::open(format!("{}-wal", path.canonicalize()?.display()))?;
-        let (path, inode) = (path.to_owned(), path.metadata()?.ino());
-        let (sender, mut queue) = mpsc::channel::<Job>(QUEUED_MAX);
+        let (mut committer, mut queue) = Self::with_queue();
+        committer.file = Some(file.clone());
         let work = move || {
             let mut jobs = Vec::new();
             while queue.blocking_recv_many(&mut jobs, BATCH_MAX) > 0 {
-                // Other processes would open the new file, and see none of this one's fences.
-                let result = match path.metadata().is_ok_and(|it| it.ino() == inode) {
+                let result = match file.is_in_place() {
                     true => commit(&mut ledger, &turn, &mut jobs)
                         .map_err(|it| epoch_core::error_chain(&it)),
                     false => Err(
-                        "its file was deleted or replaced, so the gateway needs a restart".into(),
+                        "its file was deleted or replaced, or is empty; the gateway needs a restart".into(),
                     ),
                 };
                 for job in jobs.drain(..) {
@@ -87,7 +85,15 @@ impl Committer {
         std::thread::Builder::new()
             .name("ledger".into())
             .spawn(work)?;
-        Ok(Self(sender))
+        Ok(committer)
+    }
+
+    /// After a failed write, it writes more than any call, since a small write may still fit.
+    pub(super) async fn probe(&self) -> Result<()> {
+        let has_failed = self.has_failed.swap(false, Ordering::Relaxed);
+        let bytes = if has_failed { 2 * OUTCOME_BYTES_MAX } else { 1 };
+        self.write(move |batch| batch.probe(bytes)).await?;
+        self.file.as_ref().map_or(Ok(()), LedgerFile::ensure_room)
     }
 
     pub(super) async fn read<T: Send + 'static>(&self, operation: impl Operation<T>) -> Result<T> {
@@ -95,7 +101,9 @@ impl Committer {
     }
 
     pub(super) async fn write<T: Send + 'static>(&self, operation: impl Operation<T>) -> Result<T> {
-        self.run(true, operation).await
+        let result = self.run(true, operation).await;
+        self.has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
+        result
     }
 
     async fn run<T: Send + 'static>(
@@ -121,7 +129,7 @@ impl Committer {
             operation,
             committed,
         };
-        ensure!(self.0.try_send(job).is_ok(), "its disk is too slow");
+        ensure!(self.jobs.try_send(job).is_ok(), "its disk is too slow");
         let result = timeout(ANSWER_WITHIN, commit)
             .await
             .context(MayHaveCommitted)??;

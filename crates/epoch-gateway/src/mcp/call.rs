@@ -16,6 +16,10 @@ use crate::meaning::{IS_ERROR, Meaning, Meanings};
 use crate::refusal::{Result, excerpt};
 
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A poll may be lost on a connection that has died in silence.
+const POLL_WITHIN: Duration = Duration::from_secs(15);
+/// Any other error says nothing about the task.
+const NO_SUCH_TASK: &[&str] = &["-32600", "-32601", "-32602"];
 
 pub(super) enum Request<'a> {
     Call(Permit),
@@ -36,6 +40,9 @@ pub(super) enum Response<R> {
 /// One call's way to the server, and back to its caller.
 pub(super) trait Transport: Send + 'static {
     type Rejection: Send + 'static;
+
+    /// Whether an exchange can succeed after one has failed. A closed pipe stays closed.
+    const CAN_RECOVER: bool = false;
 
     fn exchange(
         &mut self,
@@ -127,8 +134,9 @@ async fn send<T: Transport>(
     Ok((Response::Message(response), outcome))
 }
 
-/// Polls a task, and returns the response that the call would have had without it.
-async fn follow(transport: &mut impl Transport, call: &Message, task: &str) -> Option<Bytes> {
+/// Polls a task, and returns the response that the call would have had without it. A failed poll
+/// is repeated until the gate gives the call up.
+async fn follow<T: Transport>(transport: &mut T, call: &Message, task: &str) -> Option<Bytes> {
     let envelope = Object::parse(&call.bytes)?;
     let params = envelope.object("params").ok()?;
     let mut meta = params.object("_meta").ok()?;
@@ -142,11 +150,17 @@ async fn follow(transport: &mut impl Transport, call: &Message, task: &str) -> O
         let poll = json!({"jsonrpc": "2.0", "id": id, "method": method, "params": params});
         let asked =
             transport.exchange(Request::Poll { method, task }, &id, poll.to_string().into());
-        let Ok(Response::Message(response)) = asked.await else {
-            return None;
+        let response = match tokio::time::timeout(POLL_WITHIN, asked).await {
+            Ok(Ok(Response::Message(response))) => response,
+            Ok(Ok(Response::Rejected(_))) => return None,
+            Ok(Err(_)) if !T::CAN_RECOVER => return None,
+            Ok(Err(_)) | Err(_) => continue,
         };
         if method == "tasks/result" {
             return Some(response);
+        }
+        if at(&response, "error.code").is_some_and(|code| !NO_SUCH_TASK.contains(&code.as_str())) {
+            continue;
         }
         match at(&response, "result.status")?.as_str() {
             "cancelled" => return None,

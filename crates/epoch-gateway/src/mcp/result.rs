@@ -2,6 +2,7 @@
 
 use epoch_core::Reason;
 use epoch_guard::ledger::OUTCOME_BYTES_MAX;
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use super::PREFIX;
@@ -10,6 +11,9 @@ use crate::refusal::Refusal;
 
 /// Begins a stored response, whose JSON follows.
 const MAGIC: &[u8] = b"mcp1 ";
+/// A model sees no `_meta`, and would take a replay for the present state.
+const REPLAY_NOTICE: &str =
+    "REPLAYED: this is the stored result of an earlier call. The tool was not run again.";
 
 /// Frameworks show the model the text of a result with `isError`, but not that of a JSON-RPC or
 /// HTTP error.
@@ -64,9 +68,28 @@ pub(super) fn replayed(outcome: &[u8], revision: u64) -> Vec<u8> {
         ("revision", revision.into()),
         ("outcome", stored.is_none().then_some("omitted").into()),
     ];
-    annotated(
-        stored.unwrap_or(text_result(text, true).to_string().as_bytes()),
-        &keys,
+    let stand_in = text_result(text, true).to_string();
+    let response = stored.unwrap_or(stand_in.as_bytes());
+    annotated(with_notice(response).as_deref().unwrap_or(response), &keys)
+}
+
+/// The notice comes last, because programs read the first block.
+fn with_notice(response: &[u8]) -> Option<Vec<u8>> {
+    let envelope = Object::parse(response)?;
+    let error = envelope.object("error").ok()?;
+    if let Some(message) = error.text("message").ok()? {
+        let error = error.with("message", format!("{message}\n{REPLAY_NOTICE}"));
+        return Some(envelope.with("error", error).to_vec());
+    }
+    let result = Object::parse(envelope.member("result").ok()??.as_bytes())?;
+    let notice = to_raw_value(&json!({"type": "text", "text": REPLAY_NOTICE})).ok()?;
+    let content = result.member("content").ok()?.unwrap_or("[]");
+    let mut blocks: Vec<&RawValue> = serde_json::from_str(content).ok()?;
+    blocks.push(&notice);
+    Some(
+        envelope
+            .with("result", result.with("content", blocks))
+            .to_vec(),
     )
 }
 
@@ -92,7 +115,7 @@ pub(super) fn refused(refusal: &Refusal) -> Vec<u8> {
         }
         Reason::NotForwarded => "the tool is unavailable. Not run. Try the same call again later.",
         Reason::IntentReused => {
-            "this action was tried before, with other arguments. Not run. Do not retry."
+            "this action was tried before, with other arguments, on another server or for another account. Not run. Do not retry."
         }
         Reason::RevisionMismatch => "the data has changed since it was read. Not run.",
         Reason::InvalidArgument | Reason::TooLarge => &format!("{}. Not run.", refusal.detail),

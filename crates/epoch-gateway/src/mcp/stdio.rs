@@ -1,11 +1,14 @@
 //! The wrapper around an MCP server that speaks on its standard input and output.
 
+mod front;
 mod pipes;
+mod run_folder;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::process::{ExitCode, Stdio};
+use std::process::{ExitCode, ExitStatus, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
@@ -20,11 +23,14 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::pipes::{Pipes, read_line};
+pub(crate) use self::front::Front;
+use self::pipes::{Pipes, read_line, relay_log};
+use self::run_folder::{OpenCall, RunFolder};
 use super::call::{self, Request, Response, Transport};
 use super::message::Message;
-use super::result;
 use super::tools::Tools;
+use super::{read_barrier, result};
+use crate::addressee::Addressee;
 use crate::gate::{Action, Credentials, Failure, Gate};
 use crate::refusal::{self, Refusal};
 use crate::settings::{Settings, WrongSettings, read_text};
@@ -33,13 +39,20 @@ use crate::settings::{Settings, WrongSettings, read_text};
 /// give the wrapper 2 s for each.
 const EXIT_WITHIN: Duration = Duration::from_millis(1_500);
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+/// A daemon that the server has started may keep its log open for good.
+const LAST_LOG_WITHIN: Duration = Duration::from_millis(250);
+/// The time for a call's two commits, which `epochctl run` adds to its wait and its time-out.
+const COMMITS_WITHIN: Duration = Duration::from_secs(5);
 
 struct Wrapper<'a> {
     settings: &'a Settings,
     gate: Arc<Gate>,
     tools: Tools,
+    addressee: Addressee,
     pipes: Arc<Pipes>,
     calls: TaskTracker,
+    front: Front,
+    run: Option<RunFolder>,
 }
 
 /// Returns the server's exit code.
@@ -49,6 +62,7 @@ pub(crate) async fn wrap(
     arguments: &[OsString],
     stop: impl Future,
 ) -> Result<ExitCode> {
+    let front = Front::detach()?;
     let tools = Tools::new(settings, None).context(WrongSettings)?;
     let gate = Gate::open(settings).await?;
     let mut server = Command::new(program)
@@ -57,32 +71,38 @@ pub(crate) async fn wrap(
         .env_remove("EPOCH_LEDGER")
         .env_remove("EPOCHCTL_TOKEN_FILE")
         .env_remove("EPOCHCTL_KEY")
-        // A signal to the client's group must not end it in the middle of a call.
+        .env_remove(front::VARIABLE)
+        // So that one signal ends it with its children, and spares the wrapper.
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot start {}", program.display()))?;
-    let group = server
-        .id()
-        .and_then(|it| Pid::from_raw(it.try_into().ok()?));
+    let group = process_id(&server);
     let signal = |signal| group.is_some_and(|it| kill_process_group(it, signal).is_ok());
     let mut hangup = unix::signal(unix::SignalKind::hangup())?;
     let output = server.stdout.take().context("the server has no output")?;
+    let log = server.stderr.take().context("the server has no log")?;
+    let logging = tokio::spawn(relay_log(log));
     let pipes = Pipes::new(server.stdin.take());
     let mut relaying = tokio::spawn(Arc::clone(&pipes).relay(output, settings.body_bytes_max()));
     let wrapper = Wrapper {
         settings,
         gate,
         tools,
+        addressee: Addressee::of_server(settings, program, arguments, std::env::vars_os()),
         pipes,
         calls: TaskTracker::new(),
+        front,
+        run: RunFolder::find(settings.certificate_file.as_deref()),
     };
     wrapper.calls.close();
     tokio::select! {
         () = wrapper.serve() => {}
         _ = stop => {}
+        () = front.died() => {}
         _ = hangup.recv() => {}
         // Its children would keep the output open.
         _ = server.wait() => { signal(Signal::TERM); }
@@ -104,6 +124,7 @@ pub(crate) async fn wrap(
     timeout(LAST_ANSWERS_WITHIN, last_answers)
         .await
         .unwrap_or_default();
+    drop(timeout(LAST_LOG_WITHIN, logging).await);
     code
 }
 
@@ -122,9 +143,17 @@ async fn end(
     let status = timeout(EXIT_WITHIN, server.wait())
         .await
         .context("the server does not exit")??;
+    exit_code("the server", status)
+}
+
+fn process_id(child: &Child) -> Option<Pid> {
+    Pid::from_raw(child.id()?.try_into().ok()?)
+}
+
+fn exit_code(process: &str, status: ExitStatus) -> Result<ExitCode> {
     let code = status.code().and_then(|it| u8::try_from(it).ok());
     code.map(Into::into)
-        .ok_or_else(|| anyhow!("the server has ended by {status}"))
+        .ok_or_else(|| anyhow!("{process} has ended by {status}"))
 }
 
 impl Wrapper<'_> {
@@ -150,38 +179,85 @@ impl Wrapper<'_> {
                 Ok(message) if self.tools.fences(&message) => {
                     running.insert(message.id.to_string(), self.start(message));
                 }
-                Ok(message) => match message.cancels.and_then(|id| running.get(&id)) {
+                Ok(message) => match message.cancels.as_ref().and_then(|id| running.get(id)) {
                     // The server is not told: the tool could still act, but no result would come.
                     Some(call) => call.cancel(),
-                    None => drop(self.pipes.to_server(&message.bytes, None).await),
+                    None => self.pass_unfenced(&message).await,
                 },
             }
         }
         self.calls.wait().await;
     }
 
+    /// Later messages wait behind a read's barrier, so that the server gets them in their order.
+    async fn pass_unfenced(&self, message: &Message) {
+        let wait = self.settings.rule.wait();
+        if let Some(file) = &self.settings.certificate_file
+            && let Err(refusal) = read_barrier::admit(&self.gate, message, file, wait).await
+        {
+            let response = read_barrier::refused(message, &refusal);
+            return self.pipes.to_client(&response).await;
+        }
+        // If the server has exited, the wrapper exits too, and that tells the client.
+        drop(self.pipes.to_server(&message.bytes, None).await);
+    }
+
     /// Once the token is cancelled, the client waits for this call no longer.
     fn start(&self, message: Message) -> CancellationToken {
         let (early, mut answered) = mpsc::channel(1);
-        let (pipes, over) = (Arc::clone(&self.pipes), CancellationToken::new());
+        let pipes = Arc::clone(&self.pipes);
+        let over = CancellationToken::new();
+        let is_admitted = Arc::new(AtomicBool::new(false));
         let transport = Piped {
             pipes: Arc::clone(&pipes),
             early,
+            front: self.front,
+            run: self.run.clone(),
+            over: over.clone(),
+            is_admitted: Arc::clone(&is_admitted),
         };
-        let (action, meanings) = (self.action(&message), self.tools.meanings(&message));
+        let action = self.action(&message);
+        let meanings = self.tools.meanings(&message);
+        // From before the ledger has the call until it has the outcome, a kill would leave a doubt.
+        let announcement = action
+            .as_ref()
+            .ok()
+            .and_then(|action| self.announce(action));
         let passing = call::pass(self.gate.clone(), action, message, meanings, transport);
         let token = over.clone();
         self.calls.spawn(async move {
-            let response = tokio::select! {
+            let mut passing = Box::pin(passing);
+            let (response, is_recorded) = tokio::select! {
                 biased;
-                () = over.cancelled() => return,
-                Some(response) = answered.recv() => response,
-                Response::Message(response) = passing => response,
+                () = over.cancelled() => (None, false),
+                Some(response) = answered.recv() => (Some(response), false),
+                Response::Message(response) = &mut passing => (Some(response), true),
             };
             over.cancel();
-            pipes.to_client(&response).await;
+            if let Some(response) = response {
+                pipes.to_client(&response).await;
+            }
+            if !is_recorded && is_admitted.load(Ordering::SeqCst) {
+                passing.await;
+            }
+            drop(announcement);
         });
         token
+    }
+
+    fn announce(&self, action: &Action) -> Option<OpenCall> {
+        let limit = action.wait.saturating_add(action.timeout);
+        let announced = self
+            .run
+            .as_ref()?
+            .announce(limit.saturating_add(COMMITS_WITHIN));
+        if let Err(error) = &announced {
+            tracing::warn!(
+                "cannot announce a call to `epochctl run`, so a loss of the scope would leave it in \
+                 doubt: {error}; upgrade epochctl, and check that its TMPDIR is writable"
+            );
+        }
+        announced.ok()
     }
 
     fn action(&self, message: &Message) -> refusal::Result<Action> {
@@ -195,6 +271,7 @@ impl Wrapper<'_> {
             message,
             Credentials {
                 certificate,
+                addressee: self.addressee,
                 ..Credentials::default()
             },
         )
@@ -204,6 +281,27 @@ impl Wrapper<'_> {
 struct Piped {
     pipes: Arc<Pipes>,
     early: mpsc::Sender<Bytes>,
+    front: Front,
+    run: Option<RunFolder>,
+    /// Cancelled once the client no longer waits for the call.
+    over: CancellationToken,
+    is_admitted: Arc<AtomicBool>,
+}
+
+impl Piped {
+    /// The wrapper outlives its client and its grant only for the calls that it has forwarded.
+    fn check_wanted(&self) -> Result<(), Failure> {
+        let cause = if self.over.is_cancelled() {
+            "the client has cancelled the call"
+        } else if !self.front.is_alive() {
+            "the wrapper was told to end"
+        } else if self.run.as_ref().is_some_and(RunFolder::is_lost) {
+            "`epochctl run` has lost its scope"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::NotSent(cause.into()))
+    }
 }
 
 impl Transport for Piped {
@@ -216,7 +314,12 @@ impl Transport for Piped {
         message: Bytes,
     ) -> Result<Response<Self::Rejection>, Failure> {
         let permit = match request {
-            Request::Call(permit) => Some(permit),
+            Request::Call(permit) => {
+                // In this order, a cancellation either stops the call or waits for its outcome.
+                self.is_admitted.store(true, Ordering::SeqCst);
+                self.check_wanted()?;
+                Some(permit)
+            }
             Request::Poll { .. } => None,
         };
         self.pipes

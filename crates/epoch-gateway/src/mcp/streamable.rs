@@ -13,8 +13,8 @@ use serde_json::Value;
 use super::call::{self, Request, Response, Transport};
 use super::events::EventReader;
 use super::message::{Message, as_utf8, one_line, response_id};
-use super::result;
 use super::tools::Tools;
+use super::{read_barrier, result};
 use crate::gate::{Failure, Gate};
 use crate::http::answer::{Answer, set, typed, whole};
 use crate::http::body::Body;
@@ -27,6 +27,7 @@ use crate::refusal::{self, Refusal};
 
 const JSON: &str = "application/json";
 const RESUME_AFTER: Duration = Duration::from_millis(250);
+const RESUME_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn post(
     gate: &Arc<Gate>,
@@ -53,6 +54,12 @@ pub(crate) async fn post(
         return whole(answer);
     }
     if !tools.fences(&message) {
+        let wait = site.settings.rule.wait();
+        if let Some(file) = site.certificate_file(head)
+            && let Err(refusal) = read_barrier::admit(gate, &message, file, wait).await
+        {
+            return whole(typed(JSON, read_barrier::refused(&message, &refusal)));
+        }
         metrics::counter!("epoch_gateway_reads_total").increment(1);
         return site
             .upstream
@@ -142,6 +149,8 @@ struct Streamable {
 impl Transport for Streamable {
     type Rejection = Answer;
 
+    const CAN_RECOVER: bool = true;
+
     async fn exchange(
         &mut self,
         request: Request<'_>,
@@ -157,7 +166,14 @@ impl Transport for Streamable {
                 None
             }
         };
+        let is_poll = permit.is_none();
         let response = self.site.upstream.call(outgoing, permit).await?;
+        if is_poll && is_passing(response.status()) {
+            return Err(Failure::Lost(format!(
+                "the server answered {}",
+                response.status()
+            )));
+        }
         if response.status().is_success() && is_event_stream(response.headers()) {
             return self.read_events(response, id).await.map(Response::Message);
         }
@@ -227,13 +243,29 @@ impl Streamable {
             } else if !resume.headers.contains_key("last-event-id") {
                 break;
             }
-            tokio::time::sleep(RESUME_AFTER).await;
-            let request = self.site.upstream.request(&resume, Bytes::new());
-            let resumed = self.site.upstream.call(request, None).await;
-            response = resumed.map_err(|it| lost(&format!("broke off, and {}", it.cause())))?;
+            response = self.resume(&resume).await;
         }
         Err(lost("ended without a result"))
     }
+
+    /// Asks for the rest of a stream, until the server answers or the gate gives the call up.
+    async fn resume(&self, head: &Parts) -> hyper::Response<Reply> {
+        let mut pause = RESUME_AFTER;
+        loop {
+            tokio::time::sleep(pause).await;
+            let request = self.site.upstream.request(head, Bytes::new());
+            match self.site.upstream.call(request, None).await {
+                Ok(response) if !is_passing(response.status()) => return response,
+                _ => pause = RESUME_PAUSE_MAX.min(pause * 2),
+            }
+        }
+    }
+}
+
+/// Whether the gateway's own request may succeed later. A server says 409 until it has noticed that
+/// the earlier stream is broken.
+fn is_passing(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 408 | 409 | 425 | 429 | 500 | 502..)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::json::{self, Object};
 use crate::meaning::Meanings;
 use crate::refusal::{Refusal, Result, excerpt};
 use crate::rule::{Rule, Write};
-use crate::settings::Settings;
+use crate::settings::{RuleSettings, Settings};
 
 /// The gateway answers this tool itself.
 const BARRIER: &str = "epochd/barrier";
@@ -28,7 +28,13 @@ pub(crate) struct Tools {
 
 impl Tools {
     pub(crate) fn new(settings: &Settings, upstream: Option<&str>) -> anyhow::Result<Self> {
-        let rule = |it| Rule::new(it, &["tool", "arguments."], upstream);
+        let rule = |rule: RuleSettings| {
+            ensure!(
+                rule.idempotent_for().is_none(),
+                "MCP has no idempotency keys; give idempotent_for only under [[route]]"
+            );
+            Rule::new(rule, &["tool", "arguments."], upstream)
+        };
         let read_only = settings.read_only_tools.iter().flat_map(|it| &it.0);
         let mut named = BTreeMap::from_iter(read_only.map(|name| (name.clone(), None)));
         for tool in &settings.tool {

@@ -37,3 +37,35 @@ CREATE TABLE IF NOT EXISTS epoch_used_proof (
     call TEXT NOT NULL,
     PRIMARY KEY (until_ms, hash)
 ) STRICT, WITHOUT ROWID;
+
+-- The order of a scope's calls, as far as guessed intents need it.
+CREATE TABLE IF NOT EXISTS epoch_call_order (
+    scope TEXT NOT NULL PRIMARY KEY,
+    -- That of the last call that was sent or replayed, if its intent was guessed.
+    last_stem TEXT,
+    -- The epoch of the last grant that has sent a call, and the revision before its first one.
+    sender INTEGER NOT NULL DEFAULT 0,
+    sender_revision INTEGER NOT NULL DEFAULT 0,
+    -- The epoch of the last grant before the sender that has a done call.
+    earlier_writer INTEGER NOT NULL DEFAULT 0
+) STRICT, WITHOUT ROWID;
+
+-- For each guessed intent: the last grant that has used it, and which occurrences that grant got.
+CREATE TABLE IF NOT EXISTS epoch_guess (
+    scope TEXT NOT NULL,
+    stem TEXT NOT NULL,
+    epoch INTEGER NOT NULL,
+    first INTEGER NOT NULL,
+    latest INTEGER NOT NULL,
+    caller_key TEXT,
+    -- The scope's at that time.
+    revision INTEGER NOT NULL,
+    PRIMARY KEY (scope, stem)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS epoch_guess_by_revision ON epoch_guess (scope, revision);
+
+-- Written only to see that the file can be written.
+CREATE TABLE IF NOT EXISTS epoch_ledger_probe (
+    only INTEGER PRIMARY KEY CHECK (only = 1),
+    filler BLOB NOT NULL
+) STRICT;

@@ -1,5 +1,6 @@
 //! The [ledger of effects](crate::ledger) in PostgreSQL. Each operation is one transaction.
 
+use epoch_core::IntentId;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -10,12 +11,14 @@ use super::driver::Connection;
 use super::error::GuardError;
 use super::guard::PostgresGuard;
 use crate::ledger::{
-    Begun, CALL_LEASE_MS, CallRecord, Entry, Finish, Finished, Outcome, RefusalRecord,
+    Begun, CALL_LEASE_MS, CallRecord, Entry, Finish, Finished, Matched, Matching, Outcome,
+    RefusalRecord, Resend,
 };
 
 #[derive(Deserialize)]
 struct BegunRow {
     begun: Begun,
+    intent: Option<IntentId>,
     #[serde(deserialize_with = "call::hex")]
     outcome: Option<Vec<u8>>,
 }
@@ -31,11 +34,29 @@ impl PostgresGuard {
         connection: &mut impl Connection,
         entry: &Entry,
     ) -> Result<Begun, GuardError> {
+        let matching = Matching::default();
+        Ok(self
+            .begin_matching(connection, entry, &matching)
+            .await?
+            .begun)
+    }
+
+    /// As [`begin_call`](Self::begin_call), with a narrower rule for what counts as a retry. Any
+    /// rule but the default needs step 16.
+    pub async fn begin_matching(
+        &self,
+        connection: &mut impl Connection,
+        entry: &Entry,
+        matching: &Matching,
+    ) -> Result<Matched, GuardError> {
         let call = entry.call.as_ref().map(|call| {
             let fields = json!({
                 "id": call.id,
                 "intent": call.intent,
                 "payload_sha256": to_hex(&call.payload.0),
+                "addressed": to_hex(&matching.stored_digest(call.payload).0),
+                "stem": matching.stem(call),
+                "caller_key": matching.caller_key,
                 "expected_revision": call.expected_revision,
                 "proof": call.proof.map(|proof| to_hex(&proof.hash)),
                 "proof_until_ms": call.proof.map(|proof| proof.until_ms),
@@ -45,9 +66,16 @@ impl PostgresGuard {
             });
             fields.to_string()
         });
-        let select = "SELECT begun, begun #>> '{replay,outcome_hex}' AS outcome
-            FROM epoch_guard.begin_call($1, $2, $3::jsonb, $4) begun";
-        let call = SqlCall::new(&self.schema, "begin the call", select)
+        let mut select = "SELECT begun, begun #>> '{replay,outcome_hex}' AS outcome,
+                coalesce(answer ->> 'intent', $3::jsonb ->> 'intent') AS intent
+            FROM epoch_guard.begin_call($1, $2, $3::jsonb, $4) answer,
+                coalesce(answer -> 'begun', answer) begun"
+            .to_owned();
+        if matching.addressee.is_some() || matching.is_guessed {
+            // An earlier step would ignore the rule. It lacks this function, so the statement fails.
+            select += " WHERE 'epoch_guard.decide_call'::regproc IS NOT NULL";
+        }
+        let call = SqlCall::new(&self.schema, "begin the call", &select)
             .text(&*entry.token)
             .text(entry.scope.as_str())
             .text(call.as_deref())
@@ -57,15 +85,22 @@ impl PostgresGuard {
                 if let Begun::Replay { outcome, .. } = &mut row.begun {
                     *outcome = row.outcome.unwrap_or_default();
                 }
-                Ok(row.begun)
+                Ok(Matched {
+                    begun: row.begun,
+                    intent: row.intent,
+                })
             }
             Err(GuardError::Refused { refusal, .. })
                 if refusal.is_recordable() && !refusal.needs_bundles =>
             {
-                Ok(Begun::Refused {
+                let begun = Begun::Refused {
                     reason: refusal.reason,
                     message: format!("{}; {}", refusal.message, refusal.next_step),
                     intent_recorded: refusal.intent_recorded,
+                };
+                Ok(Matched {
+                    begun,
+                    intent: None,
                 })
             }
             Err(error) => Err(error),
@@ -82,6 +117,33 @@ impl PostgresGuard {
         let call = SqlCall::new(&self.schema, "renew the call", select)
             .text(&*call.to_string())
             .number(Some(CALL_LEASE_MS));
+        call.run::<IgnoredAny>(connection).await.map(drop)
+    }
+
+    /// Whether the call may be sent again, within [`CALL_LEASE_MS`]. It needs step 16.
+    pub async fn resend_call(
+        &self,
+        connection: &mut impl Connection,
+        resend: &Resend,
+    ) -> Result<bool, GuardError> {
+        let select =
+            "SELECT FROM epoch_guard.resend_call($1::uuid, $2::uuid, $3, decode($4, 'hex'),
+            $5, $6::bigint, $7::bigint) is_allowed WHERE is_allowed";
+        let call = SqlCall::new(&self.schema, "resend the call", select)
+            .text(&*resend.call.to_string())
+            .text(&*resend.new_id.to_string())
+            .text(resend.intent.as_ref().map(IntentId::as_str))
+            .bytes(Some(&resend.payload.0))
+            .text(resend.check.as_str())
+            .number(Some(resend.within_ms))
+            .number(Some(CALL_LEASE_MS));
+        Ok(!call.run::<IgnoredAny>(connection).await?.is_empty())
+    }
+
+    /// Commits a write, and so fails if a call would. It needs step 16.
+    pub async fn probe_ledger(&self, connection: &mut impl Connection) -> Result<(), GuardError> {
+        let select = "SELECT FROM epoch_guard.probe_ledger()";
+        let call = SqlCall::new(&self.schema, "probe the ledger", select);
         call.run::<IgnoredAny>(connection).await.map(drop)
     }
 

@@ -9,7 +9,7 @@ const DEFAULT_SCHEMA: &str = "epoch_guard";
 const NAME_BYTES_MAX: usize = 63;
 
 /// The last step.
-pub const VERSION: i32 = 14;
+pub const VERSION: i32 = 16;
 /// The step that writers need. They pass it to the SQL function `require_version`.
 pub(super) const WRITERS_VERSION: i32 = 6;
 
@@ -50,6 +50,8 @@ pub const STEPS: &[Step] = steps![
     12 "012_operate.sql",
     13 "013_ledger.sql",
     14 "014_speed.sql",
+    15 "015_arrivals.sql",
+    16 "016_replays.sql",
 ];
 
 /// One migration file.
@@ -158,11 +160,11 @@ mod tests {
 
     #[test]
     fn the_released_steps_never_change() {
-        let released: String = STEPS[..6].iter().map(|step| step.file).collect();
+        let released: String = STEPS[..14].iter().map(|step| step.file).collect();
         let digest = epoch_core::PayloadDigest::of(released.as_bytes()).0;
         assert_eq!(
             digest.map(|byte| format!("{byte:02x}")).concat(),
-            "a6bb9200c4c0ccadd35886dc984a2d182137ddd5ad73be5ffabef9c097da0ddf"
+            "ffdb6be0fad42feeb5bcaa9191585d95c6374e8220b33ff503c81c908f2f35e3"
         );
     }
 

@@ -3,6 +3,7 @@
 mod begin;
 mod cutoff;
 mod finish;
+mod guess;
 
 use std::path::Path;
 use std::time::Duration;
@@ -48,7 +49,7 @@ impl SqliteLedger {
         let connection = Connection::open(path).map_err(step())?;
         let timeout = Duration::from_millis(BUSY_TIMEOUT_MS.into());
         connection.busy_timeout(timeout).map_err(step())?;
-        connection.set_prepared_statement_cache_capacity(32);
+        connection.set_prepared_statement_cache_capacity(48);
         connection.execute_batch(PRAGMAS).map_err(step())?;
         schema::install(&connection)?;
         let transaction = schema::begin(&connection)?;
@@ -57,6 +58,18 @@ impl SqliteLedger {
         let cutoff = Cutoff::new(commits(&transaction)?);
         schema::commit(transaction)?;
         Ok(Self { connection, cutoff })
+    }
+
+    /// Whether the file has a ledger's tables. It creates nothing.
+    pub fn exists(path: &Path) -> Result<bool, GuardError> {
+        // SQLite would delete the write-ahead log of an empty file, which a rescue may need.
+        if !path.metadata().is_ok_and(|file| file.len() > 0) {
+            return Ok(false);
+        }
+        let step = "look for the ledger";
+        let connection = Connection::open(path).map_err(GuardError::at(step))?;
+        let sql = "SELECT 1 FROM main.sqlite_schema WHERE name = 'epoch_ledger'";
+        Ok(query_row(&connection, step, sql, [], |_| Ok(()))?.is_some())
     }
 
     /// Moves the write-ahead log into the file, so that a copy of the file alone is complete.
@@ -118,6 +131,12 @@ impl LedgerBatch<'_> {
             self.cutoff.commits += 1;
         }
         Ok(())
+    }
+
+    /// Writes so many bytes, so that the commit fails if a call's would.
+    pub fn probe(&self, bytes: usize) -> Result<(), GuardError> {
+        let sql = "REPLACE INTO main.epoch_ledger_probe VALUES (1, randomblob(?))";
+        execute(&self.transaction, "probe the ledger", sql, [bytes]).map(drop)
     }
 
     /// The calls in doubt, the oldest first. `all` adds those in flight and the resolved ones.

@@ -175,6 +175,11 @@ async fn a_mere_writer_cannot_use_the_ledger() -> Result<()> {
         ("app", "SELECT try_begin_call(NULL, NULL, NULL)"),
         ("app", "SELECT renew_call(NULL, NULL)"),
         ("app", "SELECT finish_call(NULL, NULL, NULL, NULL, NULL)"),
+        (
+            "app",
+            "SELECT resend_call(NULL, NULL, NULL, NULL, NULL, NULL, NULL)",
+        ),
+        ("gateway", "SELECT decide_call(NULL, NULL, NULL, NULL)"),
         ("app", "TABLE calls"),
         ("gateway", "SELECT allow_gateway('app')"),
         ("gateway", "DELETE FROM call"),
@@ -189,5 +194,65 @@ async fn a_mere_writer_cannot_use_the_ledger() -> Result<()> {
     }
     site.ledger = postgres.url("app", "db");
     site.run("doubts").await?.exits(1, &["--gateway"])?;
+    site.unharmed()
+}
+
+#[tokio::test]
+async fn a_deleted_or_emptied_ledger_stops_the_gateway_until_its_operator_accepts_that()
+-> Result<()> {
+    let mut site = Site::sqlite().await?;
+    let grant = site.grant("a").await?;
+    for (round, damage) in (1..).zip(["rm ledger.db*", ": > ledger.db"]) {
+        let mut gateway = site.gateway(BY_PATH).await?;
+        gateway.write(&grant, "1").answer().await?.is(200);
+        let mut shell = Command::new("sh");
+        run(shell.args(["-c", damage]).current_dir(site.path("")))
+            .await?
+            .exits(0, &[])?;
+        gateway
+            .write(&grant, "1")
+            .answer()
+            .await?
+            .refuses(NOT_FORWARDED);
+        gateway.process.kill().await?;
+        let advice = ["deleted or emptied", ".ledger.db.used"];
+        run(&mut site.configured(BY_PATH)?)
+            .await?
+            .exits(1, &advice)?;
+        site.run("doubts").await?.exits(1, &advice)?;
+        assert_eq!(site.upstream.count("a"), round);
+        std::fs::remove_file(site.path(".ledger.db.used"))?;
+    }
+    site.unharmed()
+}
+
+on_both_ledgers!(a_ledger_that_can_only_be_read_is_not_ready);
+async fn a_ledger_that_can_only_be_read_is_not_ready(mut site: Site) -> Result<()> {
+    let gateway = site.gateway(BY_PATH).await?;
+    for (is_writable, status) in [(false, 503), (true, 200)] {
+        let mut _lock = None;
+        if let Some(postgres) = &site.postgres {
+            let change = format!(
+                "ALTER ROLE gateway SET default_transaction_read_only = {};
+                SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'gateway'",
+                !is_writable
+            );
+            postgres.sql("db", &change).await?;
+        } else if !is_writable {
+            let sqlite = Connection::open(&site.ledger)?;
+            sqlite.execute_batch("BEGIN IMMEDIATE")?;
+            _lock = Some(sqlite);
+        }
+        eventually!(gateway.get(".epoch/readyz").answer().await?.status == status);
+        let gauge = format!("epoch_gateway_ready {}", u8::from(is_writable));
+        eventually!(
+            gateway
+                .get(".epoch/metrics")
+                .answer()
+                .await?
+                .text
+                .contains(&gauge)
+        );
+    }
     site.unharmed()
 }

@@ -23,6 +23,9 @@ tool = [
 ]
 ";
 
+const REPLAYED: &str =
+    "REPLAYED: this is the stored result of an earlier call. The tool was not run again.";
+
 fn request(method: &str, params: Value) -> Value {
     json!({"jsonrpc": "2.0", "id": Uuid::new_v4(), "method": method, "params": params})
 }
@@ -68,11 +71,8 @@ fn assert_refused<'a>(response: &'a Value, reason: &str) -> &'a str {
 
 #[track_caller]
 fn assert_replayed(response: &Value) {
-    assert_eq!(
-        response["result"]["content"],
-        sent()["result"]["content"],
-        "{response}"
-    );
+    let content = json!([sent()["result"]["content"][0], {"type": "text", "text": REPLAYED}]);
+    assert_eq!(response["result"]["content"], content, "{response}");
     assert_eq!(
         response["result"]["_meta"]["epochd/replayed"], true,
         "{response}"
@@ -231,10 +231,9 @@ async fn only_an_outcome_is_replayed(site: &Site, wire: &mut impl Wire) -> Resul
             .await?;
         assert_eq!(first.pointer(part), outcome.pointer(part));
         if is_done {
-            assert_eq!(
-                wire.ask(&call(&grant, part)).await?.pointer(part),
-                outcome.pointer(part)
-            );
+            let replay = wire.ask(&call(&grant, part)).await?;
+            assert_eq!(replay.pointer(part), outcome.pointer(part));
+            assert_eq!(replay["error"]["message"], format!("internal\n{REPLAYED}"));
         } else {
             wire.round_trip(&call(&grant, part), sent()).await?;
             assert_replayed(&wire.ask(&call(&grant, part)).await?);
@@ -268,6 +267,12 @@ async fn a_task_is_in_flight_until_it_ends(site: &Site, wire: &mut impl Wire) ->
             .round_trip(&call(&grant, revision), json!({"result": created}))
             .await?;
         assert_eq!(first["result"], created);
+        let failing = wire.receive().await?;
+        wire.finish(
+            failing,
+            json!({"error": {"code": -32603, "message": "busy"}}),
+        )
+        .await?;
         let mut states = [&working, &completed].into_iter();
         let mut has_result = false;
         while !has_result {

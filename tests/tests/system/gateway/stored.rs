@@ -18,14 +18,14 @@ async fn a_stored_ledger_replays_its_answers_and_resolves_its_doubt() -> Result<
     let unexpired = "UPDATE epoch_intent SET recorded_at_ms = unixepoch() * 1000";
     rusqlite::Connection::open(&site.ledger)?.execute_batch(&(dump + unexpired))?;
     assert_eq!(site.call("doubt").await?["state"], "in_doubt");
-    site.upstream.set_page("/sent/1", 200, "found");
+    site.upstream.set_page("/sent/1", 200, r#"{"id":1}"#);
     let (gateway, mail) = (
         site.gateway(BY_PATH).await?,
         json!({"to": "a", "n": [1, 2.5]}),
     );
     for (scope, status, text, etag) in [
         ("mail", 201, r#"{"sent":1}"#, Some(r#""v1""#)),
-        ("doubt", 200, "found", None),
+        ("doubt", 200, r#"{"id":1}"#, None),
     ] {
         let retry = gateway.write(&site.grant(scope).await?, "1").json(&mail);
         let replay = retry.answer_after(IN_DOUBT).await?.replays(status, text);

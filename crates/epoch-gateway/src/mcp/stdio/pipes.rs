@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::io::{
     AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
 };
-use tokio::process::{ChildStdin, ChildStdout};
+use tokio::process::{ChildStderr, ChildStdin, ChildStdout};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use uuid::Uuid;
 
@@ -124,6 +124,17 @@ impl Pipes {
 
     pub(super) async fn close(&self) {
         self.server.lock().await.take();
+    }
+}
+
+/// Copies the server's log to standard error. If the server wrote to the client's pipe itself, it would
+/// die of its next log line once the client has left, in the middle of a call.
+pub(super) async fn relay_log(mut log: ChildStderr) {
+    if tokio::io::copy(&mut log, &mut tokio::io::stderr())
+        .await
+        .is_err()
+    {
+        drop(tokio::io::copy(&mut log, &mut tokio::io::sink()).await);
     }
 }
 

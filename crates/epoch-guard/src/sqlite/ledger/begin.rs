@@ -1,22 +1,49 @@
-//! The first commit of a call: the decision. `sql/postgres/013_ledger.sql` repeats it.
+//! The first commit of a call: the decision. `sql/postgres/016_replays.sql` repeats it.
 
 use epoch_core::{
-    Advance, Attempt, Intent, IntentId, ProofError, Reason, Refusal, Verdict, decide,
+    Advance, Attempt, Fence, Intent, IntentId, ProofError, Reason, Refusal, Verdict, decide,
     decide_advance,
 };
 use rusqlite::{named_params, params};
 
 use super::{LedgerBatch, corrupt};
-use crate::ledger::{Begun, CALL_LEASE_MS, Call, Entry};
+use crate::ledger::{Begun, CALL_LEASE_MS, Call, Entry, Matched, Matching, REQUEST_BYTES};
 use crate::sqlite::statement::{execute, query_row};
 use crate::sqlite::{GuardError, fence, intents};
 
 /// A used proof is kept this long after it has expired, in case the clock steps back.
 const PROOF_KEPT_MS: u64 = 60_000;
+const OTHER_ADDRESSEE: &str = "this request was made before under this intent id, but to another \
+    upstream or with other credentials; if it is another action, give it another intent id; if it \
+    is the same one, do not repeat it, and have the gateway's operator set `party` or `upstream_name`";
+
+/// A scope as an entry has found it.
+#[derive(Clone, Copy)]
+struct Found<'a> {
+    fence: Option<&'a Fence>,
+    revision: u64,
+    /// Whether the entry has raised the fence since.
+    raised: bool,
+}
 
 impl LedgerBatch<'_> {
     /// Decides on a write or a barrier, raises the fence, and records an admitted call.
     pub fn begin(&mut self, entry: &Entry) -> Result<Begun, GuardError> {
+        Ok(self.begin_matching(entry, &Matching::default())?.begun)
+    }
+
+    /// As [`begin`](Self::begin), with a narrower rule for what counts as a retry.
+    pub fn begin_matching(
+        &mut self,
+        entry: &Entry,
+        matching: &Matching,
+    ) -> Result<Matched, GuardError> {
+        let without_intent = |begun| {
+            Ok(Matched {
+                begun,
+                intent: None,
+            })
+        };
         let (db, scope, certificate) = (&self.transaction, &entry.scope, &*entry.certificate);
         let row = fence::read(db, scope)?;
         let fence = row.as_ref().map(|row| &row.fence);
@@ -25,7 +52,7 @@ impl LedgerBatch<'_> {
         if !matches!(advance, Advance::Refuse(_))
             && let Some(unconfirmed) = self.cutoff.challenge(entry)
         {
-            return Ok(unconfirmed);
+            return without_intent(unconfirmed);
         }
         let raised = matches!(advance, Advance::Raise(_));
         #[cfg(feature = "planted-bugs")]
@@ -34,13 +61,47 @@ impl LedgerBatch<'_> {
         if raised {
             fence::raise(db, scope, certificate.fence(), self.now_ms)?;
         }
-        let Some(call) = &entry.call else {
+        let Some(mut call) = entry.call.clone() else {
             if let Advance::Refuse(refusal) = &advance {
-                return Ok(refused(refusal));
+                return without_intent(refused(refusal));
             }
-            let blocked = self.blocked(entry, raised)?;
-            return Ok(blocked.unwrap_or(Begun::Barrier { raised, revision }));
+            let blocked = self.blocked(entry, None, raised)?;
+            return without_intent(blocked.unwrap_or(Begun::Barrier { raised, revision }));
         };
+        // Only the current grant's occurrences are known, so no other learns that one took effect.
+        if let (Advance::Refuse(refusal), true) = (&advance, matching.is_guessed) {
+            return without_intent(refused(refusal));
+        }
+        let occurrence = self.occurrence(entry, &call, matching, revision)?;
+        if let Some(occurrence) = &occurrence {
+            call.intent = Some(occurrence.intent.clone());
+        }
+        let found = Found {
+            fence,
+            revision,
+            raised,
+        };
+        let begun = self.decide_call(entry, &call, matching, found)?;
+        if begun == Begun::InFlight {
+            self.insert(entry, &call, matching)?;
+            self.record_sender(entry, revision)?;
+        }
+        if matches!(begun, Begun::InFlight | Begun::Replay { .. }) {
+            self.record_latest(entry, occurrence.as_ref(), revision)?;
+        }
+        Ok(Matched {
+            begun,
+            intent: call.intent,
+        })
+    }
+
+    fn decide_call(
+        &self,
+        entry: &Entry,
+        call: &Call,
+        matching: &Matching,
+        found: Found<'_>,
+    ) -> Result<Begun, GuardError> {
         if self.is_proof_used(call)? {
             return Ok(Begun::Refused {
                 reason: Reason::CertificateInvalid,
@@ -48,51 +109,72 @@ impl LedgerBatch<'_> {
                 intent_recorded: false,
             });
         }
-        let payload = call.payload;
-        let intent = call.intent.clone().map(|id| Intent { id, payload });
-        let recorded = call.intent.as_ref().map(|id| intents::read(db, scope, id));
+        let scope = &entry.scope;
+        let recorded = call
+            .intent
+            .as_ref()
+            .map(|id| intents::read(&self.transaction, scope, id));
         let recorded = recorded.transpose()?.flatten();
+        let stored = recorded.as_ref().map(|record| record.payload);
+        let is_same_request =
+            stored.is_some_and(|stored| stored.0.starts_with(&call.payload.0[..REQUEST_BYTES]));
+        // An intent that was stored without an addressee matches any.
+        let payload = match stored == Some(call.payload) {
+            true => call.payload,
+            false => matching.stored_digest(call.payload),
+        };
+        let intent = call.intent.clone().map(|id| Intent { id, payload });
         let attempt = Attempt {
             scope,
-            fence,
-            certificate,
+            fence: found.fence,
+            certificate: &entry.certificate,
             intent: intent.as_ref(),
             recorded: recorded.as_ref(),
             expected_revision: call.expected_revision,
-            revision,
+            revision: found.revision,
         };
         match decide(&attempt).verdict {
+            Verdict::Refuse(Refusal::IntentReused) if is_same_request => Ok(Begun::Refused {
+                reason: Reason::IntentReused,
+                message: OTHER_ADDRESSEE.to_owned(),
+                intent_recorded: false,
+            }),
             Verdict::Refuse(refusal) => Ok(refused(&refusal)),
             Verdict::Replay(record) => Ok(Begun::Replay {
                 outcome: record.outcome.clone(),
                 revision: record.revision,
             }),
-            Verdict::Admit => match self.blocked(entry, raised)? {
-                Some(blocked) => Ok(blocked),
-                None => self.insert(entry, call).map(|_| Begun::InFlight),
-            },
+            Verdict::Admit => {
+                let blocked = self.blocked(entry, Some(call), found.raised)?;
+                Ok(blocked.unwrap_or(Begun::InFlight))
+            }
         }
     }
 
     /// The open call that the entry must not overtake or repeat. A doubt also blocks the same
     /// payload under another intent id, because callers invent new ids for their retries.
     /// Without an intent id, so does a call in flight, because proxies and SDKs retry unasked.
-    fn blocked(&self, entry: &Entry, raised: bool) -> Result<Option<Begun>, GuardError> {
+    fn blocked(
+        &self,
+        entry: &Entry,
+        call: Option<&Call>,
+        raised: bool,
+    ) -> Result<Option<Begun>, GuardError> {
         let sql = "SELECT id, in_doubt, is_same AND NOT is_older AS is_repeat, is_reused FROM (
             SELECT *, (incarnation, epoch) <> (:incarnation, :epoch) AS is_older,
-                (intent = :intent OR (in_doubt OR :intent IS NULL) AND payload = :payload)
+                (intent = :intent OR (in_doubt OR :intent IS NULL) AND is_same_request)
                     IS TRUE AS is_same,
-                (intent = :intent AND payload <> :payload AND epoch = :epoch) IS TRUE AS is_reused
-            FROM (SELECT *, cause IS NOT NULL OR doubt_at_ms <= :now AS in_doubt
+                (intent = :intent AND NOT is_same_request AND epoch = :epoch) IS TRUE AS is_reused
+            FROM (SELECT *, cause IS NOT NULL OR doubt_at_ms <= :now AS in_doubt,
+                    substr(payload, 1, length(:request)) = :request AS is_same_request
                 FROM main.epoch_call WHERE scope = :scope AND resolved IS NULL)
         ) WHERE is_older OR is_same OR :has_revision ORDER BY is_same DESC, in_doubt DESC LIMIT 1";
-        let call = entry.call.as_ref();
         let params = named_params! {
             ":scope": entry.scope.as_str(),
             ":incarnation": entry.certificate.incarnation().to_string(),
             ":epoch": entry.certificate.epoch().get(),
             ":intent": call.and_then(|call| call.intent.as_ref()).map(IntentId::as_str),
-            ":payload": call.map(|call| call.payload.0),
+            ":request": call.map(|call| &call.payload.0[..REQUEST_BYTES]),
             ":has_revision": call.is_some_and(|call| call.expected_revision.is_some()),
             ":now": self.now_ms,
         };
@@ -112,7 +194,7 @@ impl LedgerBatch<'_> {
         })
     }
 
-    fn insert(&self, entry: &Entry, call: &Call) -> Result<usize, GuardError> {
+    fn insert(&self, entry: &Entry, call: &Call, matching: &Matching) -> Result<usize, GuardError> {
         let sql = "INSERT INTO main.epoch_call (id, scope, incarnation, epoch, holder, intent, payload,
             summary, check_request, begun_at_ms, doubt_at_ms) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
         let params = params![
@@ -122,7 +204,7 @@ impl LedgerBatch<'_> {
             entry.certificate.epoch().get(),
             entry.certificate.grant().map(|grant| grant.holder.as_str()),
             call.intent.as_ref().map(IntentId::as_str),
-            call.payload.0,
+            matching.stored_digest(call.payload).0,
             call.summary,
             call.check,
             self.now_ms,

@@ -1,10 +1,11 @@
 //! The later commits of a call: renewals, and its outcome.
 
-use epoch_core::Scope;
+use epoch_core::{IntentId, Scope};
+use rusqlite::named_params;
 use uuid::Uuid;
 
 use super::{LedgerBatch, corrupt};
-use crate::ledger::{CALL_LEASE_MS, Finish, Finished, OUTCOME_BYTES_MAX, Outcome};
+use crate::ledger::{CALL_LEASE_MS, Finish, Finished, OUTCOME_BYTES_MAX, Outcome, Resend};
 use crate::sqlite::statement::{execute, query_row};
 use crate::sqlite::{GuardError, SqliteSettings, fence, intents};
 use crate::sqlite_format::PRUNED_PER_WRITE_MAX;
@@ -16,6 +17,26 @@ impl LedgerBatch<'_> {
             WHERE id = ?1 AND cause IS NULL AND resolved IS NULL";
         let params = (call.to_string(), self.now_ms + CALL_LEASE_MS);
         execute(&self.transaction, "renew the call", sql, params).map(drop)
+    }
+
+    /// Whether the call may be sent again, within [`CALL_LEASE_MS`].
+    pub fn resend(&self, resend: &Resend) -> Result<bool, GuardError> {
+        let sql = "UPDATE main.epoch_call SET id = :new, cause = iif(:id = :new, cause, NULL),
+                doubt_at_ms = iif(:id = :new AND cause IS NOT NULL, doubt_at_ms, :now + :lease)
+            WHERE id = :id AND resolved IS NULL AND payload = :payload AND check_request = :check
+                AND begun_at_ms + :within > :now
+                AND (:id = :new OR intent = :intent AND (cause IS NOT NULL OR doubt_at_ms <= :now))";
+        let params = named_params! {
+            ":id": resend.call.to_string(),
+            ":new": resend.new_id.to_string(),
+            ":intent": resend.intent.as_ref().map(IntentId::as_str),
+            ":payload": resend.payload.0,
+            ":check": resend.check,
+            ":within": resend.within_ms,
+            ":now": self.now_ms,
+            ":lease": CALL_LEASE_MS,
+        };
+        Ok(execute(&self.transaction, "resend the call", sql, params)? > 0)
     }
 
     /// Stores an outcome. `None` if the call has ended before, or if a resolution finds it in flight.

@@ -24,6 +24,7 @@ async fn over_http_the_body_decides_and_a_call_outlives_its_stream() -> Result<(
     headers_must_agree(&site, &mut wire).await?;
     a_cancelled_call_completes(&site, &mut wire).await?;
     a_broken_stream_is_resumed(&site, &mut wire).await?;
+    a_failed_poll_is_repeated(&site, &mut wire).await?;
     a_session_outlasts_its_call_whose_error_is_an_outcome(&site, &mut wire).await?;
     site.unharmed()
 }
@@ -121,6 +122,29 @@ async fn a_session_outlasts_its_call_whose_error_is_an_outcome(
     Ok(())
 }
 
+/// Fails the gateway's next requests, each in another passing way.
+async fn fail_thrice(site: &Site) -> Result<()> {
+    drop(site.upstream.held("mcp").await?);
+    site.upstream.held("mcp").await?.answer(503, "").await?;
+    site.upstream.held("mcp").await?.answer(429, "").await
+}
+
+async fn a_failed_poll_is_repeated(site: &Site, wire: &mut Http) -> Result<()> {
+    let grant = site.grant("polled").await?;
+    let task = json!({"result": {"resultType": "task", "taskId": "t", "status": "working"}});
+    wire.round_trip(&call(&grant, "1"), task).await?;
+    fail_thrice(site).await?;
+    let poll = wire.receive().await?;
+    wire.finish(
+        poll,
+        json!({"result": {"status": "completed", "result": sent()["result"]}}),
+    )
+    .await?;
+    eventually!(site.call("polled").await?.is_null());
+    assert_replayed(&wire.ask(&call(&grant, "1")).await?);
+    Ok(())
+}
+
 async fn a_broken_stream_is_resumed(site: &Site, wire: &mut Http) -> Result<()> {
     let grant = site.grant("resumed").await?;
     let first = call(&grant, "1");
@@ -128,6 +152,7 @@ async fn a_broken_stream_is_resumed(site: &Site, wire: &mut Http) -> Result<()> 
     let primed = format!("{EVENT_STREAM}id: e1\nretry: 10\ndata:\n\n");
     site.upstream.held("mcp").await?.write(&primed).await?;
 
+    fail_thrice(site).await?;
     let mut resumed = site.upstream.held("mcp").await?;
     assert!(resumed.request.head.starts_with("GET "));
     let headers = ["last-event-id", "mcp-session-id"].map(|name| resumed.request.header(name));

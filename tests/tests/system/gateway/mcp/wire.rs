@@ -176,11 +176,12 @@ impl Wrapper {
     pub(super) async fn start(site: &Site, settings: &str) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let port = listener.local_addr()?.port();
-        let relay = format!("exec 3<>/dev/tcp/127.0.0.1/{port}; cat <&0 >&3 & exec cat <&3");
+        let relay = "exec 3<>/dev/tcp/127.0.0.1/$RELAY; cat <&0 >&3 & exec cat <&3";
         site.put("stdio.toml", settings)?;
         let mut process = site
             .command("stdio --config stdio.toml")?
-            .args(["--", "bash", "-c", &relay])
+            .args(["--", "bash", "-c", relay])
+            .env("RELAY", port.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(File::create(site.path(&format!("gateway-{port}.log")))?)

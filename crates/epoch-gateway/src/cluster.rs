@@ -1,0 +1,97 @@
+//! What the gate needs of the cluster. The simulation replaces it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use epoch_client::v1::GetRequest;
+use epoch_client::{Client, TrustFollower, TrustSettings};
+use epoch_core::{Certificate, Epoch, Reason, Scope, SignedBundle, VerifyError};
+use futures::future::BoxFuture;
+
+use crate::clock::wall_ms;
+use crate::settings::{Settings, WrongSettings};
+
+pub(crate) trait Cluster: Send + Sync {
+    fn verify<'a>(&'a self, token: &'a str)
+    -> BoxFuture<'a, Result<Arc<Certificate>, VerifyError>>;
+
+    /// Why no certificate can verify now.
+    fn missing_trust(&self) -> Option<VerifyError>;
+
+    /// Whether the scope is still held under this epoch. The read is linearizable.
+    fn is_held<'a>(&'a self, scope: &'a Scope, epoch: Epoch) -> BoxFuture<'a, Result<bool>>;
+
+    /// The chain of trust bundles, and the operators' statements.
+    fn bundles(&self) -> BoxFuture<'_, Result<(Vec<SignedBundle>, Vec<String>)>>;
+}
+
+pub(crate) struct RemoteCluster {
+    client: Client,
+    trust: TrustFollower,
+}
+
+impl RemoteCluster {
+    /// Checks the settings at once. The future connects, and needs the folder of the trust file.
+    pub(crate) fn prepare(settings: &Settings) -> Result<impl Future<Output = Result<Self>>> {
+        let pin = settings.pin().context(WrongSettings)?;
+        let client = settings.cluster().context(WrongSettings)?;
+        let trust = TrustSettings {
+            audience: settings.audience.clone(),
+            signatures: settings.signatures.map_or(1, usize::from),
+            file: settings.trust_file(&pin),
+            // A gateway may start before its cluster, and should serve soon after it.
+            refetch_after: Duration::from_secs(2),
+            ..TrustSettings::default()
+        };
+        Ok(async move {
+            tokio::spawn(warn_if_unknown(client.clone()));
+            let trust = TrustFollower::start(client.clone(), pin, trust).await?;
+            Ok(Self { client, trust })
+        })
+    }
+}
+
+impl Cluster for RemoteCluster {
+    fn verify<'a>(
+        &'a self,
+        token: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<Certificate>, VerifyError>> {
+        Box::pin(self.trust.verify(token, wall_ms()))
+    }
+
+    fn missing_trust(&self) -> Option<VerifyError> {
+        // The verifier checks its bundle before it looks at the token.
+        let error = self.trust.verifier().verify("", wall_ms()).err();
+        error.filter(VerifyError::needs_newer_keys)
+    }
+
+    fn is_held<'a>(&'a self, scope: &'a Scope, epoch: Epoch) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let state = Box::pin(self.client.get(read_of(scope.as_str()))).await?;
+            Ok(state.held && state.epoch == Some(epoch.get()))
+        })
+    }
+
+    fn bundles(&self) -> BoxFuture<'_, Result<(Vec<SignedBundle>, Vec<String>)>> {
+        Box::pin(async { Ok(Box::pin(self.client.bundles(0)).await?) })
+    }
+}
+
+fn read_of(scope: &str) -> GetRequest {
+    GetRequest {
+        scope: scope.to_owned(),
+        queue_limit: 1,
+    }
+}
+
+/// Otherwise the first sign would be refused writes after the next restart.
+async fn warn_if_unknown(client: Client) {
+    let answer = Box::pin(client.get(read_of("epoch-gateway"))).await;
+    if answer.is_err_and(|error| error.reason() == Some(Reason::Unauthenticated)) {
+        tracing::error!(
+            "the cluster does not know this gateway, so grants from before its start cannot write; \
+             give --token-file, with `read` on the scopes"
+        );
+    }
+}

@@ -1,0 +1,41 @@
+//! Whether a write could pass now. Only a write shows that: a full disk still answers reads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+
+use super::Gate;
+use super::admission::{unavailable, unverified};
+use crate::clock::uptime;
+use crate::refusal::{Refusal, Result};
+
+/// Anyone may ask, and each probe costs a flush. So its result counts for this long.
+const PROBE_VALID_FOR: Duration = Duration::from_secs(1);
+
+/// When the ledger was last probed, and the result.
+#[derive(Default)]
+pub(super) struct LastProbe(Mutex<Option<(Duration, Result<()>)>>);
+
+impl Gate {
+    pub(crate) async fn readiness(self: &Arc<Self>) -> Result<()> {
+        if let Some(error) = self.cluster.missing_trust() {
+            return Err(unverified(&error));
+        }
+        // In a task, so that impatient callers do not queue probes behind a disk that hangs.
+        let probing = tokio::spawn(Arc::clone(self).probe_ledger());
+        probing.await.map_err(Refusal::not_forwarded)?
+    }
+
+    async fn probe_ledger(self: Arc<Self>) -> Result<()> {
+        let mut last = self.last_probe.0.lock().await;
+        if let Some((time, result)) = &*last
+            && uptime() < *time + PROBE_VALID_FOR
+        {
+            return result.clone();
+        }
+        let result = self.ledger.probe().await.map_err(unavailable);
+        *last = Some((uptime(), result.clone()));
+        result
+    }
+}

@@ -1,0 +1,143 @@
+//! Settles a doubt by sending the call again, where the upstream honours idempotency keys.
+//!
+//! Each attempt needs the ledger's word that the call is still open, so none is sent after a
+//! successor's barrier. Once an attempt may have acted, only "done" ends the call: a later 429 or
+//! 401 says nothing about the earlier attempt.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use epoch_guard::ledger::{Outcome, Resend};
+use epoch_proto::duration::ceil_ms;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+use super::admission::Admission;
+use super::{Action, Caller, Failure, Gate, Passed, Permit, Sent};
+use crate::refusal::Result;
+
+/// Stands in the ledger in place of a check. A call without it was not sent under its intent's key.
+pub(crate) const SETTLED_BY_RESENDING: &str = r#"{"resend":1}"#;
+
+/// The pauses between attempts double between these bounds.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+
+impl Gate {
+    /// As [`pass`](Self::pass), but runs `send` until the outcome is known. `send` must derive the
+    /// upstream's idempotency key from the permit.
+    pub(crate) async fn pass_idempotent<A, F>(
+        self: Arc<Self>,
+        action: Action,
+        send: impl Fn(Permit) -> F + Clone + Send + Sync + 'static,
+    ) -> Result<Passed<A>>
+    where
+        A: Send + 'static,
+        F: Future<Output = Sent<A>> + Send + 'static,
+    {
+        let action = Arc::new(action);
+        let work = async move |gate: Arc<Self>, caller: Caller<A>| {
+            let result = loop {
+                let (permit, is_takeover) = match gate.admit(&action, || caller.has_left()).await {
+                    Ok(Admission::Forward(permit)) => (permit, false),
+                    Ok(Admission::TakeOver(permit)) => (permit, true),
+                    Ok(Admission::Settled(passed)) => break Ok(passed),
+                    Err(refusal) => break Err(refusal),
+                };
+                let action = Arc::clone(&action);
+                let send = send.clone();
+                let settling = gate.detached(async move |gate: Arc<Self>, waiter| {
+                    let call = permit.call;
+                    let sending = Box::pin(gate.settle(&action, permit, is_takeover, send));
+                    gate.forward(&action, call, sending, waiter).await;
+                });
+                let result = settling.await;
+                // A takeover has only settled the earlier call. The ledger decides if this one is its retry.
+                if !is_takeover || result.is_err() || caller.has_left() {
+                    break result;
+                }
+            };
+            caller.reply(result);
+        };
+        self.detached(work).await
+    }
+
+    /// Takes over a call in doubt, if it is an earlier attempt at this action. The ledger holds no
+    /// requests, so after its gateway's death only a caller's retry can settle it.
+    pub(super) async fn take_over(
+        &self,
+        action: &Action,
+        call: Uuid,
+        mut permit: Permit,
+    ) -> anyhow::Result<Option<Permit>> {
+        permit.call = Uuid::now_v7();
+        let is_taken = self.may_resend(action, call, &permit).await?;
+        if is_taken {
+            tracing::info!(%call, new_id = %permit.call, "a retry takes over a call in doubt");
+        }
+        Ok(is_taken.then_some(permit))
+    }
+
+    async fn may_resend(
+        &self,
+        action: &Action,
+        call: Uuid,
+        permit: &Permit,
+    ) -> anyhow::Result<bool> {
+        let (Some(own), Some(kept_for)) = (&action.call, action.idempotent_for) else {
+            return Ok(false);
+        };
+        let resend = Resend {
+            call,
+            new_id: permit.call,
+            intent: permit.intent.clone().map(|(_, intent)| intent),
+            payload: action.matching.stored_digest(own.payload),
+            check: SETTLED_BY_RESENDING.to_owned(),
+            // The upstream must still know the key when the attempt arrives.
+            within_ms: ceil_ms(kept_for.saturating_sub(action.timeout)),
+        };
+        self.ledger.resend(resend).await
+    }
+
+    async fn settle<A, F: Future<Output = Sent<A>>>(
+        &self,
+        action: &Action,
+        mut permit: Permit,
+        mut may_have_acted: bool,
+        send: impl Fn(Permit) -> F,
+    ) -> Sent<A> {
+        let call = permit.call;
+        let intent = permit.intent.clone();
+        let mut pause = PAUSE_MIN;
+        loop {
+            let cause = match timeout(action.timeout, send(permit)).await {
+                Ok(done @ Ok((_, Outcome::Done(_)))) => return done,
+                Ok(not_done @ (Ok((_, Outcome::NotDone)) | Err(Failure::NotSent(_))))
+                    if !may_have_acted =>
+                {
+                    return not_done;
+                }
+                Ok(Ok((_, Outcome::NotDone))) => {
+                    "the upstream has refused its repetition".to_owned()
+                }
+                Ok(Ok((_, Outcome::InDoubt(cause)))) => cause,
+                Ok(Err(failure)) => failure.cause(),
+                Err(_) => format!("the upstream gave no answer within {:?}", action.timeout),
+            };
+            may_have_acted = true;
+            tracing::info!(%call, cause, "a call will be sent again");
+            permit = loop {
+                sleep(pause).await;
+                pause = PAUSE_MAX.min(pause * 2);
+                let permit = Permit::new(call, intent.clone());
+                match self.may_resend(action, call, &permit).await {
+                    Ok(true) => break permit,
+                    Ok(false) => return Err(Failure::Lost(cause)),
+                    Err(error) => {
+                        tracing::warn!(%call, "the call cannot be sent again yet: {error:#}")
+                    }
+                }
+            };
+        }
+    }
+}

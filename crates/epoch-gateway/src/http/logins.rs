@@ -1,0 +1,48 @@
+//! The latest callers' credentials, so that a check can ask as the caller. They stay in memory: the
+//! ledger has only their digests.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use hyper::HeaderMap;
+use hyper::header::HeaderValue;
+
+/// Forgetting one is safe: its call stays in doubt.
+const LOGINS_MAX: usize = 1_024;
+/// Common servers take no more.
+const LOGIN_BYTES_MAX: usize = 16 * 1024;
+
+/// The one that was used last comes first.
+#[derive(Default)]
+pub(super) struct Logins(Mutex<VecDeque<([u8; 32], HeaderMap)>>);
+
+impl Logins {
+    pub(super) fn remember(&self, digest: [u8; 32], login: &HeaderMap) {
+        let bytes: usize = login.values().map(HeaderValue::len).sum();
+        if bytes > LOGIN_BYTES_MAX || self.find(&digest).is_some() {
+            return;
+        }
+        // A clone would keep the connection's whole read buffer.
+        let copies = login.iter().filter_map(|(name, value)| {
+            Some((
+                name.clone(),
+                HeaderValue::from_bytes(value.as_bytes()).ok()?,
+            ))
+        });
+        let mut known = self.lock();
+        known.push_front((digest, copies.collect()));
+        known.truncate(LOGINS_MAX);
+    }
+
+    pub(super) fn find(&self, digest: &[u8; 32]) -> Option<HeaderMap> {
+        let mut known = self.lock();
+        let place = known.iter().position(|(other, _)| other == digest)?;
+        let (_, login) = known.remove(place)?;
+        known.push_front((*digest, login.clone()));
+        Some(login)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<([u8; 32], HeaderMap)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,63 @@
+//! The folder of the `epochctl run` above this wrapper.
+//!
+//! When its scope is lost, `run` kills all descendants, except a wrapper that has announced an open
+//! call here. `run/open_calls.rs` in epochctl defines these files.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{FlockOperation, fcntl_lock};
+use uuid::Uuid;
+
+use crate::clock::uptime;
+
+/// The first word of the lease's file and of a call's. A deadline on the boot clock follows.
+const FORMAT: &str = "epoch-lease-1";
+
+#[derive(Clone)]
+pub(super) struct RunFolder {
+    lease: PathBuf,
+}
+
+impl RunFolder {
+    /// Clients pass on few variables, so the certificate's path may be the only sign of `run`.
+    pub(super) fn find(certificate_file: Option<&Path>) -> Option<Self> {
+        let named = std::env::var_os("EPOCH_LEASE_FILE").map(PathBuf::from);
+        let lease = named.or_else(|| Some(certificate_file?.with_file_name("lease")))?;
+        let text = fs::read_to_string(&lease).ok()?;
+        text.starts_with(FORMAT).then_some(Self { lease })
+    }
+
+    /// Whether `run` has reported the loss of its grant. The command lives for another second.
+    pub(super) fn is_lost(&self) -> bool {
+        fs::read_to_string(&self.lease).is_ok_and(|text| text == format!("{FORMAT} 0\n"))
+    }
+
+    /// Asks `run` to spare this process and its server, for at most `limit`.
+    pub(super) fn announce(&self, limit: Duration) -> io::Result<OpenCall> {
+        let calls = self.lease.with_file_name("calls");
+        let path = calls.join(Uuid::new_v4().to_string());
+        let file = File::create_new(&path)?;
+        let mut call = OpenCall { path, file };
+        let deadline_ms = uptime().saturating_add(limit).as_millis();
+        writeln!(call.file, "{FORMAT} {deadline_ms}")?;
+        // Last, so that a locked file is complete.
+        fcntl_lock(&call.file, FlockOperation::NonBlockingLockExclusive)?;
+        Ok(call)
+    }
+}
+
+/// An announcement. Dropping it withdraws it.
+pub(super) struct OpenCall {
+    path: PathBuf,
+    file: File,
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        // A file that stays has no lock, and means nothing.
+        drop(fs::remove_file(&self.path));
+    }
+}

@@ -1,0 +1,84 @@
+//! Two gateways, their ledger, their callers and two APIs in one thread, from a seed.
+//!
+//! The routes, the gate and the SQLite ledger are the real ones. Time is tokio's paused clock, and
+//! a crash drops the runtime. `judge.rs` compares what callers were told with what the APIs did.
+
+mod api;
+mod issuer;
+mod job;
+mod judge;
+mod world;
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use epoch_lab::planted::Bug;
+use tokio::time::Instant;
+
+use self::judge::Tally;
+use self::world::World;
+
+thread_local! {
+    /// When the present runtime began: by its own clock, and since the simulation began.
+    static STARTED: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+}
+
+/// The time since this thread's simulation began.
+pub(crate) fn time() -> Option<Duration> {
+    let (instant, before) = STARTED.get()?;
+    Some(before + instant.elapsed())
+}
+
+/// Runs a few jobs to their ends.
+fn run(seed: u64, tally: &mut Tally) -> Result<(), String> {
+    let world = World::new(seed);
+    let mut now = Duration::ZERO;
+    while !world.is_finished() && now < Duration::from_secs(3_600) {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_time().start_paused(true).build().unwrap();
+        now = runtime.block_on(async {
+            STARTED.set(Some((Instant::now(), now)));
+            world.run_until_crash().await;
+            time().unwrap()
+        });
+    }
+    judge::judge(&world.lock(), tally)
+}
+
+fn run_calls(first_seed: u64, calls: usize) -> Result<Tally, String> {
+    let mut tally = Tally::default();
+    let mut seed = first_seed;
+    while tally.calls < calls {
+        run(seed, &mut tally)
+            .map_err(|fault| format!("{fault}; repeat it with EPOCH_SEED={seed}"))?;
+        seed += 1;
+    }
+    Ok(tally)
+}
+
+#[test]
+fn each_success_has_one_effect_and_each_refusal_none() {
+    let seed = std::env::var("EPOCH_SEED").map_or(1, |text| text.parse().unwrap());
+    let calls = std::env::var("EPOCH_CALLS").map_or(3_000, |text| text.parse().unwrap());
+    let tally = run_calls(seed, calls).unwrap();
+    println!("{tally:#?}");
+    let expected = "200 replayed EPOCH_SUPERSEDED INTENT_REUSED CALL_IN_DOUBT CALL_IN_FLIGHT \
+        NOT_FORWARDED crash handover resolved deduplicated";
+    for event in expected.split(' ') {
+        assert!(tally.events.contains_key(event), "no run had {event}");
+    }
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    for (bug, expected) in [
+        (Bug::ReplayForAnyone, "a success with 0 effects"),
+        (Bug::GuessNeverEnds, "a success with 0 effects"),
+        (Bug::RetryStoredAsDone, "a passing error is replayed"),
+    ] {
+        bug.plant_on_this_thread();
+        let fault = run_calls(1, 3_000).unwrap_err();
+        println!("{bug:?}: {fault}");
+        assert!(fault.starts_with(expected), "{bug:?}: {fault}");
+    }
+}

@@ -1,0 +1,145 @@
+//! Whether a call with a guessed intent is a retry. `sql/postgres/016_replays.sql` repeats it.
+//!
+//! After the writes A and B, another A must be sent, or its caller is told of a state that is gone.
+//! But a successor that runs the job again must get replays for all three. So the occurrences of an
+//! intent are numbered, and a successor is given its predecessor's in turn, until it writes
+//! something new.
+
+use epoch_core::IntentId;
+use rusqlite::named_params;
+
+use super::{LedgerBatch, corrupt};
+use crate::ledger::{Call, Entry, Matching};
+use crate::sqlite::statement::{execute, query_row};
+use crate::sqlite::{GuardError, intents};
+use crate::sqlite_format::INTENTS_PER_SCOPE_MAX;
+
+const STEP: &str = "order the calls";
+
+/// One use of a guessed intent.
+pub(super) struct Occurrence {
+    stem: String,
+    number: u64,
+    caller_key: Option<IntentId>,
+    pub(super) intent: IntentId,
+}
+
+impl LedgerBatch<'_> {
+    /// `None` unless the call's intent is guessed. `revision` is the scope's.
+    pub(super) fn occurrence(
+        &self,
+        entry: &Entry,
+        call: &Call,
+        matching: &Matching,
+        revision: u64,
+    ) -> Result<Option<Occurrence>, GuardError> {
+        let (Some(stem), Some(first_id)) = (matching.stem(call), &call.intent) else {
+            return Ok(None);
+        };
+        let db = &self.transaction;
+        let scope = entry.scope.as_str();
+        let epoch = entry.certificate.epoch().get();
+
+        let sql = "SELECT iif(?2 > sender_revision, sender, earlier_writer), last_stem IS ?3
+            FROM main.epoch_call_order WHERE scope = ?1";
+        let order = query_row(db, STEP, sql, (scope, revision, &stem), |row| {
+            row.try_into()
+        })?;
+        let (last_writer, is_last_call): (u64, bool) = order.unwrap_or_default();
+
+        // Calls that came between count for nothing if none of them is done or open.
+        let sql = "SELECT epoch, first, latest, (caller_key = ?3) IS TRUE OR ?4 <= revision + 1
+                AND EXISTS (SELECT 1 FROM main.epoch_intent i WHERE i.scope = ?1 AND i.revision = ?4
+                    AND i.intent = iif(latest = 1, ?5, stem || '#' || latest))
+                AND NOT EXISTS (SELECT 1 FROM main.epoch_call c WHERE c.scope = ?1 AND c.resolved IS NULL)
+            FROM main.epoch_guess WHERE scope = ?1 AND stem = ?2";
+        let key = matching.caller_key.as_ref().map(IntentId::as_str);
+        let params = (scope, &stem, key, revision, first_id.as_str());
+        let known = query_row(db, STEP, sql, params, |row| row.try_into())?;
+        let (last_user, first, latest, is_retry): (u64, u64, u64, bool) =
+            known.unwrap_or((0, 1, 1, false));
+
+        // The call is the first of these that is not done, or else the last of them.
+        let (mut number, last) = if last_user == epoch && (is_last_call || is_retry) {
+            // A retry.
+            (latest, latest)
+        } else if last_writer == epoch || last_user < last_writer {
+            // Another write has ended the guess: this grant's, or that of one that never used it.
+            (latest, u64::MAX)
+        } else if last_user == epoch {
+            // The grant is still following its predecessor.
+            (latest, latest + 1)
+        } else {
+            (first, first)
+        };
+        loop {
+            let intent = match number {
+                1 => first_id.clone(),
+                _ => IntentId::parse(&format!("{stem}#{number}")).map_err(corrupt)?,
+            };
+            if number == last || intents::read(db, &entry.scope, &intent)?.is_none() {
+                let caller_key = matching.caller_key.clone();
+                return Ok(Some(Occurrence {
+                    stem,
+                    number,
+                    caller_key,
+                    intent,
+                }));
+            }
+            number += 1;
+        }
+    }
+
+    /// Records that the grant sends a call. No older call is open then, so all later revisions are
+    /// this grant's.
+    pub(super) fn record_sender(&self, entry: &Entry, revision: u64) -> Result<(), GuardError> {
+        let sql = "INSERT INTO main.epoch_call_order (scope, sender, sender_revision)
+            VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE SET sender = ?2, sender_revision = ?3,
+                earlier_writer = iif(?3 > sender_revision, sender, earlier_writer)
+            WHERE sender <> ?2";
+        let params = (
+            entry.scope.as_str(),
+            entry.certificate.epoch().get(),
+            revision,
+        );
+        execute(&self.transaction, STEP, sql, params).map(drop)
+    }
+
+    /// Records the grant's latest call, which is sent or replayed.
+    pub(super) fn record_latest(
+        &self,
+        entry: &Entry,
+        occurrence: Option<&Occurrence>,
+        revision: u64,
+    ) -> Result<(), GuardError> {
+        let db = &self.transaction;
+        let scope = entry.scope.as_str();
+        let sql = "INSERT INTO main.epoch_call_order (scope, last_stem) VALUES (?1, ?2)
+            ON CONFLICT DO UPDATE SET last_stem = ?2 WHERE last_stem IS NOT ?2";
+        execute(
+            db,
+            STEP,
+            sql,
+            (scope, occurrence.map(|guessed| &guessed.stem)),
+        )?;
+        let Some(occurrence) = occurrence else {
+            return Ok(());
+        };
+        let sql = "INSERT INTO main.epoch_guess
+            VALUES (:scope, :stem, :epoch, :number, :number, :key, :revision)
+            ON CONFLICT DO UPDATE SET first = iif(epoch = :epoch, first, :number),
+                epoch = :epoch, latest = :number, caller_key = :key, revision = :revision";
+        let params = named_params! {
+            ":scope": scope,
+            ":stem": occurrence.stem,
+            ":epoch": entry.certificate.epoch().get(),
+            ":number": occurrence.number,
+            ":key": occurrence.caller_key.as_ref().map(IntentId::as_str),
+            ":revision": revision,
+        };
+        execute(db, STEP, sql, params)?;
+        let sql = "DELETE FROM main.epoch_guess WHERE scope = ? AND revision < ?";
+        let oldest_kept = revision.saturating_sub(INTENTS_PER_SCOPE_MAX);
+        execute(db, STEP, sql, (scope, oldest_kept)).map(drop)
+    }
+}

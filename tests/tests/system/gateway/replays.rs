@@ -1,0 +1,182 @@
+//! When a stored answer is the answer to a request.
+
+use anyhow::Result;
+use epoch_tests::grants::JsonGrant;
+
+use super::answer::{Call as _, IN_DOUBT, SUPERSEDED};
+use super::process::Gateway;
+use super::site::{BY_PATH, Site};
+use super::upstream::Upstream;
+
+const REUSED: (u16, &str) = (422, "INTENT_REUSED");
+
+on_both_ledgers!(only_a_retry_is_replayed);
+async fn only_a_retry_is_replayed(mut site: Site) -> Result<()> {
+    a_replay_needs_the_same_upstream_and_party(&site).await?;
+    settings_name_the_upstream_and_the_party(&site).await?;
+    let guessing = site
+        .gateway(&format!("{BY_PATH}intent = '{{digest}}'"))
+        .await?;
+    another_write_ends_a_guess(&site, &guessing).await?;
+    a_guess_survives_a_refused_write_or_with_its_key(&site, &guessing).await?;
+    site.unharmed()
+}
+
+async fn before_another_api(site: &Site, settings: &str) -> Result<(Gateway, Upstream)> {
+    let api = Upstream::start(0, None).await?;
+    let mut command = site.configured(settings)?;
+    command.args(["--upstream", &api.url]);
+    Ok((site.ready(command).await?, api))
+}
+
+async fn a_replay_needs_the_same_upstream_and_party(site: &Site) -> Result<()> {
+    let one = site.gateway(BY_PATH).await?;
+    let (other, other_api) = before_another_api(site, BY_PATH).await?;
+    let grant = site.grant("twins").await?;
+    let write = || one.write(&grant, "1");
+    let first = write().answer().await?.is(200);
+    for twin in [
+        other.write(&grant, "1"),
+        write().bearer_auth("b"),
+        write().header("stripe-account", "b"),
+    ] {
+        let refusal = twin.answer().await?.refuses(REUSED);
+        assert!(refusal.text.contains("another upstream"), "{refusal:?}");
+    }
+    write()
+        .header("x-request-id", 2)
+        .answer()
+        .await?
+        .replays(200, &first.text);
+    other.write(&grant, "2").body("1").answer().await?.is(200);
+    assert_eq!(
+        (site.upstream.count("twins"), other_api.count("twins")),
+        (1, 1)
+    );
+
+    // A renewed token gets no repetition past a doubt.
+    one.write(&grant, "3")
+        .header("x-status", 500)
+        .answer()
+        .await?;
+    one.write(&grant, "4")
+        .body("3")
+        .bearer_auth("b")
+        .answer()
+        .await?
+        .refuses(IN_DOUBT);
+
+    one.barrier(&site.successor(&grant).await?).answer().await?;
+    for (gateway, took_effect) in [(&one, true), (&other, false)] {
+        let late = gateway
+            .write(&grant, "1")
+            .answer()
+            .await?
+            .refuses(SUPERSEDED);
+        assert_eq!(late.json()["intent_recorded"], took_effect);
+    }
+    Ok(())
+}
+
+async fn settings_name_the_upstream_and_the_party(site: &Site) -> Result<()> {
+    let settings = format!("{BY_PATH}upstream_name = 'mail'\nparty = 'X-Mandant'");
+    let one = site.gateway(&settings).await?;
+    let (moved, _api) = before_another_api(site, &settings).await?;
+    let grant = site.grant("named").await?;
+    let first = one
+        .write(&grant, "1")
+        .bearer_auth("old")
+        .answer()
+        .await?
+        .is(200);
+    moved
+        .write(&grant, "1")
+        .bearer_auth("new")
+        .answer()
+        .await?
+        .replays(200, &first.text);
+    one.write(&grant, "1")
+        .header("x-mandant", 2)
+        .answer()
+        .await?
+        .refuses(REUSED);
+    Ok(())
+}
+
+/// Writes each letter. Returns them, the replayed ones in lower case.
+async fn write_letters(gateway: &Gateway, grant: &JsonGrant, letters: &str) -> Result<String> {
+    let mut told = String::new();
+    for letter in letters.to_uppercase().chars() {
+        let answer = gateway
+            .post_as(grant, &grant.scope)
+            .body(letter.to_string())
+            .answer()
+            .await?;
+        assert_eq!(answer.status, 200, "{answer:?}");
+        let is_replay = answer.header("idempotent-replayed").is_some();
+        told.push(if is_replay {
+            letter.to_ascii_lowercase()
+        } else {
+            letter
+        });
+    }
+    Ok(told)
+}
+
+async fn another_write_ends_a_guess(site: &Site, gateway: &Gateway) -> Result<()> {
+    // A dash is a handover.
+    for scope in [
+        "AaBAa",
+        "A-B-A",
+        "A-BA",
+        "AB-abA",
+        "ABA-aba-abaB",
+        "AB-ba",
+        "AB-a-abC-abc",
+    ] {
+        let mut grant = site.grant(scope).await?;
+        for letters in scope.split('-') {
+            assert_eq!(
+                write_letters(gateway, &grant, letters).await?,
+                letters,
+                "{scope}"
+            );
+            grant = site.successor(&grant).await?;
+        }
+        let mut sent = site.upstream.requests();
+        sent.retain(|request| &request.target()[1..] == scope);
+        let bodies: String = sent.iter().map(|request| &*request.body).collect();
+        assert_eq!(bodies, String::from_iter(scope.matches(char::is_uppercase)));
+        // An upstream that honours keys would drop the second A.
+        let keys = std::collections::BTreeSet::from_iter(
+            sent.iter().map(|request| request.header("idempotency-key")),
+        );
+        assert_eq!(keys.len(), sent.len());
+    }
+    Ok(())
+}
+
+async fn a_guess_survives_a_refused_write_or_with_its_key(
+    site: &Site,
+    gateway: &Gateway,
+) -> Result<()> {
+    let grant = site.grant("refused").await?;
+    write_letters(gateway, &grant, "A").await?;
+    gateway
+        .write(&grant, "B")
+        .header("x-status", 429)
+        .answer()
+        .await?
+        .is(429);
+    assert_eq!(write_letters(gateway, &grant, "A").await?, "a");
+
+    let grant = site.grant("keyed").await?;
+    let first = gateway.write(&grant, "A").answer().await?.is(200);
+    gateway.write(&grant, "B").answer().await?.is(200);
+    gateway
+        .write(&grant, "A")
+        .answer()
+        .await?
+        .replays(200, &first.text);
+    Ok(())
+}
