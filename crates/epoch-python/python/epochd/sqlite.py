@@ -86,7 +86,7 @@ async def _protect(driver: Driver, table: str) -> None:
         if found is None:
             raise UsageError(f"there is no ordinary table {table!r} to protect; create it first")
         for change in ("INSERT", "UPDATE", "DELETE"):
-            trigger = _quoted(f"epoch_protect_{change.lower()}_{found[0]}")
+            trigger = _quoted(f"epoch_protect_{change.lower()}_{found[1]}")
             sql = SQL["PROTECT"].format(trigger=trigger, change=change, table=_quoted(found[0]))
             await driver.run(sql)
 
