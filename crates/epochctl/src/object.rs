@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use epoch_core::Scope;
+use epoch_guard::document::Denied;
 use epoch_guard::object::{
     Content, Download, GRACE_DEFAULT, Key, ObjectError, ObjectGuard, StoredObject, Write,
 };
@@ -189,6 +190,17 @@ fn source(path: &Path, write: &FencedWriteArgs) -> CliResult<File> {
     file.map_err(|error| crate::files::unreadable("object", path.display(), &error))
 }
 
+/// Whether the caller's `put` would fail too, now and later. Such a reader can erase nothing, and
+/// needs no barrier. A failure that can pass, such as a full disk, must stop the read.
+fn bars_all_writes(error: &ObjectError) -> bool {
+    match error {
+        ObjectError::Unconditional { .. } | ObjectError::Denied(Denied::OtherCluster { .. }) => {
+            true
+        }
+        error => error.is_forbidden(),
+    }
+}
+
 impl ObjectReadArgs {
     /// Raises the barrier if `run` holds the scope. Otherwise the previous holder could still change
     /// what is read, and this holder's next write would erase that change.
@@ -201,12 +213,14 @@ impl ObjectReadArgs {
         // Looking first spares a grant's later reads the probe.
         let listing = guard.list(&scope).await?;
         if listing.is_none_or(|listing| !listing.state.is_at(&writer.certificate)) {
-            let raised = guard.advance(&scope, &writer.certificate).await;
-            raised.map_err(|error| match error {
-                ObjectError::Store(_) | ObjectError::Unconditional { .. } => CliError::from(error).with_next_step(
-"a read under `run` raises the barrier; to read without it, unset EPOCH_CERT_FILE"),
-                error => error.into(),
-            })?;
+            match guard.advance(&scope, &writer.certificate).await {
+                Ok(_) => {}
+                Err(error) if bars_all_writes(&error) => note(format!(
+                    "this read raises no barrier, so an earlier holder can still write; to read \
+                     without this note, unset EPOCH_CERT_FILE. This job cannot write here: {error}"
+                )),
+                Err(error) => return Err(error.into()),
+            }
         }
         Ok((guard, scope))
     }

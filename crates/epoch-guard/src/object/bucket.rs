@@ -15,7 +15,7 @@ use object_store::{
 };
 
 use super::content::Content;
-use super::error::{ObjectError, ObjectResult};
+use super::error::{ALLOW_IN_BUCKET, ObjectError, ObjectResult};
 use super::pointer::POINTER_BYTES_MAX;
 use super::probe;
 use super::store::{Children, ListedFile, Store, Versioned};
@@ -38,10 +38,7 @@ const FINAL_ERRORS: [(&str, &str); 12] = [
         "SignatureDoesNotMatch",
         "check the secret key, and that a proxy keeps the Host header",
     ),
-    (
-        "AccessDenied",
-        "allow s3:GetObject, s3:PutObject and s3:ListBucket, and for a sweep s3:DeleteObject",
-    ),
+    ("AccessDenied", ALLOW_IN_BUCKET),
     ("NoSuchBucket", "check the bucket's name, or create it"),
     ("Object Lock", "set AWS_CHECKSUM_ALGORITHM=sha256"),
     ("redirect without LOCATION", "set AWS_REGION"),

@@ -7,6 +7,12 @@ use crate::document::Denied;
 
 pub(super) type ObjectResult<T> = Result<T, ObjectError>;
 
+/// The next steps that end an [`ObjectError::Store`] if, and only if, the caller lacks a right.
+/// A variant of its own would escape the callers that match that one.
+pub(super) const ALLOW_IN_BUCKET: &str =
+    "allow s3:GetObject, s3:PutObject and s3:ListBucket, and for a sweep s3:DeleteObject";
+pub(super) const ALLOW_IN_FOLDER: &str = "check its permissions and how it is mounted";
+
 /// Why an operation failed. Each message ends with the next step.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -81,6 +87,15 @@ impl ObjectError {
     #[must_use]
     pub fn retryable(&self) -> bool {
         matches!(self, Self::Unavailable(_) | Self::Unknown(_))
+    }
+
+    /// Whether the store denies the caller a right, as with read-only keys or a read-only mount.
+    #[must_use]
+    pub fn is_forbidden(&self) -> bool {
+        let Self::Store(message) = self else {
+            return false;
+        };
+        message.ends_with(ALLOW_IN_BUCKET) || message.ends_with(ALLOW_IN_FOLDER)
     }
 
     pub(super) fn damaged(path: &str, detail: impl ToString) -> Self {

@@ -30,7 +30,7 @@ async fn a_store_that_checks_before_the_body_is_refused_even_after_a_503() -> Re
                 checks_early: Some(header),
                 failures,
                 wants_unquoted,
-                locks: false,
+                ..Quirks::default()
             };
             let store = S3StandIn::start(quirks).await?;
             is_refused_for(&store, header).await?;

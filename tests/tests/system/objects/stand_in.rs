@@ -23,6 +23,8 @@ pub(super) struct Quirks {
     pub(super) locks: bool,
     /// It returns ETags in quotes, and matches them only without, as Ceph does.
     pub(super) wants_unquoted: bool,
+    /// It denies every write, as for a reader's keys.
+    pub(super) is_read_only: bool,
     /// It answers this many overtaken writes with 503.
     pub(super) failures: u32,
 }
@@ -117,6 +119,10 @@ async fn put(shared: &Mutex<Memory>, request: Request) -> Response {
     let Ok(content) = axum::body::to_bytes(body, usize::MAX).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
+    if quirks.is_read_only {
+        let error = "<Error><Code>AccessDenied</Code></Error>";
+        return (StatusCode::FORBIDDEN, error).into_response();
+    }
     let mut memory = match kept_lock {
         Some(memory) => memory,
         None => shared.lock().await,
