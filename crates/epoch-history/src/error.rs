@@ -55,4 +55,12 @@ pub enum ArchiveError {
         old: String,
         new: String,
     },
+    #[error(
+        "the old cluster ran on after a restore, and the archives cannot rule out two holders at once of {scope:?}: {old}, which has no end in them, and {new}"
+    )]
+    UnendedRival {
+        scope: String,
+        old: String,
+        new: String,
+    },
 }

@@ -18,6 +18,8 @@ struct LogTenures {
     origin: String,
     /// When a later log began; `u64::MAX` for the last one.
     replaced_ms: u64,
+    /// The time of its last entry. Its nodes may have stopped at any time after that.
+    last_ms: u64,
     /// The end of the grants that have none in the archives.
     assumed_end_ms: u64,
     /// Only the grants that are held, or that ended after `replaced_ms`. That bounds the memory.
@@ -39,7 +41,8 @@ impl Rivals {
             LogTenures {
                 origin: log.end().origin.clone(),
                 replaced_ms,
-                // A cluster that ran on after the restore also went on renewing its leases.
+                last_ms: log.period_ms.map_or(0, |(_, last_ms)| last_ms),
+                // A cluster that ran on after the restore may still be renewing its leases.
                 assumed_end_ms: match log.outlived_restore() {
                     true => u64::MAX,
                     false => replaced_ms,
@@ -116,13 +119,19 @@ impl LogTenures {
             .grants
             .range((scope.clone(), 0)..=(scope.clone(), last_epoch));
         let ((_, rival_epoch), rival) = begun.next_back()?;
-        (rival.end_ms > start_ms(*epoch, tenure.end_ms)).then(|| ArchiveError::TwoHolders {
-            scope: scope.clone(),
-            old: format!(
-                "{:?} with epoch {rival_epoch} of {}",
-                rival.holder, self.origin
-            ),
-            new: format!("{:?} with epoch {epoch} of {origin}", tenure.holder),
+        let begun_ms = start_ms(*epoch, tenure.end_ms);
+        if rival.end_ms <= begun_ms {
+            return None;
+        }
+        let scope = scope.clone();
+        let old = format!(
+            "{:?} with epoch {rival_epoch} of {}",
+            rival.holder, self.origin
+        );
+        let new = format!("{:?} with epoch {epoch} of {origin}", tenure.holder);
+        Some(match begun_ms < self.last_ms {
+            true => ArchiveError::TwoHolders { scope, old, new },
+            false => ArchiveError::UnendedRival { scope, old, new },
         })
     }
 }

@@ -92,7 +92,11 @@ fn failed(path: &Path, error: &ArchiveError) -> CliError {
         }
         E::TwoHolders { .. } => {
             "stop the old nodes, check what both holders wrote, and keep the archives as evidence. \
-             If the old grant ended in time, add the archive that has its end"
+             If a grant ended in time, add the archive that has its end"
+        }
+        E::UnendedRival { .. } => {
+            "stop the old nodes, and check what both holders wrote, or add the archive that has that \
+             end. If the old nodes stopped before the new ones started, verify each log separately"
         }
         E::Rule { .. } => "keep it as evidence, and report it",
         _ => "do not rely on it",

@@ -51,6 +51,12 @@ async fn inspect_reports_a_folder_through_its_life_and_names_what_is_missing() -
         ensure!(ran.code == Some(1) && ran.stdout.contains(name), "{ran:?}");
         fs::rename(&aside, &file)?;
     }
+    fs::write(folder.join("rollbacks.json"), "damaged")?;
+    let ran = on_folder("inspect").await?;
+    ensure!(
+        ran.code == Some(1) && ran.stdout.contains("rollbacks.json"),
+        "{ran:?}"
+    );
     // `init` does not seed a folder that another cluster has used.
     fs::remove_file(folder.join("seed.json"))?;
     let init = run(epochd(["init", "--nodes", "1", "--out"])?.arg(cluster.path())).await?;

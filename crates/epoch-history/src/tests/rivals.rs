@@ -75,6 +75,15 @@ fn two_logs_fail_exactly_if_both_held_one_scope_at_once() {
 }
 
 #[test]
+fn two_holders_are_stated_only_if_the_old_log_reaches_past_the_new_grant() {
+    let new = restored(2, &[("s", 20, None)]);
+    for (last_ms, verdict) in [(19, "cannot rule out two"), (21, "show two")] {
+        let old = extended(vec![begun(None)], &[("s", 5, None), ("t", last_ms, None)]);
+        fails(&[&archive(&old, 0), &new], verdict);
+    }
+}
+
+#[test]
 fn a_log_is_compared_with_every_earlier_one() {
     let held: Tenures<'_> = &[("s", 20, None)];
     for (first, second) in [(held, &[][..]), (&[], held)] {

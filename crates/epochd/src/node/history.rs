@@ -28,6 +28,7 @@ use tokio::sync::Semaphore;
 use self::checkpoints::Checkpoints;
 pub(crate) use self::peers::HistoryServer;
 use self::rollbacks::Rollbacks;
+pub(crate) use self::rollbacks::check_rollbacks_file;
 use super::Node;
 use crate::seed::Seed;
 use crate::settings::HistorySettings;

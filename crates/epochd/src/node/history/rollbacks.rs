@@ -5,13 +5,14 @@
 //! and each node stores them. They only grow, so they need no consensus, and work at every format.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use anyhow::Context as _;
 use epoch_consensus::blocking;
 use epoch_proto::raft::LostPeriod;
 use epoch_store::recovery::StorePaths;
-use epoch_store::{FileSystem, read_sealed, write_sealed};
+use epoch_store::{FileSystem, RealFs, read_sealed, write_sealed};
 
 use crate::clock;
 use crate::node::Node;
@@ -34,10 +35,9 @@ pub(super) struct Rollbacks {
 impl Rollbacks {
     pub(super) fn load(paths: &StorePaths) -> Self {
         let path = paths.folder.join(FILE);
-        let read = read_sealed(&*paths.fs, &path, FILE_BYTES_MAX).and_then(|text| decode(&text));
+        let read = read_periods(&*paths.fs, &path);
         let known = match &read {
             Ok(periods) => periods.clone(),
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             Err(error) => {
                 tracing::error!(%error, "{FILE} is unreadable: all history until now is in doubt");
                 vec![LostPeriod {
@@ -104,6 +104,21 @@ impl Node {
             failure.map(|why| format!("cannot record a rollback in {FILE}: {why}")),
             "grants go on; check that node's disk, and the owner and mode of its data folder",
         );
+    }
+}
+
+/// Fails if a data folder has the file, and a node could not read it.
+pub(crate) fn check_rollbacks_file(folder: &Path) -> anyhow::Result<()> {
+    let path = folder.join(FILE);
+    read_periods(&RealFs, &path)
+        .with_context(|| format!("{} is unusable; copy another node's", path.display()))?;
+    Ok(())
+}
+
+fn read_periods(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<LostPeriod>> {
+    match read_sealed(fs, path, FILE_BYTES_MAX) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        text => decode(&text?),
     }
 }
 

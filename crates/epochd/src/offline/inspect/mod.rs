@@ -17,7 +17,7 @@ use epoch_store::{FolderLock, LogReader, LogReport, RealFs, inspect_log};
 
 pub use self::report::InspectReport;
 use self::report::{LogSummary, StateSummary, StoredState};
-use crate::node::Keys;
+use crate::node::{Keys, check_rollbacks_file};
 use crate::seed::Seed;
 use crate::tls::PeerTls;
 
@@ -99,7 +99,7 @@ fn lock(folder: &Path) -> anyhow::Result<Option<FolderLock>> {
 }
 
 /// Checks the signing keys, the certificate, the folder's owner, and what is remembered of the
-/// peers.
+/// peers and of rollbacks.
 fn inspect_small_files(folder: &Path, seed: &Seed, log_is_new: bool, report: &mut InspectReport) {
     let keys = report.check(Keys::open(folder, seed.node));
     if keys.is_some_and(|keys| keys.is_empty()) {
@@ -109,6 +109,7 @@ fn inspect_small_files(folder: &Path, seed: &Seed, log_is_new: bool, report: &mu
     }
     report.check(PeerTls::open(folder, seed.peer_name()));
     report.check(check_owner(folder, &seed.bootstrap(), log_is_new));
+    report.check(check_rollbacks_file(folder));
     if let Some(Some(why)) = report.check(remembered_loss(folder)) {
         let note = format!("it neither votes nor leads: {why}");
         report.notes.push(note);
