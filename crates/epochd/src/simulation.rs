@@ -3,6 +3,9 @@
 //! Nodes, openraft, the log, gRPC and the clients are real. Time, the network and the disks are
 //! simulated. TLS and the checkpoint are left out.
 //!
+//! One real clock remains: h2 forgets a cancelled stream after a real second. That changes the order in
+//! which the calls of a broken connection fail, so from then on a slow machine can take another path.
+//!
 //! - `scenario`, `draw`: what happens in a run, and how a seed chooses it. `random`: runs many seeds.
 //! - `world`, `faults`, `outcome`: runs a scenario; its faults; what must hold after them.
 //! - `process`, `network`, `cluster`: a process with its own runtime; connections; nodes and disks.

@@ -111,9 +111,11 @@ bugs! {
         ])
     };
     late_vote_counts: LateVoteCounts, "the disks of a majority", far(3_800, 7_000, [
-        TransferLeader.of(Leader, 2_900..2_901),
-        Kill.of(Node(3), 3_000..3_700),
-        Cut(2).of(Node(3), 3_000..6_000),
+        // Node 2 must be paused between its request for a vote and the answer. So node 3 answers the
+        // transfer's ping before it dies: a call on a broken connection fails at no fixed time.
+        TransferLeader.of(Leader, 3_000..3_001),
+        Kill.of(Node(3), 3_220..3_700),
+        Cut(2).of(Node(3), 3_220..6_000),
         Rollback.of(Node(1), 3_300..3_700),
         Pause.of(Node(2), 3_540..6_000),
     ]);
