@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from typing import Any
 
@@ -12,7 +13,7 @@ import sqlalchemy
 from databases import POSTGRES, SQLITE, Connected, Database, done, engine_of, entered, insert
 from django.db import transaction
 from sqlalchemy.orm import Session
-from support import in_event_loop
+from support import IS_LONG, PATIENCE, in_event_loop
 from test_postgres import Report
 
 import epochd
@@ -93,15 +94,31 @@ async def test_a_write_after_a_commit_inside_the_block_is_reported(
 
 @on("django", "django-sqlite", "psycopg")
 @in_event_loop
-async def test_a_drivers_silent_rollback_is_reported(
+async def test_a_rollback_that_the_caller_requests_of_the_block_is_no_error(
     client: epochd.Client, database: Database, scope: str
 ) -> None:
     async with database.connect() as db, client.grant(scope) as g:
-        with pytest.raises(epochd.UsageError, match="rollback"), g.transaction(db.connection):
+        with g.transaction(db.connection):
             if database.driver == "psycopg":
                 raise psycopg.Rollback
             transaction.set_rollback(True)
     assert database.fence(scope) == []
+
+
+@on("django", "django-sqlite")
+@in_event_loop
+async def test_a_request_that_has_ended_does_not_hide_a_caught_error(
+    client: epochd.Client, database: Database, scope: str
+) -> None:
+    async with database.connect() as db, client.grant(scope) as g:
+        with pytest.raises(epochd.UsageError, match="was caught"), g.transaction(db.connection):
+            transaction.set_rollback(True)
+            transaction.set_rollback(False)
+            with transaction.atomic():
+                transaction.set_rollback(True)
+            # As `Model.delete` fails.
+            with suppress(ZeroDivisionError), transaction.atomic(savepoint=False):
+                raise ZeroDivisionError
 
 
 @on(*POSTGRES)
@@ -181,10 +198,31 @@ async def test_a_task_started_inside_a_transaction_waits_for_it_but_not_for_good
             while other.connection.info.transaction_status.name != "INTRANS":
                 await asyncio.sleep(0)
         assert await background == 2
-        monkeypatch.setattr("epochd._lease._NESTED_WAIT_SECONDS", 0)
+        monkeypatch.setattr("epochd._fence_wait._IDLE_SECONDS_AROUND", 0)
         async with db.begin():
             await done(g.admit(db.connection))
             with pytest.raises(epochd.UsageError, match="would wait for it"):
                 await write()
             with pytest.raises(epochd.UsageError, match="would wait for it"):
                 await asyncio.gather(write())
+
+
+@on(*([*POSTGRES, "psycopg pgbouncer"] if IS_LONG else ["psycopg", "sqlalchemy-asyncpg-session"]))
+def test_a_thread_waits_for_a_busy_transaction_but_not_for_one_that_waits_for_it(
+    client: epochd.Client, database: Database, scope: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def write() -> Any:
+        async with database.connect() as db, entered(g.transaction(db.connection)) as admission:
+            # It divides by zero if the wait has left its time-out behind.
+            await done(db.execute("SELECT 1 / (current_setting('statement_timeout') = '0')::int"))
+            return admission.revision
+
+    monkeypatch.setattr("epochd._fence_wait._IDLE_SECONDS_BESIDE", 1)
+    outer = psycopg.connect(database.location)
+    with client.grant(scope) as g, ThreadPoolExecutor() as threads, outer:
+        with g.transaction(outer):
+            with pytest.raises(epochd.UsageError, match="has sent nothing"):
+                threads.submit(asyncio.run, write()).result(PATIENCE)
+            beside = threads.submit(asyncio.run, write())
+            outer.execute("SELECT pg_sleep(1.5)")
+        assert beside.result(PATIENCE) == 2

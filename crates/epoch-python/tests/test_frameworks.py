@@ -121,7 +121,7 @@ def test_removing_the_templates_field_leaves_the_table_closed_and_the_status_bad
             db.execute("UPDATE reports_report SET id = id")
         assert refused.value.sqlstate == "ZE008"
         bad = status()
-        assert bad.returncode == 1 and "reports/{body}" in bad.stdout + bad.stderr
+        assert bad.returncode == 1 and "reports_report are gone" in bad.stdout
         db.execute("SELECT epoch_guard.protect('reports_report', 'reports/{id}')")
         with client.grant("reports/0") as g, g.transaction(db):
             db.execute("INSERT INTO reports_report VALUES (0)")

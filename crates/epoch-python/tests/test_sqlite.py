@@ -207,3 +207,14 @@ def test_a_tracers_proxy_counts_as_its_connection(
     proxy: Any = SimpleNamespace(__wrapped__=db)
     with client.grant(scope) as g, g.transaction(proxy):
         assert db.in_transaction
+
+
+def test_a_table_that_took_a_renamed_tables_name_is_protected_too(db: sqlite3.Connection) -> None:
+    for archive in ("first", "second"):
+        epochd.sqlite.protect(db, "report")
+        db.executescript(f"ALTER TABLE report RENAME TO {archive}; CREATE TABLE report (id, body)")
+    for table in ("report", "report", "first"):
+        epochd.sqlite.protect(db, table)
+    for table in ("report", "first", "second"):
+        with pytest.raises(sqlite3.IntegrityError, match="only in a guarded write"), db:
+            db.execute(INSERT.replace("report", table))

@@ -58,16 +58,16 @@ class Guard(ABC):
             block = self.driver.transaction()
         else:
             block = await self._take_over("commit or roll it back first, or call admit() in it")
-        is_intact = None
+        # A rollback that the caller requests of the driver's block is no failure. psycopg's
+        # `Rollback` is such a request: it skips the checks, and the block swallows it.
+        has_ended_early = False
         with self._explaining_disconnect(), ExitStack() as after_block:
             async with block:
                 yield await self._admit_block(write, after_block)
-                self._require_unmarked()
-                is_intact = await self._is_intact()
-        if is_intact is None:
-            # The driver's block has swallowed an exception, as psycopg does with its `Rollback`.
-            raise UsageError(ROLLED_BACK)
-        if not is_intact:
+                if not self.driver.is_rollback_requested():
+                    self._require_unmarked()
+                    has_ended_early = not await self._is_intact()
+        if has_ended_early:
             await self._require_committed()
 
     @contextmanager
@@ -160,9 +160,9 @@ class Guard(ABC):
     def _require_unmarked(self) -> None:
         if self.driver.is_marked_for_rollback():
             raise UsageError(
-                "the transaction was aborted by an error that was caught, or marked for rollback, "
-                "and nothing of it is stored; let an error leave the block, or run the statement "
-                "that may fail in a savepoint"
+                "the transaction was aborted by an error that was caught, and nothing of it is "
+                "stored; let an error leave the block, or run the statement that may fail in a "
+                "savepoint"
             )
 
     async def _is_intact(self) -> bool:

@@ -18,6 +18,7 @@ from ._errors import (
     UsageError,
     from_json,
 )
+from ._fence_wait import wait_for_fence
 from ._guard import REFUSED, ROLLED_BACK, Guard
 from ._transactions import Place
 from ._write import Admission, Write
@@ -117,7 +118,7 @@ class PostgresGuard(Guard):
     async def _before_transaction(self) -> None:
         """Imports a new key now. In the caller's transaction, other importers wait for its end."""
         # A transaction around this call may be such an importer.
-        if self.lease.has_offered_keys or self.lease.transactions.around_caller().any_open():
+        if self.lease.has_offered_keys or self.lease.transactions.any_open():
             return
         self.lease.has_offered_keys = True
         # `admit` meets the same error, and knows what to do about it.
@@ -169,19 +170,32 @@ class PostgresGuard(Guard):
         """Calls a function that takes the certificate.
 
         That takes one round trip where the guard has accepted the grant before, and else two.
+        A wait for another transaction of the grant takes more.
         """
         route = await self.driver.route()
         self._set = None
-        around = self.lease.transactions.around_caller(await self.driver.connection_id())
-        may_wait_for_itself = self.lease.earlier.any_open() or around.any_open()
+        others = self.lease.transactions.apart_from(await self.driver.connection_id())
+        may_wait_for_itself = self.lease.earlier.any_open() or others.any_open()
         self._may_wait = route not in self.lease.routes or may_wait_for_itself
         installed = _Installed()
-        if self._may_wait:
-            installed, place = await self._set_certificate()
-            await self.driver.result(self.lease.unblocked(place))
-            await self.driver.result(self.lease.unnested(around, place))
+
+        async def lock() -> Row:
+            try:
+                return await self._call_when_ready(function, installed, values)
+            except Exception as error:
+                if not isinstance(error, Error):
+                    # The rollback before another attempt undoes both.
+                    self._set = self._chain = None
+                raise
+
         try:
-            answer = await self._call_when_ready(function, installed, values)
+            if self._may_wait:
+                installed, place = await self._set_certificate()
+                await self.driver.result(self.lease.unblocked(place))
+                await self.driver.result(self.lease.unnested(others.callers_blocks(), place))
+                answer = await wait_for_fence(self.driver, self.lease, place, lock)
+            else:
+                answer = await lock()
         except NotReady:
             # After a restore, the route may lead to an older guard.
             self.lease.routes.discard(route)

@@ -82,12 +82,15 @@ class SqliteGuard(Guard):
                     was_opened = True
                 await self.driver.run("SAVEPOINT epochd_admitted")
                 yield admission
-                await self._release_admitted()
-                await self.driver.run(SQL["CLOSE_TABLES"])
+                if not self.driver.is_rollback_requested():
+                    await self._release_admitted()
+                    await self.driver.run(SQL["CLOSE_TABLES"])
         except BaseException:
             if was_opened:
                 await self.driver.shielded(self._close_if_committed())
             raise
+        if self.driver.is_rollback_requested():
+            await self._close_if_committed()
 
     async def _release_admitted(self) -> None:
         self._require_unmarked()
@@ -143,7 +146,7 @@ class SqliteGuard(Guard):
         if main is not None and (file := main[2]):
             connection_id = await self.driver.connection_id()
             self.place = Place(file, connection_id)
-            around = self.lease.transactions.around_caller(connection_id)
+            around = self.lease.transactions.apart_from(connection_id).around_caller()
             await self.driver.result(self.lease.unnested(around, self.place))
         await lock(self.driver)
 

@@ -24,8 +24,8 @@ from ._settings import Duration, GrantArguments, seconds
 from ._threads import Caller, caller, refuse_eventlet
 from ._transactions import Place, Transactions
 
-#: How long a call waits for a transaction inside which it runs, if another task or thread may end
-#: that. Nothing shows whether the transaction waits for the call in turn.
+#: How long a call waits for a SQLite transaction inside which it runs, if another task or thread
+#: may end that. Nothing shows whether the transaction waits for the call in turn.
 _NESTED_WAIT_SECONDS = 10.0
 
 #: The leases of this process that have started, and that are not released or kept yet.
@@ -185,7 +185,7 @@ class Lease:
             "another connection to this database, and would wait for it; write on that "
             "transaction's connection, or end it first"
         )
-        wait = 0 if around.callers_blocks().any_blocks(place) else _NESTED_WAIT_SECONDS
+        wait = 0 if around.callers_blocks().blocker_of(place) else _NESTED_WAIT_SECONDS
         return self._when_ended(around, place, wait, message)
 
     def _when_ended(self, others: Transactions, place: Place, wait: float, message: str) -> Reply:
@@ -193,7 +193,7 @@ class Lease:
         deadline = time.monotonic() + wait
 
         def poll() -> None:
-            if not others.any_blocks(place):
+            if not others.blocker_of(place):
                 reply.settle()
             elif self._has_left or time.monotonic() >= deadline:
                 reply.settle(UsageError(message))

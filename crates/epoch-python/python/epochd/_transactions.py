@@ -38,7 +38,7 @@ class Admitted:
         #: Whether `Grant.transaction` began it. Then nobody but `caller` can end it.
         self.is_block = is_block
         self.caller = caller()
-        self._place = place
+        self.place = place
         self._is_open: Callable[[], bool] | None = is_open
         self._has_failed = has_failed
         self._number = next(_numbers)
@@ -60,7 +60,7 @@ class Admitted:
 
     def blocks(self, place: Place) -> bool:
         """Whether it has locked the fence for which an admission at `place` would wait."""
-        own = self._place
+        own = self.place
         return bool(own and own.database == place.database and own != place and self.is_open())
 
 
@@ -84,10 +84,12 @@ class Transactions:
     def copy(self) -> Transactions:
         return Transactions(self._all.copy())
 
-    def around_caller(self, connection_id: int | None = None) -> Transactions:
-        """The open ones inside which the caller runs, apart from those on this connection."""
-        others = (one for one in self._all.copy() if one.connection_id != connection_id)
-        return Transactions(one for one in others if one.encloses_caller())
+    def apart_from(self, connection_id: int) -> Transactions:
+        return Transactions(one for one in self._all.copy() if one.connection_id != connection_id)
+
+    def around_caller(self) -> Transactions:
+        """The open ones inside which the caller runs."""
+        return Transactions(one for one in self._all.copy() if one.encloses_caller())
 
     def callers_blocks(self) -> Transactions:
         own = caller()
@@ -99,8 +101,8 @@ class Transactions:
     def any_failed(self) -> bool:
         return any(one.has_failed() for one in self._all.copy())
 
-    def any_blocks(self, place: Place) -> bool:
-        return any(one.blocks(place) for one in self._all.copy())
+    def blocker_of(self, place: Place) -> Admitted | None:
+        return next((one for one in self._all.copy() if one.blocks(place)), None)
 
 
 def _ask(probe: Callable[[], bool] | None) -> bool:

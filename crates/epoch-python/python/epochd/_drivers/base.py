@@ -70,6 +70,10 @@ class Driver(ABC):
         """Whether a framework will roll the transaction back at its block's end, in silence."""
         return False
 
+    def is_rollback_requested(self) -> bool:
+        """Whether the caller itself has marked the block of `transaction` for rollback."""
+        return False
+
     async def runs_without_begin(self) -> bool:
         """Whether a statement after the transaction's end would commit by itself."""
         return False

@@ -6,7 +6,8 @@ Statements run on the driver's own connection, so that Django's query log never 
 from __future__ import annotations
 
 import weakref
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import Any, Callable
 
 from django.db import connections, transaction
@@ -19,6 +20,8 @@ from .base import Driver, HasFailed, IsOpen, Row, Values
 
 
 class Django(Driver):
+    _is_rollback_requested = False
+
     def __init__(self, given: Any) -> None:
         # `django.db.connection` is a proxy for the calling thread's connection.
         self._connection: Any = (
@@ -66,14 +69,39 @@ class Django(Driver):
         if self._is_manual():
             # Without autocommit, atomic() makes only a savepoint.
             return self.take_over()
-        return self._entered(transaction.atomic(self._connection.alias, durable=True))
+        return self._entered(self._atomic())
+
+    @contextmanager
+    def _atomic(self) -> Iterator[None]:
+        """Follows `set_rollback`: a failed save sets the same flag, but not through that method."""
+        set_rollback = self._connection.set_rollback
+        with transaction.atomic(self._connection.alias, durable=True):
+            own_savepoints = self._savepoints()
+
+            def follow(rollback: bool) -> None:
+                set_rollback(rollback)
+                # In an inner block with a savepoint, the request ends with that block.
+                self._is_rollback_requested = rollback and self._savepoints() == own_savepoints
+
+            self._connection.set_rollback = follow
+            try:
+                yield
+            finally:
+                self._connection.set_rollback = set_rollback
+
+    def is_rollback_requested(self) -> bool:
+        return self._is_rollback_requested
 
     async def savepoints(self) -> list[str]:
+        return self._savepoints()
+
+    def _savepoints(self) -> list[str]:
         return [name for name in self._connection.savepoint_ids if name is not None]
 
     def spare_test_transaction(self) -> bool:
         if self._test_blocks():
-            self._connection.set_rollback(True)
+            # Through the class, since this is no request of the caller's.
+            type(self._connection).set_rollback(self._connection, True)
         return bool(self._test_blocks())
 
     async def watch(self) -> IsOpen | None:
