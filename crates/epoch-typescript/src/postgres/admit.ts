@@ -4,7 +4,7 @@ import { randomUUID } from 'node:crypto';
 import { EpochError, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { bytes, checkIntent, checkOptions } from '../values.js';
-import { unsupported } from './drivers/driver.js';
+import { findConnection } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { sqlState } from './failures.js';
 import { EndedEarly, Guard, type Place } from './guard.js';
@@ -17,6 +17,8 @@ const PENDING = 'epochd: this transaction cannot commit before the guard has ans
 const REFUSED = 'the epochd guard refused this transaction, and all of it was rolled back';
 /** The SQLSTATE with which the cursor of `failAtCommit` fails. */
 const UNDEFINED_OBJECT = '42704';
+const BLOCKS_OTHERS = `SELECT EXISTS (SELECT FROM pg_catalog.pg_locks
+  WHERE NOT granted AND pg_catalog.pg_backend_pid() = ANY (pg_catalog.pg_blocking_pids(pid)))::text`;
 
 export function admit(lease: Lease, tx: Transaction, options: WriteOptions = {}): Promise<Admission> {
   return Noticed.run((isAwaited) => {
@@ -24,7 +26,7 @@ export function admit(lease: Lease, tx: Transaction, options: WriteOptions = {})
     const write = checkWrite(lease, options);
     return guarded(lease, tx, isAwaited, async (guard, watch) => {
       const admission = await guard.admit(write);
-      addAdmitted(lease, watch, guard.place);
+      addAdmitted({ lease, watch, place: guard.place });
       return admission;
     });
   });
@@ -55,18 +57,20 @@ async function guarded<T>(
       'grant.admit() or grant.finish() was not awaited, so its transaction cannot commit; add `await`',
     );
   }
-  // postgres.js 3 does not name the connection while its pipeline is full.
-  if (!driver.connection()) await driver.query('SELECT 1');
-  const connection = driver.connection();
-  if (!connection) throw unsupported('postgres.js');
-  const watch = Watch.of(connection);
+  const watch = Watch.of(driver.connection() ?? (await findConnection(driver)));
   const query = watch.own(driver.query);
   const beforeLock = async (place: Place) => {
     const wait = new FenceWait(lease);
     wait.arrive(place);
     // Otherwise two transactions that wait for each other would each take the other for idle.
-    const markIdle = watch.busy();
-    await wait.untilOthersMove().finally(markIdle);
+    let markIdle = watch.busy();
+    const mayDeadlock = async () => {
+      // PostgreSQL cannot see who waits in this process for an earlier admission of this transaction.
+      const isAwaitedByOthers = watch.isConfirmed || (await query(BLOCKS_OTHERS)) === 'true';
+      markIdle = watch.busy();
+      return isAwaitedByOthers;
+    };
+    await wait.untilHolderEnds(mayDeadlock).finally(() => markIdle());
   };
   return watch.inTurn(async () => {
     const guard = new Guard(lease, query, { cursor, beforeLock });

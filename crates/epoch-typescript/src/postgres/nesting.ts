@@ -1,54 +1,67 @@
-// Keeps a call from waiting for the transaction that it was made in.
+// Keeps a call from waiting for good for a transaction that awaits it.
 //
 // An admitted transaction locks its fence. If it awaits a second admission on another connection,
-// PostgreSQL sees no deadlock, and keepalives hold the scope for good. Transactions that run side
-// by side, or in two databases, must still work.
+// PostgreSQL sees no deadlock, and keepalives hold the scope for good. The only sign is that the
+// transaction sends nothing while the call waits.
 //
-// The async context shows whether a call is inside `grant.transaction`. Nothing shows that for a
-// transaction of the caller's own, so there the sign is that it sends nothing while the call waits.
+// The async context proves nothing: a block need not await a call that it starts, and a queue runs
+// a call in another's context. So the context only shortens the wait.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { after, nowMs, pause } from '../clock.js';
 import { UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
-import type { Loan } from './drivers/loan.js';
 import type { Place } from './guard.js';
 import type { Database } from './types.js';
 import type { Watch } from './watch.js';
 
-/** Longer than the guard's default patience, after which a successor takes a transaction for stalled. */
-const STALL_MS = 5000;
-const POLL_MS = 50;
+/** How long a call waits for an idle transaction. Tests shorten these. */
+export const idleLimitsMs = {
+  /** Longer than the guard's default patience, after which a successor takes a transaction for stalled. */
+  inside: 5000,
+  /** Without a sign that the call is inside, it more likely just runs beside the transaction. */
+  beside: 30_000,
+};
+const POLL_MS = 250;
 
-interface Block {
+export interface Admitted {
   lease: Lease;
-  db: Database;
+  watch: Watch;
   place: Place;
-  loan: Loan;
+  /** What `grant.transaction` was given. */
+  db?: Database;
 }
 
-const enclosing = new AsyncLocalStorage<Block[]>();
-/** The open transactions that `grant.admit` has admitted. */
-const admitted = new WeakMap<Lease, Map<Watch, Place>>();
+const enclosing = new AsyncLocalStorage<Admitted[]>();
+/** Each grant's open transactions. */
+const admitted = new WeakMap<Lease, Map<Watch, Admitted>>();
 
-export function runInside<T>(block: Block, work: () => T): T {
+export function runInside<T>(block: Admitted, work: () => T): T {
+  addAdmitted(block);
   return enclosing.run([block, ...openBlocks()], work);
 }
 
-export function addAdmitted(lease: Lease, watch: Watch, place: Place): void {
-  const open = admitted.get(lease) ?? new Map<Watch, Place>();
+export function addAdmitted(transaction: Admitted): void {
+  const { lease, watch } = transaction;
+  const open = admitted.get(lease) ?? new Map<Watch, Admitted>();
   admitted.set(lease, open);
-  open.set(watch, place);
+  if (open.has(watch)) return;
+  open.set(watch, transaction);
   void watch.ended.then(() => open.delete(watch));
 }
 
-function openBlocks(): Block[] {
-  return enclosing.getStore()?.filter(({ loan }) => loan.isOpen) ?? [];
+function isOpen({ lease, watch }: Admitted): boolean {
+  return admitted.get(lease)?.has(watch) ?? false;
+}
+
+function openBlocks(): Admitted[] {
+  return enclosing.getStore()?.filter(isOpen) ?? [];
 }
 
 /** One call's wait for a connection and for the fence. Make it in the caller's async context. */
 export class FenceWait {
   readonly #lease: Lease;
+  readonly #db: Database | undefined;
   readonly #blocks = openBlocks();
   readonly #startedMs = nowMs();
   /** Undefined until the call has a connection. */
@@ -58,13 +71,12 @@ export class FenceWait {
 
   constructor(lease: Lease, db?: Database) {
     this.#lease = lease;
-    this.#refuseInside((block) => block.db === db);
+    this.#db = db;
   }
 
   /** Call it before the statement that locks the fence. */
   arrive(place: Place): void {
     this.#place = place;
-    this.#refuseInside((block) => this.#mayWaitFor(block.place));
   }
 
   /** Rejects if the wait stalls. The statement cannot be recalled, so `pass` then throws too. */
@@ -75,7 +87,7 @@ export class FenceWait {
         if (this.#stall) reject(this.#stall);
         else this.#cancelTimer = after(POLL_MS, check);
       };
-      this.#cancelTimer = after(STALL_MS, check);
+      this.#cancelTimer = after(idleLimitsMs.inside, check);
     });
   }
 
@@ -90,51 +102,48 @@ export class FenceWait {
   }
 
   /**
-   * For a transaction of the caller's, whose ROLLBACK would queue behind a waiting statement. Once
-   * the other transaction moves, the wait must be in PostgreSQL, which can then find a deadlock.
+   * For a transaction of the caller's, whose ROLLBACK would queue behind a waiting statement. If the
+   * holder is busy and `mayDeadlock`, the wait must go on in PostgreSQL, which can then find that.
    */
-  async untilOthersMove(): Promise<void> {
-    for (;;) {
-      const idle = this.#idleSince(this.#startedMs);
-      if (!idle) return;
+  async untilHolderEnds(mayDeadlock: () => Promise<boolean>): Promise<void> {
+    const [holder] = this.#holders();
+    while (holder && isOpen(holder)) {
       const stall = this.#findStall();
       if (stall) throw stall;
-      await pause(POLL_MS, { event: idle.ended });
+      await pause(POLL_MS, { event: holder.watch.ended });
+      if (isOpen(holder) && !holder.watch.isIdleSince(nowMs()) && (await mayDeadlock())) return;
     }
-  }
-
-  #refuseInside(conflicts: (block: Block) => boolean): void {
-    if (!this.#blocks.some((block) => block.loan.isOpen && block.lease === this.#lease && conflicts(block))) return;
-    throw new UsageError(
-      `this call is inside a transaction that has locked the fence of ${JSON.stringify(this.#lease.scope)}, ` +
-        "and would wait for it forever; use that transaction's `tx`, or make the call after it",
-    );
   }
 
   #findStall(): UsageError | undefined {
-    const sinceMs = nowMs() - STALL_MS;
-    if (this.#startedMs > sinceMs) return undefined;
-    if (this.#idleSince(sinceMs)) {
-      const scope = JSON.stringify(this.#lease.scope);
+    for (const holder of this.#holders()) {
+      const isSameDatabase = this.#place !== undefined || holder.db === this.#db;
+      const limitMs = isSameDatabase && this.#blocks.includes(holder) ? idleLimitsMs.inside : idleLimitsMs.beside;
+      if (!this.#hasWaited(holder, limitMs)) continue;
       return new UsageError(
-        `this call has waited ${STALL_MS} ms for an idle transaction that admitted ${scope}, ` +
-          "and is probably inside it; use that transaction's `tx`, or make the call after it",
+        `this call has waited ${limitMs} ms for an idle transaction that admitted ` +
+          `${JSON.stringify(this.#lease.scope)}; if that awaits this call, it would wait for it forever, ` +
+          "so use that transaction's `tx`, or make the call after it",
       );
     }
-    if (this.#place || !this.#blocks.some(({ loan }) => loan.isOpen)) return undefined;
+    if (this.#place || !this.#blocks.some((block) => this.#hasWaited(block, idleLimitsMs.beside))) return undefined;
     return new UsageError(
-      `this call got no connection in ${STALL_MS} ms, and the transaction that it is inside may have the pool's last; ` +
-        'call `await grant.admit(tx)` in that transaction, or make the call after it',
+      `this call got no connection in ${idleLimitsMs.beside} ms, and the transaction that it is inside may have the ` +
+        "pool's last; call `await grant.admit(tx)` in that transaction, or make the call after it",
     );
   }
 
-  #idleSince(timeMs: number): Watch | undefined {
-    const open = [...(admitted.get(this.#lease) ?? [])];
-    return open.find(([watch, place]) => this.#mayWaitFor(place) && watch.isIdleSince(timeMs))?.[0];
+  /** Whether this call has waited that long, and the transaction was idle all the while. */
+  #hasWaited({ watch }: Admitted, limitMs: number): boolean {
+    const sinceMs = nowMs() - limitMs;
+    return this.#startedMs <= sinceMs && watch.isIdleSince(sinceMs);
   }
 
-  #mayWaitFor(other: Place): boolean {
+  /** The grant's transactions that have the fence, or may have the connection, which this call needs. */
+  #holders(): Admitted[] {
     const own = this.#place;
-    return !own || (own.database === other.database && own.transactionId !== other.transactionId);
+    const open = [...(admitted.get(this.#lease)?.values() ?? [])];
+    if (!own) return open;
+    return open.filter(({ place }) => own.database === place.database && own.transactionId !== place.transactionId);
   }
 }

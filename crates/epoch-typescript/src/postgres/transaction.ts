@@ -3,13 +3,14 @@
 import { EpochError, GrantLost, UsageError } from '../errors.js';
 import type { Lease } from '../lease.js';
 import { checkOptions, kindOf } from '../values.js';
-import type { Driver, Query } from './drivers/driver.js';
+import { type Driver, findConnection, type Query, unsupported } from './drivers/driver.js';
 import { driverFor } from './drivers/index.js';
 import { Loan } from './drivers/loan.js';
 import { isDisconnect, sqlState } from './failures.js';
 import { Guard, type Place } from './guard.js';
 import { FenceWait, runInside } from './nesting.js';
 import type { Admission, Database, TransactionOf, TransactionOptions } from './types.js';
+import { Watch } from './watch.js';
 import { checkWrite, WRITE_OPTIONS } from './write.js';
 
 const ISOLATION_LEVELS = ['read committed', 'repeatable read', 'serializable'];
@@ -29,16 +30,20 @@ export async function transaction<D extends Database, T>(
     throw new UsageError(`isolationLevel is ${JSON.stringify(level)}; give one of: ${ISOLATION_LEVELS.join(', ')}`);
   }
   const loan = new Loan();
+  let watch: Watch | undefined;
   const committed = inNewTransaction(lease, db, async (driver, wait) => {
     if (level) await driver.query(`SET TRANSACTION ISOLATION LEVEL ${level}`);
     const [admission, place] = await callFirst(lease, driver.query, wait, (guard) => guard.admit(write));
     const block = (handle: object) => work(handle as TransactionOf<D>, admission);
-    const result = await runInside({ lease, db, place, loan }, () => driver.lend(loan, block));
+    if (driver.isPool) throw unsupported('the pool');
+    watch = Watch.of(driver.connection() ?? (await findConnection(driver)));
+    watch.isConfirmed = true;
+    const result = await runInside({ lease, db, place, watch }, () => driver.lend(loan, block));
     await requireNotAborted(driver.query, place);
     return result;
   });
   // If the connection closes, postgres.js fails the transaction while the block still runs.
-  return loan.during(() => committed);
+  return loan.during(() => committed).finally(() => watch?.end());
 }
 
 /** The barrier. It resolves once it is committed, to whether the fence rose. */

@@ -8,13 +8,17 @@ import { drizzle } from 'drizzle-orm/node-postgres';
 import { pgTable, text } from 'drizzle-orm/pg-core';
 import { type Transaction, UsageError } from 'epochd';
 import { CompiledQuery, Kysely, PostgresDialect } from 'kysely';
+import PQueue from 'p-queue';
 import pg from 'pg';
 import type { Sql } from 'postgres';
+import { idleLimitsMs } from '../../src/postgres/nesting.js';
 import { IS_LONG, run, until } from '../support/cluster.js';
 import { DRIVERS } from './drivers.js';
 import { admin, client, env, nodes, opened, pin, server, subject } from './stage.js';
 // It shares this file's servers, which take seconds to start.
 import './situations.js';
+
+Object.assign(idleLimitsMs, { inside: 1000, beside: 3000 });
 
 const LIMIT = { timeout: 120_000 };
 const ignore = () => undefined;
@@ -152,11 +156,48 @@ test('no call waits for good for the transaction that it is in', LIMIT, async (t
       await g.admit(tx);
       waiting = g.transaction(other.root, ignore);
       // Longer than an idle transaction is waited for.
-      await db.run(tx, 'SELECT pg_sleep(5.5)');
+      await db.run(tx, 'SELECT pg_sleep(3.5)');
     });
     await waiting;
   };
   await Promise.all([...cases, beside()]);
+});
+
+test('a call that has lost its context in a queue does not wait for good either', LIMIT, async (t) => {
+  const cases = DRIVERS.flatMap((driver) =>
+    ['same pool', 'other pool', 'admit'].map(async (kind) => {
+      const [db, other, row] = [await opened(t, driver), await opened(t, 'pg'), subject()];
+      const queue = new PQueue({ concurrency: 1 });
+      void queue.add(() => until(() => queue.size > 0));
+      await client.withGrant(row.scope, (g) => {
+        const inner = async () => {
+          if (kind === 'admit') await other.begin((tx) => g.admit(tx));
+          else await g.transaction((kind === 'same pool' ? db : other).root, () => assert.fail('it has begun'));
+        };
+        return g.transaction(db.root, async (tx) => {
+          const refused = assert.rejects(queue.add(inner), /for an idle transaction/);
+          await db.run(tx, 'SELECT pg_sleep(0.5)');
+          await refused;
+          await db.run(tx, row.insert('outer'));
+        });
+      });
+      assert.deepEqual(await client.withGrant(row.scope, { wait: '1m' }, row.stored), ['outer']);
+    }),
+  );
+  await Promise.all(cases);
+});
+
+test('a call that a block starts and does not await runs after the block', LIMIT, async (t) => {
+  const [db, other, row] = [await opened(t, 'pg'), await opened(t, 'pg'), subject()];
+  await using g = await client.grant(row.scope);
+  const started: Promise<unknown>[] = [];
+  await g.transaction(db.root, async (tx) => {
+    started.push(g.transaction(db.root, (later) => db.run(later, row.insert('later'))));
+    started.push(other.begin((later) => g.admit(later)));
+    await db.run(tx, 'SELECT pg_sleep(1.5)');
+  });
+  await Promise.all(started);
+  assert.deepEqual(await row.stored(), ['later']);
 });
 
 test('a block may admit again in its own transaction, and write to another database', LIMIT, async (t) => {

@@ -66,6 +66,14 @@ export function unsupported(driver: string): UsageError {
   return new UsageError(`epochd cannot follow a transaction of this version of ${driver}; use ${SUPPORTED}`);
 }
 
+/** For when `connection` has given nothing: postgres.js 3 does not name it while its pipeline is full. */
+export async function findConnection(driver: Driver): Promise<Connection> {
+  await driver.query('SELECT 1');
+  const connection = driver.connection();
+  if (!connection) throw unsupported('postgres.js');
+  return connection;
+}
+
 export function inTransactionAlready(): UsageError {
   return new UsageError(
     'the connection is in a transaction already, and this call must commit by itself; give it the pool, ' +
