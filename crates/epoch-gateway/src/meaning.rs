@@ -72,6 +72,24 @@ impl Meanings {
         }
     }
 
+    /// For a call that was sent again. A 400 may come from a proxy, or from before the upstream has
+    /// looked the key up, and would hide the first attempt's effect. A declined payment comes later.
+    pub(crate) fn of_repetition(&self, head: &Parts) -> Meaning {
+        if !head.status.is_client_error() {
+            return self.of_answer(head);
+        }
+        let is_keys_result = head
+            .headers
+            .get("idempotent-replayed")
+            .is_some_and(|value| value == "true")
+            || head.status == 402
+            || self.listed(head.status.as_str()) == Some(Meaning::Done);
+        match is_keys_result && !asks_for_retry(head) {
+            true => Meaning::Done,
+            false => Meaning::InDoubt,
+        }
+    }
+
     pub(crate) fn of(&self, code: &str) -> Meaning {
         self.listed(code)
             .unwrap_or(match code.parse::<i32>().unwrap_or(0) {
@@ -135,6 +153,26 @@ mod tests {
                 .header(name, value);
             let (head, ()) = answer.body(()).unwrap().into_parts();
             assert_eq!(meanings.of_answer(&head), meaning, "{case:?}");
+        }
+    }
+
+    #[test]
+    fn an_error_ends_a_repeated_call_only_if_it_is_the_keys_result() {
+        for case @ (status, is_replayed, meaning) in [
+            (400, "false", Meaning::InDoubt),
+            (404, "true", Meaning::Done),
+            (402, "false", Meaning::Done),
+            (500, "true", Meaning::InDoubt),
+        ] {
+            let answer = hyper::Response::builder()
+                .status(status)
+                .header("idempotent-replayed", is_replayed);
+            let (head, ()) = answer.body(()).unwrap().into_parts();
+            assert_eq!(
+                Meanings::default().of_repetition(&head),
+                meaning,
+                "{case:?}"
+            );
         }
     }
 

@@ -69,6 +69,8 @@ pub(crate) struct Proof {
 pub(crate) struct Permit {
     pub(crate) call: Uuid,
     pub(crate) intent: Option<(Scope, IntentId)>,
+    /// Whether an earlier attempt at this call may have taken effect.
+    pub(crate) is_repetition: bool,
     until: Duration,
 }
 
@@ -79,6 +81,7 @@ impl Permit {
         Self {
             call,
             intent,
+            is_repetition: false,
             until,
         }
     }

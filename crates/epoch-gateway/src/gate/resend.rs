@@ -110,6 +110,7 @@ impl Gate {
         let intent = permit.intent.clone();
         let mut pause = PAUSE_MIN;
         loop {
+            permit.is_repetition = may_have_acted;
             let cause = match timeout(action.timeout, send(permit)).await {
                 Ok(done @ Ok((_, Outcome::Done(_)))) => return done,
                 Ok(not_done @ (Ok((_, Outcome::NotDone)) | Err(Failure::NotSent(_))))

@@ -88,8 +88,9 @@ pub(super) async fn pass(
         // Nothing is streamed, because the answer may not be the last.
         let attempt = async move |permit: Permit| {
             keying.apply(request.headers_mut(), &permit);
+            let is_repetition = permit.is_repetition;
             let answer = upstream.fetch(request, Some(permit), bytes_max).await?;
-            Ok(with_outcome(answer, &meanings))
+            Ok(with_outcome(answer, &meanings, is_repetition))
         };
         let passed = gate
             .pass_idempotent(action, move |permit| attempt.clone()(permit))
@@ -139,9 +140,17 @@ impl Keying {
     }
 }
 
-pub(crate) fn with_outcome(answer: Answer, meanings: &Meanings) -> (Answer, Outcome) {
+pub(crate) fn with_outcome(
+    answer: Answer,
+    meanings: &Meanings,
+    is_repetition: bool,
+) -> (Answer, Outcome) {
     let (head, body) = answer.into_parts();
-    let outcome = outcome(meanings.of_answer(&head), &head, &body);
+    let meaning = match is_repetition {
+        true => meanings.of_repetition(&head),
+        false => meanings.of_answer(&head),
+    };
+    let outcome = outcome(meaning, &head, &body);
     (Answer::from_parts(head, body), outcome)
 }
 

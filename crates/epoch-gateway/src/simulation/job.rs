@@ -181,8 +181,9 @@ async fn call(world: &World, gate: Arc<Gate>, attempt: Attempt, certificate: &st
     let send = async move |permit: Permit| {
         keying.apply(&mut head.headers, &permit);
         let key = head.headers["idempotency-key"].as_bytes().to_vec();
+        let is_repetition = permit.is_repetition;
         let answer = api::send(world, attempt, key, permit).await?;
-        Ok(write::with_outcome(answer, &meanings))
+        Ok(write::with_outcome(answer, &meanings, is_repetition))
     };
     let passed = match action.idempotent_for {
         Some(_) => {

@@ -32,7 +32,7 @@ async fn only_done_ends_a_call_that_may_have_acted(site: &Site, settings: &str) 
     assert!(!key.is_empty() && key != "open");
     drop(dropped);
     let successor = site.successor(&grant).await?;
-    for status in [503, 409, 429, 201] {
+    for status in [503, 409, 429, 400, 201] {
         let again = site.upstream.held("flaky").await?;
         assert_eq!(again.request.headers("idempotency-key"), [&key]);
         gateway
