@@ -26,10 +26,8 @@ const TABLES: &str = "
     CREATE TABLE guarded (scope text PRIMARY KEY, body bigint);";
 const UPDATE_BARE: &str = "UPDATE bare SET body = body + 1 WHERE scope = $1";
 const UPDATE_GUARDED: &str = "UPDATE guarded SET body = body + 1 WHERE scope = $1";
-const INSERTS: [&str; 2] = [
-    "INSERT INTO bare VALUES ($1, 0)",
-    "INSERT INTO guarded VALUES ($1, 0)",
-];
+const INSERT_BARE: &str = "INSERT INTO bare VALUES ($1, 0)";
+const INSERT_GUARDED: &str = "INSERT INTO guarded VALUES ($1, 0)";
 
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let batch_size = settings.held.iter().copied().fold(BATCH_SIZE_MAX, u64::min);
@@ -65,7 +63,7 @@ async fn on_sqlite(settings: &Settings, issued: &Issued) -> Result<[f64; 2]> {
     connection.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;")?;
     connection.execute_batch(TABLES)?;
     let scope = [issued.scope.as_str()];
-    for insert in INSERTS {
+    for insert in [INSERT_BARE, INSERT_GUARDED] {
         connection.execute(insert, scope)?;
     }
     SqliteGuard::install(&connection)?;
@@ -119,6 +117,12 @@ async fn on_postgres(settings: &Settings, issued: &Issued, findings: &mut Findin
         intent: None,
         expected_revision: None,
     };
+    // A row from before `protect` would make the guard challenge the certificates, which are older.
+    let mut transaction = connection.begin().await?;
+    guard.admit(&mut transaction, &write).await?;
+    let insert = sqlx::query(INSERT_GUARDED).bind(scope);
+    insert.execute(&mut *transaction).await?;
+    transaction.commit().await?;
     let guarded_us = time_us(settings, async || {
         let mut rows = 0;
         let written = guard.write(&mut connection, &write, async |transaction| {
@@ -177,8 +181,8 @@ async fn install(server: &Daemon, issued: &Issued) -> Result<PgConnection> {
         let script = sqlx::raw_sql(AssertSqlSafe(script));
         script.execute(&mut connection).await?;
     }
-    let inserts = INSERTS.map(|insert| (insert, issued.scope.to_string()));
-    let trust = [
+    let statements = [
+        (INSERT_BARE, issued.scope.to_string()),
         ("SELECT epoch_guard.pin($1)", issued.pin.to_string()),
         (
             "SELECT epoch_guard.import_bundles($1::jsonb)",
@@ -189,7 +193,7 @@ async fn install(server: &Daemon, issued: &Issued) -> Result<PgConnection> {
             "{scope}".to_owned(),
         ),
     ];
-    for (sql, argument) in inserts.into_iter().chain(trust) {
+    for (sql, argument) in statements {
         let statement = sqlx::query(sql).bind(argument);
         statement.execute(&mut connection).await?;
     }
