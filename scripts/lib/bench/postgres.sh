@@ -23,6 +23,14 @@ epochctl guard install --database postgresql:// >/dev/null 2>&1 \
     --pin "$(epochctl key pin --root epochd-data/root-key.json)"
 EPOCHCTL_SESSION=$(epochctl session open --holder bench --ttl 5m -o json | jq -r .session_id)
 export EPOCHCTL_SESSION
+# Before the grants: the guard challenges those that are older than its protection of these rows.
+psql -XAtq -v ON_ERROR_STOP=1 <<'SQL'
+CREATE TABLE bare (id integer PRIMARY KEY, body bigint) WITH (fillfactor = 70);
+CREATE TABLE guarded (LIKE bare INCLUDING ALL) WITH (fillfactor = 70);
+INSERT INTO bare SELECT generate_series(0, 9999), 0;
+INSERT INTO guarded TABLE bare;
+SELECT FROM epoch_guard.protect('guarded', 'bench/{id}');
+SQL
 for client in {0..15}; do
     printf '%s\t%s\n' "$client" "$(epochctl acquire "bench/$client" -o json | jq -r .certificate)"
 done >certificates
@@ -32,11 +40,6 @@ wait
 psql -XAtq -v ON_ERROR_STOP=1 -v fences="$fences" <<'SQL'
 CREATE TABLE certificate (id integer, certificate text);
 \copy certificate FROM certificates
-CREATE TABLE bare (id integer PRIMARY KEY, body bigint) WITH (fillfactor = 70);
-CREATE TABLE guarded (LIKE bare INCLUDING ALL) WITH (fillfactor = 70);
-INSERT INTO bare SELECT generate_series(0, 9999), 0;
-INSERT INTO guarded TABLE bare;
-SELECT FROM epoch_guard.protect('guarded', 'bench/{id}');
 SELECT FROM certificate, epoch_guard.advance(certificate, 'bench/0') WHERE id = 0;
 SELECT clock_timestamp() AS began \gset
 SELECT FROM certificate, epoch_guard.advance(certificate, 'bench/' || id) WHERE id > 0;
