@@ -1,4 +1,4 @@
-//! One line of a history. The JSON names are a stored format: see `docs/drill-history.md` of epochd.
+//! One line of a history. The JSON names are a stored format: see `docs/reference/drill-history.md` of epochd.
 //!
 //! Sessions appear as their hashes, and certificates not at all, so a history holds no secret.
 

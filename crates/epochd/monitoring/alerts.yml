@@ -1,6 +1,6 @@
 # Prometheus alert rules. Scrape each cluster as one job whose name starts with "epochd", and the gateways
 # of each ledger as one job whose name starts with "epoch-gateway".
-# `runbook` names a section of docs/runbook.md. To test a change: promtool test rules alerts.test.yml
+# `runbook` names a section of docs/operate/runbook.md. To test a change: promtool test rules alerts.test.yml
 groups:
   - name: epochd
     rules:

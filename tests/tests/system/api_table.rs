@@ -10,8 +10,8 @@ use prost::Message as _;
 use prost_types::FileDescriptorSet;
 use serde_json::json;
 
-const DOCUMENT: &str = include_str!("../../../crates/epochd/docs/api.md");
-const ERRORS: &str = include_str!("../../../crates/epochd/docs/errors.md");
+const DOCUMENT: &str = include_str!("../../../crates/epochd/docs/reference/api.md");
+const ERRORS: &str = include_str!("../../../crates/epochd/docs/reference/errors.md");
 /// Routes that no proto describes.
 const PLAIN: [&str; 5] = [
     "/.well-known/jwks.json",

@@ -34,26 +34,26 @@ macro_rules! pages {
 pages! {
     the_readme_runs_as_printed: README in Empty;
     the_quickstart_runs_as_printed: "README.md" in Empty;
-    the_http_page_runs_as_printed: "http.md" in Checkout;
-    the_run_page_runs_as_printed: "run.md" in Checkout;
-    the_history_page_runs_as_printed: "history.md" in Checkout;
-    the_patterns_run_as_printed: "patterns.md" in Checkout;
-    the_certificates_page_runs_as_printed: "certificates.md" in Checkout;
-    the_fencing_page_runs_as_printed: "fencing.md" in Checkout;
-    the_postgres_page_runs_as_printed: "postgres.md" in Database;
-    the_postgres_reference_runs_as_printed: "postgres-reference.md" in Database;
-    the_gateway_page_runs_as_printed: "gateway.md" in Python;
-    the_tools_page_runs_as_printed: "tools.md" in Python;
-    the_git_page_runs_as_printed: "git.md" in Checkout;
-    the_objects_page_runs_as_printed: "objects.md" in Checkout;
-    the_trust_page_runs_as_printed: "trust.md" in Checkout;
-    the_audit_page_runs_as_printed: "audit.md" in Checkout;
-    the_health_page_runs_as_printed: "ui.md" in Checkout;
-    the_deployment_page_runs_as_printed: "deploy.md" in Empty;
-    the_tls_page_runs_as_printed: "tls.md" in Empty;
-    the_permissions_page_runs_as_printed: "permissions.md" in Empty;
-    the_drills_page_runs_as_printed: "drills.md" in Checkout;
-    the_runbook_runs_as_printed: "runbook.md" in Empty;
+    the_http_page_runs_as_printed: "workers/http.md" in Checkout;
+    the_run_page_runs_as_printed: "workers/run.md" in Checkout;
+    the_history_page_runs_as_printed: "operate/history.md" in Checkout;
+    the_patterns_run_as_printed: "workers/patterns.md" in Checkout;
+    the_certificates_page_runs_as_printed: "resources/certificates.md" in Checkout;
+    the_fencing_page_runs_as_printed: "resources/fencing.md" in Checkout;
+    the_postgres_page_runs_as_printed: "resources/postgres.md" in Database;
+    the_postgres_reference_runs_as_printed: "reference/postgres.md" in Database;
+    the_gateway_page_runs_as_printed: "resources/gateway.md" in Python;
+    the_tools_page_runs_as_printed: "resources/tools.md" in Python;
+    the_git_page_runs_as_printed: "resources/git.md" in Checkout;
+    the_objects_page_runs_as_printed: "resources/objects.md" in Checkout;
+    the_trust_page_runs_as_printed: "operate/trust.md" in Checkout;
+    the_audit_page_runs_as_printed: "operate/audit.md" in Checkout;
+    the_health_page_runs_as_printed: "operate/ui.md" in Checkout;
+    the_deployment_page_runs_as_printed: "operate/deploy.md" in Empty;
+    the_tls_page_runs_as_printed: "operate/tls.md" in Empty;
+    the_permissions_page_runs_as_printed: "operate/permissions.md" in Empty;
+    the_drills_page_runs_as_printed: "operate/drills.md" in Checkout;
+    the_runbook_runs_as_printed: "operate/runbook.md" in Empty;
 }
 
 #[tokio::test]

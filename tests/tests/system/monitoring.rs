@@ -16,8 +16,8 @@ use self::exposition::Exposition;
 
 const ALERTS: &str = include_str!("../../../crates/epochd/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../crates/epochd/monitoring/dashboard.json");
-const METRICS_PAGE: &str = include_str!("../../../crates/epochd/docs/metrics.md");
-const RUNBOOK: &str = include_str!("../../../crates/epochd/docs/runbook.md");
+const METRICS_PAGE: &str = include_str!("../../../crates/epochd/docs/reference/metrics.md");
+const RUNBOOK: &str = include_str!("../../../crates/epochd/docs/operate/runbook.md");
 
 /// In the rules, the gateway's group follows the nodes'.
 const GATEWAY_GROUP: &str = "- name: epoch-gateway\n";

@@ -16,7 +16,7 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 pub(crate) enum TlsError {
     #[error(
         "{0} is missing: nodes speak to each other over TLS only. Put the file back, or issue the \
-         node a certificate with the cluster's peer CA (docs/tls.md says how). If an earlier \
+         node a certificate with the cluster's peer CA (docs/operate/tls.md says how). If an earlier \
          version's `epochd dev` made this folder, use another --data-dir"
     )]
     Missing(PathBuf),

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{checks, on_own_cluster};
 
-const PAGE: &str = include_str!("../../../../crates/epochd/docs/assurance.md");
+const PAGE: &str = include_str!("../../../../crates/epochd/docs/internals/assurance.md");
 
 fn row(bug: &str) -> Result<&'static str> {
     let row = PAGE

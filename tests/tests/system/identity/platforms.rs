@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{IdentityRig, OPERATOR_TOKEN, changed, says};
 
-const PAGE: &str = include_str!("../../../../crates/epochd/docs/identity.md");
+const PAGE: &str = include_str!("../../../../crates/epochd/docs/operate/identity.md");
 
 /// Runs the manual's `identity put NAME`, with the local issuer in place of the platform.
 async fn put_as_printed(rig: &IdentityRig, name: &str) -> Result<()> {

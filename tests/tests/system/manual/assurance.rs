@@ -37,7 +37,7 @@ fn check(section: &str) -> Result<()> {
             .nth(1)
             .unwrap_or_default();
         let file = link.split(')').next().unwrap_or_default();
-        let source = fs::read_to_string(path("assurance.md").with_file_name(file))?;
+        let source = fs::read_to_string(path("internals/assurance.md").with_file_name(file))?;
         let before = source
             .split_once(&format!("fn {name}("))
             .map(|(before, _)| before);
@@ -57,7 +57,7 @@ fn promises(text: &str) -> Vec<&str> {
 
 #[test]
 fn every_test_and_drill_on_the_assurance_page_exists() -> Result<()> {
-    let page = ManualPage::named("assurance.md")?;
+    let page = ManualPage::named("internals/assurance.md")?;
     let promises = promises(&page.text);
     assert_eq!(promises.len(), 6);
     promises.iter().try_for_each(|section| check(section))?;
@@ -80,7 +80,7 @@ fn every_test_and_drill_on_the_assurance_page_exists() -> Result<()> {
 
 #[test]
 fn the_drills_page_has_every_drill() -> Result<()> {
-    let page = ManualPage::named("drills.md")?;
+    let page = ManualPage::named("operate/drills.md")?;
     for drill in DRILLS {
         ensure!(
             page.text.contains(&format!("\n| `{}` |", drill.name)),

@@ -33,10 +33,15 @@ impl ManualPage {
 
     pub(super) fn all() -> Result<Vec<Self>> {
         let mut pages = vec![Self::named(README)?];
-        for file in fs::read_dir(Path::new(ROOT).join(DOCS))? {
-            let name = file?.file_name().display().to_string();
-            if name.ends_with(".md") {
-                pages.push(Self::named(&name)?);
+        let mut names = vec![PathBuf::new()];
+        while let Some(name) = names.pop() {
+            let text = name.display().to_string();
+            if text.ends_with(".md") {
+                pages.push(Self::named(&text)?);
+            } else if path(&text).is_dir() && text != "examples" {
+                for file in fs::read_dir(path(&text))? {
+                    names.push(name.join(file?.file_name()));
+                }
             }
         }
         Ok(pages)

@@ -11,5 +11,5 @@ await ctl status
 write_data
 check_data
 test -s share/bash-completion/completions/epochctl -a -s share/doc/epochd/packaging/kubernetes.yaml
-test -s share/doc/epochd/monitoring/alerts.yml -a -s share/doc/epochd/docs/ui.png
+test -s share/doc/epochd/monitoring/alerts.yml -a -s share/doc/epochd/docs/operate/ui.png
 bin/epoch-gateway --version

@@ -23,7 +23,7 @@ block() {
         inside { print; found = 1 }
         $0 == fence { inside = ++count == wanted }
         END { if (!found) print "false" }
-    ' "$checkout/crates/epochd/docs/identity.md"
+    ' "$checkout/crates/epochd/docs/operate/identity.md"
 }
 
 # Signs with the first key, and publishes all.

@@ -19,7 +19,7 @@ printed() {
         inside { print; found = 1 }
         $0 == fence { inside = ++count == wanted }
         END { if (!found) print "echo install.md lacks this block >&2; false" }
-    ' "$checkout/crates/epochd/docs/install.md"
+    ' "$checkout/crates/epochd/docs/start/install.md"
 }
 
 # Polls a command until it succeeds. The bound is far above what anything needs: it means a hang.

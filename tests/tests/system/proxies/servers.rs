@@ -11,7 +11,7 @@ use epoch_tests::json_client::JsonClient;
 use epoch_tests::ports::Ports;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
-const PAGE: &str = include_str!("../../../../crates/epochd/docs/proxies.md");
+const PAGE: &str = include_str!("../../../../crates/epochd/docs/operate/proxies.md");
 /// The mode and the time-outs of Debian's `haproxy.cfg`.
 const HAPROXY_DEFAULTS: &str = "defaults
     mode http
