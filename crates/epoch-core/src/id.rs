@@ -116,8 +116,8 @@ macro_rules! number {
 
 number!(
     /// The fencing token, from 1 to 2^53 - 1. Each new grant in a scope has a strictly greater one.
-    /// If the clocks were correct, `epoch >> 10` is the time of the grant in milliseconds since
-    /// 1970. Do not infer anything else from the number.
+    /// If the clocks were correct, it [holds the time](crate::epoch_time) of the grant.
+    /// Do not infer anything else from the number.
     Epoch,
     "epoch"
 );

@@ -88,6 +88,7 @@ mod certificate;
 mod claims;
 mod decide;
 mod encoding;
+pub mod epoch_time;
 mod fields;
 mod grants_digest;
 #[cfg(any(test, feature = "sign"))]

@@ -7,6 +7,7 @@ use cargo_metadata::{DependencyKind, MetadataCommand};
 
 /// Each crate's level: it may depend on lower ones only.
 const LEVELS: &[(&str, u32)] = &[
+    ("epoch-clock", 0),
     ("epoch-core", 0),
     ("epoch-history", 1),
     ("epoch-lab", 2),
