@@ -18,7 +18,7 @@ use super::command_line::{grant, installed};
 use super::{certificate, connect, first_bundle, guarded, now_s, refusal};
 
 const TABLE: &str = include_str!("../../../situations.txt");
-const MANUAL: &str = include_str!("../../../../crates/epochd/docs/resources/guards.md");
+const MANUAL: &str = include_str!("../../../../crates/epochd/docs/reference/languages.md");
 const FAIL: &str = "SELECT (1/0)::text";
 
 struct Row {
