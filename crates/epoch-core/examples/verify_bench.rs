@@ -22,12 +22,12 @@ use epoch_core::{
 
 const ROUNDS: usize = 400;
 const CALLS_PER_ROUND: u32 = 50;
-const SEED: [u8; 32] = [1; 32];
+const SECRET: [u8; 32] = [1; 32];
 
 fn claims(now_s: u64) -> Claims {
     let fence = Fence {
         incarnation: "018f4d1c-0000-7000-8000-000000000001".parse().unwrap(),
-        epoch: Epoch::new((now_s * 1_000) << 10).unwrap(),
+        epoch: Epoch::new(epoch_core::epoch_time::floor_at(now_s * 1_000)).unwrap(),
         position: Position {
             group: 0,
             term: 3,
@@ -71,7 +71,7 @@ fn main() {
         .unwrap()
         .as_secs();
     let now_ms = now_s * 1_000;
-    let key = SigningKey::from_seed(&SEED).unwrap();
+    let key = SigningKey::from_seed(&SECRET).unwrap();
     let claims = claims(now_s);
     let token = key.sign(&claims).unwrap();
     let keys: KeySet = [key.verifying_key().clone()].into_iter().collect();
@@ -80,7 +80,7 @@ fn main() {
     let (signed, signature) = token.rsplit_once('.').unwrap();
     let signature = URL_SAFE_NO_PAD.decode(signature).unwrap();
     let bare_key = UnparsedPublicKey::new(&ED25519, key.verifying_key().as_bytes());
-    let bare_pair = Ed25519KeyPair::from_seed_unchecked(&SEED).unwrap();
+    let bare_pair = Ed25519KeyPair::from_seed_unchecked(&SECRET).unwrap();
 
     let signed = signed.as_bytes();
     let calls: [&dyn Fn(); 5] = [

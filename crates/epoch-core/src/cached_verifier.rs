@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use siphasher::sip::SipHasher13;
 
@@ -11,7 +11,9 @@ use crate::jws::TextKind;
 use crate::keys::KeySet;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::StatementError;
-use crate::trust::{Trust, TrustError};
+use crate::sync::lock;
+use crate::trust::Trust;
+use crate::trust_error::TrustError;
 use crate::verify::{Verifier, VerifyError};
 
 /// Most certificates in the cache.
@@ -141,7 +143,7 @@ impl CachedVerifier {
     }
 
     fn cache(&self) -> MutexGuard<'_, VerifierCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.cache)
     }
 }
 

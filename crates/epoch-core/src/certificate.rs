@@ -1,7 +1,7 @@
 //! A certificate whose signatures and claims have been verified.
 
-use crate::claims::{Claims, Grant};
-use crate::decide::Fence;
+use crate::claims::Claims;
+use crate::fence::{Fence, Grant};
 use crate::id::{Epoch, Incarnation};
 use crate::keys::KeyId;
 use crate::name::Scope;

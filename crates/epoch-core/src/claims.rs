@@ -2,13 +2,14 @@
 
 use serde::Serialize;
 
-use crate::decide::Fence;
+use crate::fence::{Fence, Grant};
 use crate::id::{ClusterId, EPOCH_EXCLUSIVE_MAX, Epoch, Incarnation, Position};
 use crate::json;
 use crate::jws::JwsError;
 use crate::name::{Holder, Scope};
 use crate::session_id::GrantHash;
 use crate::thumbprint::Thumbprint;
+use crate::validity::{JTI_BYTES_MAX, Validity};
 
 /// Longest certificate with one signature, in bytes. A longer one is refused before it is parsed.
 pub const TOKEN_BYTES_MAX: usize = 8 * 1024;
@@ -16,34 +17,11 @@ pub const TOKEN_BYTES_MAX: usize = 8 * 1024;
 pub const AUDIENCES_MAX: usize = 16;
 /// Longest audience, in bytes.
 pub const AUDIENCE_BYTES_MAX: usize = 256;
-/// Longest `jti`, in bytes.
-pub const JTI_BYTES_MAX: usize = 64;
 
 /// The `iss` of a cluster's certificates: `epochd:<cluster id>`.
 #[must_use]
 pub fn issuer(cluster: ClusterId) -> String {
     format!("epochd:{cluster}")
-}
-
-/// Identifies the grant that a certificate proves. It is the same in every certificate of that
-/// grant.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Grant {
-    /// The holder.
-    pub holder: Holder,
-    /// The hash of the session id and the request id.
-    pub hash: GrantHash,
-}
-
-/// A certificate's validity period and unique id.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Validity {
-    /// `iat`: seconds since 1970, below 2^53.
-    pub issued_at_s: u64,
-    /// `exp`: seconds since 1970, above `issued_at_s`, below 2^53.
-    pub expires_at_s: u64,
-    /// `jti`: 1 to [`JTI_BYTES_MAX`] bytes, unique for each certificate issued.
-    pub jti: String,
 }
 
 /// Why claims are invalid.
@@ -111,7 +89,8 @@ impl Claims {
         fence: Fence,
         validity: Validity,
     ) -> Result<Self, ClaimsError> {
-        let (issued_at_s, expires_at_s) = (validity.issued_at_s, validity.expires_at_s);
+        let issued_at_s = validity.issued_at_s;
+        let expires_at_s = validity.expires_at_s;
         for (claim, value) in [
             ("iat", issued_at_s),
             ("exp", expires_at_s),
@@ -307,12 +286,15 @@ mod tests {
     #[test]
     fn claims_out_of_bounds_are_refused() {
         let new = |index, expires_at_s, jti_len| {
-            let (mut fence, mut validity) = (fence(42, "h"), validity());
+            let mut fence = fence(42, "h");
+            let mut validity = validity();
             fence.position.index = index;
-            (validity.expires_at_s, validity.jti) = (expires_at_s, "j".repeat(jti_len));
+            validity.expires_at_s = expires_at_s;
+            validity.jti = "j".repeat(jti_len);
             Claims::new(cluster(), scope(), fence, validity)
         };
-        let (max, later_s) = (EPOCH_EXCLUSIVE_MAX, NOW_S + 1);
+        let max = EPOCH_EXCLUSIVE_MAX;
+        let later_s = NOW_S + 1;
         let too_large = |claim| Err(ClaimsError::NumberTooLarge { claim, value: max });
         assert!(new(max - 1, later_s, JTI_BYTES_MAX).is_ok());
         assert_eq!(new(max, later_s, 1), too_large("fence.index"));

@@ -1,27 +1,19 @@
 //! The fencing decision. A guard runs it inside the resource's own atomic step.
+//!
+//! Invariant: a scope's fence never falls, and a write is admitted only under the grant that is at
+//! the fence afterwards. Otherwise a paused holder could wake up and overwrite its successor's
+//! work. The scope comes from the resource: taken from the certificate, it would let any valid
+//! certificate pass.
+//!
+//! The PostgreSQL guard repeats this decision in SQL. Change both together.
 
 use std::cmp::Ordering;
 
 use crate::certificate::Certificate;
-use crate::claims::Grant;
-use crate::id::{Epoch, Incarnation, Position};
+use crate::fence::Fence;
 use crate::intent::{Intent, IntentRecord};
 use crate::name::Scope;
 use crate::refusal::Refusal;
-
-/// A resource's durable record of the highest (incarnation, epoch) that it has admitted in one
-/// scope, and of that epoch's grant.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fence {
-    /// The cluster's incarnation. It is compared before the epoch.
-    pub incarnation: Incarnation,
-    /// The epoch.
-    pub epoch: Epoch,
-    /// The grant's position in the log.
-    pub position: Position,
-    /// The grant. `None` if a holderless certificate raised the fence.
-    pub grant: Option<Grant>,
-}
 
 /// One write, as a guard sees it inside its atomic step.
 #[derive(Debug, Clone, Copy)]
@@ -82,10 +74,13 @@ pub enum Advance {
 /// holder could still write after the resource has seen the higher epoch.
 #[must_use]
 pub fn decide<'a>(attempt: &Attempt<'a>) -> Decision<'a> {
-    let (certificate, intent, actual) = (attempt.certificate, attempt.intent, attempt.revision);
+    let certificate = attempt.certificate;
+    let intent = attempt.intent;
+    let actual = attempt.revision;
     // Without an intent, the record is irrelevant.
     let recorded = intent.and(attempt.recorded);
-    let same_payload = |record: &IntentRecord| intent.is_some_and(|i| i.payload == record.payload);
+    let same_payload =
+        |record: &IntentRecord| intent.is_some_and(|intent| intent.payload == record.payload);
     let raise = match decide_advance(attempt.scope, attempt.fence, certificate) {
         Advance::Raise(fence) => Some(fence),
         Advance::Unchanged => None,
@@ -189,7 +184,8 @@ mod tests {
 
     /// Checks the barrier, and every combination of intent, record and revision, against one fence.
     fn check(fence: Option<&Fence>, certificate: &Certificate, refusal: Option<Reason>) {
-        let (scope, presented) = (&scope(), certificate.fence());
+        let scope = &scope();
+        let presented = certificate.fence();
         let raise = (refusal.is_none() && fence != Some(presented)).then(|| presented.clone());
         match decide_advance(scope, fence, certificate) {
             Advance::Refuse(why) => assert_eq!(Some(why.reason()), refusal),
@@ -205,10 +201,8 @@ mod tests {
             id: IntentId::parse("i-1").unwrap(),
             payload: PayloadDigest::of(payload.as_bytes()),
         });
-        let (replay, reused) = (
-            Verdict::Replay(&record),
-            Verdict::Refuse(Refusal::IntentReused),
-        );
+        let replay = Verdict::Replay(&record);
+        let reused = Verdict::Refuse(Refusal::IntentReused);
         for (expected_revision, as_new) in [
             (None, Verdict::Admit),
             (Some(8), Verdict::Admit),

@@ -5,7 +5,6 @@ use std::str::FromStr;
 
 use serde_json::Value;
 
-use crate::claims::Validity;
 use crate::encoding::{BYTES32_FORM, decode32};
 use crate::id::{ClusterId, EPOCH_EXCLUSIVE_MAX};
 use crate::json::{self, JsonObject};
@@ -102,15 +101,6 @@ pub(crate) fn cluster(map: &JsonObject) -> Result<ClusterId, FieldError> {
     let id = text(map, "iss")?.strip_prefix("epochd:");
     id.and_then(parse_canonical)
         .ok_or(malformed("iss", "epochd:<cluster id>"))
-}
-
-/// `iat`, `exp` and `jti`. The caller checks their bounds.
-pub(crate) fn validity(map: &JsonObject) -> Result<Validity, FieldError> {
-    Ok(Validity {
-        issued_at_s: number(map, "iat")?,
-        expires_at_s: number(map, "exp")?,
-        jti: text(map, "jti")?.to_owned(),
-    })
 }
 
 fn parse_canonical<T: FromStr + Display>(text: &str) -> Option<T> {

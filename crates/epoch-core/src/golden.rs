@@ -1,7 +1,7 @@
 //! Golden vectors for certificates. Implementations in any language can test against them.
 //!
 //! `certificates.json` lists tokens that must verify, with their claims, and tokens that must not,
-//! with their defects. `jwks.json` has the public key, whose seed is public too. To rewrite them,
+//! with their defects. `jwks.json` has the public key, whose secret is public too. To rewrite them,
 //! run `EPOCHD_GOLDEN=rewrite cargo test -p epoch-core golden` and review the diff: a changed token
 //! is a changed format.
 
@@ -43,7 +43,8 @@ fn invalid() -> Value {
     let headed = |from, to| forge(1, &header().replace(from, to), json);
     let signed = |payload: String| forge(1, &header(), &payload);
     let epoch = |value: Value| signed(with(json, "fence.epoch", value));
-    let (jku, crit) = (r#"{"jku":"https://example.org","#, r#"{"crit":["exp"],"#);
+    let jku = r#"{"jku":"https://example.org","#;
+    let crit = r#"{"crit":["exp"],"#;
     let twice = json.replace(r#""epoch":42"#, r#""epoch":42,"epoch":43"#);
     let issued = |iat: u64| with(json, "iat", iat);
     let exp = |value: Value| signed(with(json, "exp", value));

@@ -1,7 +1,7 @@
 //! Golden vectors for bundles, statements, quorum certificates and proofs.
 //!
 //! For each kind, `trust.json` lists texts that must be accepted, and texts that must be refused,
-//! with their defects and this crate's messages. The seeds are public: a key's seed is its number,
+//! with their defects and this crate's messages. The secrets are public: each is its key's number,
 //! 32 times. The root has key 100, nodes 1 to 3 have keys 1 to 3, and the holder has key 50.
 
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ fn bundles() -> Value {
     let [first, second] = chain();
     assert_eq!(Trust::new(pin()).adopt(&chain()), Ok(true));
     let next = second.bundle().to_json();
-    let by = |seeds: &[u8], payload: &str| signed_by(seeds, TextKind::Bundle, payload);
+    let by = |key_numbers: &[u8], payload: &str| signed_by(key_numbers, TextKind::Bundle, payload);
     let longer = next.replace(r#""lifetime":3600"#, r#""lifetime":3601"#);
     let bad = [
         ("one node of three", by(&[2], &next)),
@@ -84,7 +84,8 @@ fn statements() -> Value {
     let future = max_future(172_800);
     let late = clock_payload.replace("1767268800", "1767225600");
     let late = late.replace(r#""iat":1767225600"#, r#""iat":1767225599"#);
-    let by = |seeds: &[u8], payload: &str| signed_by(seeds, TextKind::Statement, payload);
+    let by =
+        |key_numbers: &[u8], payload: &str| signed_by(key_numbers, TextKind::Statement, payload);
     let unknown = clock_payload.replace("clock", "all");
     let bad = [
         ("signed by a node", by(&[1], &clock_payload)),
@@ -106,7 +107,7 @@ fn statements() -> Value {
 
 /// Verified under bundle 1, with two nodes' signatures required.
 fn quorum_certificates() -> Value {
-    let by = |seeds: &[u8]| token(seeds, 42);
+    let by = |key_numbers: &[u8]| token(key_numbers, 42);
     let one = by(&[1]);
     let bad = [
         ("one node", one.clone()),

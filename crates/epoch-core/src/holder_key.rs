@@ -22,9 +22,9 @@ impl HolderKey {
     /// afterwards.
     ///
     /// # Errors
-    /// The crypto library rejects the seed.
-    pub fn from_seed(seed: &[u8; 32]) -> Result<Self, SigningKeyError> {
-        SigningKey::from_seed(seed).map(Self::new)
+    /// The crypto library rejects the secret.
+    pub fn from_seed(secret: &[u8; 32]) -> Result<Self, SigningKeyError> {
+        SigningKey::from_seed(secret).map(Self::new)
     }
 
     /// Reads a PKCS#8 document: see [`SigningKey::from_pkcs8`].

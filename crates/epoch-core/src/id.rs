@@ -249,7 +249,8 @@ impl FromStr for Cursor {
     fn from_str(text: &str) -> Result<Self, IdError> {
         let parse = || {
             let (index, offset) = text.split_once('.')?;
-            let (index, offset) = (index.parse().ok()?, offset.parse().ok()?);
+            let index = index.parse().ok()?;
+            let offset = offset.parse().ok()?;
             canonical(Self { index, offset }, text)
         };
         parse().ok_or_else(|| IdError::malformed("cursor", text, "<index>.<offset>"))

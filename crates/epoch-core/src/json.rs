@@ -14,11 +14,20 @@ struct StrictValue(Value);
 
 pub(crate) type JsonObject = Map<String, Value>;
 
+/// Why a document is not one strict JSON object. The public errors carry its text as `detail`.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JsonError {
+    #[error(transparent)]
+    Syntax(#[from] serde_json::Error),
+    #[error("not an object")]
+    NotAnObject,
+}
+
 /// Parses a document that must be one object.
-pub(crate) fn object(bytes: &[u8]) -> Result<JsonObject, String> {
-    match serde_json::from_slice(bytes).map_err(|error| error.to_string())? {
+pub(crate) fn object(bytes: &[u8]) -> Result<JsonObject, JsonError> {
+    match serde_json::from_slice(bytes)? {
         StrictValue(Value::Object(map)) => Ok(map),
-        StrictValue(_) => Err("not an object".to_owned()),
+        StrictValue(_) => Err(JsonError::NotAnObject),
     }
 }
 
@@ -121,7 +130,7 @@ mod tests {
             r#"{"a":[{"b":1,"c":2,"b":1}]}"#,
             r#"{"a":1,"\u0061":2}"#,
         ] {
-            let error = object(bad.as_bytes()).unwrap_err();
+            let error = object(bad.as_bytes()).unwrap_err().to_string();
             assert!(error.contains("given twice"), "{bad}: {error}");
         }
     }

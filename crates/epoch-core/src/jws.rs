@@ -220,7 +220,9 @@ pub(crate) fn decode(encoded: &str) -> Result<Vec<u8>, JwsError> {
 
 /// Parses a decoded header, and refuses members that are not in `allowed`.
 pub(crate) fn parse_header(bytes: &[u8], allowed: &[&str]) -> Result<JsonObject, JwsError> {
-    let header = json::object(bytes).map_err(|detail| JwsError::HeaderMalformed { detail })?;
+    let header = json::object(bytes).map_err(|error| JwsError::HeaderMalformed {
+        detail: error.to_string(),
+    })?;
     match json::unknown_member(&header, allowed) {
         Some(name) => Err(JwsError::HeaderMember { name }),
         None => Ok(header),
@@ -390,10 +392,8 @@ mod tests {
         let kid = signing_key(1).id();
         assert_eq!(read(&header()), Ok((kid, true)));
         let reordered = format!(r#"{{"kid":"{kid}","typ":"epoch+jwt","alg":"EdDSA"}}"#);
-        let (spaced, escaped) = (
-            header().replace(',', ", "),
-            header().replace('+', r"\u002b"),
-        );
+        let spaced = header().replace(',', ", ");
+        let escaped = header().replace('+', r"\u002b");
         for header in [reordered, spaced, escaped] {
             assert_eq!(read(&header), Ok((kid, false)));
             let token = forge(1, &header, &payload());
@@ -440,10 +440,13 @@ mod tests {
 
     #[test]
     fn parts_must_be_few_share_one_payload_and_have_different_keys() {
-        let join = |seed, epoch| format!("{},{}", token(&[1], 42), token(&[seed], epoch));
+        let join =
+            |key_number, epoch| format!("{},{}", token(&[1], 42), token(&[key_number], epoch));
         assert_err!(parse(&join(2, 43)), JwsError::PayloadsDiffer);
         assert_err!(parse(&join(1, 42)), JwsError::KeyTwice { .. });
-        let ten: Vec<_> = (1..=10).map(|seed| token(&[seed], 42)).collect();
+        let ten: Vec<_> = (1..=10)
+            .map(|key_number| token(&[key_number], 42))
+            .collect();
         assert_err!(parse(&ten.join(",")), JwsError::TooManyParts);
         let commas = ",".repeat(TextKind::Certificate.bytes_max() + 1);
         assert_err!(parse(&commas), JwsError::TooLarge { .. });

@@ -71,7 +71,9 @@ impl KeyOffer {
     pub fn parse(text: &str) -> Result<Self, BundleError> {
         let signed = SignedText::parse(TextKind::KeyOffer, text)?;
         let payload = signed.payload()?;
-        let map = json::object(&payload).map_err(|detail| BundleError::Malformed { detail })?;
+        let map = json::object(&payload).map_err(|error| BundleError::Malformed {
+            detail: error.to_string(),
+        })?;
         only_members(&map, "the offer", &["iss", "incarnation", "node", "x"])?;
         let node = number(&map, "node")?;
         in_bounds("node", node, 1..=EPOCH_EXCLUSIVE_MAX - 1)?;
@@ -130,11 +132,13 @@ impl KeyOffer {
         trusted: impl Fn(KeyId) -> bool,
     ) -> Result<bool, OfferError> {
         let terms = current.terms();
-        let (found, expected) = (self.cluster, terms.cluster);
+        let found = self.cluster;
+        let expected = terms.cluster;
         if found != expected {
             return Err(OfferError::OtherCluster { found, expected });
         }
-        let (found, expected) = (self.incarnation, terms.incarnation);
+        let found = self.incarnation;
+        let expected = terms.incarnation;
         if found != expected {
             return Err(OfferError::OtherIncarnation { found, expected });
         }

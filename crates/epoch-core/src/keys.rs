@@ -186,8 +186,9 @@ impl KeySet {
                 len: document.len(),
             });
         }
-        let map = json::object(without_bom(document))
-            .map_err(|detail| KeySetError::Malformed { detail })?;
+        let map = json::object(without_bom(document)).map_err(|error| KeySetError::Malformed {
+            detail: error.to_string(),
+        })?;
         let list = map
             .get("keys")
             .and_then(Value::as_array)

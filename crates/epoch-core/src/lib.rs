@@ -18,13 +18,13 @@
 //!
 //! use epoch_core::{Attempt, Certificate, Fence, KeySet, Refusal, Scope, Verdict, Verifier, decide};
 //!
-//! struct Note {
+//! struct Report {
 //!     scope: Scope,
 //!     fence: Option<Fence>,
 //!     text: String,
 //! }
 //!
-//! impl Note {
+//! impl Report {
 //!     fn write(&mut self, certificate: &Certificate, text: &str) -> Result<(), Refusal> {
 //!         let fence = self.fence.clone();
 //!         let decision = decide(&Attempt {
@@ -52,28 +52,52 @@
 //! # fn main() -> Result<(), Box<dyn Error>> {
 //! # let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden");
 //! # let file = |name| std::fs::read_to_string(format!("{golden}/{name}"));
-//! # let (jwks, vectors) = (file("jwks.json")?, file("certificates.json")?);
-//! # let tokens: Vec<_> = vectors.split("\"valid\"").skip(1).flat_map(|it| it.split('"')).filter(|it| it.starts_with("eyJ")).collect();
-//! # let (cluster_id, now_ms) = ("018f4d1c-0000-7000-8000-00000000000a", 1_767_225_600_000);
-//! # let (token, revoked) = (tokens[0], tokens[1]);
+//! # let jwks = file("jwks.json")?;
+//! # let vectors = file("certificates.json")?;
+//! # let tokens: Vec<_> = vectors.split("\"valid\"").skip(1).flat_map(|vector| vector.split('"')).filter(|text| text.starts_with("eyJ")).collect();
+//! # let cluster_id = "018f4d1c-0000-7000-8000-00000000000a";
+//! # let now_ms = 1_767_225_600_000;
+//! # let token = tokens[0];
+//! # let revoked = tokens[1];
 //! // `jwks` is a node's /.well-known/jwks.json, and `token` the certificate that a worker sent.
 //! let verifier = Verifier::new(cluster_id.parse()?, KeySet::from_jwks(jwks.as_bytes())?);
 //! let scope = "reports/research-note".parse()?;
-//! let mut note = Note { scope, fence: None, text: String::new() };
+//! let mut report = Report { scope, fence: None, text: String::new() };
 //!
 //! let certificate = verifier.verify(token, now_ms)?;
-//! note.write(&certificate, "first")?;
+//! report.write(&certificate, "first")?;
 //!
 //! // Once the resource has seen a higher epoch, that worker is shut out.
-//! # assert_eq!(note.write(&verifier.verify(revoked, now_ms)?, ""), Err(Refusal::Holderless));
-//! let late = note.write(&certificate, "late");
+//! # assert_eq!(report.write(&verifier.verify(revoked, now_ms)?, ""), Err(Refusal::Holderless));
+//! let late = report.write(&certificate, "late");
 //! assert!(matches!(late, Err(Refusal::Superseded { .. })));
-//! assert_eq!(note.text, "first");
+//! assert_eq!(report.text, "first");
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! To follow key rotations, take the verifier from `TrustFollower` of the crate `epoch-client`.
+//!
+//! # Source files
+//!
+//! | Subject | Files |
+//! | --- | --- |
+//! | The fencing decision | `decide.rs` admits, replays or refuses a write; the PostgreSQL guard repeats it in SQL. It compares a fence (`fence.rs`) and an intent (`intent.rs`). `refusal.rs` has its refusals, and `barrier.rs` barriers and their receipts. |
+//! | Certificates | `claims.rs` and `validity.rs` have the claims. `verify.rs` checks the signatures, `verify/claims.rs` the claims, and `verify/error.rs` lists what can fail. The result is in `certificate.rs`. `cached_verifier.rs` remembers results. |
+//! | Trust | `pin.rs` is a resource's trust anchor. `bundle.rs` is a trust bundle, `signed_bundle.rs` says who must sign it, and `trust.rs` how a verifier adopts it; `trust_error.rs` has their errors. `trust/stored.rs` keeps trust across restarts. |
+//! | Other signed texts | Operators' statements (`statement.rs`), and nodes' offers of new keys (`key_offer.rs`). |
+//! | Proof of possession | `proof.rs` verifies a proof, and `proof/replay.rs` refuses its second use. `thumbprint.rs` reads the holder's public key. |
+//! | Keys | `keys.rs` has public keys and key sets. Private keys need the feature `sign`: a node's (`sign.rs`), a holder's (`holder_key.rs`), and the root key with its file (`root_key.rs`). |
+//! | Ids and names | Epochs, ids and log positions (`id.rs`); the time in an epoch (`epoch_time.rs`); what a scope, holder or principal may be called (`name.rs`); session ids (`session_id.rs`); the digest of a session's grants (`grants_digest.rs`). |
+//! | Error reasons | `reason.rs` lists those of the whole system. A new one also needs its codes in `epoch-proto`. |
+//! | Parsing | `jws.rs` parses all signed texts, `json.rs` refuses duplicate keys, and `fields.rs` reads typed members. `encoding.rs` has base64url and SHA-256, and `text.rs` reads text input. |
+//! | Locks | `sync.rs` |
+//! | Tests | Fixtures (`testing.rs`), vectors for other languages (`golden.rs`, `golden_trust.rs`), and damaged input (`mutation.rs`). |
+//!
+//! Architecture invariants:
+//!
+//! - The scope comes from the resource, never from the certificate.
+//! - Input is untrusted until it is parsed, once, into a type whose values are always valid.
 
 #![deny(
     clippy::indexing_slicing,
@@ -89,6 +113,7 @@ mod claims;
 mod decide;
 mod encoding;
 pub mod epoch_time;
+mod fence;
 mod fields;
 mod grants_digest;
 #[cfg(any(test, feature = "sign"))]
@@ -111,9 +136,12 @@ mod session_id;
 mod sign;
 mod signed_bundle;
 mod statement;
+mod sync;
 mod text;
 mod thumbprint;
 mod trust;
+mod trust_error;
+mod validity;
 mod verify;
 
 #[cfg(test)]
@@ -132,11 +160,9 @@ pub use bundle::{
 };
 pub use cached_verifier::{CACHED_BYTES_MAX, CACHED_CERTIFICATES_MAX, CachedVerifier};
 pub use certificate::Certificate;
-pub use claims::{
-    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Claims, ClaimsError, Grant, JTI_BYTES_MAX, TOKEN_BYTES_MAX,
-    Validity, issuer,
-};
-pub use decide::{Advance, Attempt, Decision, Fence, Verdict, decide, decide_advance};
+pub use claims::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, Claims, ClaimsError, TOKEN_BYTES_MAX, issuer};
+pub use decide::{Advance, Attempt, Decision, Verdict, decide, decide_advance};
+pub use fence::{Fence, Grant};
 pub use fields::FieldError;
 pub use grants_digest::GrantsDigest;
 #[cfg(any(test, feature = "sign"))]
@@ -171,5 +197,7 @@ pub use signed_bundle::SignedBundle;
 pub use statement::{MAX_FUTURE_S_MAX, Statement, StatementError, StatementKind};
 pub use text::{EncodingError, error_chain, to_utf8, trimmed, without_bom};
 pub use thumbprint::{HOLDER_JWK_BYTES_MAX, HolderJwkError, Thumbprint};
-pub use trust::{StoredTrustError, TRUST_BYTES_MAX, Trust, TrustError};
+pub use trust::{StoredTrustError, TRUST_BYTES_MAX, Trust};
+pub use trust_error::TrustError;
+pub use validity::{JTI_BYTES_MAX, Validity};
 pub use verify::{MAX_FUTURE_MS_DEFAULT, SKEW_MS_DEFAULT, Verifier, VerifyError};

@@ -31,17 +31,18 @@ fn mutated(text: &str, changes: &[Splice]) -> String {
 }
 
 /// Mutates the payload and signs it again, as an attacker with a valid key could.
-fn resigned(kind: TextKind, seeds: &[u8], payload: &str, changes: &[Splice]) -> String {
+fn resigned(kind: TextKind, key_numbers: &[u8], payload: &str, changes: &[Splice]) -> String {
     let payload = mutated(payload, changes);
     // A payload that has become too long to sign is replaced by the empty one.
     let fits = payload.len() < 1_500;
-    signed_by(seeds, kind, if fits { &payload } else { "" })
+    signed_by(key_numbers, kind, if fits { &payload } else { "" })
 }
 
 proptest! {
     #[test]
     fn changed_certificates_never_verify(changes in changes()) {
-        let (payload, text) = (payload(), token(&[1, 2], 42));
+        let payload = payload();
+        let text = token(&[1, 2], 42);
         let verifier = Verifier::pinned(trust());
         let cached = CachedVerifier::new(verifier.clone(), &[1; 16]);
         let changed = mutated(&text, &changes);

@@ -188,7 +188,9 @@ mod tests {
     fn a_scope_has_1_to_512_bytes_and_no_control_character() {
         let of_len = |len| Scope::parse(&"a".repeat(len));
         assert!(of_len(512).is_ok());
-        let (what, len, max) = ("scope", 513, 512);
+        let what = "scope";
+        let len = 513;
+        let max = 512;
         assert_eq!(of_len(len), Err(NameError::TooLong { what, len, max }));
         assert_eq!(of_len(0), Err(NameError::Empty { what, max }));
         for bad in ["a\0", "a\nb", "\u{7f}", "\u{85}"] {

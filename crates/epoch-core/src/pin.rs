@@ -44,7 +44,8 @@ impl FromStr for Pin {
         let text = trimmed(text);
         let parse = || {
             let (cluster, root) = text.strip_prefix(PREFIX)?.split_once(':')?;
-            let (cluster, root) = (cluster.parse().ok()?, root.parse().ok()?);
+            let cluster = cluster.parse().ok()?;
+            let root = root.parse().ok()?;
             canonical(Self { cluster, root }, text)
         };
         parse().ok_or_else(|| PinError {

@@ -5,7 +5,7 @@
 
 mod replay;
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use jsonwebtoken::Algorithm;
 use serde_json::Value;
@@ -16,6 +16,7 @@ use crate::encoding::{encode, sha256};
 use crate::fields::{FieldError, number, object, text};
 use crate::json::{self, JsonObject};
 use crate::jws::{self, JwsError};
+use crate::sync::lock;
 use crate::thumbprint::{HolderJwk, HolderJwkError, Thumbprint};
 
 /// The `typ` of a proof's header.
@@ -91,7 +92,7 @@ impl ProofVerifier {
         now_ms: u64,
     ) -> Result<(), ProofError> {
         let used = self.check(proof, presented, now_ms)?;
-        let mut replays = self.replays.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut replays = lock(&self.replays);
         replays.add(used.hash, used.until_ms, now_ms, self.remembered_max)
     }
 
@@ -122,7 +123,9 @@ impl ProofVerifier {
             return Err(ProofError::Signature);
         }
         let payload = jws::decode(payload)?;
-        let claims = json::object(&payload).map_err(|detail| ProofError::Malformed { detail })?;
+        let claims = json::object(&payload).map_err(|error| ProofError::Malformed {
+            detail: error.to_string(),
+        })?;
         let issued_at_s = self.check_claims(&claims, presented, now_ms)?;
         let jti = text(&claims, "jti")?;
         // Thumbprints have a fixed length, so the concatenation is unambiguous.

@@ -5,7 +5,6 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::bundle::{Bundle, BundleError, BundleKey, BundleTerms};
-use crate::claims::Validity;
 use crate::encoding::{decode, encode};
 use crate::fields::{self, FieldError, number, only_members, text};
 use crate::id::{ClusterId, Incarnation};
@@ -16,6 +15,7 @@ use crate::sign::{SigningKey, SigningKeyError};
 use crate::signed_bundle::SignedBundle;
 use crate::statement::{Statement, StatementError, StatementKind};
 use crate::text::to_utf8;
+use crate::validity::Validity;
 
 /// Longest root key file, in bytes. A longer one is refused before it is parsed.
 pub const ROOT_KEY_BYTES_MAX: usize = 1024;
@@ -119,16 +119,16 @@ impl RootKey {
     /// erases them afterwards.
     ///
     /// # Errors
-    /// The crypto library rejects the seed.
+    /// The crypto library rejects the secret.
     pub fn from_seed(
         cluster: ClusterId,
         incarnation: Incarnation,
-        seed: &[u8; 32],
+        secret: &[u8; 32],
     ) -> Result<Self, SigningKeyError> {
         Ok(Self {
             cluster,
             incarnation,
-            key: SigningKey::from_seed(seed)?,
+            key: SigningKey::from_seed(secret)?,
         })
     }
 
@@ -193,7 +193,8 @@ impl RootKey {
     /// # Errors
     /// The incarnation is not higher than the current one.
     pub fn for_new_incarnation(mut self, incarnation: Incarnation) -> Result<Self, RootKeyError> {
-        let (found, known) = (incarnation, self.incarnation);
+        let found = incarnation;
+        let known = self.incarnation;
         if found <= known {
             return Err(RootKeyError::IncarnationNotNew { found, known });
         }
@@ -246,7 +247,8 @@ impl RootKey {
             root: current.terms().root.clone(),
         };
         if pin != self.pin() {
-            let (found, expected) = (pin.to_string(), self.pin().to_string());
+            let found = pin.to_string();
+            let expected = self.pin().to_string();
             return Err(RootKeyError::OtherPin { found, expected });
         }
         let found = current.terms().incarnation;

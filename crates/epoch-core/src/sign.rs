@@ -42,12 +42,12 @@ pub struct SigningKey {
 
 impl SigningKey {
     /// Derives the key from 32 secret random bytes. The caller generates them, and erases them
-    /// afterwards.
+    /// afterwards. Ed25519 libraries call this secret the seed, and so do the public names here.
     ///
     /// # Errors
-    /// The crypto library rejects the seed.
-    pub fn from_seed(seed: &[u8; 32]) -> Result<Self, SigningKeyError> {
-        Ed25519KeyPair::from_seed_unchecked(seed)
+    /// The crypto library rejects the secret.
+    pub fn from_seed(secret: &[u8; 32]) -> Result<Self, SigningKeyError> {
+        Ed25519KeyPair::from_seed_unchecked(secret)
             .map_err(invalid)
             .and_then(Self::from_pair)
     }
@@ -85,14 +85,14 @@ impl SigningKey {
         Ok(document.as_ref().to_vec())
     }
 
-    /// The key's 32-byte seed. Keep it secret.
+    /// The key's 32-byte secret, as [`from_seed`](Self::from_seed) takes it.
     ///
     /// # Errors
     /// The crypto library fails.
     pub fn to_seed(&self) -> Result<[u8; 32], SigningKeyError> {
         let step = "export the key's seed";
-        let seed = self.pair.seed().map_err(failed(step))?;
-        let bytes = seed.as_be_bytes().map_err(failed(step))?;
+        let secret = self.pair.seed().map_err(failed(step))?;
+        let bytes = secret.as_be_bytes().map_err(failed(step))?;
         bytes.as_ref().try_into().map_err(failed(step))
     }
 
@@ -114,7 +114,8 @@ impl SigningKey {
     /// The token would exceed the size that verifiers accept.
     pub fn sign(&self, claims: &Claims) -> Result<String, ClaimsError> {
         let token = self.sign_under(&self.header, &claims.to_json());
-        let (len, max) = (token.len(), TextKind::Certificate.part_bytes_max());
+        let len = token.len();
+        let max = TextKind::Certificate.part_bytes_max();
         if len > max {
             return Err(JwsError::TooLarge { len, max }.into());
         }
@@ -126,7 +127,8 @@ impl SigningKey {
     /// # Errors
     /// The text would exceed the size that verifiers accept.
     pub fn sign_statement(&self, statement: &Statement) -> Result<String, JwsError> {
-        let (kind, payload) = (TextKind::Statement, statement.to_json());
+        let kind = TextKind::Statement;
+        let payload = statement.to_json();
         compose(
             kind,
             &payload,

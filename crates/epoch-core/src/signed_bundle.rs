@@ -3,7 +3,7 @@
 use crate::bundle::{Bundle, BundleError, BundleKey};
 use crate::jws::{JwsError, Signature, SignedText, TextKind, check_signers, compose_unchecked};
 use crate::keys::{KeyId, VerifyingKey};
-use crate::trust::TrustError;
+use crate::trust_error::TrustError;
 
 /// A bundle with its signatures, which have not been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,12 +104,14 @@ impl SignedBundle {
     /// if the others would suffice.
     pub fn check_successor(&self, current: &Bundle, root: &VerifyingKey) -> Result<(), TrustError> {
         self.check_root(root)?;
-        let (found, expected) = (self.bundle.terms().cluster, current.terms().cluster);
+        let found = self.bundle.terms().cluster;
+        let expected = current.terms().cluster;
         if found != expected {
             return Err(TrustError::OtherCluster { found, expected });
         }
         self.check_signatures(root, current.keys())?;
-        let (rank, last) = (self.bundle.rank(), current.rank());
+        let rank = self.bundle.rank();
+        let last = current.rank();
         if self.names_signer(root.id()) {
             let not_newer = TrustError::NotNewer { rank, last };
             return (rank > last).then_some(()).ok_or(not_newer);

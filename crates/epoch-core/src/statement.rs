@@ -2,13 +2,14 @@
 
 use serde::Serialize;
 
-use crate::claims::{JTI_BYTES_MAX, Validity, issuer};
+use crate::claims::issuer;
 use crate::fields::{self, FieldError, number, object, only_members, text};
 use crate::id::{ClusterId, EPOCH_EXCLUSIVE_MAX};
 use crate::json::{self, JsonObject};
 use crate::jws::{JwsError, SignedText, TextKind};
 use crate::keys::KeyId;
 use crate::pin::Pin;
+use crate::validity::{JTI_BYTES_MAX, Validity};
 
 /// How far in the future a statement may be dated, in milliseconds.
 const SKEW_MS: u64 = 30_000;
@@ -148,7 +149,8 @@ impl Statement {
     pub fn verify(text: &str, pin: &Pin, now_ms: u64) -> Result<Self, StatementError> {
         let statement = Self::verify_signature(text, pin)?;
         let validity = &statement.validity;
-        let (issued_at_s, expires_at_s) = (validity.issued_at_s, validity.expires_at_s);
+        let issued_at_s = validity.issued_at_s;
+        let expires_at_s = validity.expires_at_s;
         if !statement.holds_at(now_ms) {
             return Err(StatementError::Expired {
                 expires_at_s,
@@ -169,16 +171,20 @@ impl Statement {
     pub(crate) fn verify_signature(text: &str, pin: &Pin) -> Result<Self, StatementError> {
         let text = SignedText::parse(TextKind::Statement, text)?;
         for part in &text.parts {
-            let (kid, root) = (part.kid, pin.root.id());
+            let kid = part.kid;
+            let root = pin.root.id();
             if kid != root {
                 return Err(StatementError::NotRootSigned { kid, root });
             }
             part.check(&pin.root)?;
         }
         let payload = text.payload()?;
-        let map = json::object(&payload).map_err(|detail| StatementError::Malformed { detail })?;
+        let map = json::object(&payload).map_err(|error| StatementError::Malformed {
+            detail: error.to_string(),
+        })?;
         let statement = Self::read(&map)?;
-        let (found, expected) = (statement.cluster, pin.cluster);
+        let found = statement.cluster;
+        let expected = pin.cluster;
         if found != expected {
             return Err(StatementError::OtherCluster { found, expected });
         }
@@ -188,7 +194,7 @@ impl Statement {
     fn read(map: &JsonObject) -> Result<Self, StatementError> {
         const MEMBERS: [&str; 5] = ["iss", "iat", "exp", "jti", "statement"];
         only_members(map, "the statement", &MEMBERS)?;
-        let validity = fields::validity(map)?;
+        let validity = Validity::read(map)?;
         let content = object(map, "statement")?;
         let kind = match text(content, "statement.kind")? {
             "clock" => {

@@ -1,4 +1,4 @@
-//! Fixtures for this crate's tests. A key is named by the byte that fills its seed.
+//! Fixtures for this crate's tests. A key has a number: the byte that fills its secret.
 
 use serde_json::Value;
 
@@ -66,7 +66,7 @@ pub(crate) fn incarnation(n: u8) -> Incarnation {
         .unwrap()
 }
 
-/// The seed of the root key.
+/// The number of the root key.
 pub(crate) const ROOT: u8 = 100;
 
 pub(crate) fn pin() -> Pin {
@@ -89,11 +89,11 @@ pub(crate) fn bundle_terms(sequence: u64) -> BundleTerms {
     }
 }
 
-/// Keys that may sign at once, from (node, seed) pairs.
+/// Keys that may sign at once, from (node, key number) pairs.
 pub(crate) fn bundle_keys(keys: &[(u64, u8)]) -> Vec<BundleKey> {
-    let key = |(node, seed): &(u64, u8)| BundleKey {
+    let key = |(node, key_number): &(u64, u8)| BundleKey {
         node: *node,
-        key: public_key(*seed),
+        key: public_key(*key_number),
         since_s: 0,
     };
     keys.iter().map(key).collect()
@@ -105,17 +105,22 @@ pub(crate) fn bundle(sequence: u64) -> Bundle {
     Bundle::new(bundle_terms(sequence), keys).unwrap()
 }
 
-/// The payload, signed by these seeds' keys.
-pub(crate) fn signed_by(seeds: &[u8], kind: TextKind, payload: &str) -> String {
-    let sign = |seed: &u8| {
-        let key = signing_key(*seed);
+/// The payload, signed by these keys.
+pub(crate) fn signed_by(key_numbers: &[u8], kind: TextKind, payload: &str) -> String {
+    let sign = |key_number: &u8| {
+        let key = signing_key(*key_number);
         (key.id(), key.signature(kind, payload))
     };
-    compose(kind, payload, &seeds.iter().map(sign).collect::<Vec<_>>()).unwrap()
+    compose(
+        kind,
+        payload,
+        &key_numbers.iter().map(sign).collect::<Vec<_>>(),
+    )
+    .unwrap()
 }
 
-pub(crate) fn signed_bundle(seeds: &[u8], bundle: &Bundle) -> SignedBundle {
-    SignedBundle::parse(&signed_by(seeds, TextKind::Bundle, &bundle.to_json())).unwrap()
+pub(crate) fn signed_bundle(key_numbers: &[u8], bundle: &Bundle) -> SignedBundle {
+    SignedBundle::parse(&signed_by(key_numbers, TextKind::Bundle, &bundle.to_json())).unwrap()
 }
 
 /// A copy with one bit of its first signature flipped.
@@ -132,7 +137,7 @@ pub(crate) fn with_terms(bundle: &Bundle, change: impl FnOnce(&mut BundleTerms))
     Bundle::new(terms, bundle.keys().to_vec()).unwrap()
 }
 
-/// A first bundle with these keys, as (node, seed).
+/// A first bundle with these keys, as (node, key number).
 pub(crate) fn bundle_of(keys: &[(u64, u8)]) -> Bundle {
     Bundle::new(bundle_terms(1), bundle_keys(keys)).unwrap()
 }
@@ -148,10 +153,10 @@ pub(crate) fn trust() -> Trust {
     trust_in(&bundle(1))
 }
 
-/// A certificate of `epoch`, signed by these seeds' keys.
-pub(crate) fn token(seeds: &[u8], epoch: u64) -> String {
+/// A certificate of `epoch`, signed by these keys.
+pub(crate) fn token(key_numbers: &[u8], epoch: u64) -> String {
     let payload = claims(epoch, "writer-b").to_json();
-    signed_by(seeds, TextKind::Certificate, &payload)
+    signed_by(key_numbers, TextKind::Certificate, &payload)
 }
 
 /// `text` with its last signature replaced by that of `donor`.
@@ -165,8 +170,8 @@ pub(crate) fn statement(kind: StatementKind, validity: Validity) -> String {
     signing_key(ROOT).sign_statement(&statement).unwrap()
 }
 
-pub(crate) fn holder_key(seed: u8) -> HolderKey {
-    HolderKey::from_seed(&[seed; 32]).unwrap()
+pub(crate) fn holder_key(key_number: u8) -> HolderKey {
+    HolderKey::from_seed(&[key_number; 32]).unwrap()
 }
 
 /// A certificate that is bound to a holder's key, and its text.
@@ -235,16 +240,16 @@ pub(crate) fn certificate(fence: Fence) -> Certificate {
     verifier().verify(&token, NOW_MS).unwrap()
 }
 
-pub(crate) fn signing_key(seed: u8) -> SigningKey {
-    SigningKey::from_seed(&[seed; 32]).unwrap()
+pub(crate) fn signing_key(key_number: u8) -> SigningKey {
+    SigningKey::from_seed(&[key_number; 32]).unwrap()
 }
 
-pub(crate) fn public_key(seed: u8) -> VerifyingKey {
-    signing_key(seed).verifying_key().clone()
+pub(crate) fn public_key(key_number: u8) -> VerifyingKey {
+    signing_key(key_number).verifying_key().clone()
 }
 
-pub(crate) fn key_set(seeds: &[u8]) -> KeySet {
-    seeds.iter().copied().map(public_key).collect()
+pub(crate) fn key_set(key_numbers: &[u8]) -> KeySet {
+    key_numbers.iter().copied().map(public_key).collect()
 }
 
 pub(crate) fn verifier() -> Verifier {
@@ -252,9 +257,9 @@ pub(crate) fn verifier() -> Verifier {
 }
 
 /// A JWS over any header and payload, validly signed: what a broken or hostile issuer could make.
-pub(crate) fn forge(seed: u8, header: &str, payload: &str) -> String {
+pub(crate) fn forge(key_number: u8, header: &str, payload: &str) -> String {
     let signed = format!("{}.{}", encode(header), encode(payload));
-    let signature = signing_key(seed).sign_bytes(signed.as_bytes());
+    let signature = signing_key(key_number).sign_bytes(signed.as_bytes());
     format!("{signed}.{}", encode(signature))
 }
 

@@ -31,7 +31,9 @@ impl Thumbprint {
             let len = document.len();
             return Err(HolderJwkError::TooLarge { len });
         }
-        let jwk = json::object(document).map_err(|detail| HolderJwkError::Malformed { detail })?;
+        let jwk = json::object(document).map_err(|error| HolderJwkError::Malformed {
+            detail: error.to_string(),
+        })?;
         HolderJwk::read(&jwk).map(|jwk| jwk.thumbprint)
     }
 }
@@ -97,11 +99,13 @@ impl HolderJwk {
                 })
             }
             (Some("EC"), Some("P-256")) => {
-                let (x, y) = (bytes32(jwk, "x")?, bytes32(jwk, "y")?);
+                let x = bytes32(jwk, "x")?;
+                let y = bytes32(jwk, "y")?;
                 // An uncompressed point: SEC 1, section 2.3.3.
                 let point = [&[4][..], &x, &y].concat();
                 // The required members in lexicographic order, without spaces: RFC 7638.
-                let (x, y) = (encode(x), encode(y));
+                let x = encode(x);
+                let y = encode(y);
                 let form = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
                 Ok(Self {
                     thumbprint: Thumbprint(sha256(form)),

@@ -1,15 +1,17 @@
 //! A resource's trust: the newest bundle that chains back to its pinned root.
+//!
+//! Invariant: the trusted bundle is only ever replaced by a newer one, which the root key or a
+//! majority of its predecessor's nodes has signed. So the chain may come from anyone. Otherwise
+//! whoever serves it could add a key, or bring a retired one back.
 
 mod stored;
 
 pub use self::stored::{StoredTrustError, TRUST_BYTES_MAX};
-use crate::bundle::{Bundle, BundleRank};
-use crate::id::ClusterId;
-use crate::jws::JwsError;
-use crate::keys::KeyId;
+use crate::bundle::Bundle;
 use crate::pin::Pin;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::{Statement, StatementError, StatementKind};
+use crate::trust_error::TrustError;
 
 /// A pin, the newest bundle adopted under it, and the operator's statement for guards, if any.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +84,8 @@ impl Trust {
     pub fn adopt(&mut self, chain: &[SignedBundle]) -> Result<bool, TrustError> {
         let newest = chain.last().ok_or(TrustError::EmptyChain)?.bundle();
         if let Some(current) = self.bundle() {
-            let (offered, current) = (newest.rank(), current.rank());
+            let offered = newest.rank();
+            let current = current.rank();
             if offered < current {
                 return Err(TrustError::Rollback { offered, current });
             }
@@ -115,7 +118,8 @@ impl Trust {
     }
 
     fn check_cluster(&self, bundle: &Bundle) -> Result<(), TrustError> {
-        let (found, expected) = (bundle.terms().cluster, self.pin.cluster);
+        let found = bundle.terms().cluster;
+        let expected = self.pin.cluster;
         if found == expected {
             return Ok(());
         }
@@ -141,109 +145,6 @@ impl Trust {
         self.statement = Some(new);
         Ok(true)
     }
-}
-
-/// Why a bundle is not trusted.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TrustError {
-    /// A signature does not verify.
-    #[error("a signature of the bundle: {0}")]
-    Jws(#[from] JwsError),
-    /// There is no bundle in the chain.
-    #[error("the chain has no bundle; fetch it again")]
-    EmptyChain,
-    /// The bundle belongs to another cluster.
-    #[error("the bundle is of cluster {found}, expected {expected}; check the address and the pin")]
-    OtherCluster {
-        /// The actual value.
-        found: ClusterId,
-        /// The pinned cluster.
-        expected: ClusterId,
-    },
-    /// The bundle names another root key.
-    #[error("the bundle names the root key {found}, expected {expected}; check the pin")]
-    OtherRoot {
-        /// The actual value.
-        found: KeyId,
-        /// The pinned root key.
-        expected: KeyId,
-    },
-    /// The bundle needs the root key's signature.
-    #[error(
-        "bundle {rank} must be signed by the root key: no trusted bundle precedes it; \
-         fetch the chain from the last root-signed bundle"
-    )]
-    NotRootSigned {
-        /// The refused bundle.
-        rank: BundleRank,
-    },
-    /// A signer is neither the root nor in the previous bundle.
-    #[error("the bundle is signed by the key {kid}, which may not sign it; fetch the chain again")]
-    UnknownSigner {
-        /// The key.
-        kid: KeyId,
-    },
-    /// A root-signed bundle is not newer than its predecessor.
-    #[error("bundle {rank} is not newer than {last}, which it follows; fetch the chain again")]
-    NotNewer {
-        /// The refused bundle.
-        rank: BundleRank,
-        /// The previous bundle.
-        last: BundleRank,
-    },
-    /// The chain has a gap.
-    #[error(
-        "bundle {rank} is not the next after {last}; fetch the chain from the last root-signed"
-    )]
-    NotNext {
-        /// The refused bundle.
-        rank: BundleRank,
-        /// The previous bundle.
-        last: BundleRank,
-    },
-    /// Too few nodes signed it.
-    #[error("signatures by different nodes: {found}, needed: {needed}; do not accept the bundle")]
-    TooFewNodes {
-        /// How many nodes signed.
-        found: usize,
-        /// How many nodes must sign.
-        needed: usize,
-    },
-    /// Nodes changed more than the keys and the dates. That needs the root key.
-    #[error(
-        "bundle {rank} changes more than its keys and dates, or was issued before the last; \
-         only the root key may do that"
-    )]
-    TermsChanged {
-        /// The refused bundle.
-        rank: BundleRank,
-    },
-    /// The chain's newest bundle is older than the trusted one.
-    #[error(
-        "the newest bundle offered is {offered}, {current} is trusted already; the node was \
-         rolled back or lags: ask another one"
-    )]
-    Rollback {
-        /// The chain's newest bundle.
-        offered: BundleRank,
-        /// The trusted bundle.
-        current: BundleRank,
-    },
-    /// Two different bundles have the same rank.
-    #[error(
-        "there are two different bundles {rank}; stop and call an operator: \
-         keys were stolen or disks rolled back"
-    )]
-    Fork {
-        /// Their rank.
-        rank: BundleRank,
-    },
-    /// The verifier has a plain key set instead of a pinned root.
-    #[error("this verifier has a plain key set, no pinned root; give it the pin")]
-    NotPinned,
-    /// The verifier takes its keys from bundles.
-    #[error("this verifier has a pinned root; give it bundles, not a plain key set")]
-    Pinned,
 }
 
 #[cfg(test)]

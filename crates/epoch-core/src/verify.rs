@@ -1,20 +1,21 @@
 //! Certificate verification. The whole token is untrusted until the last check has passed.
 
 mod claims;
+mod error;
 
+pub use self::error::VerifyError;
 use crate::bundle::Bundle;
 use crate::certificate::Certificate;
-use crate::claims::{Claims, ClaimsError, issuer};
-use crate::fields::{self, FieldError};
-use crate::id::{ClusterId, Epoch, Incarnation};
+use crate::claims::{Claims, issuer};
+use crate::fields;
+use crate::id::{ClusterId, Incarnation};
 use crate::json;
 use crate::jws::{JwsError, SignedText, TextKind};
 use crate::keys::{KeyId, KeySet, VerifyingKey};
-use crate::name::NameError;
-use crate::reason::Reason;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::StatementError;
-use crate::trust::{Trust, TrustError};
+use crate::trust::Trust;
+use crate::trust_error::TrustError;
 
 /// The default allowance for clock skew between issuer and verifier, in milliseconds.
 pub const SKEW_MS_DEFAULT: u64 = 30_000;
@@ -183,8 +184,9 @@ impl Verifier {
             }
         }
         let payload = text.payload()?;
-        let map =
-            json::object(&payload).map_err(|detail| VerifyError::ClaimsMalformed { detail })?;
+        let map = json::object(&payload).map_err(|error| VerifyError::ClaimsMalformed {
+            detail: error.to_string(),
+        })?;
         let claims = self.claims(&map, now_ms)?;
         if let Some(bundle) = bundle {
             check_incarnation(claims.incarnation(), bundle)?;
@@ -263,188 +265,6 @@ fn unknown_key(text: &SignedText<'_>, kid: KeyId, bundle: Option<&Bundle>) -> Ve
         return void;
     }
     VerifyError::UnknownKey { kid }
-}
-
-/// Why a token is not a valid certificate.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum VerifyError {
-    /// The token is malformed, or a signature does not verify.
-    #[error(transparent)]
-    Jws(#[from] JwsError),
-    /// The key is unknown. Fetch the key set or the bundles again, with a rate limit, and retry.
-    #[error("the key {kid} is not known; fetch the key set or the chain of bundles again")]
-    UnknownKey {
-        /// Which key.
-        kid: KeyId,
-    },
-    /// Several signatures are required, which needs a bundle to map keys to nodes.
-    #[error(
-        "{needed} signatures are required, and a plain key set does not say which node has which \
-         key; pin the root and give the verifier bundles"
-    )]
-    BundleNeeded {
-        /// How many nodes must have signed.
-        needed: usize,
-    },
-    /// There is no bundle yet.
-    #[error("no trust bundle has been adopted yet; fetch the chain of bundles")]
-    NoBundle,
-    /// The bundle has expired: fetch it again.
-    #[error(
-        "the trust bundle expired at {expires_at_s}, now is {} (seconds since 1970); \
-         fetch the chain of bundles again",
-        .now_ms / 1_000
-    )]
-    BundleExpired {
-        /// `exp`, in seconds.
-        expires_at_s: u64,
-        /// The verifier's time, in milliseconds.
-        now_ms: u64,
-    },
-    /// Too few nodes signed.
-    #[error(
-        "signatures by different nodes: {found}, needed: {needed}; ask for a quorum certificate"
-    )]
-    TooFewSignatures {
-        /// How many different nodes signed.
-        found: usize,
-        /// How many nodes must sign.
-        needed: usize,
-    },
-    /// The cluster was restored after the certificate was issued.
-    #[error("incarnation {presented} is below the bundle's {current}; {}", Reason::IncarnationVoid.next_step())]
-    IncarnationVoid {
-        /// The certificate's incarnation.
-        presented: Incarnation,
-        /// The bundle's incarnation.
-        current: Incarnation,
-    },
-    /// The cluster was restored after the bundle was issued.
-    #[error(
-        "incarnation {presented} is above the bundle's {current}; fetch the chain of bundles again"
-    )]
-    IncarnationUnknown {
-        /// The certificate's incarnation.
-        presented: Incarnation,
-        /// The bundle's incarnation.
-        current: Incarnation,
-    },
-    /// The claims are not strict JSON.
-    #[error("the claims are not a strict JSON object: {detail}")]
-    ClaimsMalformed {
-        /// A description of the defect.
-        detail: String,
-    },
-    /// A claim is missing or malformed.
-    #[error(transparent)]
-    Field(#[from] FieldError),
-    /// A claim is out of bounds.
-    #[error("the claims are out of bounds: {0}")]
-    ClaimBounds(ClaimsError),
-    /// The certificate is from another cluster.
-    #[error("the issuer is {found:?}, expected {expected:?}")]
-    Issuer {
-        /// The input, cut to 64 characters.
-        found: String,
-        /// This verifier's cluster.
-        expected: String,
-    },
-    /// The verifier requires an audience, and the certificate names none.
-    #[error("the certificate names no audience; ask for one with aud {expected:?}")]
-    AudienceMissing {
-        /// This verifier's audience.
-        expected: String,
-    },
-    /// The certificate is for other resources.
-    #[error("the certificate is for another audience; ask for one with this resource's aud")]
-    Audience,
-    /// The certificate is dated in the future.
-    #[error(
-        "the certificate is issued at {issued_at_s} s, after now ({now_ms} ms); check the clocks"
-    )]
-    IssuedInFuture {
-        /// `iat`, in seconds.
-        issued_at_s: u64,
-        /// The verifier's time, in milliseconds.
-        now_ms: u64,
-    },
-    /// The certificate is not valid yet (`nbf`).
-    #[error("the certificate is not valid before {not_before_s} s, now is {now_ms} ms")]
-    NotYetValid {
-        /// `nbf`, in seconds.
-        not_before_s: u64,
-        /// The verifier's time, in milliseconds.
-        now_ms: u64,
-    },
-    /// The certificate has expired. The holder can request a fresh one for the same grant.
-    #[error(
-        "the certificate expired at {expires_at_s}, now is {} (seconds since 1970); \
-         ask for a fresh one",
-        .now_ms / 1_000
-    )]
-    Expired {
-        /// `exp`, in seconds.
-        expires_at_s: u64,
-        /// The verifier's time, in milliseconds.
-        now_ms: u64,
-    },
-    /// The epoch is not an integer from 1 to 2^53 - 1.
-    #[error("the epoch is {found}; it must be an integer from 1 to 2^53 - 1")]
-    Epoch {
-        /// The actual value as JSON, cut to 64 characters.
-        found: String,
-    },
-    /// The epoch's time is too far in the future. Admitting it would lock the scope until then.
-    #[error(
-        "epoch {epoch} lies too far ahead of now ({now_ms} ms); check the clocks of cluster and resource"
-    )]
-    EpochTooFar {
-        /// The epoch.
-        epoch: Epoch,
-        /// The verifier's time, in milliseconds.
-        now_ms: u64,
-    },
-    /// The scope is not a valid name.
-    #[error("fence.scope: {0}")]
-    Scope(NameError),
-    /// The holder is not a valid name.
-    #[error("sub: {0}")]
-    Holder(NameError),
-    /// Only one of `sub` and `fence.grant` is present.
-    #[error("sub and fence.grant must both be there, or neither")]
-    GrantIncomplete,
-}
-
-impl VerifyError {
-    /// Whether newer keys may fix the error. If so, fetch the key set or the chain of bundles
-    /// again, with a rate limit, and retry.
-    #[must_use]
-    pub fn needs_newer_keys(&self) -> bool {
-        matches!(
-            self,
-            Self::UnknownKey { .. }
-                | Self::NoBundle
-                | Self::BundleExpired { .. }
-                | Self::IncarnationUnknown { .. }
-        )
-    }
-
-    /// The former name of [`needs_newer_keys`](Self::needs_newer_keys).
-    #[deprecated = "renamed to `needs_newer_keys`"]
-    #[must_use]
-    pub fn is_for_want_of_keys(&self) -> bool {
-        self.needs_newer_keys()
-    }
-
-    /// The stable reason that the API reports for this error.
-    #[must_use]
-    pub fn reason(&self) -> Reason {
-        if matches!(self, Self::IncarnationVoid { .. }) {
-            Reason::IncarnationVoid
-        } else {
-            Reason::CertificateInvalid
-        }
-    }
 }
 
 #[cfg(test)]

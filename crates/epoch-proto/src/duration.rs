@@ -45,9 +45,8 @@ pub fn parse(text: &str) -> Result<std::time::Duration, ParseError> {
             return Err(ParseError::AmbiguousUnit);
         }
         let unit = humantime::parse_duration(&format!("1{}", unit.to_lowercase()));
-        let (Ok(number), Ok(unit)) = (number.parse::<f64>(), unit) else {
-            return Err(ParseError::Malformed);
-        };
+        let unit = unit.or(Err(ParseError::Malformed))?;
+        let number: f64 = number.parse().or(Err(ParseError::Malformed))?;
         let part = std::time::Duration::try_from_secs_f64(number * unit.as_secs_f64()).ok();
         sum = part
             .and_then(|part| sum.checked_add(part))
@@ -88,7 +87,9 @@ pub fn from_ms(ms: u64) -> Duration {
 /// A number of seconds for people, in at most two units and rounded down: `42s`, `3m 5s`, `2d 7h`.
 #[must_use]
 pub fn rough(seconds: u64) -> String {
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3_600;
+    let days = seconds / 86_400;
     match seconds {
         ..60 => format!("{seconds}s"),
         60..3_600 => format!("{minutes}m {}s", seconds % 60),

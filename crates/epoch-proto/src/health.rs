@@ -4,6 +4,7 @@
 //! its metrics and `epochctl status` agree, and a status from an older node can be judged too.
 
 mod clocks;
+mod finding;
 mod keys;
 mod nodes;
 mod pace;
@@ -12,6 +13,7 @@ mod tests;
 mod tls;
 
 pub use self::clocks::{CLOCKS_APART_MS_MAX, ClockSummary};
+use self::finding::finding;
 pub use self::nodes::{VoterCount, state};
 pub use self::pace::{FLUSH_HANGS_MS, FLUSH_MS_MAX, ROUND_TRIP_MS_MAX, pace};
 use crate::v1::{Finding, Health, StatusResponse};
@@ -46,7 +48,7 @@ pub fn assess(status: &StatusResponse) -> Health {
         status
             .nodes
             .iter()
-            .flat_map(|it| it.history_findings.clone()),
+            .flat_map(|node| node.history_findings.clone()),
     );
     let voters @ VoterCount { reachable, all } = VoterCount::of(status);
     let (verdict, summary) = match status.leader.filter(|_| grants) {
@@ -78,14 +80,6 @@ pub fn assess(status: &StatusResponse) -> Health {
         verdict: verdict.to_owned(),
         summary,
         findings,
-    }
-}
-
-fn finding(kind: &str, problem: impl Into<String>, action: impl Into<String>) -> Finding {
-    Finding {
-        kind: kind.to_owned(),
-        problem: problem.into(),
-        action: action.into(),
     }
 }
 

@@ -1,5 +1,20 @@
 //! The wire formats: code generated from `proto/`, the mapping from reasons to gRPC and HTTP
 //! status codes, and what a node's status means for the cluster's health.
+//!
+//! # Source files
+//!
+//! The build script generates [`v1`] and [`raft`]. It also decides how each field appears in JSON.
+//!
+//! | Subject | Files |
+//! | --- | --- |
+//! | Errors | `status.rs` maps reasons to gRPC and HTTP codes. |
+//! | Health | `health.rs` turns a status into the verdict and findings of the node's page, its metrics and `epochctl status`. The findings (`health/finding.rs`) are about members (`health/nodes.rs`), slow disks and links (`health/pace.rs`), clocks (`health/clocks.rs`), signing keys (`health/keys.rs`) and TLS certificates (`health/tls.rs`). |
+//! | Calls | `batch.rs` lists the RPCs that may be batched. `cluster_name.rs` is the header that names a cluster. `codec.rs` is the codec of the generated code. |
+//! | Values in JSON and settings | Durations (`duration.rs`), sizes (`size.rs`), bytes (`base64url.rs`), and quoted numbers and `null` (`json.rs`). |
+//!
+//! A new RPC goes into a new service, because a new method would break those who implement a
+//! released service's trait. To batch an RPC that is safe to repeat, add its line to `batch.rs`,
+//! mark it `batched` in `epoch-client`, and list it in the API reference.
 
 pub mod base64url;
 pub mod batch;

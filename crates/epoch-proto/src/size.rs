@@ -6,6 +6,8 @@ pub fn parse_size(text: &str) -> Option<u64> {
     let plain = text.trim().to_lowercase().replace(['_', ' '], "");
     let number = plain.trim_end_matches(char::is_alphabetic);
     let unit = plain[number.len()..].trim_end_matches(['i', 'b']);
-    let power = ["", "k", "m", "g", "t"].iter().position(|it| *it == unit)?;
+    let power = ["", "k", "m", "g", "t"]
+        .iter()
+        .position(|prefix| *prefix == unit)?;
     number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }

@@ -73,7 +73,9 @@ impl Bundle {
         if payload.len() > BUNDLE_BYTES_MAX {
             return Err(BundleError::TooLarge { len: payload.len() });
         }
-        let map = json::object(payload).map_err(|detail| BundleError::Malformed { detail })?;
+        let map = json::object(payload).map_err(|error| BundleError::Malformed {
+            detail: error.to_string(),
+        })?;
         only_members(&map, "the bundle", &MEMBERS)?;
         let terms = BundleTerms {
             cluster: fields::cluster(&map)?,

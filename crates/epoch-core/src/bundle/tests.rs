@@ -27,7 +27,8 @@ fn the_largest_bundle_fits_the_size_limit_and_has_no_successor() {
     let nodes: Vec<_> = (0..32_u8)
         .map(|n| (MAX - 1 - u64::from(n % 9), n))
         .collect();
-    let (mut terms, mut keys) = (bundle_terms(MAX - 1), bundle_keys(&nodes));
+    let mut terms = bundle_terms(MAX - 1);
+    let mut keys = bundle_keys(&nodes);
     keys.iter_mut().for_each(|key| key.since_s = MAX - 1);
     terms.expires_at_s = MAX - 1;
     let next = Bundle::new(terms, keys.clone()).unwrap().next(NOW_S, keys);
@@ -81,7 +82,8 @@ fn keys_out_of_bounds_are_refused() {
 fn the_next_bundle_changes_only_sequence_dates_and_keys() {
     let next = |issued_at_s| bundle(7).next(issued_at_s, bundle_keys(&[(1, 4)]));
     let mut expected = bundle_terms(8);
-    (expected.issued_at_s, expected.expires_at_s) = (NOW_S + 60, NOW_S + 3660);
+    expected.issued_at_s = NOW_S + 60;
+    expected.expires_at_s = NOW_S + 3660;
     assert_eq!(next(NOW_S + 60).unwrap().terms(), &expected);
     assert!(next(NOW_S).unwrap().rank() > bundle(7).rank());
     assert_err!(next(NOW_S - 1), BundleError::IssuedBefore { .. });
@@ -90,7 +92,7 @@ fn the_next_bundle_changes_only_sequence_dates_and_keys() {
 #[test]
 fn keys_are_found_by_node_and_by_id_and_each_node_counts_once() {
     let bundle = bundle_of(&[(5, 1), (5, 2), (6, 3), (7, 4)]);
-    let id = |seed| signing_key(seed).id();
+    let id = |key_number| signing_key(key_number).id();
     assert_eq!(bundle.find(id(2)).map(|key| key.node), Some(5));
     assert_eq!(bundle.find(id(9)), None);
     let of_five: BTreeSet<_> = bundle.keys_of(5).map(|key| key.key.id()).collect();

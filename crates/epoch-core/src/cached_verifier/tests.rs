@@ -61,7 +61,8 @@ fn a_hash_collision_is_not_a_hit() {
 #[test]
 fn a_hit_is_refused_once_its_bundle_its_validity_or_its_statement_has_expired() {
     let plain = CachedVerifier::new(verifier(), &[7; 16]);
-    let (pinned, stated) = (cached(), cached());
+    let pinned = cached();
+    let stated = cached();
     stated
         .adopt_statement(&max_future(3 * 86_400), NOW_MS)
         .unwrap();

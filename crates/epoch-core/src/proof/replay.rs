@@ -21,7 +21,7 @@ impl ReplayCache {
         hash: [u8; 32],
         expiry_ms: u64,
         now_ms: u64,
-        entries_max: usize,
+        proofs_max: usize,
     ) -> Result<(), ProofError> {
         while let Some(&(oldest_ms, oldest)) = self.by_expiry_ms.first()
             && oldest_ms < now_ms
@@ -33,9 +33,9 @@ impl ReplayCache {
         if self.used.contains(&hash) || expiry_ms <= self.evicted_ms {
             return Err(ProofError::Replayed);
         }
-        // Evicting a live entry would allow its replay.
+        // Evicting a live proof would allow its replay.
         let entries = self.used.len();
-        if entries >= entries_max {
+        if entries >= proofs_max {
             return Err(ProofError::ReplayCacheFull { entries });
         }
         self.used.insert(hash);

@@ -23,9 +23,9 @@ fn verify_as(
     verifier.verify(proof, presented, now_ms)
 }
 
-/// A certificate that is bound to this seed's key.
-fn bound_to(seed: u8) -> Certificate {
-    bound_certificate(holder_key(seed).thumbprint()).0
+/// A certificate that is bound to this key.
+fn bound_to(key_number: u8) -> Certificate {
+    bound_certificate(holder_key(key_number).thumbprint()).0
 }
 
 fn verify_at(verifier: &ProofVerifier, proof: &str, now_ms: u64) -> Result<(), ProofError> {

@@ -24,7 +24,7 @@ fn the_file_round_trips_and_the_key_is_never_shown() {
     let again = read(&written).unwrap();
     assert_eq!((again.pin(), again.incarnation()), (pin(), incarnation(1)));
     assert_eq!(again.to_json().unwrap(), written);
-    // Every byte of the seed is 100, which is "ZGRk" in base64.
+    // Every byte of the secret is 100, which is "ZGRk" in base64.
     assert!(written.contains("ZGRkZGRk"));
     let shown = format!("{again:?}");
     assert!(!shown.contains("ZGRk") && !shown.contains("100, 100"));
@@ -58,7 +58,8 @@ fn a_malformed_file_is_refused_without_revealing_the_key() {
 
 #[test]
 fn it_signs_first_and_next_bundles_and_statements() {
-    let (root, keys) = (root(), bundle_keys(&[(4, 4)]));
+    let root = root();
+    let keys = bundle_keys(&[(4, 4)]);
     let first = root.sign_first(TERMS, bundle(1).keys().to_vec());
     assert_eq!(first, Ok(signed_bundle(&[ROOT], &bundle(1))));
     let next = bundle(1).next(NOW_S + 60, keys.clone()).unwrap();
@@ -72,8 +73,8 @@ fn it_signs_first_and_next_bundles_and_statements() {
 fn it_signs_for_no_other_pin_and_no_earlier_incarnation() {
     let keys = || bundle_keys(&[(1, 1)]);
     let sign_next = |root: &RootKey| root.sign_next(&bundle(1), NOW_S, keys());
-    for (cluster, seed) in [(cluster(), 101), (other_cluster(), ROOT)] {
-        let other = RootKey::from_seed(cluster, incarnation(1), &[seed; 32]).unwrap();
+    for (cluster, key_number) in [(cluster(), 101), (other_cluster(), ROOT)] {
+        let other = RootKey::from_seed(cluster, incarnation(1), &[key_number; 32]).unwrap();
         assert_err!(sign_next(&other), RootKeyError::OtherPin { .. });
     }
     let restored = root().for_new_incarnation(incarnation(2)).unwrap();

@@ -13,14 +13,14 @@ fn next() -> Bundle {
     bundle(1).next(NOW_S + 60, keys).unwrap()
 }
 
-/// Whether `offered`, signed by these seeds' keys, may follow `current`.
-fn follows(seeds: &[u8], offered: &Bundle, current: &Bundle) -> Result<(), TrustError> {
-    signed_bundle(seeds, offered).check_successor(current, &pin().root)
+/// Whether `offered`, signed by these keys, may follow `current`.
+fn follows(key_numbers: &[u8], offered: &Bundle, current: &Bundle) -> Result<(), TrustError> {
+    signed_bundle(key_numbers, offered).check_successor(current, &pin().root)
 }
 
 /// Whether [`next`], with changed terms, may follow bundle 1.
-fn changed(seeds: &[u8], change: impl FnOnce(&mut BundleTerms)) -> Result<(), TrustError> {
-    follows(seeds, &with_terms(&next(), change), &bundle(1))
+fn changed(key_numbers: &[u8], change: impl FnOnce(&mut BundleTerms)) -> Result<(), TrustError> {
+    follows(key_numbers, &with_terms(&next(), change), &bundle(1))
 }
 
 #[test]
@@ -39,7 +39,8 @@ fn a_signed_bundle_round_trips_as_text_and_as_parts() {
 
 #[test]
 fn a_text_that_could_not_be_rebuilt_from_its_parts_is_refused() {
-    let (kid, payload) = (pin().root.id(), bundle(1).to_json());
+    let kid = pin().root.id();
+    let payload = bundle(1).to_json();
     let header = format!(r#"{{"typ":"epoch-bundle+jwt","alg":"EdDSA","kid":"{kid}"}}"#);
     let reordered = forge(ROOT, &header, &payload);
     assert_err!(SignedBundle::parse(&reordered), BundleError::HeaderUnusual);
@@ -49,8 +50,9 @@ fn a_text_that_could_not_be_rebuilt_from_its_parts_is_refused() {
 
 #[test]
 fn only_the_pinned_root_can_begin_a_chain() {
-    let (root, other) = (&pin().root, &public_key(101));
-    let first = |seeds: &[u8]| signed_bundle(seeds, &bundle(1)).check_first(root);
+    let root = &pin().root;
+    let other = &public_key(101);
+    let first = |key_numbers: &[u8]| signed_bundle(key_numbers, &bundle(1)).check_first(root);
     assert_eq!(first(&[ROOT]), Ok(()));
     assert_err!(first(&[1, 2, 3]), TrustError::NotRootSigned { .. });
     assert_err!(first(&[ROOT, 1]), TrustError::UnknownSigner { .. });
@@ -63,9 +65,9 @@ fn only_the_pinned_root_can_begin_a_chain() {
 
 #[test]
 fn the_root_may_sign_any_newer_bundle() {
-    for seeds in [&[ROOT][..], &[ROOT, 1]] {
+    for key_numbers in [&[ROOT][..], &[ROOT, 1]] {
         let all = |t: &mut BundleTerms| (t.sequence, t.lifetime_s, t.max_age_s) = (40, 7200, 60);
-        assert_eq!(changed(seeds, all), Ok(()));
+        assert_eq!(changed(key_numbers, all), Ok(()));
     }
     let restored = with_terms(&bundle(1), |t| t.incarnation = incarnation(2));
     assert_eq!(follows(&[ROOT], &restored, &next()), Ok(()));
@@ -78,9 +80,10 @@ fn the_root_may_sign_any_newer_bundle() {
 #[test]
 fn a_majority_of_the_current_nodes_may_sign_the_next_bundle() {
     let current = bundle_of(&[(1, 1), (1, 5), (2, 2), (3, 3)]);
-    let by = |seeds: &[u8]| follows(seeds, &next(), &current);
+    let by = |key_numbers: &[u8]| follows(key_numbers, &next(), &current);
     assert_eq!((by(&[1, 2]), by(&[3, 1, 5])), (Ok(()), Ok(())));
-    let (found, needed) = (1, 2);
+    let found = 1;
+    let needed = 2;
     assert_eq!(by(&[1, 5]), Err(TrustError::TooFewNodes { found, needed }));
     // Key 4 is only in the new bundle.
     assert_err!(by(&[1, 2, 4]), TrustError::UnknownSigner { .. });
@@ -107,14 +110,15 @@ fn nodes_may_change_only_keys_and_dates() {
     }
     for (number, sequence) in [(0, 2), (2, 2), (2, 1)] {
         let refused = changed(nodes, |t| {
-            (t.incarnation, t.sequence) = (incarnation(number), sequence)
+            t.incarnation = incarnation(number);
+            t.sequence = sequence;
         });
         assert_err!(refused, TrustError::NotRootSigned { .. });
     }
-    for seeds in [nodes, &[ROOT]] {
-        let refused = changed(seeds, |terms| terms.cluster = other_cluster());
+    for key_numbers in [nodes, &[ROOT]] {
+        let refused = changed(key_numbers, |terms| terms.cluster = other_cluster());
         assert_err!(refused, TrustError::OtherCluster { .. });
-        let refused = changed(seeds, |terms| terms.root = public_key(101));
+        let refused = changed(key_numbers, |terms| terms.root = public_key(101));
         assert_err!(refused, TrustError::OtherRoot { .. });
     }
 }
@@ -128,8 +132,8 @@ proptest! {
         let keys: Vec<_> = (1..=nodes).map(|n| (u64::from(n), n)).collect();
         let current = bundle_of(&keys);
         let offered = current.next(NOW_S, bundle_keys(&[(1, 40)])).unwrap();
-        let seeds: Vec<u8> = signers.iter().copied().collect();
-        let verdict = follows(&seeds, &offered, &current);
+        let key_numbers: Vec<u8> = signers.iter().copied().collect();
+        let verdict = follows(&key_numbers, &offered, &current);
         let members: BTreeSet<u8> = (1..=nodes).collect();
         let expected = signers.is_subset(&members) && signers.len() * 2 > usize::from(nodes);
         prop_assert_eq!(verdict.is_ok(), expected);

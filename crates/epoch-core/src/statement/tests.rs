@@ -32,8 +32,8 @@ fn a_statement_is_valid_from_its_issue_less_the_skew_until_its_expiry() {
 
 #[test]
 fn the_root_must_be_the_only_signer() {
-    for seeds in [&[1][..], &[ROOT, 1], &[1, ROOT]] {
-        let refused = verify(&signed_by(seeds, TextKind::Statement, &payload()));
+    for key_numbers in [&[1][..], &[ROOT, 1], &[1, ROOT]] {
+        let refused = verify(&signed_by(key_numbers, TextKind::Statement, &payload()));
         assert_err!(refused, StatementError::NotRootSigned { .. });
     }
     let refused = verify(&with_signature_of(&max_future(500), &max_future(501)));

@@ -2,13 +2,14 @@
 
 use serde_json::json;
 
-use super::{SignedStatement, Trust, TrustError};
+use super::{SignedStatement, Trust};
 use crate::bundle::BundleError;
 use crate::fields::{self, FieldError, only_members, text};
 use crate::json;
 use crate::pin::Pin;
 use crate::signed_bundle::SignedBundle;
 use crate::statement::{Statement, StatementError};
+use crate::trust_error::TrustError;
 
 const FORMAT: &str = "epochd-trust-1";
 /// Longest stored form, in bytes. It fits a bundle with nine signatures, and a statement.
@@ -76,7 +77,9 @@ impl Trust {
             let len = bytes.len();
             return Err(StoredTrustError::TooLarge { len });
         }
-        let map = json::object(bytes).map_err(|detail| StoredTrustError::Malformed { detail })?;
+        let map = json::object(bytes).map_err(|error| StoredTrustError::Malformed {
+            detail: error.to_string(),
+        })?;
         if text(&map, "format")? != FORMAT {
             let detail = json::shown(map.get("format"));
             return Err(StoredTrustError::Malformed { detail });

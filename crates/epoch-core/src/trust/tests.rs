@@ -27,7 +27,8 @@ fn parse(stored: &str) -> Result<Trust, StoredTrustError> {
 
 #[test]
 fn newer_bundles_are_adopted_and_a_rollback_is_refused() {
-    let (chain, mut trust) = (chain(), Trust::new(pin()));
+    let chain = chain();
+    let mut trust = Trust::new(pin());
     assert_eq!(trust.adopt(&chain[..3]), Ok(true));
     assert_eq!(trust.bundle(), Some(chain[2].bundle()));
     assert_eq!(trust.adopt(&chain[..3]), Ok(false));
@@ -57,7 +58,8 @@ fn trust_begins_with_a_root_signed_bundle_of_the_pinned_cluster() {
 
 #[test]
 fn two_validly_signed_bundles_of_one_rank_are_a_fork() {
-    let (chain, mut trust) = (chain(), Trust::new(pin()));
+    let chain = chain();
+    let mut trust = Trust::new(pin());
     trust.adopt(&chain[..2]).unwrap();
     let other = bundle(1).next(NOW_S + 60, bundle_keys(&[(1, 1)])).unwrap();
     let onward = other.next(NOW_S + 120, other.keys().to_vec()).unwrap();
@@ -72,7 +74,8 @@ fn two_validly_signed_bundles_of_one_rank_are_a_fork() {
 
 #[test]
 fn a_chain_is_adopted_whole_or_not_at_all() {
-    let (mut chain, mut adopted) = (chain(), trust());
+    let mut chain = chain();
+    let mut adopted = trust();
     chain[3] = signed_bundle(&[1], chain[3].bundle());
     assert_err!(adopted.adopt(&chain), TrustError::TooFewNodes { .. });
     assert_eq!(adopted, trust());
@@ -80,7 +83,8 @@ fn a_chain_is_adopted_whole_or_not_at_all() {
 
 #[test]
 fn only_the_root_can_bridge_a_gap() {
-    let (mut chain, mut trust) = (chain(), trust());
+    let mut chain = chain();
+    let mut trust = trust();
     assert_err!(trust.adopt(&chain[2..]), TrustError::NotNext { .. });
     chain[2] = signed_bundle(&[ROOT], chain[2].bundle());
     assert_eq!(trust.adopt(&chain[2..]), Ok(true));
@@ -89,7 +93,8 @@ fn only_the_root_can_bridge_a_gap() {
 
 #[test]
 fn the_latest_statement_applies_until_it_expires() {
-    let (mut trust, end_ms) = (trust(), NOW_MS + 100_000);
+    let mut trust = trust();
+    let end_ms = NOW_MS + 100_000;
     assert_eq!(trust.max_future_ms(NOW_MS), None);
     for (issued_at_s, jti, seconds, adopted, bound_ms) in [
         (NOW_S, "b", 500, true, 500_000),
@@ -149,7 +154,8 @@ fn a_changed_stored_form_is_refused() {
     let refused = changed("statement", &signed_by(&[1], TextKind::Statement, "{}"));
     assert_err!(refused, StoredTrustError::Statement(_));
     // Signatures by the root and by the bundle's own keys can be verified without its predecessor.
-    let [by_root, by_node] = [ROOT, 2].map(|seed| damaged(&signed_bundle(&[seed], &bundle(2))));
+    let [by_root, by_node] =
+        [ROOT, 2].map(|key_number| damaged(&signed_bundle(&[key_number], &bundle(2))));
     let foreign = with_terms(&bundle(1), |terms| terms.cluster = other_cluster());
     for bad in [by_root, by_node, signed_bundle(&[ROOT], &foreign)] {
         let refused = changed("bundle", &bad.to_text());

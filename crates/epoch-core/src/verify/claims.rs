@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Verifier, VerifyError};
-use crate::claims::{Claims, Grant};
-use crate::decide::Fence;
+use super::Verifier;
+use super::error::VerifyError;
+use crate::claims::Claims;
+use crate::epoch_time;
+use crate::fence::{Fence, Grant};
 use crate::fields::{self, bytes32, number, number32, object, only_members, text};
 use crate::id::{ClusterId, Epoch, Position};
 use crate::json::{self, JsonObject};
@@ -14,6 +16,7 @@ use crate::keys::KeySet;
 use crate::name::{Holder, Scope};
 use crate::session_id::GrantHash;
 use crate::thumbprint::Thumbprint;
+use crate::validity::Validity;
 
 /// The members of the claim `fence`. Others are refused, because they could change the fence's
 /// meaning.
@@ -49,11 +52,12 @@ impl Verifier {
     fn read(&self, map: &JsonObject) -> Result<Claims, VerifyError> {
         let found = text(map, "iss")?;
         if found != self.issuer {
-            let (found, expected) = (json::excerpt(found), self.issuer.clone());
+            let found = json::excerpt(found);
+            let expected = self.issuer.clone();
             return Err(VerifyError::Issuer { found, expected });
         }
         let audiences = self.audiences(map)?;
-        let validity = fields::validity(map)?;
+        let validity = Validity::read(map)?;
         let (scope, fence) = fence(map)?;
         let mut claims = Claims::new(self.cluster, scope, fence, validity)
             .and_then(|claims| claims.with_audiences(audiences))
@@ -98,7 +102,8 @@ impl Verifier {
     /// Runs the checks that depend on the time, except that of `nbf`.
     pub(super) fn check_times(&self, claims: &Claims, now_ms: u64) -> Result<(), VerifyError> {
         let validity = claims.validity();
-        let (issued_at_s, expires_at_s) = (validity.issued_at_s, validity.expires_at_s);
+        let issued_at_s = validity.issued_at_s;
+        let expires_at_s = validity.expires_at_s;
         if self.is_past(expires_at_s, now_ms) {
             return Err(VerifyError::Expired {
                 expires_at_s,
@@ -113,10 +118,9 @@ impl Verifier {
         }
         let stated_ms = self.trust().and_then(|trust| trust.max_future_ms(now_ms));
         let max_future_ms = self.max_future_ms.max(stated_ms.unwrap_or(0));
-        // There are 1,024 epochs per millisecond.
         let newest_ms = now_ms.saturating_add(max_future_ms);
         let epoch = claims.epoch();
-        if epoch.get() > newest_ms.saturating_mul(1 << 10) {
+        if epoch.get() > epoch_time::floor_at(newest_ms) {
             return Err(VerifyError::EpochTooFar { epoch, now_ms });
         }
         Ok(())
@@ -135,8 +139,10 @@ impl Claims {
     /// # Errors
     /// One variant for each check that can fail.
     pub fn from_json(cluster: ClusterId, payload: &str) -> Result<Self, VerifyError> {
-        let map = json::object(payload.as_bytes())
-            .map_err(|detail| VerifyError::ClaimsMalformed { detail })?;
+        let map =
+            json::object(payload.as_bytes()).map_err(|error| VerifyError::ClaimsMalformed {
+                detail: error.to_string(),
+            })?;
         let verifier = Verifier::new(cluster, KeySet::default()).with_any_audience();
         verifier.read(&map)
     }

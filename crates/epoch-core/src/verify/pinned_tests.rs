@@ -3,19 +3,20 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::Reason;
 use crate::testing::*;
 
 fn pinned() -> Verifier {
     Verifier::pinned(trust())
 }
 
-/// Verifies a token that these seeds' keys have signed.
-fn verify(verifier: &Verifier, seeds: &[u8]) -> Result<Certificate, VerifyError> {
-    verifier.verify(&token(seeds, 42), NOW_MS)
+/// Verifies a token that these keys have signed.
+fn verify(verifier: &Verifier, key_numbers: &[u8]) -> Result<Certificate, VerifyError> {
+    verifier.verify(&token(key_numbers, 42), NOW_MS)
 }
 
-fn unknown(seed: u8) -> Result<Certificate, VerifyError> {
-    let kid = signing_key(seed).id();
+fn unknown(key_number: u8) -> Result<Certificate, VerifyError> {
+    let kid = signing_key(key_number).id();
     Err(VerifyError::UnknownKey { kid })
 }
 
@@ -52,12 +53,13 @@ fn a_missing_or_expired_bundle_and_an_unknown_key_need_newer_keys() {
 fn a_quorum_counts_nodes_and_not_keys() {
     let trust = trust_in(&bundle_of(&[(1, 1), (1, 4), (2, 2)]));
     let verifier = Verifier::pinned(trust).with_signatures(2);
-    let (found, needed) = (1, 2);
+    let found = 1;
+    let needed = 2;
     let error = verify(&verifier, &[1, 4]).unwrap_err();
     assert_eq!(error, VerifyError::TooFewSignatures { found, needed });
     assert!(!error.needs_newer_keys());
     let verified = verify(&verifier, &[4, 1, 2]).unwrap();
-    let kids = [4, 1, 2].map(|seed| signing_key(seed).id());
+    let kids = [4, 1, 2].map(|key_number| signing_key(key_number).id());
     assert!(verified.signers().eq(kids) && verified.key() == kids[0]);
 }
 
@@ -84,23 +86,26 @@ fn a_plain_key_set_supports_no_quorum_and_no_bundles() {
 
 #[test]
 fn a_restore_voids_earlier_certificates_and_later_ones_need_its_bundle() {
-    let (first, second) = (incarnation(1), incarnation(2));
+    let first = incarnation(1);
+    let second = incarnation(2);
     let bundle = with_terms(&bundle_of(&[(2, 12), (3, 3)]), |t| t.incarnation = second);
     let restored = Verifier::pinned(trust_in(&bundle));
     // Key 3 is in both bundles, key 1 only in the first, and key 12 only in the second.
-    for seed in [3, 1] {
-        let (presented, current) = (first, second);
-        let error = verify(&restored, &[seed]).unwrap_err();
+    for key_number in [3, 1] {
+        let presented = first;
+        let current = second;
+        let error = verify(&restored, &[key_number]).unwrap_err();
         assert_eq!(error, VerifyError::IncarnationVoid { presented, current });
         assert!(!error.needs_newer_keys());
         let reason = crate::Refusal::from(error).reason();
         assert_eq!(reason, Reason::IncarnationVoid);
     }
     let payload = with(&payload(), "fence.incarnation", second.to_string());
-    let later = |seed| signed_by(&[seed], TextKind::Certificate, &payload);
+    let later = |key_number| signed_by(&[key_number], TextKind::Certificate, &payload);
     assert!(restored.verify(&later(12), NOW_MS).is_ok());
     assert_eq!(pinned().verify(&later(12), NOW_MS), unknown(12));
-    let (presented, current) = (second, first);
+    let presented = second;
+    let current = first;
     let error = pinned().verify(&later(3), NOW_MS).unwrap_err();
     assert!(error.needs_newer_keys());
     assert_eq!(
@@ -127,17 +132,17 @@ fn a_statement_raises_the_future_bound_until_it_expires_and_never_lowers_it() {
 /// What a thief of node 1's key can make: parts signed with that key over any payload, and parts
 /// that name other nodes.
 fn forgery(parts: &[(u8, u8, bool)]) -> String {
-    let part = |&(seed, payload, own_key): &(u8, u8, bool)| {
+    let part = |&(key_number, payload, own_key): &(u8, u8, bool)| {
         let text = token(&[1], u64::from(payload) + 1);
         if own_key {
             return text;
         }
         // Another node's header over the thief's payload, with the thief's or a captured signature.
-        let header = TextKind::Certificate.header(signing_key(seed).id());
+        let header = TextKind::Certificate.header(signing_key(key_number).id());
         let text = format!("{header}.{}", text.split_once('.').unwrap().1);
         match payload % 2 {
             0 => text,
-            _ => with_signature_of(&text, &token(&[seed], 42)),
+            _ => with_signature_of(&text, &token(&[key_number], 42)),
         }
     };
     parts.iter().map(part).collect::<Vec<_>>().join(",")

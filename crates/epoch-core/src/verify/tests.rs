@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::encoding::encode;
 use crate::testing::*;
-use crate::{TOKEN_BYTES_MAX, Thumbprint};
+use crate::{FieldError, TOKEN_BYTES_MAX, Thumbprint};
 
 type Verification = Result<Certificate, VerifyError>;
 
@@ -31,7 +31,8 @@ fn a_signed_certificate_verifies_with_its_claims_and_signer() {
     let audiences = vec!["db".to_owned(), "files".to_owned()];
     let claims = claims(42, "writer-b").with_audiences(audiences).unwrap();
     let claims = claims.with_confirmation(Thumbprint::from_bytes([7; 32]));
-    let (key, verifier) = (signing_key(1), verifier().with_audience("files"));
+    let key = signing_key(1);
+    let verifier = verifier().with_audience("files");
     let verified = verifier.verify(&key.sign(&claims).unwrap(), NOW_MS);
     let expected = Certificate::verified(claims, key.id(), Vec::new());
     assert_eq!(verified, Ok(expected));
@@ -49,7 +50,8 @@ fn a_certificate_has_a_holder_and_a_grant_hash_or_neither() {
 #[test]
 fn unknown_claims_are_ignored_but_unknown_fence_members_are_refused() {
     assert!(verify_with("later", json!({ "a": [1] })).is_ok());
-    let (object, name) = ("the claim fence", "later".to_owned());
+    let object = "the claim fence";
+    let name = "later".to_owned();
     let unknown = FieldError::Unknown { object, name };
     assert_eq!(verify_with("fence.later", 1), Err(unknown.into()));
 }
@@ -175,14 +177,16 @@ fn text_that_is_not_a_compact_jws_is_refused() {
     for bad in texts.into_iter().chain(around) {
         assert_err!(verify(&bad.replace('T', &token)), VerifyError::Jws(_));
     }
-    let (len, max) = (TOKEN_BYTES_MAX + 1, TOKEN_BYTES_MAX);
+    let len = TOKEN_BYTES_MAX + 1;
+    let max = TOKEN_BYTES_MAX;
     let too_large = JwsError::TooLarge { len, max };
     assert_eq!(verify(&"a".repeat(len)), Err(too_large.into()));
 }
 
 #[test]
 fn a_signature_must_be_by_the_known_key_that_the_header_names() {
-    let (own, other) = (token(&[1], 42), token(&[2], 42));
+    let own = token(&[1], 42);
+    let other = token(&[2], 42);
     let kid = signing_key(1).id();
     for donor in [&other, "."] {
         let refused = verify(&with_signature_of(&own, donor));
@@ -197,7 +201,8 @@ fn a_signature_must_be_by_the_known_key_that_the_header_names() {
 
 #[test]
 fn no_token_with_one_flipped_bit_verifies() {
-    let (token, verifier) = (token(&[1], 42), verifier());
+    let token = token(&[1], 42);
+    let verifier = verifier();
     for (at, bit) in (0..token.len()).flat_map(|at| (0..7).map(move |bit| (at, bit))) {
         let mut bytes = token.clone().into_bytes();
         bytes[at] ^= 1 << bit;

@@ -1,6 +1,7 @@
 //! The state of the clocks in words, and findings about them.
 
-use super::{VoterCount, finding};
+use super::finding::finding;
+use super::nodes::VoterCount;
 use crate::duration;
 use crate::v1::{Clock, Finding, StatusResponse};
 
@@ -22,7 +23,8 @@ impl ClockSummary {
     /// `None` if the status has no clock.
     #[must_use]
     pub fn of(status: &StatusResponse) -> Option<Self> {
-        let (clock, voters) = (status.clock.as_ref()?, VoterCount::of(status));
+        let clock = status.clock.as_ref()?;
+        let voters = VoterCount::of(status);
         let agreement = match clock.standing.as_str() {
             "agrees" => "agrees with a majority of voters",
             "off" => "off from a majority of voters",

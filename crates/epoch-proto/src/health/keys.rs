@@ -1,6 +1,6 @@
 //! Findings about the signing keys and the trust bundle.
 
-use super::finding;
+use super::finding::finding;
 use crate::duration;
 use crate::v1::{Finding, Node, StatusResponse};
 

@@ -1,6 +1,6 @@
 //! Findings about the members.
 
-use super::finding;
+use super::finding::finding;
 use crate::v1::{Finding, Node, StatusResponse};
 
 /// A node's state. Nodes of the first release send none, but they send the formats of the peers
@@ -111,7 +111,7 @@ fn connections_of(node: &Node) -> Option<Finding> {
         .cannot_connect
         .iter()
         .map(|peer| format!("node {peer}"));
-    let peers = Some(Vec::from_iter(peers).join(" and ")).filter(|it| !it.is_empty())?;
+    let peers = Some(Vec::from_iter(peers).join(" and ")).filter(|names| !names.is_empty())?;
     Some(finding(
         "cannot_connect",
         format!(

@@ -1,6 +1,6 @@
 //! Findings about slow disks and links.
 
-use super::finding;
+use super::finding::finding;
 use super::nodes::{VoterCount, state, voters};
 use crate::v1::{Finding, Node, StatusResponse};
 
@@ -64,7 +64,7 @@ fn waits_for_disks(status: &StatusResponse, flush_ms: u64) -> Option<String> {
         reachable: voters(status).filter(takes_writes).count(),
         all: voters(status).count(),
     };
-    let leader_is_slow = status.leader.is_some_and(|it| slow.contains(&it));
+    let leader_is_slow = status.leader.is_some_and(|leader| slow.contains(&leader));
     let is_needed = leader_is_slow || !slow.is_empty() && !others.is_majority();
     let named = Vec::from_iter(slow.iter().map(|id| format!("node {id}"))).join(" and ");
     is_needed.then(|| format!("writes wait for the disk of {named}"))

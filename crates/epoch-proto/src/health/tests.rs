@@ -67,7 +67,7 @@ fn without_a_majority_the_nodes_are_blamed_once_and_the_clocks_not_at_all() {
                   if they run, ask them whether this node was removed";
     assert_eq!(health.findings[0].action, action);
     status.nodes[0].state = "lost".to_owned();
-    assert_eq!(judged(|it| *it = status), "unavailable node_lost");
+    assert_eq!(judged(|healthy| *healthy = status), "unavailable node_lost");
 }
 
 #[test]
@@ -169,11 +169,16 @@ fn a_status_of_the_first_release_is_judged_without_the_newer_fields() {
 #[test]
 fn slow_disks_and_links_are_named() {
     let mut status = healthy();
-    (status.nodes[0].flush_us, status.nodes[1].round_trip_us) = (Some(250_000), Some(400_000));
+    status.nodes[0].flush_us = Some(250_000);
+    status.nodes[1].round_trip_us = Some(400_000);
     assert_eq!(assess(&status).verdict, HEALTHY);
     status.nodes[2].round_trip_us = Some(450_000);
-    (status.nodes[1].flush_us, status.nodes[2].flush_us) = (Some(1_200_000), Some(300_000));
-    let problems = assess(&status).findings.into_iter().map(|it| it.problem);
+    status.nodes[1].flush_us = Some(1_200_000);
+    status.nodes[2].flush_us = Some(300_000);
+    let problems = assess(&status)
+        .findings
+        .into_iter()
+        .map(|finding| finding.problem);
     assert_eq!(
         Vec::from_iter(problems),
         [

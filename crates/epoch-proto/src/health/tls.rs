@@ -1,6 +1,6 @@
 //! Findings about the nodes' TLS certificates.
 
-use super::finding;
+use super::finding::finding;
 use crate::duration;
 use crate::v1::{Finding, StatusResponse, TlsCertificate};
 
