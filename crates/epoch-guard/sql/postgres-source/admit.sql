@@ -1,0 +1,226 @@
+-- Admitting a write. It repeats epoch_core::decide; vectors/decisions.txt has the cases of both.
+--
+-- Invariant: the admission, the record of its intent and the caller's own changes are one
+-- transaction. So an intent is recorded exactly if its write has committed, and a retry is replayed
+-- instead of taking effect twice, until forget_intents() drops the record.
+--
+-- An admission stores the transaction's id in `fence.admitted_by`, where the triggers of
+-- protect.sql look for it. A replay does not store it.
+--
+--   admit -> admit_known                         a known certificate, and no intent
+--         -> try_admit -> decide -> lock_fence   every other case
+
+-- The writes that took effect, by the id that their caller gave them. `number` counts a scope's
+-- intents, and `revision` and `outcome` are what a replay returns.
+CREATE TABLE epoch_guard.intent (
+    scope text COLLATE "C",
+    intent text COLLATE "C",
+    number bigint NOT NULL,
+    revision bigint NOT NULL,
+    admitted_by xid8 NOT NULL,
+    recorded_at timestamptz NOT NULL,
+    payload_sha256 bytea NOT NULL,
+    outcome bytea,
+    PRIMARY KEY (scope, intent),
+    UNIQUE (scope, number)
+);
+
+-- Admits one write to `scope` in the caller's transaction, and locks the fence until it ends.
+-- If `replayed` comes back true, the intent took effect before: skip the write, and commit.
+-- It runs with the caller's rights, which end_stalled() needs.
+CREATE FUNCTION epoch_guard.admit(
+    certificate text, scope text, intent text DEFAULT NULL, payload text DEFAULT NULL,
+    expected_revision bigint DEFAULT NULL, payload_sha256 bytea DEFAULT NULL,
+    OUT replayed boolean, OUT revision bigint, OUT outcome bytea
+) LANGUAGE plpgsql AS $$
+DECLARE
+    decision record;
+BEGIN
+    revision := CASE WHEN intent IS NULL
+        THEN epoch_guard.admit_known(certificate, scope, expected_revision) END;
+    replayed := false;
+    WHILE revision IS NULL LOOP
+        decision := epoch_guard.try_admit(
+            certificate, scope, intent, payload, expected_revision, payload_sha256);
+        replayed := coalesce(decision.replayed, epoch_guard.end_stalled());
+        revision := decision.revision;
+        outcome := decision.outcome;
+    END LOOP;
+END $$;
+
+-- admit() in the common case: the holder writes again, with a certificate that has verified.
+-- Returns the revision; NULL in any other case.
+--
+-- Every write pays for each statement and setting here. So instead of SET search_path, every name
+-- has its schema, operators too.
+-- enable_seqscan: a scan of a small table would make all SERIALIZABLE writers conflict.
+CREATE FUNCTION epoch_guard.admit_known(certificate text, scope text, expected_revision bigint)
+RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET enable_seqscan = off AS $$
+#variable_conflict use_variable
+DECLARE
+    hash CONSTANT pg_catalog.bytea := pg_catalog.sha256(pg_catalog.convert_to(certificate, 'UTF8'));
+    revision bigint;
+    until pg_catalog.timestamptz;
+BEGIN
+    IF NOT epoch_guard.announce_first(epoch_guard.mark(hash)) THEN
+        PERFORM epoch_guard.announce(epoch_guard.mark(hash));
+    END IF;
+    UPDATE epoch_guard.fence f
+    SET revision = f.revision OPERATOR(pg_catalog.+) 1, admitted_by = pg_catalog.pg_current_xact_id()
+    WHERE f.scope OPERATOR(pg_catalog.=) scope AND hash OPERATOR(pg_catalog.=) ANY (f.verified)
+        AND f.holder IS NOT NULL
+        AND f.revision OPERATOR(pg_catalog.=) coalesce(expected_revision, f.revision)
+        AND f.verified_under OPERATOR(pg_catalog.=) epoch_guard.verified_now()
+    RETURNING f.revision, f.verified_until INTO revision, until;
+    -- Only now, because the wait for the lock may have been long.
+    IF until OPERATOR(pg_catalog.<=) pg_catalog.clock_timestamp() THEN
+        PERFORM epoch_guard.verify_again(certificate, scope);
+    END IF;
+    RETURN revision;
+END $$;
+
+-- For a known certificate whose `verified_until` has passed. The caller has locked the fence.
+CREATE FUNCTION epoch_guard.verify_again(certificate text, scope text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM epoch_guard.lock_fence(certificate, scope, 'write', epoch_guard.pinned_config(), NULL, NULL);
+END $$;
+
+-- admit() in every other case. All is NULL if the wait for the lock ran out.
+CREATE FUNCTION epoch_guard.try_admit(
+    certificate text, scope text, intent text, payload text, expected_revision bigint,
+    payload_sha256 bytea
+) RETURNS record LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
+BEGIN
+    IF length(payload_sha256) <> 32 OR payload IS NOT NULL AND payload_sha256 IS NOT NULL THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'payload',
+            'payload_sha256 does not have 32 bytes, or comes with a payload',
+            'give the payload or its SHA-256');
+    END IF;
+    RETURN epoch_guard.decide(certificate, scope, intent,
+        coalesce(payload_sha256, sha256(convert_to(coalesce(payload, ''), 'UTF8'))),
+        expected_revision);
+END $$;
+
+-- Passes the fence, and then replays, refuses or admits the write. All is NULL if the wait for the
+-- lock ran out.
+CREATE FUNCTION epoch_guard.decide(
+    certificate text, scope text, intent text, payload_sha256 bytea, expected_revision bigint,
+    OUT replayed boolean, OUT revision bigint, OUT outcome bytea
+) LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+DECLARE
+    hash CONSTANT bytea := sha256(convert_to(certificate, 'UTF8'));
+    locked record;
+    raised boolean;
+    fence epoch_guard.fence;
+    recorded epoch_guard.intent;
+    facts jsonb;
+BEGIN
+    IF intent IS NOT NULL AND NOT epoch_guard.is_name(intent, 256) THEN
+        PERFORM epoch_guard.require_name('intent', intent, 256);
+    END IF;
+    IF NOT epoch_guard.announce_first(epoch_guard.mark(hash)) THEN
+        PERFORM epoch_guard.announce(epoch_guard.mark(hash));
+    END IF;
+    -- As lock_fence() begins, but without reading the settings.
+    SELECT * INTO fence FROM epoch_guard.fence f
+    WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = epoch_guard.verified_now()
+    FOR UPDATE;
+    IF (fence.verified_until > clock_timestamp()) IS NOT TRUE THEN
+        SELECT * INTO locked FROM epoch_guard.lock_fence(
+            certificate, scope, 'write', epoch_guard.pinned_config(), intent, payload_sha256);
+        IF locked.raised IS NULL THEN
+            RETURN;
+        END IF;
+        fence := locked.fence;
+        raised := locked.raised;
+    END IF;
+    replayed := false;
+    revision := fence.revision + 1;
+    IF intent IS NOT NULL THEN
+        INSERT INTO epoch_guard.intent VALUES (scope, intent, fence.intents + 1, revision,
+            pg_current_xact_id(), clock_timestamp(), payload_sha256)
+        ON CONFLICT ON CONSTRAINT intent_pkey DO NOTHING;
+        IF NOT FOUND THEN
+            SELECT * INTO STRICT recorded FROM epoch_guard.intent i
+            WHERE i.scope = scope AND i.intent = intent;
+        END IF;
+    END IF;
+
+    -- A replay comes before the revision check, because the first try has moved the revision on.
+    IF fence.holder IS NOT NULL AND recorded.payload_sha256 = payload_sha256 THEN
+        replayed := true;
+        revision := recorded.revision;
+        outcome := recorded.outcome;
+        RETURN;
+    ELSIF fence.holder IS NULL OR recorded.intent IS NOT NULL
+        OR expected_revision <> fence.revision THEN
+        facts := jsonb_build_object('operation', 'write', 'scope', scope, 'intent', intent,
+            'holder', fence.holder, 'incarnation', fence.incarnation, 'epoch', fence.epoch,
+            'raises_fence', raised IS TRUE);
+        PERFORM epoch_guard.demand(fence.holder IS NOT NULL, 'holderless',
+            'the certificate has no holder, and is good for barriers only',
+            'write with the certificate of a grant', facts);
+        IF recorded.intent IS NOT NULL THEN
+            PERFORM epoch_guard.refuse('INTENT_REUSED', 'intent',
+                'the intent id was used before with another payload',
+                'use a new intent id for a new action', facts);
+        END IF;
+        PERFORM epoch_guard.refuse('REVISION_MISMATCH', 'revision',
+            format('the content is at revision %s, not %s', fence.revision, expected_revision),
+            'read again and redo the change on what is there', facts || jsonb_build_object(
+                'expected_revision', expected_revision, 'revision', fence.revision));
+    END IF;
+
+    UPDATE epoch_guard.fence f SET revision = revision,
+        intents = f.intents + (intent IS NOT NULL)::integer, admitted_by = pg_current_xact_id()
+    WHERE f.scope = scope;
+    IF intent IS NOT NULL AND fence.intents % 64 = 63 THEN
+        PERFORM epoch_guard.forget_intents(scope, fence.intents + 1, epoch_guard.pinned_config());
+    END IF;
+END $$;
+
+-- Stores what a replay of the intent returns.
+CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome bytea) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
+#variable_conflict use_variable
+DECLARE
+    bytes_max CONSTANT integer := (SELECT c.outcome_bytes FROM epoch_guard.config c WHERE c.single);
+BEGIN
+    IF length(outcome) > bytes_max THEN
+        PERFORM epoch_guard.refuse('TOO_LARGE', 'outcome',
+            format('the outcome has %s bytes; at most %s are stored', length(outcome), bytes_max),
+            'store less, or raise the setting outcome_bytes');
+    END IF;
+    UPDATE epoch_guard.intent i SET outcome = outcome
+    WHERE i.scope = scope AND i.intent = intent AND i.admitted_by = pg_current_xact_id()
+        AND EXISTS (SELECT FROM epoch_guard.fence f WHERE f.scope = scope
+            AND f.admitted_by = i.admitted_by AND age(f.xmin) <= 0);
+    IF NOT FOUND THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'not_admitted',
+            format('this transaction has not admitted the intent %s in the scope %s',
+                epoch_guard.shown(intent), epoch_guard.shown(scope)),
+            'call finish in the transaction of its admit, and not after a replay');
+    END IF;
+END $$;
+
+-- The same for an outcome that is text.
+CREATE FUNCTION epoch_guard.finish(scope text, intent text, outcome text) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.finish(scope, intent, convert_to(outcome, 'UTF8'))
+$$;
+
+-- Forgets up to 128 of a scope's oldest intents: those that are too old, or too many.
+CREATE FUNCTION epoch_guard.forget_intents(scope text, newest bigint, config epoch_guard.config)
+RETURNS void LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+BEGIN
+    DELETE FROM epoch_guard.intent i
+    WHERE i.scope = scope AND i.number < newest
+        AND i.number < (SELECT min(o.number) FROM epoch_guard.intent o WHERE o.scope = scope) + 128
+        AND (i.number <= newest - config.intents_per_scope
+            OR i.recorded_at < clock_timestamp() - config.intent_age);
+END $$;

@@ -1,0 +1,142 @@
+-- How a grant proves that it is still held, after fences may have been lost.
+--
+-- Invariant: a holder's certificate from before its scope's cutoff passes only if its grant has
+-- answered the challenge, or a reseed has settled that cutoff. The cluster signs only a current
+-- grant. So a replaced holder can get neither an answer nor a certificate from after the cutoff.
+
+-- The last grant of each scope that has answered a challenge, and which one.
+CREATE TABLE epoch_guard.proof (
+    scope text COLLATE "C" PRIMARY KEY,
+    epoch bigint NOT NULL,
+    cutoff bigint NOT NULL,
+    start_id bigint NOT NULL
+);
+
+-- The challenge that a client should answer before it presents this certificate, or NULL. The
+-- answer is a certificate of the same grant that has the challenge as a further audience.
+-- STABLE, so that it runs before admit() if it is in the WHERE of that call.
+-- jit: with enable_seqscan off, the scan of a sequence seems costly enough to be compiled.
+CREATE FUNCTION epoch_guard.challenge(certificate text, scope text) RETURNS text
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    config epoch_guard.config;
+    cutoff bigint;
+BEGIN
+    -- A standby is read-only. It must give no challenge: the answer would be older than a promotion.
+    IF current_setting('transaction_read_only') = 'on' OR EXISTS (
+        SELECT FROM epoch_guard.fence f, epoch_guard.config c
+        WHERE f.scope = scope AND sha256(convert_to(certificate, 'UTF8')) = ANY (f.verified)
+            AND c.single AND f.verified_under = c.generation # epoch_guard.start_id()
+    ) THEN
+        RETURN NULL;
+    END IF;
+    SELECT * INTO config FROM epoch_guard.config c WHERE c.single;
+    cutoff := epoch_guard.cutoff(config);
+    RETURN CASE WHEN epoch_guard.standing(epoch_guard.unverified(certificate), config, cutoff) <> 'good'
+        THEN epoch_guard.challenge_for(cutoff) END;
+END $$;
+
+-- The challenge of a cutoff.
+-- Nobody can know it before the event: it depends on the microsecond of the start, and the cutoff.
+CREATE FUNCTION epoch_guard.challenge_for(cutoff bigint) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT 'epochd-challenge:' || left(epoch_guard.to_base64url(
+        sha256(int8send(epoch_guard.start_id()) || int8send(cutoff))), 22)
+$$;
+
+-- standing_at() with the cutoff that applies.
+-- An answer must be to the latest challenge. Any other certificate meets only its scope's cutoff.
+CREATE FUNCTION epoch_guard.standing(payload jsonb, config epoch_guard.config, cutoff bigint)
+RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    IF epoch_guard.answer_in(payload) IS NULL THEN
+        cutoff := epoch_guard.scope_cutoff(payload #>> '{fence,scope}', config);
+    END IF;
+    RETURN epoch_guard.standing_at(payload, config, cutoff);
+END $$;
+
+-- What the guard knows of a certificate's grant, apart from its fence:
+--   ended      it had ended at the last reseed
+--   unproven   it may have been replaced, and the successor's fence lost
+--   restarted  the same, but only if the last clean restart was in truth a copy of the files
+--   good       no successor's fence can have been lost
+CREATE FUNCTION epoch_guard.standing_at(payload jsonb, config epoch_guard.config, cutoff bigint)
+RETURNS text LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+DECLARE
+    issued CONSTANT bigint := epoch_guard.issued_ms(payload);
+    answer CONSTANT text := epoch_guard.answer_in(payload);
+    proven_in bigint;
+BEGIN
+    IF answer IS NOT NULL THEN
+        RETURN CASE answer WHEN epoch_guard.challenge_for(cutoff) THEN 'good' ELSE 'unproven' END;
+    END IF;
+    SELECT p.start_id INTO proven_in FROM epoch_guard.proof p
+    WHERE p.scope = payload #>> '{fence,scope}' AND p.cutoff >= cutoff
+        AND p.epoch = epoch_guard.as_integer(payload #> '{fence,epoch}');
+    IF proven_in IS NULL AND epoch_guard.had_ended(payload -> 'fence', config) THEN
+        RETURN 'ended';
+    -- A certificate without a holder can only raise a fence, which is always safe.
+    ELSIF proven_in = epoch_guard.start_id() OR (payload ? 'sub') IS NOT TRUE THEN
+        RETURN 'good';
+    ELSIF proven_in IS NULL AND issued <= cutoff
+        AND cutoff > (SELECT r.cutoff FROM epoch_guard.last_reseed r WHERE r.single) THEN
+        RETURN 'unproven';
+    ELSIF issued <= epoch_guard.to_ms(pg_postmaster_start_time() + config.skew) THEN
+        RETURN 'restarted';
+    END IF;
+    RETURN 'good';
+END $$;
+
+-- Refuses a grant that has ended, or may have. 'restarted' passes: after a clean restart, only the
+-- clients that call challenge() give a proof.
+CREATE FUNCTION epoch_guard.require_standing(
+    standing text, claims epoch_guard.claims, cutoff bigint, facts jsonb
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    challenge text;
+    fresh_from timestamptz;
+BEGIN
+    IF standing = 'ended' THEN
+        PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'reseeded',
+            format('the grant of epoch %s had ended when the guard was reseeded', claims.epoch),
+            'stop and save your work; do not retry', facts);
+    ELSIF standing = 'unproven' THEN
+        challenge := epoch_guard.challenge_for(cutoff);
+        fresh_from :=
+            to_timestamp(epoch_guard.scope_cutoff(claims.scope, epoch_guard.pinned_config()) / 1000 + 1);
+        PERFORM epoch_guard.refuse('NOT_READY', 'reseed',
+            format('this database may lack fences (a restore, copy, crash, failover, new guard or newly '
+                || 'protected rows), so the grant of epoch %s must prove that it is still held',
+                claims.epoch),
+            format('present once the certificate from `epochctl certify SCOPE --epoch %s --audience %s` '
+                || '(beside the grant''s own audience), or retry with one issued after %s, which '
+                || '`epochctl run` puts into EPOCH_CERT_FILE; if the cluster gives none, stop '
+                || 'and save your work', claims.epoch, challenge, fresh_from),
+            facts || jsonb_build_object('challenge', challenge));
+    END IF;
+END $$;
+
+-- A certificate's payload, NOT verified; NULL if it cannot be read. No write is admitted on this
+-- alone: lock_fence() verifies the same certificate.
+CREATE FUNCTION epoch_guard.unverified(certificate text) RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN convert_from(epoch_guard.from_base64url(split_part(left(certificate, 8200), '.', 2)),
+        'UTF8')::jsonb;
+EXCEPTION WHEN data_exception OR statement_too_complex THEN
+    RETURN NULL;
+END $$;
+
+-- The challenge that a certificate answers, which is one of its audiences.
+CREATE FUNCTION epoch_guard.answer_in(payload jsonb) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT jsonb_path_query_first(payload, '$.aud[*] ? (@ starts with "epochd-challenge:")') #>> '{}'
+$$;
+
+-- When the certificate was issued.
+-- `iat` has whole seconds. The cluster's `jti` is a UUID of version 7, which has the millisecond.
+CREATE FUNCTION epoch_guard.issued_ms(payload jsonb) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT least(epoch_guard.as_integer(payload -> 'iat', 50) * 1000 + 999,
+        CASE WHEN (payload ->> 'jti') COLLATE "C" ~ '^[0-9a-f]{8}-[0-9a-f]{4}-7'
+            THEN ('x' || replace(left(payload ->> 'jti', 13), '-', ''))::bit(48)::bigint END)
+$$;

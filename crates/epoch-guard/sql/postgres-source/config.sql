@@ -1,0 +1,136 @@
+-- The guard's settings and trusted keys, in one row.
+--
+-- Invariant: every change of `config` raises its `generation`. A fence remembers verified
+-- certificates for one generation only (fence.sql). Otherwise a certificate would keep passing
+-- after its key was retired, or after the owner demanded more signatures.
+
+-- This function and the next are the defaults of two columns of `config`, so they come first. This
+-- one differs in every restored dump and every copy of the database. It cannot change during a
+-- connection, so IMMUTABLE lets a cached plan keep the value.
+CREATE FUNCTION epoch_guard.database_id() RETURNS bigint LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN (
+        SELECT ('x' || left(encode(sha256(convert_to(concat_ws(' ',
+            system_identifier, pg_database.oid, 'epoch_guard.fence'::regclass::oid
+        ), 'UTF8')), 'hex'), 16))::bit(64)::bigint
+        FROM pg_control_system(), pg_database WHERE datname = current_database()
+    );
+END $$;
+
+-- Differs after a point-in-time recovery or a promotion. IMMUTABLE as above: on a standby it fails.
+CREATE FUNCTION epoch_guard.timeline() RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN left(pg_walfile_name(pg_current_wal_lsn()), 8);
+END $$;
+
+CREATE TABLE epoch_guard.config (
+    single boolean PRIMARY KEY DEFAULT true CHECK (single),
+    -- Rises with each change of this row, which voids what was verified before.
+    generation bigint NOT NULL DEFAULT 1,
+    -- Only an upgrade from step 6 reads these two: see is_seeded().
+    database_id bigint NOT NULL DEFAULT epoch_guard.database_id(),
+    timeline text NOT NULL DEFAULT epoch_guard.timeline(),
+
+    -- Settings: see configure().
+    trust_failover boolean NOT NULL DEFAULT false,
+    audience text CHECK (octet_length(audience) BETWEEN 1 AND 256),
+    signatures integer NOT NULL DEFAULT 1 CHECK (signatures BETWEEN 1 AND 9),
+    skew interval NOT NULL DEFAULT '30 seconds' CHECK (skew BETWEEN '0' AND '1 day'),
+    max_future interval NOT NULL DEFAULT '24 hours' CHECK (max_future BETWEEN '0' AND '366 days'),
+    intent_age interval NOT NULL DEFAULT '7 days' CHECK (intent_age BETWEEN '0' AND '100 years'),
+    intents_per_scope bigint NOT NULL DEFAULT 10000 CHECK (intents_per_scope >= 1),
+    outcome_bytes integer NOT NULL DEFAULT 65536 CHECK (outcome_bytes >= 0),
+    refusals bigint NOT NULL DEFAULT 10000 CHECK (refusals >= 0),
+
+    -- After a reseed: lower epochs of this incarnation pass only if they are listed in `reseeded`.
+    floor_incarnation uuid,
+    floor_epoch bigint,
+
+    -- The pin, and the payloads of the newest bundle and statement that lead back to it.
+    cluster uuid,
+    root bytea,
+    bundle jsonb,
+    statement jsonb,
+    -- The bundle's keys by key id.
+    keys jsonb NOT NULL DEFAULT '{}'
+);
+
+-- The row of `config`. Refuses until the owner has called pin().
+CREATE FUNCTION epoch_guard.pinned_config() RETURNS epoch_guard.config LANGUAGE plpgsql AS $$
+DECLARE
+    config epoch_guard.config;
+BEGIN
+    SELECT * INTO config FROM epoch_guard.config c WHERE c.single;
+    IF config.root IS NULL THEN
+        PERFORM epoch_guard.refuse('NOT_READY', 'no_pin', 'the guard trusts no cluster yet',
+            'have its owner run `epochctl guard install --pin PIN`, or epoch_guard.pin(PIN)');
+    END IF;
+    RETURN config;
+END $$;
+
+-- The generation of `config` once more, where it costs a write less to read. It is set just before
+-- each commit of a change. If that commit fails, the two differ, and writes take the longer way.
+CREATE SEQUENCE epoch_guard.generation;
+
+CREATE FUNCTION epoch_guard.publish_generation() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM setval('epoch_guard.generation', NEW.generation);
+    RETURN NULL;
+END $$;
+
+CREATE CONSTRAINT TRIGGER publish_generation AFTER INSERT OR UPDATE ON epoch_guard.config
+    INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION epoch_guard.publish_generation();
+ALTER TABLE epoch_guard.config ENABLE ALWAYS TRIGGER publish_generation;
+
+-- One more setting: how long a successor waits for a stalled holder (stalled_holders.sql). It has a
+-- table of its own, because an upgrade under load cannot alter `config`.
+CREATE TABLE epoch_guard.patience (
+    single boolean PRIMARY KEY DEFAULT true CHECK (single),
+    patience interval NOT NULL DEFAULT '3 seconds' CHECK (patience BETWEEN '10 ms' AND '1 day')
+);
+
+-- Each setting, with the text that configure() shows for a bad value.
+CREATE VIEW epoch_guard.settings AS
+    SELECT s.* FROM epoch_guard.config, epoch_guard.patience, LATERAL (VALUES
+        ('audience', audience, 'a name of up to 256 bytes, or nothing'),
+        ('signatures', signatures::text, 'a number from 1 to 9'),
+        ('skew', skew::text, 'a duration of up to a day'),
+        ('max_future', max_future::text, 'a duration of up to 366 days'),
+        ('intent_age', intent_age::text, 'a duration of up to 100 years'),
+        ('intents_per_scope', intents_per_scope::text, 'a number from 1'),
+        ('outcome_bytes', outcome_bytes::text, 'a size, such as 65536 or 64kB'),
+        ('refusals', refusals::text, 'a number from 0'),
+        ('trust_failover', trust_failover::text, 'true or false'),
+        ('patience', patience.patience::text, 'a duration from 10 ms to a day')
+    ) s (name, value, allowed);
+
+-- Changes one setting. The tables' CHECK constraints enforce the ranges.
+CREATE FUNCTION epoch_guard.configure(name text, value text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+DECLARE
+    allowed text;
+BEGIN
+    name := replace(lower(btrim(name)), '-', '_');
+    value := nullif(epoch_guard.trimmed(value), '');
+    SELECT s.allowed INTO allowed FROM epoch_guard.settings s WHERE s.name = name;
+    IF NOT FOUND THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'setting',
+            format('there is no setting %s', epoch_guard.shown(name)),
+            'use one of ' || (SELECT string_agg(s.name, ', ') FROM epoch_guard.settings s));
+    END IF;
+    IF name = 'outcome_bytes' THEN
+        value := pg_size_bytes(regexp_replace(value, '([km])i?b?$', E'\\1B', 'i'));
+    ELSIF name IN ('intents_per_scope', 'refusals') THEN
+        value := translate(value, '_,', '');
+    ELSIF name = 'patience' THEN
+        UPDATE epoch_guard.patience p SET patience = value::interval WHERE p.single;
+        RETURN;
+    END IF;
+    EXECUTE format('UPDATE epoch_guard.config SET generation = generation + 1, %1$I = %2$L
+        WHERE %1$I IS DISTINCT FROM %2$L', name, value);
+EXCEPTION WHEN data_exception OR integrity_constraint_violation THEN
+    PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'setting',
+        format('the setting %s cannot be %s', name, epoch_guard.shown(value)), 'give ' || allowed);
+END $$;

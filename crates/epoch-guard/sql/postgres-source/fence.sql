@@ -1,0 +1,206 @@
+-- The fence: the highest epoch that each scope has seen.
+--
+-- Invariant: a fence's (incarnation, epoch) never falls, and rises only for a verified certificate
+-- of its scope. A transaction that passes the fence keeps the row locked until it ends. So a
+-- holder's write either commits before its successor raises the fence, or is refused. Without the
+-- lock, a write that was checked before a takeover could commit after it.
+--
+-- Verifying a signature in SQL is slow. So the row also keeps the hashes of the current grant's
+-- verified certificates: the fence "knows" those.
+
+-- One row for each scope, never deleted. Spare room keeps updates within their page.
+CREATE TABLE epoch_guard.fence (
+    scope text COLLATE "C" PRIMARY KEY,
+    -- The transaction that was last admitted: see require_admission().
+    admitted_by xid8,
+    -- Unused. An upgrade under load cannot drop a column.
+    admitted_in bigint,
+    -- How many writes and intents were admitted.
+    revision bigint NOT NULL DEFAULT 0,
+    intents bigint NOT NULL DEFAULT 0,
+    -- Hashes of this grant's certificates that verified, under which verified_now(), and until when.
+    verified_under bigint NOT NULL,
+    verified_until timestamptz NOT NULL,
+    verified bytea[] NOT NULL,
+    -- The fence itself. The pair is compared in this order.
+    incarnation uuid NOT NULL,
+    epoch bigint NOT NULL,
+    raised_at timestamptz NOT NULL,
+    -- Position and grant hash: they tell two grants of one epoch apart.
+    origin text NOT NULL,
+    -- NULL if a revoke's certificate or an override has set the fence.
+    holder text
+) WITH (fillfactor = 70);
+
+-- What writers may read. The second FROM item makes a view read-only, whatever is granted on it.
+CREATE VIEW epoch_guard.fences AS
+    SELECT scope, incarnation, epoch, holder, revision, raised_at
+    FROM epoch_guard.fence, (SELECT) read_only;
+
+-- Verifies the certificate, locks the scope's fence, and raises it or refuses. It repeats
+-- epoch_core::decide_advance, in this order:
+--   1. A certificate that the fence knows only takes the lock.
+--   2. Any other must verify (certificates.sql), and be for this scope.
+--   3. It waits for the lock (stalled_holders.sql). If that wait runs out, `raised` is NULL.
+--   4. An epoch below the fence is refused.
+--   5. If fences may have been lost, the grant must prove that it is held (challenge.sql).
+--   6. A higher epoch raises the fence. An equal one must be of the same grant.
+-- `intent` and `payload_sha256` only serve to word a refusal.
+CREATE FUNCTION epoch_guard.lock_fence(
+    certificate text, scope text, operation text, config epoch_guard.config,
+    intent text, payload_sha256 bytea, OUT fence epoch_guard.fence, OUT raised boolean
+) LANGUAGE plpgsql SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    hash CONSTANT bytea := sha256(convert_to(certificate, 'UTF8'));
+    -- What was verified before a start of the server is verified again.
+    generation CONSTANT bigint := config.generation # epoch_guard.start_id();
+    claims epoch_guard.claims;
+    payload jsonb;
+    cutoff bigint;
+    standing text;
+    locked record;
+    facts jsonb;
+    detail jsonb;
+    recorded boolean;
+BEGIN
+    raised := false;
+    SELECT * INTO fence FROM epoch_guard.fence f
+    WHERE f.scope = scope AND hash = ANY (f.verified) AND f.verified_under = generation
+    FOR UPDATE;
+    IF fence.verified_until > clock_timestamp() THEN
+        RETURN;
+    END IF;
+
+    PERFORM epoch_guard.require_name('scope', scope, 512);
+    facts := jsonb_build_object('operation', operation, 'scope', scope, 'intent', intent);
+    payload := epoch_guard.unverified(certificate);
+    -- The challenge in an answer does not count as an audience. standing() checks it.
+    IF config.audience IS NULL AND payload #> '{aud,1}' IS NULL THEN
+        config.audience := epoch_guard.answer_in(payload);
+    END IF;
+    BEGIN
+        claims := epoch_guard.verify(certificate, config);
+    EXCEPTION WHEN SQLSTATE 'ZE000' THEN
+        GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+        PERFORM epoch_guard.refuse(detail ->> 'reason', detail ->> 'check', detail ->> 'message',
+            detail ->> 'next_step', detail || facts);
+    END;
+    facts := facts || jsonb_build_object(
+        'holder', claims.holder, 'incarnation', claims.incarnation, 'epoch', claims.epoch);
+    PERFORM epoch_guard.demand(claims.scope = scope COLLATE "C", 'scope',
+        format('the certificate is for the scope %s, the write for %s',
+            epoch_guard.shown(claims.scope), epoch_guard.shown(scope)),
+        'present the certificate of the scope that you write to', facts);
+
+    cutoff := epoch_guard.cutoff(config);
+    standing := epoch_guard.standing(payload, config, cutoff);
+    fence := ROW(scope, NULL, NULL, 0, 0, generation, claims.valid_until, ARRAY[hash],
+        claims.incarnation, claims.epoch, clock_timestamp(), claims.origin, claims.holder);
+    -- A grant that is refused below anyway ends nobody's transaction.
+    locked := epoch_guard.await_fence(fence, standing IN ('good', 'restarted'));
+    fence := locked.fence;
+    raised := locked.inserted;
+    IF raised IS NULL THEN
+        RETURN;
+    END IF;
+    PERFORM epoch_guard.demand(claims.valid_until > clock_timestamp(), 'expired',
+        'the certificate expired during the wait for the fence',
+        'ask the cluster for a fresh certificate', facts);
+
+    PERFORM epoch_guard.refuse_if_void(claims.incarnation, fence.incarnation, facts);
+    IF (claims.incarnation, claims.epoch) < (fence.incarnation, fence.epoch) THEN
+        recorded := EXISTS (SELECT FROM epoch_guard.intent i
+            WHERE (i.scope, i.intent, i.payload_sha256) = (scope, intent, payload_sha256));
+        PERFORM epoch_guard.refuse('EPOCH_SUPERSEDED', 'fence',
+            format('epoch %s is below the fence at %s', claims.epoch, fence.epoch) || CASE
+                WHEN recorded THEN '; this intent took effect before'
+                WHEN intent IS NOT NULL THEN '; this intent is not recorded' ELSE '' END,
+            'stop and save your work; do not retry',
+            facts || jsonb_build_object('fence_epoch', fence.epoch, 'intent_recorded', recorded));
+    END IF;
+    PERFORM epoch_guard.require_standing(standing, claims, cutoff, facts);
+    IF epoch_guard.answer_in(payload) IS NOT NULL THEN
+        INSERT INTO epoch_guard.proof VALUES (scope, claims.epoch, cutoff, epoch_guard.start_id())
+        ON CONFLICT ON CONSTRAINT proof_pkey DO UPDATE
+        SET epoch = excluded.epoch, cutoff = excluded.cutoff, start_id = excluded.start_id;
+    END IF;
+    PERFORM epoch_guard.leave_witness();
+    -- A fence that has risen must survive a crash.
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'local', true);
+    END IF;
+
+    IF raised THEN
+        RETURN;
+    ELSIF (claims.incarnation, claims.epoch) > (fence.incarnation, fence.epoch) THEN
+        raised := true;
+        UPDATE epoch_guard.fence f SET incarnation = claims.incarnation, epoch = claims.epoch,
+            origin = claims.origin, holder = claims.holder, raised_at = clock_timestamp(),
+            admitted_by = NULL, verified = ARRAY[hash], verified_under = generation,
+            verified_until = claims.valid_until
+        WHERE f.scope = scope RETURNING f.* INTO fence;
+    ELSIF (claims.origin, claims.holder) IS DISTINCT FROM (fence.origin, fence.holder) THEN
+        PERFORM epoch_guard.refuse('EPOCH_FORKED', 'fork',
+            format('epoch %s was admitted here for another grant', claims.epoch),
+            'stop and call an operator: disks or machines were rolled back', facts);
+    ELSE
+        -- Another certificate of the same grant. Up to 16 are kept, until the first one expires.
+        IF fence.verified_under <> generation
+            OR fence.verified_until <= clock_timestamp() THEN
+            fence.verified := '{}';
+            fence.verified_until := NULL;
+        END IF;
+        UPDATE epoch_guard.fence f SET
+            verified = hash || (array_remove(fence.verified, hash))[1:15],
+            verified_under = generation,
+            verified_until = least(fence.verified_until, claims.valid_until)
+        WHERE f.scope = scope RETURNING f.* INTO fence;
+    END IF;
+END $$;
+
+-- The barrier: raises the fence without a write. It lets the transaction change no protected row.
+-- It runs with the caller's rights, which end_stalled() needs.
+CREATE FUNCTION epoch_guard.advance(
+    certificate text, scope text, OUT raised boolean, OUT incarnation uuid, OUT epoch bigint
+) LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    LOOP
+        SELECT * INTO raised, incarnation, epoch FROM epoch_guard.try_advance(certificate, scope);
+        EXIT WHEN raised IS NOT NULL;
+        PERFORM epoch_guard.end_stalled();
+    END LOOP;
+END $$;
+
+-- advance() with the owner's rights. `raised` is NULL if the wait for the lock ran out.
+CREATE FUNCTION epoch_guard.try_advance(
+    certificate text, scope text, OUT raised boolean, OUT incarnation uuid, OUT epoch bigint
+) LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
+BEGIN
+    PERFORM epoch_guard.announce(epoch_guard.mark(sha256(convert_to(certificate, 'UTF8'))));
+    SELECT l.raised, (l.fence).incarnation, (l.fence).epoch INTO raised, incarnation, epoch
+    FROM epoch_guard.lock_fence(
+        certificate, scope, 'barrier', epoch_guard.pinned_config(), NULL, NULL) l;
+END $$;
+
+-- The `verified_under` of certificates that need no verification now: the generation XOR
+-- start_id(). So a restart or a copy of the database also makes the fences forget them.
+CREATE FUNCTION epoch_guard.verified_now() RETURNS bigint LANGUAGE sql AS $$
+    SELECT epoch_guard.start_id()
+        OPERATOR(pg_catalog.#) pg_catalog.pg_sequence_last_value('epoch_guard.generation')
+$$;
+
+-- Whether the scope's fence knows the certificate, and neither it nor the bundle has expired. Then a
+-- client can skip needs_bundles() and challenge(), which cost as much as admit(). It admits nothing.
+CREATE FUNCTION epoch_guard.is_verified(certificate text, scope text) RETURNS boolean
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM FROM epoch_guard.fence f, epoch_guard.config c
+    WHERE f.scope = scope AND sha256(convert_to(certificate, 'UTF8')) = ANY (f.verified)
+        AND c.single AND f.verified_under = c.generation # epoch_guard.start_id()
+        AND f.verified_until - c.skew > clock_timestamp();
+    RETURN FOUND;
+END $$;

@@ -1,0 +1,115 @@
+-- Whether a gateway's call is a retry, if its intent id was guessed from the payload alone.
+--
+-- After the writes A and B, another A must be sent, or its caller gets an outcome that no longer
+-- holds. But a successor that runs the job again must get replays for all three. So the occurrences
+-- of an intent are numbered, and a successor is given its predecessor's in turn, until it writes
+-- something new.
+--
+-- The first occurrence has the intent's id. Later ones have STEM#NUMBER, where the stem is a hash
+-- of that id. All of this runs under the lock of the scope's fence.
+
+-- The order of a scope's calls, as far as guessed intents need it.
+CREATE TABLE epoch_guard.call_order (
+    scope text COLLATE "C" PRIMARY KEY,
+    -- That of the last call that was sent or replayed, if its intent was guessed.
+    last_stem text COLLATE "C",
+    -- The epoch of the last grant that has sent a call, and the revision before its first one.
+    sender bigint NOT NULL DEFAULT 0,
+    sender_revision bigint NOT NULL DEFAULT 0,
+    -- The epoch of the last grant before the sender that has a done call.
+    earlier_writer bigint NOT NULL DEFAULT 0
+);
+
+-- For each guessed intent: the last grant that has used it, and which occurrences that grant got.
+CREATE TABLE epoch_guard.guess (
+    scope text COLLATE "C",
+    stem text COLLATE "C",
+    epoch bigint NOT NULL,
+    first bigint NOT NULL,
+    latest bigint NOT NULL,
+    -- The caller's own id for the latest one, and the scope's revision at that time.
+    caller_key text,
+    revision bigint NOT NULL,
+    PRIMARY KEY (scope, stem)
+);
+CREATE INDEX ON epoch_guard.guess (scope, revision);
+
+-- Which occurrence of a guessed intent the call is. It repeats src/sqlite/ledger/guess.rs.
+CREATE FUNCTION epoch_guard.occurrence(
+    fence epoch_guard.fence, call jsonb, OUT number bigint, OUT intent text
+) LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+DECLARE
+    stem CONSTANT text := call ->> 'stem';
+    writer CONSTANT bigint := epoch_guard.last_writer(fence);
+    known epoch_guard.guess;
+    -- How many occurrences that are done it passes over. NULL for all.
+    skips integer := 0;
+BEGIN
+    SELECT * INTO known FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.stem = stem;
+    number := coalesce(known.latest, 1);
+    IF known.epoch = fence.epoch AND (known.caller_key = call ->> 'caller_key' OR EXISTS (
+        SELECT FROM epoch_guard.call_order o WHERE o.scope = fence.scope AND o.last_stem = stem)) THEN
+        skips := 0;
+    ELSIF known.epoch = fence.epoch AND fence.revision <= known.revision + 1
+        AND EXISTS (SELECT FROM epoch_guard.intent i WHERE i.scope = fence.scope AND i.revision = fence.revision
+            AND i.intent = (CASE number WHEN 1 THEN call ->> 'intent' ELSE stem || '#' || number END))
+        AND NOT EXISTS (SELECT FROM epoch_guard.call c WHERE c.scope = fence.scope AND c.resolved IS NULL) THEN
+        -- None of the calls that came between is done or open.
+        skips := 0;
+    ELSIF writer = fence.epoch OR coalesce(known.epoch, 0) < writer THEN
+        skips := NULL;
+    ELSIF known.epoch = fence.epoch THEN
+        skips := 1;
+    ELSE
+        number := coalesce(known.first, 1);
+    END IF;
+    LOOP
+        intent := CASE number WHEN 1 THEN call ->> 'intent' ELSE stem || '#' || number END;
+        EXIT WHEN skips = 0 OR NOT EXISTS (
+            SELECT FROM epoch_guard.intent i WHERE i.scope = fence.scope AND i.intent = intent);
+        number := number + 1;
+        skips := skips - 1;
+    END LOOP;
+END $$;
+
+-- Records that the grant's latest call is this one. `number` is NULL unless its intent is guessed.
+CREATE FUNCTION epoch_guard.record_order(
+    fence epoch_guard.fence, call jsonb, number bigint, is_sent boolean
+) RETURNS void LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+DECLARE
+    stem CONSTANT text := call ->> 'stem';
+    known epoch_guard.call_order;
+    kept bigint;
+BEGIN
+    SELECT * INTO known FROM epoch_guard.call_order o WHERE o.scope = fence.scope;
+    IF is_sent AND known.sender IS DISTINCT FROM fence.epoch THEN
+        INSERT INTO epoch_guard.call_order
+        VALUES (fence.scope, stem, fence.epoch, fence.revision, epoch_guard.last_writer(fence))
+        ON CONFLICT ON CONSTRAINT call_order_pkey DO UPDATE SET last_stem = stem, sender = fence.epoch,
+            sender_revision = fence.revision, earlier_writer = excluded.earlier_writer;
+    ELSIF known.last_stem IS DISTINCT FROM stem THEN
+        INSERT INTO epoch_guard.call_order VALUES (fence.scope, stem)
+        ON CONFLICT ON CONSTRAINT call_order_pkey DO UPDATE SET last_stem = stem;
+    END IF;
+    IF number IS NULL THEN
+        RETURN;
+    END IF;
+    INSERT INTO epoch_guard.guess AS g
+    VALUES (fence.scope, stem, fence.epoch, number, number, call ->> 'caller_key', fence.revision)
+    ON CONFLICT ON CONSTRAINT guess_pkey DO UPDATE
+    SET first = CASE g.epoch WHEN fence.epoch THEN g.first ELSE number END,
+        epoch = fence.epoch, latest = number, caller_key = excluded.caller_key, revision = fence.revision;
+    kept := (epoch_guard.pinned_config()).intents_per_scope;
+    DELETE FROM epoch_guard.guess g WHERE g.scope = fence.scope AND g.revision < fence.revision - kept;
+END $$;
+
+-- The epoch of the last grant that has a done call in the scope, or 0.
+CREATE FUNCTION epoch_guard.last_writer(fence epoch_guard.fence) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN coalesce((
+        SELECT CASE WHEN fence.revision > o.sender_revision THEN o.sender ELSE o.earlier_writer END
+        FROM epoch_guard.call_order o WHERE o.scope = fence.scope), 0);
+END $$;

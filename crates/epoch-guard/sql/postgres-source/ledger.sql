@@ -1,0 +1,330 @@
+-- The ledger of effects, for gateways. src/ledger.rs describes it.
+--
+-- A call to an upstream cannot share a transaction with its fence, so it takes two commits:
+-- begin_call() before it is sent, and finish_call() afterwards. The gateway process that has begun
+-- a call is the call's owner. A call whose outcome is unknown stays open: it is in doubt.
+--
+-- Invariant: a scope's calls begin and end under the lock of its fence, and no call of a higher
+-- epoch begins while one is open. Otherwise a replaced holder's call could take effect after its
+-- successor's.
+--
+-- Only roles given to allow_gateway() may use the ledger: they can vouch for a grant and resolve a
+-- doubt. The argument `call` is the JSON object that src/postgres/ledger.rs builds. Older gateways
+-- leave out its `addressed`, `stem` and `caller_key`.
+
+-- Open calls, and resolved doubts. A call that its owner finishes is deleted.
+CREATE TABLE epoch_guard.call (
+    id uuid PRIMARY KEY,
+    scope text COLLATE "C" NOT NULL,
+    incarnation uuid NOT NULL,
+    epoch bigint NOT NULL,
+    holder text NOT NULL,
+    intent text COLLATE "C",
+    payload_sha256 bytea NOT NULL,
+    -- For resolving a doubt: what an operator looks up, and how a gateway asks the upstream.
+    summary text NOT NULL,
+    check_request text,
+    begun_at timestamptz NOT NULL,
+    -- The owner keeps moving this ahead while the call is in flight.
+    doubt_at timestamptz NOT NULL,
+    -- Why the owner has reported the call as in doubt.
+    cause text,
+    resolved text CHECK (resolved IN ('done', 'not_done')),
+    resolved_by text,
+    resolved_at timestamptz,
+    note text
+);
+CREATE INDEX ON epoch_guard.call (scope) WHERE resolved IS NULL;
+
+-- The calls with their state: in_flight, in_doubt, done or not_done.
+CREATE VIEW epoch_guard.calls AS
+    SELECT c.*, coalesce(resolved,
+            CASE WHEN cause IS NOT NULL OR doubt_at <= now THEN 'in_doubt' ELSE 'in_flight' END) AS state,
+        (extract(epoch FROM begun_at) * 1000)::bigint AS begun_at_ms,
+        (extract(epoch FROM resolved_at) * 1000)::bigint AS resolved_at_ms,
+        greatest(0, extract(epoch FROM now - doubt_at) * 1000)::bigint AS doubted_ms
+    FROM epoch_guard.call c, clock_timestamp() now;
+
+-- The proofs of possession that calls have used. The gateway verifies them. They are unrelated to
+-- the table `proof`.
+CREATE TABLE epoch_guard.used_proof (
+    until_ms bigint,
+    hash bytea,
+    call uuid NOT NULL,
+    PRIMARY KEY (until_ms, hash)
+);
+
+-- Written only by probe_ledger().
+CREATE TABLE epoch_guard.ledger_probe (
+    single boolean PRIMARY KEY CHECK (single),
+    probed_at timestamptz NOT NULL
+);
+
+-- Decides on a write, raises the fence, and records an admitted call. Without `call`, it is a
+-- barrier. It needs READ COMMITTED, and runs with the caller's rights, as admit() does.
+CREATE FUNCTION epoch_guard.begin_call(certificate text, scope text, call jsonb, confirmed text)
+RETURNS jsonb LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    begun jsonb := epoch_guard.confirm_grant(certificate, scope, confirmed);
+BEGIN
+    WHILE begun IS NULL LOOP
+        begun := epoch_guard.try_begin_call(certificate, scope, call);
+        PERFORM epoch_guard.end_stalled() WHERE begun IS NULL;
+    END LOOP;
+    RETURN begun;
+END $$;
+
+-- NULL if no fence of this grant's successor can be missing. Otherwise a challenge: the gateway asks
+-- the cluster, and passes it back as `confirmed`. Unlike standing(), this trusts neither a clean
+-- restart nor a new guard in an empty database, because the upstream is older than both.
+CREATE FUNCTION epoch_guard.confirm_grant(certificate text, scope text, confirmed text) RETURNS jsonb
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    config CONSTANT epoch_guard.config := epoch_guard.pinned_config();
+    cutoff CONSTANT bigint := epoch_guard.cutoff(config);
+    payload CONSTANT jsonb := epoch_guard.unverified(certificate);
+    issued CONSTANT bigint := epoch_guard.issued_ms(payload);
+    epoch CONSTANT bigint := epoch_guard.as_integer(payload #> '{fence,epoch}');
+    opened CONSTANT timestamptz := greatest(pg_postmaster_start_time(),
+        (SELECT m.applied_at FROM epoch_guard.migration m WHERE m.version = 13));
+BEGIN
+    PERFORM epoch_guard.enter_ledger();
+    IF issued > greatest(cutoff, epoch_guard.to_ms(opened + config.skew))
+        OR (payload ? 'sub' AND payload #>> '{fence,scope}' = scope) IS NOT TRUE
+        OR EXISTS (SELECT FROM epoch_guard.proof p WHERE p.scope = scope AND p.epoch = epoch
+            AND p.cutoff >= cutoff AND p.start_id = epoch_guard.start_id())
+        OR EXISTS (SELECT FROM epoch_guard.fence f WHERE f.scope = scope AND (f.incarnation, f.epoch)
+            > (epoch_guard.as_uuid(payload #> '{fence,incarnation}'), epoch)) THEN
+        RETURN NULL;
+    ELSIF confirmed = epoch_guard.challenge_for(cutoff) THEN
+        INSERT INTO epoch_guard.proof VALUES (scope, epoch, cutoff, epoch_guard.start_id())
+        ON CONFLICT ON CONSTRAINT proof_pkey DO UPDATE
+        SET epoch = excluded.epoch, cutoff = excluded.cutoff, start_id = excluded.start_id;
+        RETURN NULL;
+    END IF;
+    RETURN jsonb_build_object('unconfirmed', jsonb_build_object(
+        'challenge', epoch_guard.challenge_for(cutoff),
+        'is_recent', issued > greatest(cutoff, epoch_guard.to_ms(opened))));
+END $$;
+
+-- begin_call() with the owner's rights. NULL if the wait for the lock ran out. For a guessed intent,
+-- the decision comes under `begun`, beside the `intent` of its occurrence.
+CREATE FUNCTION epoch_guard.try_begin_call(certificate text, scope text, call jsonb)
+RETURNS jsonb LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    is_guessed CONSTANT boolean := call ->> 'stem' IS NOT NULL;
+    intent text := call ->> 'intent';
+    -- Only for telling a superseded caller that its intent took effect. No guess can tell that.
+    recorded CONSTANT bytea := (
+        SELECT i.payload_sha256 FROM epoch_guard.intent i
+        WHERE i.scope = scope AND i.intent = intent AND NOT is_guessed
+            AND encode(i.payload_sha256, 'hex') IN (call ->> 'payload_sha256', call ->> 'addressed'));
+    locked record;
+    number bigint;
+    begun jsonb;
+BEGIN
+    SELECT * INTO locked FROM epoch_guard.lock_fence(
+        certificate, scope, 'write', epoch_guard.pinned_config(), intent, coalesce(recorded, ''));
+    IF locked.raised IS NULL THEN
+        RETURN NULL;
+    END IF;
+    IF is_guessed THEN
+        SELECT o.number, o.intent INTO number, intent FROM epoch_guard.occurrence(locked.fence, call) o;
+    END IF;
+    begun := epoch_guard.decide_call(locked.fence, locked.raised, call, intent);
+    IF begun = '"in_flight"' OR begun ? 'replay' THEN
+        PERFORM epoch_guard.record_order(locked.fence, call, number, begun = '"in_flight"');
+    END IF;
+    RETURN CASE WHEN is_guessed THEN jsonb_build_object('begun', begun, 'intent', intent) ELSE begun END;
+END $$;
+
+-- The decision on a call or a barrier that has passed the fence, which is locked.
+CREATE FUNCTION epoch_guard.decide_call(
+    fence epoch_guard.fence, raised boolean, call jsonb, intent text
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+DECLARE
+    id CONSTANT uuid := call ->> 'id';
+    request CONSTANT bytea := decode(call ->> 'payload_sha256', 'hex');
+    payload CONSTANT bytea := coalesce(decode(call ->> 'addressed', 'hex'), request);
+    expected CONSTANT numeric := call ->> 'expected_revision';
+    reused CONSTANT text :=
+        'the intent id was used before with another payload; use a new intent id for a new action';
+    recorded epoch_guard.intent;
+    blocker record;
+BEGIN
+    SELECT * INTO recorded FROM epoch_guard.intent i WHERE i.scope = fence.scope AND i.intent = intent;
+    IF epoch_guard.is_proof_used(call) THEN
+        RETURN epoch_guard.call_refused('CERTIFICATE_INVALID',
+            'the proof was used before; make a fresh one, with a new jti, for every request');
+    ELSIF id IS NOT NULL AND fence.holder IS NULL THEN
+        RETURN epoch_guard.call_refused('CERTIFICATE_INVALID',
+            'the certificate has no holder, and is good for barriers only');
+    ELSIF recorded.payload_sha256 IN (payload, request) THEN
+        RETURN jsonb_build_object('replay', jsonb_build_object(
+            'revision', recorded.revision, 'outcome_hex', encode(recorded.outcome, 'hex')));
+    ELSIF epoch_guard.is_same_request(recorded.payload_sha256, request) THEN
+        RETURN epoch_guard.call_refused('INTENT_REUSED',
+            'this request was made before under this intent id, but to another upstream or with other '
+            || 'credentials; if it is another action, give it another intent id; if it is the same one, '
+            || 'do not repeat it, and have the gateway''s operator set `party` or `upstream_name`');
+    ELSIF recorded.intent IS NOT NULL THEN
+        RETURN epoch_guard.call_refused('INTENT_REUSED', reused);
+    ELSIF expected <> fence.revision THEN
+        RETURN epoch_guard.call_refused('REVISION_MISMATCH', format('the content is at revision %s, '
+            || 'not %s; read again and redo the change on what is there', fence.revision, expected));
+    END IF;
+
+    -- The open call that this one must not overtake or repeat.
+    SELECT * INTO blocker FROM (
+        SELECT c.id, c.state = 'in_doubt' AS in_doubt, is_same_request,
+            (c.incarnation, c.epoch) <> (fence.incarnation, fence.epoch) AS is_older,
+            (c.intent = intent OR (c.state = 'in_doubt' OR intent IS NULL) AND is_same_request)
+                IS TRUE AS is_same
+        FROM epoch_guard.calls c, epoch_guard.is_same_request(c.payload_sha256, request)
+        WHERE c.scope = fence.scope AND c.resolved IS NULL
+    ) o WHERE is_older OR is_same OR expected IS NOT NULL ORDER BY is_same DESC, in_doubt DESC LIMIT 1;
+    IF blocker.is_same AND NOT (blocker.is_same_request OR blocker.in_doubt OR blocker.is_older) THEN
+        RETURN epoch_guard.call_refused('INTENT_REUSED', reused);
+    ELSIF blocker.id IS NOT NULL THEN
+        RETURN jsonb_build_object('blocked', jsonb_build_object(
+            'call', blocker.id, 'in_doubt', blocker.in_doubt,
+            'is_repeat', blocker.is_same AND NOT blocker.is_older, 'raised', raised));
+    ELSIF id IS NULL THEN
+        RETURN jsonb_build_object('barrier',
+            jsonb_build_object('raised', raised, 'revision', fence.revision));
+    END IF;
+    INSERT INTO epoch_guard.call VALUES (id, fence.scope, fence.incarnation, fence.epoch, fence.holder,
+        intent, payload, call ->> 'summary', call ->> 'check', clock_timestamp(),
+        clock_timestamp() + (call ->> 'lease_ms')::bigint * interval '1 ms');
+    RETURN '"in_flight"';
+END $$;
+
+-- Whether another call has used the proof. Otherwise it is this call's from now on.
+CREATE FUNCTION epoch_guard.is_proof_used(call jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
+#variable_conflict use_variable
+DECLARE
+    id CONSTANT uuid := call ->> 'id';
+BEGIN
+    IF call ->> 'proof' IS NULL THEN
+        RETURN false;
+    END IF;
+    -- Ten minutes late, because the gateways' clocks decide when a proof has expired.
+    DELETE FROM epoch_guard.used_proof u WHERE u.ctid = ANY (ARRAY(
+        SELECT o.ctid FROM epoch_guard.used_proof o
+        WHERE o.until_ms < epoch_guard.to_ms(now()) - 600000 LIMIT 8 FOR UPDATE SKIP LOCKED));
+    INSERT INTO epoch_guard.used_proof AS u
+    VALUES ((call ->> 'proof_until_ms')::bigint, decode(call ->> 'proof', 'hex'), id)
+    ON CONFLICT ON CONSTRAINT used_proof_pkey DO UPDATE SET call = id WHERE u.call = id;
+    RETURN NOT FOUND;
+END $$;
+
+-- The first half of a stored digest stands for the request, whoever it went to.
+CREATE FUNCTION epoch_guard.is_same_request(one bytea, other bytea) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT pg_catalog.substr(one, 1, 16) OPERATOR(pg_catalog.=) pg_catalog.substr(other, 1, 16)
+$$;
+
+-- A refusal that is no error, so that a raised fence is committed.
+CREATE FUNCTION epoch_guard.call_refused(reason text, message text) RETURNS jsonb LANGUAGE sql AS $$
+    SELECT jsonb_build_object('refused', jsonb_build_object('reason', reason, 'message', message))
+$$;
+
+-- Keeps a call in flight for another `lease_ms`.
+CREATE FUNCTION epoch_guard.renew_call(id uuid, lease_ms bigint) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.enter_ledger();
+    UPDATE epoch_guard.call c SET doubt_at = clock_timestamp() + $2 * interval '1 ms'
+    WHERE c.id = $1 AND c.cause IS NULL AND c.resolved IS NULL;
+$$;
+
+-- Whether an open call may be sent again. Its owner gives its id twice. Anyone else takes it over
+-- under `new_id`, and only while it is in doubt.
+CREATE FUNCTION epoch_guard.resend_call(
+    id uuid, new_id uuid, intent text, payload bytea, check_request text, within_ms bigint, lease_ms bigint
+) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+#variable_conflict use_variable
+BEGIN
+    PERFORM epoch_guard.enter_ledger();
+    UPDATE epoch_guard.call c SET id = new_id, cause = CASE WHEN id = new_id THEN c.cause END,
+        doubt_at = CASE WHEN id = new_id AND c.cause IS NOT NULL THEN c.doubt_at
+            ELSE clock_timestamp() + lease_ms * interval '1 ms' END
+    WHERE c.id = id AND c.resolved IS NULL
+        AND c.payload_sha256 = payload AND c.check_request = check_request
+        AND c.begun_at + within_ms * interval '1 ms' > clock_timestamp()
+        AND (id = new_id OR c.intent = intent AND (c.cause IS NOT NULL OR c.doubt_at <= clock_timestamp()));
+    RETURN FOUND;
+END $$;
+
+-- The call is done if it has an `outcome`, in doubt if it has a `cause`, and otherwise not done.
+-- With `resolver`, this resolves a doubt. No row comes back if nothing has changed.
+CREATE FUNCTION epoch_guard.finish_call(id uuid, outcome bytea, cause text, resolver text, note text)
+RETURNS TABLE (revision bigint, corrected boolean)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET jit = off AS $$
+#variable_conflict use_variable
+DECLARE
+    config CONSTANT epoch_guard.config := epoch_guard.pinned_config();
+    fence epoch_guard.fence;
+    ended epoch_guard.call;
+BEGIN
+    PERFORM epoch_guard.enter_ledger();
+    SELECT * INTO fence FROM epoch_guard.fence f
+    WHERE f.scope = (SELECT c.scope FROM epoch_guard.call c WHERE c.id = id) FOR UPDATE;
+    SELECT * INTO ended FROM epoch_guard.call c WHERE c.id = id AND CASE
+        WHEN resolver IS NULL THEN c.resolved IS NULL OR c.resolved = 'not_done' AND outcome IS NOT NULL
+        ELSE c.resolved IS NULL AND (c.cause IS NOT NULL OR c.doubt_at <= clock_timestamp())
+    END FOR UPDATE;
+    IF NOT FOUND OR fence.scope IS NULL THEN
+        RETURN;
+    END IF;
+    corrected := ended.resolved IS NOT NULL;
+    revision := fence.revision + (outcome IS NOT NULL)::integer;
+    IF outcome IS NOT NULL THEN
+        INSERT INTO epoch_guard.intent
+        SELECT ended.scope, ended.intent, fence.intents + 1, revision, pg_current_xact_id(),
+            clock_timestamp(), ended.payload_sha256,
+            CASE WHEN length(outcome) <= config.outcome_bytes THEN outcome END
+        WHERE ended.intent IS NOT NULL ON CONFLICT ON CONSTRAINT intent_pkey DO NOTHING;
+        UPDATE epoch_guard.fence f SET revision = revision, intents = f.intents + FOUND::integer,
+            admitted_by = NULL
+        WHERE f.scope = ended.scope;
+        PERFORM epoch_guard.forget_intents(ended.scope, fence.intents + 1, config)
+        WHERE ended.intent IS NOT NULL AND fence.intents % 64 = 63;
+    END IF;
+    IF cause IS NOT NULL THEN
+        UPDATE epoch_guard.call c SET cause = cause, doubt_at = clock_timestamp() WHERE c.id = id;
+    ELSIF resolver IS NOT NULL THEN
+        UPDATE epoch_guard.call c SET resolved_by = resolver, note = note, resolved_at = clock_timestamp(),
+            resolved = CASE WHEN outcome IS NULL THEN 'not_done' ELSE 'done' END
+        WHERE c.id = id;
+    ELSIF corrected THEN
+        UPDATE epoch_guard.call c SET resolved = 'done',
+            note = c.note || ' (resolved as not done, but the upstream answered later)'
+        WHERE c.id = id;
+    ELSE
+        DELETE FROM epoch_guard.call c WHERE c.id = id;
+    END IF;
+    RETURN NEXT;
+END $$;
+
+-- Fails, or hangs, where a call's commit would: on a read-only server, or without its standby.
+CREATE FUNCTION epoch_guard.probe_ledger() RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.enter_ledger();
+    INSERT INTO epoch_guard.ledger_probe VALUES (true, now())
+    ON CONFLICT (single) DO UPDATE SET probed_at = now();
+$$;
+
+-- A gateway acts on each commit, so that must be durable. And one that is paused before its commit
+-- must not keep its locks.
+CREATE FUNCTION epoch_guard.enter_ledger() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM set_config('idle_in_transaction_session_timeout', '3s', true);
+    PERFORM set_config('synchronous_commit', 'on', true)
+    WHERE current_setting('synchronous_commit') = 'off';
+END $$;

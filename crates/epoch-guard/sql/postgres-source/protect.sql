@@ -1,0 +1,196 @@
+-- Protected tables: the triggers that keep a writer from skipping admit().
+--
+-- Invariant: a protected row changes only in a transaction that has admitted the row's scope, or is
+-- exempt (overrides.sql). The scope is computed from the row (templates.sql). If it came from the
+-- caller, any valid certificate would allow a change of every row.
+--
+-- A protected table has four triggers:
+--   epoch_protect_insert, _update, _delete   for each row: require_admission()
+--   epoch_protect                            for each statement: refuse_change()
+--
+-- Everyone may call protect() and unprotect(). They run with the caller's rights, so PostgreSQL
+-- itself demands that the caller owns the table.
+
+-- From now on, a row changes only in a transaction that has admitted the row's scope. The table's
+-- owner calls it; again to change the template, or after adding a partition. arrivals.sql deals
+-- with the rows that the table already has.
+CREATE FUNCTION epoch_guard.protect(target regclass, template text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    renewed CONSTANT oid[] := ARRAY(
+        SELECT member FROM epoch_guard.table_tree(target) member WHERE epoch_guard.is_enforced(member));
+BEGIN
+    -- First the old triggers, which may have come with a dump.
+    PERFORM epoch_guard.note_tables();
+    PERFORM epoch_guard.create_triggers(target, template);
+    PERFORM epoch_guard.note_tables(renewed);
+END $$;
+
+-- Lets the table take writes without a certificate again. The fences stay.
+CREATE FUNCTION epoch_guard.unprotect(target regclass) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT epoch_guard.drop_triggers(target);
+    SELECT epoch_guard.note_unprotect(target);
+$$;
+
+-- Replaces the four triggers on each table of table_tree().
+CREATE FUNCTION epoch_guard.create_triggers(target regclass, template text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    prefix CONSTANT text := coalesce(substring(template FROM '^([^{}]*)[{]'), '');
+    old_rest text;
+    new_rest text;
+    member record;
+    event record;
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_class WHERE oid = target AND relkind IN ('r', 'p')
+        AND relnamespace <> 'epoch_guard'::regnamespace) THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'table',
+            format('%s is not a table that can be protected', target),
+            'name an ordinary or partitioned table; for a view, name the table under it');
+    END IF;
+    -- First as a whole, so that a refusal quotes the template as it was given.
+    PERFORM epoch_guard.scope_sql(target, template, 'OLD');
+    old_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'OLD');
+    new_rest := epoch_guard.scope_sql(target, substr(template, length(prefix) + 1), 'NEW');
+    PERFORM epoch_guard.drop_triggers(target);
+    FOR member IN
+        SELECT oid::regclass AS name, relispartition AND oid <> target AS copies_row_triggers
+        FROM pg_class WHERE oid IN (SELECT epoch_guard.table_tree(target))
+    LOOP
+        EXECUTE format('CREATE TRIGGER epoch_protect AFTER INSERT OR UPDATE OR DELETE OR TRUNCATE
+            ON %s EXECUTE FUNCTION epoch_guard.refuse_change(%L)', member.name, template);
+        PERFORM epoch_guard.note_protect(member.name);
+        CONTINUE WHEN member.copies_row_triggers;
+        -- AFTER, to see the row as other triggers and generated columns have left it.
+        FOR event IN SELECT * FROM (VALUES
+            ('insert', new_rest, new_rest), ('update', old_rest, new_rest), ('delete', old_rest, old_rest)
+        ) events (name, rest, new_rest) LOOP
+            EXECUTE format('CREATE TRIGGER epoch_protect_%1$s AFTER %1$s ON %2$s FOR EACH ROW
+                WHEN (epoch_guard.require_admission(%3$L, %4$s, %5$s, %6$L))
+                EXECUTE FUNCTION epoch_guard.refuse_change()',
+                event.name, member.name, prefix, event.rest, event.new_rest, member.name);
+        END LOOP;
+    END LOOP;
+    -- session_replication_role = replica switches off ordinary triggers.
+    FOR member IN SELECT tgname, tgrelid::regclass AS name FROM pg_trigger
+        WHERE tgrelid IN (SELECT epoch_guard.table_tree(target))
+            AND tgfoid = 'epoch_guard.refuse_change'::regproc
+    LOOP
+        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', member.name, member.tgname);
+    END LOOP;
+END $$;
+
+CREATE FUNCTION epoch_guard.drop_triggers(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    command text;
+BEGIN
+    FOR command IN
+        -- A partition's copy of a trigger goes with the original.
+        SELECT format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) FROM pg_trigger
+        WHERE tgrelid IN (SELECT epoch_guard.table_tree(target)) AND tgparentid = 0
+            AND tgfoid = 'epoch_guard.refuse_change'::regproc
+    LOOP
+        EXECUTE command;
+    END LOOP;
+END $$;
+
+-- The table, its partitions and the tables that inherit from it.
+CREATE FUNCTION epoch_guard.table_tree(root regclass) RETURNS SETOF regclass
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE tree (member) AS (
+        SELECT root::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = member
+    )
+    SELECT member::regclass FROM tree
+$$;
+
+-- Refuses unless this transaction has admitted the row's scope, and its new one if that differs.
+-- It is the WHEN condition of the row triggers. It never returns true, so no event is queued,
+-- however many rows a statement changes. Every name has its schema, as in admit_known().
+-- It leaves `target` in a setting, which tells refuse_change() that the table has its row triggers.
+-- Both scopes begin with `prefix`: PostgreSQL parses the condition anew for each statement, so a
+-- shorter one costs less.
+CREATE FUNCTION epoch_guard.require_admission(prefix text, rest text, new_rest text, target regclass)
+RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET enable_seqscan = off AS $$
+BEGIN
+    -- Another database counts its transactions anew, so the id alone would open a restored table.
+    -- A row that this transaction has written has no age.
+    PERFORM FROM epoch_guard.fence f
+    WHERE f.scope OPERATOR(pg_catalog.=) (prefix OPERATOR(pg_catalog.||) rest)
+        AND f.admitted_by OPERATOR(pg_catalog.=) pg_catalog.pg_current_xact_id()
+        AND pg_catalog.age(f.xmin) OPERATOR(pg_catalog.<=) 0;
+    IF (FOUND AND new_rest OPERATOR(pg_catalog.=) rest) IS NOT TRUE THEN
+        IF NOT FOUND THEN
+            PERFORM epoch_guard.require_exemption(prefix OPERATOR(pg_catalog.||) rest);
+        END IF;
+        IF (new_rest OPERATOR(pg_catalog.=) rest OR coalesce(rest, new_rest) IS NULL) IS NOT TRUE THEN
+            RETURN epoch_guard.require_admission(prefix, new_rest, new_rest, target);
+        END IF;
+    END IF;
+    RETURN pg_catalog.set_config('epochd.checked', target::pg_catalog.oid::pg_catalog.text, true) IS NULL;
+END $$;
+
+-- Refuses a change of a row whose scope this transaction has not admitted, unless it is exempt.
+CREATE FUNCTION epoch_guard.require_exemption(scope text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT epoch_guard.is_exempt(scope) THEN
+        PERFORM epoch_guard.refuse('PERMISSION_DENIED', 'not_admitted',
+            CASE WHEN scope IS NULL THEN 'the row has no scope, because a column of it is NULL'
+                ELSE format('this transaction has not admitted the row''s scope %s',
+                    epoch_guard.shown(scope)) END,
+            'acquire exactly this scope, and admit it first in the same transaction; '
+                || 'after a replay, skip the write',
+            jsonb_build_object('operation', 'write', 'scope', left(scope, 512)));
+    END IF;
+END $$;
+
+-- Runs after each statement. Dropping a column of the template drops the row triggers, which name
+-- it; this trigger names none. Every name has its schema, as in admit_known().
+CREATE FUNCTION epoch_guard.refuse_change() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF TG_OP OPERATOR(pg_catalog.<>) 'TRUNCATE' AND TG_RELID::pg_catalog.text
+        OPERATOR(pg_catalog.=) pg_catalog.current_setting('epochd.checked', true) THEN
+        RETURN NEW;
+    END IF;
+    PERFORM epoch_guard.check_statement(TG_OP, TG_RELID, TG_ARGV[0]);
+    RETURN NEW;
+END $$;
+
+-- Refuses a TRUNCATE, or a write to a table that has lost its row triggers.
+CREATE FUNCTION epoch_guard.check_statement(operation text, target regclass, template text)
+RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF operation <> 'TRUNCATE'
+        AND EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgname = 'epoch_protect_update')
+        OR epoch_guard.is_exempt(NULL) THEN
+        RETURN;
+    ELSIF operation = 'TRUNCATE' THEN
+        -- It also removes rows that its snapshot cannot see, so no admission covers it.
+        PERFORM epoch_guard.refuse('PERMISSION_DENIED', 'not_admitted',
+            format('TRUNCATE is not allowed on the protected table %s', target),
+            'admit the rows'' scopes and DELETE them, or call override() first',
+            '{"operation": "write"}');
+    END IF;
+    PERFORM epoch_guard.refuse('NOT_READY', 'unprotected',
+        format('the table %s has lost the triggers for its scope template %s: one of those columns '
+            || 'was dropped, or it was detached as a partition', target, epoch_guard.shown(template)),
+        'have the table''s owner call protect() with a new template, or unprotect()');
+END $$;
+
+-- The insert trigger of each protected table. A restore gives it another oid, and DISABLE or ENABLE
+-- another xmin. pg_depend has the index that pg_trigger lacks. Type 5 is AFTER INSERT FOR EACH ROW.
+CREATE VIEW epoch_guard.insert_triggers AS
+    SELECT t.tgrelid AS target, t.oid AS trigger, t.xmin AS written_by
+    FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_trigger t ON t.oid = d.objid
+    WHERE d.refclassid = 'pg_catalog.pg_proc'::regclass
+        AND d.refobjid = 'epoch_guard.refuse_change'::regproc
+        AND d.classid = 'pg_catalog.pg_trigger'::regclass AND t.tgtype = 5;
+
+-- Whether all three row triggers fire in an ordinary session.
+CREATE FUNCTION epoch_guard.is_enforced(target regclass) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT count(*) >= 3 FROM pg_trigger WHERE tgrelid = $1
+        AND tgfoid = 'epoch_guard.refuse_change'::regproc AND tgnargs = 0 AND tgenabled IN ('A', 'O')
+$$;

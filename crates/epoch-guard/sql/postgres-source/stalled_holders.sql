@@ -1,0 +1,167 @@
+-- A successor ends the stalled transactions of the holder that it has superseded. Otherwise a
+-- paused worker would keep the fence locked, and block the takeover.
+--
+-- Invariant: only a transaction that has presented a lower epoch of the same scope is ended, and
+-- only for a verified certificate. Without that, a writer could use the owner's rights to end other
+-- roles' connections.
+--
+-- Others cannot see what an open transaction has written, but they can see its locks. So before a
+-- transaction waits for a fence, it announces what it presents, as shared advisory locks that
+-- exclude nobody. Such a lock is called a mark.
+
+-- Locks the scope's fence, or inserts `first` if it has none. If that takes longer than the
+-- patience, `inserted` is NULL: the writer then runs end_stalled(), and tries again.
+CREATE FUNCTION epoch_guard.await_fence(
+    first epoch_guard.fence, may_end boolean, OUT fence epoch_guard.fence, OUT inserted boolean
+) LANGUAGE plpgsql AS $$
+DECLARE
+    lock_timeout CONSTANT text := current_setting('lock_timeout');
+    patience interval;
+    wait interval;
+    share float8;
+    stalled text[];
+BEGIN
+    PERFORM epoch_guard.announce(-first.epoch),
+        epoch_guard.announce(epoch_guard.mark(int8send(-first.epoch) || convert_to(first.scope, 'UTF8')));
+    SELECT * INTO fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE SKIP LOCKED;
+    IF FOUND THEN
+        inserted := false;
+        RETURN;
+    END IF;
+    patience := coalesce((SELECT p.patience FROM epoch_guard.patience p WHERE p.single), '3 seconds');
+    -- The caller's own time-outs must not end each of its tries before the patience does.
+    wait := least(patience, nullif(lock_timeout::interval, '0') / 2,
+        nullif(current_setting('statement_timeout')::interval, '0') / 2);
+    -- A short wait first, since most are: pg_locks is not cheap.
+    FOREACH share IN ARRAY ARRAY[0.1, 0.9] LOOP
+        BEGIN
+            PERFORM set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000 * share)::text, true);
+            -- Before a scope's first write there is no row to lock: the insert is the lock.
+            INSERT INTO epoch_guard.fence AS f SELECT (first).* ON CONFLICT DO NOTHING;
+            inserted := FOUND;
+            SELECT * INTO STRICT fence FROM epoch_guard.fence f WHERE f.scope = first.scope FOR UPDATE;
+            PERFORM set_config('lock_timeout', lock_timeout, true);
+            RETURN;
+        EXCEPTION WHEN lock_not_available THEN
+            inserted := NULL;
+            -- Only those that were there for the whole wait, and have presented no higher epoch since.
+            stalled := ARRAY(SELECT it FROM unnest(epoch_guard.superseded(first.scope, first.epoch)) it
+                WHERE stalled IS NULL OR it = ANY (stalled));
+        END;
+    END LOOP;
+    -- After a shortened wait, the patience counts from the successor's grant.
+    IF NOT may_end OR wait < patience
+        AND to_timestamp(first.epoch / 1024000.0) + patience > clock_timestamp() THEN
+        stalled := '{}';
+    END IF;
+    -- This works if the guard's owner is a member of pg_signal_backend.
+    PERFORM set_config('epochd.stalled',
+        CASE WHEN stalled <> '{}' AND epoch_guard.terminate(stalled) THEN '' ELSE stalled::text END, true);
+END $$;
+
+-- Ends what await_fence() has found. It runs with the writer's rights, because every role may end
+-- its own connections. It returns NULL: no decision yet.
+CREATE FUNCTION epoch_guard.end_stalled() RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    -- NULL if the guard's owner has ended them.
+    stalled CONSTANT text[] := nullif(current_setting('epochd.stalled', true), '');
+    role CONSTANT text := current_setting('role');
+    is_ended boolean := epoch_guard.terminate(stalled);
+BEGIN
+    IF NOT is_ended AND role <> 'none' THEN
+        -- After SET ROLE, the connections still belong to the role that logged in.
+        BEGIN
+            PERFORM set_config('role', 'none', true);
+            is_ended := epoch_guard.terminate(stalled);
+            PERFORM set_config('role', role, true);
+        EXCEPTION WHEN insufficient_privilege THEN
+            NULL;
+        END;
+    END IF;
+    IF NOT is_ended THEN
+        RAISE WARNING 'a superseded holder keeps the fence locked, and this role may not end its connection'
+            USING HINT = 'Let workers log in as one role, or GRANT pg_signal_backend TO the guard''s owner.';
+    END IF;
+    IF (stalled = '{}' OR NOT is_ended) AND clock_timestamp() - statement_timestamp()
+        >= nullif(current_setting('lock_timeout')::interval, '0') THEN
+        RAISE lock_not_available USING MESSAGE = 'canceling statement due to lock timeout',
+            HINT = 'Another transaction holds the scope''s fence. Try again.';
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Ends the connections of those transactions that are still open. False if the caller may not.
+CREATE FUNCTION epoch_guard.terminate(transactions text[]) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    backend integer;
+    is_allowed boolean := true;
+BEGIN
+    FOR backend IN
+        SELECT pid FROM pg_locks WHERE locktype = 'virtualxid' AND virtualxid = virtualtransaction
+            AND virtualxid = ANY (transactions)
+    LOOP
+        BEGIN
+            PERFORM pg_terminate_backend(backend);
+            RAISE LOG 'epochd guard: ended process %, a superseded holder that kept its successor waiting',
+                backend;
+        EXCEPTION WHEN insufficient_privilege THEN
+            is_allowed := false;
+        END;
+    END LOOP;
+    RETURN is_allowed;
+END $$;
+
+-- The transactions that have presented only lower epochs of this scope. Each has announced either
+-- the hash of a certificate that the fence knows, or a verified epoch: as the lock -epoch, together
+-- with the mark of epoch and scope.
+CREATE FUNCTION epoch_guard.superseded(scope text, epoch bigint) RETURNS text[] LANGUAGE sql AS $$
+    WITH held AS MATERIALIZED (
+        SELECT virtualtransaction, classid::bigint << 32 | objid::bigint AS key FROM pg_locks
+        WHERE locktype = 'advisory' AND objsubid = 1 AND granted AND pid <> pg_backend_pid()
+            AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    ), presented AS (
+        SELECT virtualtransaction, f.epoch FROM epoch_guard.fence f, unnest(f.verified) hash, held
+        WHERE f.scope = $1 AND key = epoch_guard.mark(hash)
+        UNION ALL
+        SELECT virtualtransaction, -plain.key FROM held plain JOIN held marked USING (virtualtransaction)
+        WHERE marked.key = epoch_guard.mark(int8send(plain.key) || convert_to($1, 'UTF8'))
+    )
+    SELECT ARRAY(SELECT virtualtransaction FROM presented GROUP BY 1 HAVING max(presented.epoch) < $2)
+$$;
+
+-- The lock that stands for these bytes, in this guard. Here and in announce_first(), every name has
+-- its schema, because admit_known() sets no search_path.
+CREATE FUNCTION epoch_guard.mark(value bytea) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+    SELECT pg_catalog.hashtextextended(pg_catalog.encode(value, 'hex') COLLATE pg_catalog."C",
+        'epoch_guard.fence'::pg_catalog.regclass::bigint)
+$$;
+
+-- Takes the mark until the transaction ends. Returns whether it did.
+-- The setting lists the latest marks. All transactions share one table of locks, so after each 64
+-- marks it looks there, and stops announcing once that is half full.
+CREATE FUNCTION epoch_guard.announce(mark bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    marks text[] := string_to_array(current_setting('epochd.marks', true), ' ');
+BEGIN
+    IF marks = '{full}' OR mark::text = ANY (marks) THEN
+        RETURN false;
+    ELSIF cardinality(marks) >= 64 THEN
+        IF 2 * (SELECT count(*) FROM pg_locks) > current_setting('max_connections')::bigint
+            * current_setting('max_locks_per_transaction')::bigint THEN
+            RETURN set_config('epochd.marks', 'full', true) IS NULL;
+        END IF;
+        marks := '{}';
+    END IF;
+    PERFORM set_config('epochd.marks', array_to_string(marks || mark::text, ' '), true);
+    RETURN pg_try_advisory_xact_lock_shared(mark);
+END $$;
+
+-- The same at less cost, if the transaction has written nothing yet. Then it is no batch, because
+-- each admission writes or locks a row.
+CREATE FUNCTION epoch_guard.announce_first(mark bigint) RETURNS boolean LANGUAGE sql AS $$
+    SELECT CASE WHEN pg_catalog.pg_current_xact_id_if_assigned() IS NULL
+        THEN pg_catalog.pg_try_advisory_xact_lock_shared(mark) ELSE false END
+$$;

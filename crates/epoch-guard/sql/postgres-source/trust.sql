@@ -1,0 +1,270 @@
+-- Which keys the guard trusts: the pin, trust bundles and the root's statements.
+--
+-- Invariant: only the owner sets the pin, which is a cluster's id and public root key. The guard
+-- adopts a bundle only if it is newer than the trusted one, and its signatures lead back to the
+-- pin. Writers deliver the bundles, so without this a writer could add its own key, or bring back a
+-- retired one.
+--
+-- The database fetches nothing. It trusts a retired key until someone imports a newer bundle, or
+-- the trusted one expires.
+
+-- Sets which cluster the guard trusts. `replace` moves it to another one; the fences stay. It first
+-- mends a guard that a schema-only dump has left without rows.
+CREATE FUNCTION epoch_guard.pin(pin text, replace boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    CALL epoch_guard.refill();
+    PERFORM epoch_guard.set_pin(pin, replace);
+END $$;
+
+-- Stores the pin, and forgets all that was trusted under another one.
+CREATE FUNCTION epoch_guard.set_pin(pin text, replace boolean DEFAULT false) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    pieces text[] := string_to_array(epoch_guard.trimmed(pin), ':');
+    new_cluster uuid := epoch_guard.as_uuid(to_jsonb(pieces[2]));
+    new_root bytea := epoch_guard.as_32_bytes(to_jsonb(pieces[3]));
+    config epoch_guard.config;
+BEGIN
+    IF pieces[1] <> 'epochd-root' OR cardinality(pieces) <> 3
+        OR new_cluster IS NULL OR new_root IS NULL THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'pin',
+            'the pin is not of the form epochd-root:<cluster id>:<root key>',
+            'take it from `epochctl key pin`');
+    END IF;
+    SELECT * INTO config FROM epoch_guard.config FOR UPDATE;
+    IF (config.cluster, config.root) = (new_cluster, new_root) THEN
+        RETURN;
+    ELSIF config.root IS NOT NULL AND replace IS NOT TRUE THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'other_pin',
+            format('the guard has another pin, of the cluster %s', config.cluster),
+            'check the pin; to replace it, run `epochctl guard install --pin PIN --replace-pin`');
+    END IF;
+    UPDATE epoch_guard.config SET generation = generation + 1, cluster = new_cluster,
+        root = new_root, bundle = NULL, statement = NULL, keys = '{}' WHERE single;
+END $$;
+
+-- Adopts the newest bundle of {"bundles": [...], "statements": [...]}, oldest first: all or nothing.
+-- Returns whether anything was new. Only what leads back to the pin is adopted, so writers may call it.
+CREATE FUNCTION epoch_guard.import_bundles(chain jsonb) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    old epoch_guard.config := epoch_guard.pinned_config();
+    new epoch_guard.config := old;
+    signed_text text;
+    parts epoch_guard.part[];
+    offered jsonb;
+BEGIN
+    IF jsonb_typeof(chain -> 'bundles') IS DISTINCT FROM 'array'
+        OR jsonb_typeof(chain -> 'statements') <> 'array' THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'chain',
+            'the chain is not a JSON object with a list "bundles"',
+            'give it as `epochctl key bundle` prints it');
+    END IF;
+    FOR signed_text IN SELECT jsonb_array_elements_text(chain -> 'bundles') LOOP
+        parts := epoch_guard.parts_of(signed_text, 'epoch-bundle+jwt');
+        offered := epoch_guard.read_bundle(parts[1].payload, old);
+        IF new.bundle IS DISTINCT FROM old.bundle
+            OR epoch_guard.rank_of(offered) > epoch_guard.rank_of(old.bundle) THEN
+            PERFORM epoch_guard.verify_successor(parts, offered, new.bundle, old.root);
+            new.bundle := offered;
+        ELSE
+            PERFORM epoch_guard.demand(
+                epoch_guard.rank_of(offered) < epoch_guard.rank_of(old.bundle)
+                    OR offered = old.bundle,
+                'fork', format('bundle %s differs from the trusted one', offered -> 'sequence'),
+                'have the operator check where the bundles came from');
+        END IF;
+    END LOOP;
+    PERFORM epoch_guard.demand(offered IS NULL OR offered = new.bundle, 'rollback',
+        format('bundle %s is older than the trusted one', offered -> 'sequence'),
+        'fetch the chain again, from the current cluster');
+    FOR signed_text IN SELECT jsonb_array_elements_text(chain -> 'statements') LOOP
+        new.statement := epoch_guard.later_statement(signed_text, new);
+    END LOOP;
+    IF (new.bundle, new.statement) IS NOT DISTINCT FROM (old.bundle, old.statement) THEN
+        RETURN false;
+    END IF;
+
+    new.keys := epoch_guard.keys_of(new.bundle);
+    UPDATE epoch_guard.config SET generation = generation + 1, bundle = new.bundle,
+        statement = new.statement, keys = new.keys WHERE generation = old.generation;
+    IF NOT FOUND THEN
+        -- Another import came first.
+        RETURN epoch_guard.import_bundles(chain);
+    END IF;
+    PERFORM epoch_guard.multiples_of(epoch_guard.as_32_bytes(value -> 'x'))
+    FROM jsonb_each(new.keys);
+    DELETE FROM epoch_guard.multiples WHERE NOT new.keys ? epoch_guard.key_id(public_key)
+        AND public_key NOT IN (old.root, epoch_guard.negated_base());
+    RETURN true;
+END $$;
+
+-- The payload of a bundle of the pinned cluster. Its signatures are not verified here.
+CREATE FUNCTION epoch_guard.read_bundle(payload text, config epoch_guard.config) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    bundle jsonb := epoch_guard.decode_object(payload);
+BEGIN
+    PERFORM epoch_guard.demand(
+        bundle -> 'iss' = to_jsonb('epochd:' || config.cluster)
+            AND epoch_guard.as_32_bytes(bundle -> 'root') = config.root,
+        'other_pin', format('the bundle is not from the pinned cluster %s', config.cluster),
+        'check the endpoints; if the cluster was created anew, have the guard''s owner run '
+            || '`epochctl guard install --pin NEW_PIN --replace-pin`');
+    PERFORM epoch_guard.demand(
+        epoch_guard.has_only(bundle, 'iss', 'incarnation', 'sequence', 'root', 'iat', 'exp',
+            'lifetime', 'max_age', 'keys')
+        AND epoch_guard.as_uuid(bundle -> 'incarnation') IS NOT NULL
+        AND epoch_guard.as_integer(bundle -> 'sequence') >= 1
+        AND epoch_guard.as_integer(bundle -> 'iat') < epoch_guard.as_integer(bundle -> 'exp')
+        AND epoch_guard.as_integer(bundle -> 'max_age')
+            < epoch_guard.as_integer(bundle -> 'lifetime')
+        AND jsonb_typeof(bundle -> 'keys') = 'array',
+        'malformed', 'the bundle has a member that is missing, malformed or unknown');
+    PERFORM epoch_guard.demand((
+        SELECT count(*) BETWEEN 1 AND 32 AND count(DISTINCT key -> 'node') <= 9
+            AND count(*) = count(DISTINCT key -> 'x') FILTER (
+                WHERE epoch_guard.has_only(key, 'node', 'x', 'since')
+                    AND epoch_guard.as_integer(key -> 'node') >= 1
+                    AND epoch_guard.as_integer(key -> 'since') >= 0
+                    AND epoch_guard.as_32_bytes(key -> 'x') <> config.root)
+        FROM jsonb_array_elements(bundle -> 'keys') key
+    ), 'malformed', 'the bundle must have 1 to 32 different keys of at most 9 nodes');
+    RETURN bundle;
+END $$;
+
+-- A newer bundle is signed by the root, or is the next one and signed by a majority of the nodes.
+CREATE FUNCTION epoch_guard.verify_successor(
+    parts epoch_guard.part[], bundle jsonb, trusted jsonb, root bytea
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    next_step CONSTANT text := 'import the whole chain, as `epochctl key bundle` prints it';
+    by_root CONSTANT boolean := epoch_guard.key_id(root) IN (SELECT kid FROM unnest(parts));
+    nodes bigint;
+BEGIN
+    PERFORM epoch_guard.demand(
+        epoch_guard.rank_of(bundle) > epoch_guard.rank_of(trusted) AND (by_root
+            OR bundle -> 'incarnation' = trusted -> 'incarnation'
+            AND (bundle -> 'sequence')::bigint = (trusted -> 'sequence')::bigint + 1),
+        'chain', format('bundle %s does not follow the trusted one', bundle -> 'sequence'),
+        next_step);
+    nodes := epoch_guard.verify_parts(
+        parts, epoch_guard.keys_of(trusted) || epoch_guard.root_keys(root));
+    IF by_root THEN
+        RETURN;
+    END IF;
+    PERFORM epoch_guard.demand(
+        nodes * 2 > (SELECT count(DISTINCT key -> 'node')
+            FROM jsonb_array_elements(trusted -> 'keys') key),
+        'chain', format('bundle %s is not signed by a majority of nodes', bundle -> 'sequence'),
+        next_step);
+    PERFORM epoch_guard.demand(
+        (bundle -> 'lifetime', bundle -> 'max_age') = (trusted -> 'lifetime', trusted -> 'max_age')
+            AND bundle -> 'iat' >= trusted -> 'iat'
+            AND (bundle -> 'exp')::bigint
+                = (bundle -> 'iat')::bigint + (bundle -> 'lifetime')::bigint,
+        'chain', format('bundle %s changes terms that only the root may', bundle -> 'sequence'),
+        'have the operator check the nodes'' keys');
+END $$;
+
+-- Sorts bundles by incarnation, then by sequence. No bundle is the lowest.
+CREATE FUNCTION epoch_guard.rank_of(bundle jsonb) RETURNS bytea LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(
+        uuid_send((bundle ->> 'incarnation')::uuid) || int8send((bundle -> 'sequence')::bigint), '')
+$$;
+
+-- The later of the stored max_future statement and this one. Other kinds are for the cluster.
+CREATE FUNCTION epoch_guard.later_statement(signed_text text, config epoch_guard.config)
+RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    parts epoch_guard.part[] := epoch_guard.parts_of(signed_text, 'epoch-statement+jwt');
+    statement jsonb := epoch_guard.decode_object(parts[1].payload);
+BEGIN
+    IF (statement #> '{statement,kind}' = '"max_future"'
+        AND epoch_guard.as_time(statement -> 'exp') > clock_timestamp()
+        AND epoch_guard.as_time(statement -> 'iat') <= clock_timestamp() + config.skew
+        AND (config.statement IS NULL OR (statement -> 'iat', statement ->> 'jti' COLLATE "C")
+            > (config.statement -> 'iat', config.statement ->> 'jti'))
+    ) IS NOT TRUE THEN
+        RETURN config.statement;
+    END IF;
+    PERFORM epoch_guard.verify_parts(parts, epoch_guard.root_keys(config.root));
+    PERFORM epoch_guard.demand(
+        statement -> 'iss' = to_jsonb('epochd:' || config.cluster)
+            AND epoch_guard.has_only(statement, 'iss', 'iat', 'exp', 'jti', 'statement')
+            AND epoch_guard.has_only(statement -> 'statement', 'kind', 'seconds')
+            AND epoch_guard.as_integer(statement #> '{statement,seconds}') <= 366 * 86400,
+        'malformed', 'the statement is malformed, or for another cluster');
+    RETURN statement;
+END $$;
+
+-- Keys by key id, as verify_parts() takes them.
+CREATE FUNCTION epoch_guard.keys_of(bundle jsonb) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT coalesce(
+        jsonb_object_agg(epoch_guard.key_id(epoch_guard.as_32_bytes(key -> 'x')), key), '{}')
+    FROM jsonb_array_elements(bundle -> 'keys') key
+$$;
+
+-- The root key alone, in the same form.
+CREATE FUNCTION epoch_guard.root_keys(root bytea) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT jsonb_build_object(
+        epoch_guard.key_id(root), jsonb_build_object('x', epoch_guard.to_base64url(root)))
+$$;
+
+-- Whether a client should call import_bundles() before it presents this certificate.
+-- The clients of step 6 answer no challenge. But if this is true, they fetch a fresh certificate.
+-- So it is also true where the cutoff has passed, and only the certificate's age is in the way.
+CREATE FUNCTION epoch_guard.needs_bundles(certificate text) RETURNS boolean
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    now CONSTANT bigint := epoch_guard.to_ms(clock_timestamp());
+    config epoch_guard.config;
+    cutoff bigint;
+    payload jsonb;
+BEGIN
+    IF epoch_guard.lacks_keys(certificate) THEN
+        RETURN true;
+    ELSIF current_setting('transaction_read_only') = 'on' THEN
+        RETURN false;
+    END IF;
+    SELECT * INTO config FROM epoch_guard.config c WHERE c.single;
+    cutoff := epoch_guard.cutoff(config);
+    -- No certificate lives for a day.
+    IF cutoff NOT BETWEEN now - 86400000 AND now THEN
+        RETURN false;
+    END IF;
+    payload := epoch_guard.unverified(certificate);
+    IF (epoch_guard.issued_ms(payload) <= cutoff) IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    RETURN epoch_guard.standing(payload, config, cutoff) = 'unproven';
+END $$;
+
+-- Whether the bundle is missing, has expired, or lacks a key that the certificate names. This is
+-- only advice: it verifies nothing.
+CREATE FUNCTION epoch_guard.lacks_keys(certificate text) RETURNS boolean
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    config epoch_guard.config;
+    compact text;
+    header bytea;
+    incarnation text;
+BEGIN
+    SELECT * INTO config FROM epoch_guard.config c WHERE c.single;
+    IF (epoch_guard.as_time(config.bundle -> 'exp') > clock_timestamp()) IS NOT TRUE THEN
+        RETURN true;
+    END IF;
+    FOREACH compact IN ARRAY coalesce(string_to_array(left(certificate, 9 * 8193), ','), '{}') LOOP
+        header := epoch_guard.from_base64url(split_part(compact, '.', 1));
+        IF NOT config.keys ? substring(encode(header, 'escape') FROM '"kid":"([^"]*)"') THEN
+            -- No bundle helps a certificate from before a restore of the cluster.
+            incarnation := substring(
+                encode(epoch_guard.from_base64url(split_part(compact, '.', 2)), 'escape')
+                FROM '"incarnation":"([^"]*)"');
+            RETURN (incarnation COLLATE "C" < config.bundle ->> 'incarnation') IS NOT TRUE;
+        END IF;
+    END LOOP;
+    RETURN false;
+END $$;

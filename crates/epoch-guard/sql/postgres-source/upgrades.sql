@@ -1,0 +1,93 @@
+-- What only an upgrade needs, and what remains of the guard of step 6.
+
+-- Lets today's writers call the functions that a step has added for them.
+CREATE PROCEDURE epoch_guard.allow_added(VARIADIC names name[])
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    command text;
+BEGIN
+    FOR command IN
+        SELECT format('GRANT EXECUTE ON %s TO %s', added.target, a.grantee::regrole)
+        FROM epoch_guard.objects added, epoch_guard.objects admit, aclexplode(admit.acl) a
+        WHERE added.name = ANY (names) AND admit.name = 'admit' AND a.grantee NOT IN (0, admit.owner)
+    LOOP
+        EXECUTE command;
+    END LOOP;
+END $$;
+
+-- Steps 1 to 6 put row security on the guard's tables.
+-- pg_dump refuses a table with row security. This replaces it with require_owner(), on each table
+-- that it can lock, and returns whether none is left. Writers lock the tables in any order, so it
+-- never waits while it holds one. Under load, call it again in a new transaction.
+CREATE FUNCTION epoch_guard.lift_row_security(wait_ms integer DEFAULT 100) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
+DECLARE
+    target regclass;
+    holds_one boolean := false;
+    is_done boolean := true;
+BEGIN
+    PERFORM set_config('lock_timeout', greatest(wait_ms, 1)::text, true);
+    FOR target IN
+        SELECT oid FROM pg_class WHERE relnamespace = 'epoch_guard'::regnamespace AND relrowsecurity
+    LOOP
+        BEGIN
+            EXECUTE format('LOCK %s %s', target, CASE WHEN holds_one THEN 'NOWAIT' END);
+            EXECUTE format('ALTER TABLE %s DISABLE ROW LEVEL SECURITY', target);
+            holds_one := true;
+        EXCEPTION WHEN lock_not_available THEN
+            is_done := false;
+        END;
+    END LOOP;
+    IF holds_one THEN
+        CALL epoch_guard.set_privileges();
+    END IF;
+    RETURN is_done;
+END $$;
+
+-- The tables whose triggers are still those of step 6, without their partitions.
+CREATE VIEW epoch_guard.outdated_tables AS
+    WITH outdated AS MATERIALIZED (
+        SELECT p.name, p.template FROM epoch_guard.protected_tables p
+            JOIN pg_catalog.pg_trigger ON tgrelid = p.name AND tgname = 'epoch_protect_truncate'
+    )
+    SELECT * FROM outdated p WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_inherits JOIN outdated parent
+        ON parent.name = inhparent AND parent.template = p.template WHERE inhrelid = p.name);
+
+-- Gives such a table today's triggers. The table's owner calls it. False if the table stayed locked
+-- for `wait_ms`.
+CREATE FUNCTION epoch_guard.protect_again(target regclass, template text, wait_ms integer)
+RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
+DECLARE
+    columns_used CONSTANT text := 'SELECT array_agg(DISTINCT refobjsubid) FROM pg_trigger t
+        JOIN pg_depend ON classid = t.tableoid AND objid = t.oid AND refobjsubid > 0
+        WHERE tgrelid = $1 AND tgfoid = $2';
+    before integer[];
+    after integer[];
+BEGIN
+    PERFORM set_config('lock_timeout', wait_ms::text, true);
+    EXECUTE columns_used INTO before USING target, 'epoch_guard.refuse_change'::regproc;
+    PERFORM epoch_guard.protect(target, template);
+    EXECUTE columns_used INTO after USING target, 'epoch_guard.refuse_change'::regproc;
+    IF before IS DISTINCT FROM after THEN
+        PERFORM epoch_guard.refuse('INVALID_ARGUMENT', 'template',
+            format('a column of the scope template of %s was renamed or dropped', target),
+            'call protect() with the template that it should have');
+    END IF;
+    RETURN true;
+EXCEPTION WHEN lock_not_available THEN
+    RETURN false;
+END $$;
+
+-- For the triggers of step 6.
+CREATE FUNCTION epoch_guard.require_admission(scope text, new_scope text) RETURNS boolean
+LANGUAGE sql AS $$
+    SELECT epoch_guard.require_admission('', scope, new_scope, 0)
+$$;
+
+-- How the guard of step 6 noticed lost fences. Step 8 calls it once; since then, cutoffs.sql does
+-- that.
+CREATE FUNCTION epoch_guard.is_seeded(database_id bigint, timeline text, trust_failover boolean)
+RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT database_id = epoch_guard.database_id()
+        AND (trust_failover OR timeline = epoch_guard.timeline())
+$$;

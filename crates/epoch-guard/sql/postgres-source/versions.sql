@@ -1,0 +1,72 @@
+-- The guard's version, and the rows of a new guard.
+--
+-- Invariant: `migration` lists the installed steps without a gap. Clients rely on it to refuse a
+-- guard that lacks what they need, or that has changed in a way that they do not know.
+
+-- Each step inserts its row first, so two installers wait for each other there. A client refuses
+-- a schema that has a breaking step it does not know.
+CREATE TABLE epoch_guard.migration (
+    version integer PRIMARY KEY,
+    breaking boolean NOT NULL,
+    applied_at timestamptz NOT NULL DEFAULT now(),
+    -- No step can be skipped.
+    previous integer GENERATED ALWAYS AS (nullif(version - 1, 0)) STORED
+        REFERENCES epoch_guard.migration
+);
+
+-- Refuses a guard that the client cannot use. `known` is the step that the client needs.
+-- Libraries call it with each write. Every name has its schema, as in admit_known().
+CREATE FUNCTION epoch_guard.require_version(known integer) RETURNS boolean
+LANGUAGE plpgsql STABLE SECURITY DEFINER AS $$
+BEGIN
+    PERFORM FROM epoch_guard.migration m WHERE m.breaking AND m.version OPERATOR(pg_catalog.>) known;
+    IF FOUND OR known OPERATOR(pg_catalog.>) 14 THEN
+        PERFORM epoch_guard.refuse('NOT_READY', 'version',
+            pg_catalog.format('the guard is at version %s, and this client is for version %s',
+                installed, known),
+            CASE WHEN FOUND THEN 'upgrade the client' ELSE 'run `epochctl guard install`' END)
+        FROM (SELECT pg_catalog.max(version) FROM epoch_guard.migration) m (installed)
+        WHERE FOUND OR installed OPERATOR(pg_catalog.<) known;
+    END IF;
+    RETURN true;
+END $$;
+
+-- A schema-only dump restores the guard without its rows. This puts back those of a new guard, and
+-- each refill_N() those up to step N. scripts/guard-step adds a new step's row here.
+CREATE PROCEDURE epoch_guard.refill() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    CALL epoch_guard.refill_15();
+    INSERT INTO epoch_guard.migration VALUES (16, false) ON CONFLICT DO NOTHING;
+END $$;
+
+CREATE PROCEDURE epoch_guard.refill_15() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    CALL epoch_guard.refill_14();
+    INSERT INTO epoch_guard.migration VALUES (15, false) ON CONFLICT DO NOTHING;
+    PERFORM epoch_guard.note_tables();
+END $$;
+
+CREATE PROCEDURE epoch_guard.refill_14() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    CALL epoch_guard.refill_13();
+    INSERT INTO epoch_guard.migration VALUES (14, false) ON CONFLICT DO NOTHING;
+END $$;
+
+CREATE PROCEDURE epoch_guard.refill_13() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    CALL epoch_guard.refill_12();
+    INSERT INTO epoch_guard.migration VALUES (13, false) ON CONFLICT DO NOTHING;
+END $$;
+
+-- Only if the guard has no rows. Steps 1 to 6 are the breaking ones.
+CREATE PROCEDURE epoch_guard.refill_12() LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM epoch_guard.migration) THEN
+        INSERT INTO epoch_guard.migration SELECT step, step <= 6 FROM generate_series(1, 12) step;
+        INSERT INTO epoch_guard.config (database_id, timeline) VALUES (0, '');
+        INSERT INTO epoch_guard.last_reseed DEFAULT VALUES;
+        INSERT INTO epoch_guard.patience DEFAULT VALUES;
+        PERFORM epoch_guard.multiples_of(epoch_guard.negated_base());
+        CALL epoch_guard.begin_anew();
+    END IF;
+END $$;
