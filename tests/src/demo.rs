@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_core::{Certificate, Reason, RequestId, Scope};
 use epoch_guard::sqlite::{SqliteGuard, WriteError};
-use epoch_lab::{AdmissionKind, CallSpan, History};
+use epoch_lab::{AdmissionKind, CallSpan, Recording};
 use tokio::process::Command;
 
 pub use self::tool_call::late_tool_call;
@@ -126,7 +126,7 @@ struct Scene {
     database: PathBuf,
     reports: Reports,
     guard: SqliteGuard,
-    history: History,
+    history: Recording,
     last_epoch: Option<u64>,
 }
 
@@ -148,7 +148,7 @@ impl Scene {
             guard: pinned_guard(cluster.library_client()?, cluster.pin()?)
                 .await?
                 .1,
-            history: History::default(),
+            history: Recording::default(),
             last_epoch: None,
         })
     }

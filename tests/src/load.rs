@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_core::{GrantHash, KeySet, RequestId, Verifier};
-use epoch_lab::History;
+use epoch_lab::Recording;
 use epoch_proto::v1::ReleaseRequest;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -70,7 +70,7 @@ impl Load {
                 caller,
                 session: text(&opened, "session_id")?.to_owned(),
                 random: seed::rng(number)?,
-                history: History::default(),
+                history: Recording::default(),
                 kept: BTreeMap::new(),
             };
             tasks.spawn(client.run());
@@ -82,7 +82,7 @@ impl Load {
     }
 
     /// Runs four clients over `scopes` scopes for 50 grants.
-    pub async fn burst(cluster: &Cluster, scopes: u32) -> Result<History> {
+    pub async fn burst(cluster: &Cluster, scopes: u32) -> Result<Recording> {
         let mut load = Self::start(cluster, 4, scopes).await?;
         load.wait_for_grants(50).await?;
         load.finish(cluster).await
@@ -101,11 +101,11 @@ impl Load {
 
     /// Lets every client finish its request. Checks the promises over their history, and that the
     /// cluster still has every grant that they kept.
-    pub async fn finish(self, cluster: &Cluster) -> Result<History> {
+    pub async fn finish(self, cluster: &Cluster) -> Result<Recording> {
         self.state.stopped.store(true, Relaxed);
         let clients = wait::all(self.clients).await?;
         let held = grants::held(&cluster.leader_client().await?, KEPT).await?;
-        let mut history = History::default();
+        let mut history = Recording::default();
         for client in clients {
             history.append(client.history);
             for (scope, epoch) in &client.kept {
@@ -136,7 +136,7 @@ struct LoadClient {
     caller: FailoverCaller,
     session: String,
     random: StdRng,
-    history: History,
+    history: Recording,
     /// The epochs of the scopes that this client never releases.
     kept: BTreeMap<String, u64>,
 }

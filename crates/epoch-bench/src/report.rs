@@ -7,7 +7,7 @@ mod tables;
 
 use serde::Serialize;
 
-pub(crate) use self::setup::History;
+pub(crate) use self::setup::HistorySetup;
 pub use self::setup::Setup;
 pub use self::tables::Table;
 use crate::Shape;

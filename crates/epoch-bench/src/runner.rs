@@ -8,7 +8,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use crate::figure::Findings;
-use crate::report::History;
+use crate::report::HistorySetup;
 use crate::rival::Rival;
 use crate::system::Cluster;
 use crate::system::epochd::Epochd;
@@ -88,7 +88,7 @@ async fn check_history(settings: &Settings, report: &mut Report) -> Result<()> {
         (settings.on_step)(note);
         report.notes.push(note.to_owned());
     }
-    report.setup.history = Some(History { format, kept });
+    report.setup.history = Some(HistorySetup { format, kept });
     Ok(())
 }
 

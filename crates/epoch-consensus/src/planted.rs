@@ -1,7 +1,7 @@
 //! Planted bugs, which `epoch_lab::planted` lists. Only test builds have their code.
 
 #[cfg(feature = "planted-bugs")]
-use epoch_machine::{Batch, Command, Entry, Leadership, State, commands::EndWait};
+use epoch_machine::{Batch, Command, EntryId, Leadership, State, commands::EndWait};
 
 /// Plants a bug. Without the calling crate's feature `planted-bugs`, the faulty code is left out.
 ///
@@ -48,7 +48,7 @@ pub(crate) fn without_queues(mut state: State, index: u64) -> State {
         wall_ms: None,
         commands: state.waits().map(end).collect(),
     };
-    let entry = Entry { leadership, index };
+    let entry = EntryId { leadership, index };
     drop(epoch_machine::apply(&mut state, entry, &batch));
     state
 }

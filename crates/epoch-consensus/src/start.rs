@@ -164,7 +164,7 @@ impl Consensus {
         };
         let snapshots = SnapshotStore::new(found.snapshots);
         let background =
-            BackgroundWriter::start(found.checkpoint, gossip.reports.clone(), Arc::clone(host));
+            BackgroundWriter::start(found.state_cache, gossip.reports.clone(), Arc::clone(host));
         let checkpointed = watch::Sender::new(applied.index());
         host.skipped_to(applied.index().unwrap_or(0), &found.state);
         let state = SharedState::new(found.state, applied);

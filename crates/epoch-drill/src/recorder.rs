@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use epoch_core::Epoch;
-use epoch_lab::{Entry, Event, History};
+use epoch_lab::{Event, Observation, Recording};
 use tokio::sync::watch;
 
 use crate::clock;
@@ -18,7 +18,7 @@ pub(crate) type OnStep = Arc<dyn Fn(&str) + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct Recorder {
     begun: Duration,
-    history: Arc<Mutex<History>>,
+    history: Arc<Mutex<Recording>>,
     on_step: OnStep,
     /// The first error of a background task.
     failure: watch::Sender<Option<String>>,
@@ -58,7 +58,7 @@ impl Recorder {
         // The time is read under the lock, so that the entries are in order.
         let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
         let at_us = self.now_us();
-        history.entries.push(Entry { at_us, event });
+        history.observations.push(Observation { at_us, event });
     }
 
     pub(crate) fn fault(&self, what: impl Into<String>) {
@@ -120,7 +120,7 @@ impl Recorder {
     }
 
     /// The entries so far. Later ones are lost.
-    pub(crate) fn take(&self) -> History {
+    pub(crate) fn take(&self) -> Recording {
         std::mem::take(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -5,7 +5,7 @@ mod timeline;
 use std::collections::BTreeMap;
 
 use askama::Template;
-use epoch_lab::{Answer, Compared, Event, History, Latency, Verdict, seconds};
+use epoch_lab::{Answer, Compared, Event, Latency, Recording, Verdict, seconds};
 
 use self::timeline::Timeline;
 
@@ -31,8 +31,8 @@ struct Step {
 
 impl Section {
     /// Judges and draws a history. The section is small, so the history can be dropped.
-    pub fn of(history: &History) -> Self {
-        let steps = history.entries.iter().filter_map(|entry| {
+    pub fn of(history: &Recording) -> Self {
+        let steps = history.observations.iter().filter_map(|entry| {
             let class = match &entry.event {
                 Event::Fault { .. } => "fault",
                 Event::Expected {
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     fn report(lines: &[&str]) -> String {
-        let history = History::read(lines.join("\n").as_bytes()).unwrap();
+        let history = Recording::read(lines.join("\n").as_bytes()).unwrap();
         html(
             &[Section::of(&history)],
             &[("<i>".to_owned(), "<i>".to_owned())],
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn every_drill_of_several_links_back_to_the_top() {
-        let section = || Section::of(&History::default());
+        let section = || Section::of(&Recording::default());
         let page = html(&[section(), section(), section()], &[]);
         assert_eq!(page.matches(r##"href="#top""##).count(), 4);
         assert!(page.contains(r#"id="top""#));

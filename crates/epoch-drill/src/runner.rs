@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Result, anyhow};
 use epoch_client::{Client, Options};
 use epoch_core::Scope;
-use epoch_lab::{Event, History, Start, Verdict};
+use epoch_lab::{Event, Recording, Start, Verdict};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -94,7 +94,7 @@ impl From<anyhow::Error> for NotRun {
 
 impl Drill {
     /// Runs the drill. Whatever happens after its setup is in the history: see [`Verdict::of`].
-    pub async fn run(&self, settings: &Settings) -> Result<History, NotRun> {
+    pub async fn run(&self, settings: &Settings) -> Result<Recording, NotRun> {
         self.run_with_credentials(settings, &[]).await
     }
 
@@ -104,7 +104,7 @@ impl Drill {
         &self,
         settings: &Settings,
         credentials: &[CredentialFile],
-    ) -> Result<History, NotRun> {
+    ) -> Result<Recording, NotRun> {
         if let Some(why) = self.unfit_for(&settings.target) {
             return Err(NotRun::Unfit(why));
         }
@@ -134,7 +134,7 @@ impl Drill {
         epochd: &Path,
         settings: &Settings,
         log: Recorder,
-    ) -> Result<History, NotRun> {
+    ) -> Result<Recording, NotRun> {
         let (setup, scenario) = self
             .own
             .ok_or_else(|| anyhow!("it needs a running cluster"))?;
@@ -204,7 +204,7 @@ impl Drill {
         credentials: &[CredentialFile],
         settings: &Settings,
         log: Recorder,
-    ) -> Result<History, NotRun> {
+    ) -> Result<Recording, NotRun> {
         if self.needs == Needs::Gateway
             && let Some((flag, _)) = credentials.iter().find(|(_, file)| !file.is_file())
         {
@@ -232,7 +232,7 @@ impl Drill {
         lock: &Lock,
         settings: &Settings,
         log: Recorder,
-    ) -> Result<(History, bool), NotRun> {
+    ) -> Result<(Recording, bool), NotRun> {
         let scenario = self
             .running
             .ok_or_else(|| anyhow!("it needs a cluster of its own"))?;
@@ -295,7 +295,7 @@ async fn conclude(
     clean_up: Option<impl Future<Output = Result<()>>>,
     ended: Option<Result<()>>,
     log: &Recorder,
-) -> History {
+) -> Recording {
     if let Some(Err(error)) = &ended {
         log.failed(error);
     }
@@ -318,11 +318,11 @@ async fn conclude(
     let mut history = log.take();
     // Other tasks may have recorded more since.
     if let Some(end) = history
-        .entries
+        .observations
         .iter()
         .rposition(|entry| entry.event == Event::End)
     {
-        history.entries.truncate(end + 1);
+        history.observations.truncate(end + 1);
     }
     history
 }

@@ -1,4 +1,4 @@
-//! An archive is JSON lines: a [`Head`], then one [`Entry`] a line, up to the checkpoint's size.
+//! An archive is JSON lines: a [`Head`], then one [`Leaf`] a line, up to the checkpoint's size.
 
 use std::io::{self, BufRead, Read as _};
 
@@ -7,7 +7,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{ArchiveError, Edge, Entry, Hash, Note, origin};
+use crate::{ArchiveError, Edge, Hash, Leaf, Note, origin};
 
 /// The format that this version writes and reads.
 pub const ARCHIVE_FORMAT: &str = "epochd-history-1";
@@ -22,7 +22,7 @@ pub struct Head {
     pub format: String,
     /// The log.
     pub origin: String,
-    /// The number of the first entry.
+    /// The number of the first leaf.
     pub first: u64,
     /// The [`Edge`] before it, in base64.
     pub edge: Vec<String>,
@@ -37,7 +37,7 @@ pub struct Head {
 /// A head whose checkpoint a majority has signed.
 #[derive(Debug, Clone)]
 pub struct SignedHead {
-    /// The edge before the first entry. Only [`check_end`](Self::check_end) proves it.
+    /// The edge before the first leaf. Only [`check_end`](Self::check_end) proves it.
     pub start: Edge,
     /// The checkpoint.
     pub note: Note,
@@ -95,7 +95,7 @@ impl Head {
 }
 
 impl SignedHead {
-    /// Checks the edge after the last entry.
+    /// Checks the edge after the last leaf.
     ///
     /// # Errors
     /// It is not the checkpoint's.
@@ -109,21 +109,21 @@ impl SignedHead {
     }
 }
 
-/// Parses an entry's line, and appends its leaf to a tree.
+/// Parses a leaf's line, and appends its leaf to a tree.
 ///
 /// # Errors
-/// The line is not an entry.
-pub fn append_line<'a>(edge: &mut Edge, line: &'a [u8]) -> serde_json::Result<Entry<'a>> {
-    let entry: Entry<'_> = serde_json::from_slice(line)?;
-    // serde also reads a struct from an array. That would hide a signed entry from `jq`.
-    let mut bytes = serde_json::to_vec(&entry)?;
-    if bytes != line && serde_json::to_value(&entry)? != serde_json::from_slice::<Value>(line)? {
+/// The line is not a leaf.
+pub fn append_line<'a>(edge: &mut Edge, line: &'a [u8]) -> serde_json::Result<Leaf<'a>> {
+    let leaf: Leaf<'_> = serde_json::from_slice(line)?;
+    // serde also reads a struct from an array. That would hide a signed leaf from `jq`.
+    let mut bytes = serde_json::to_vec(&leaf)?;
+    if bytes != line && serde_json::to_value(&leaf)? != serde_json::from_slice::<Value>(line)? {
         return Err(serde_json::Error::custom("its members are not an entry's"));
     }
     bytes.clear();
-    entry.encode(&mut bytes);
+    leaf.encode(&mut bytes);
     edge.push(&bytes);
-    Ok(entry)
+    Ok(leaf)
 }
 
 /// The lines that are not blank, trimmed and numbered from 1.

@@ -8,20 +8,20 @@ use epoch_core::{Pin, Trust};
 use crate::archive::Lines;
 use crate::rivals::Rivals;
 use crate::rules::{Inherited, Rules};
-use crate::{ArchiveError, BackupEnd, Checkpoint, Edge, Entry, SignedHead, append_line};
+use crate::{ArchiveError, BackupEnd, Checkpoint, Edge, Leaf, SignedHead, append_line};
 
 /// What the archives of one log prove.
 #[derive(Debug)]
 pub struct AuditedLog {
     /// The head of its last archive. That checkpoint covers the earlier archives too.
     pub head: SignedHead,
-    /// The number of the first entry that was checked.
+    /// The number of the first leaf that was checked.
     pub first: u64,
-    /// The times of the first and the last entry, if there are any.
+    /// The times of the first and the last leaf, if there are any.
     pub period_ms: Option<(u64, u64)>,
     /// The backup that it was restored from.
     pub backup: Option<BackupEnd>,
-    /// How many archived entries that backup lacked. `None` without an archive of its log.
+    /// How many archived leaves that backup lacked. `None` without an archive of its log.
     pub lost: Option<u64>,
     /// When a restore began a later log, if the archives have one.
     pub replaced_ms: Option<u64>,
@@ -70,11 +70,11 @@ pub fn audit<'a, A, R: BufRead>(
     }
 }
 
-/// What later entries claim about earlier ones. A second pass checks it.
+/// What later leaves claim about earlier ones. A second pass checks it.
 #[derive(Default)]
 struct Hindsight {
     backups: Vec<BackupEnd>,
-    /// By origin and first entry.
+    /// By origin and first leaf.
     inherited: BTreeMap<(String, u64), Inherited>,
     rivals: Rivals,
 }
@@ -96,7 +96,7 @@ impl Pass {
         let earlier = self.logs.pop_if(|log| log.end().origin == *origin);
         let previous = earlier.as_ref().map(|log| log.end().clone());
         let (size, before) = (*size, previous.as_ref().map_or(first, |it| it.size));
-        // If this archive reaches further back than the earlier ones, it has all their entries.
+        // If this archive reaches further back than the earlier ones, it has all their leaves.
         let (mut log, unchecked) = match earlier.filter(|log| log.first <= first) {
             Some(log) => (AuditedLog { head, ..log }, before),
             None => (AuditedLog::new(head), first),
@@ -119,7 +119,7 @@ impl Pass {
     }
 
     /// The outer error is damage. The inner one accuses the cluster, so it counts only once the root
-    /// has shown that the nodes signed these entries.
+    /// has shown that the nodes signed these leaves.
     fn read(
         &mut self,
         log: &mut AuditedLog,
@@ -149,14 +149,14 @@ impl Pass {
         let mut finding = compare(&edge);
         while let Some((line, text)) = lines.next()? {
             let number = edge.size();
-            let entry = append_line(&mut edge, text);
-            let entry = entry.map_err(|why| ArchiveError::Line { line, why })?;
+            let leaf = append_line(&mut edge, text);
+            let leaf = leaf.map_err(|why| ArchiveError::Line { line, why })?;
             if finding.is_ok() && number >= unchecked {
-                let checked = log.rules.check(number, &entry, inherited);
+                let checked = log.rules.check(number, &leaf, inherited);
                 finding = checked.map_err(|why| ArchiveError::Rule { number, line, why });
-                log.period_ms.get_or_insert((entry.time_ms(), 0)).1 = entry.time_ms();
-                rivals.add(&origin, &entry);
-                if let Entry::Begun { backup, .. } = entry {
+                log.period_ms.get_or_insert((leaf.time_ms(), 0)).1 = leaf.time_ms();
+                rivals.add(&origin, &leaf);
+                if let Leaf::Begun { backup, .. } = leaf {
                     log.backup = backup;
                 }
             }
@@ -165,7 +165,7 @@ impl Pass {
         log.head.check_end(&edge).map(|()| finding)
     }
 
-    /// Finds the backup of a new log in the earlier logs. Returns how many entries it lacked.
+    /// Finds the backup of a new log in the earlier logs. Returns how many leaves it lacked.
     fn link_restore(&mut self, log: &AuditedLog) -> Result<u64, ArchiveError> {
         log.require_no_hole(0, log.first)?;
         let backup = log.backup.as_ref().ok_or(ArchiveError::Unrelated)?;
@@ -197,7 +197,7 @@ impl AuditedLog {
         &self.head.note.checkpoint
     }
 
-    /// Whether it has entries from after a later log began.
+    /// Whether it has leaves from after a later log began.
     #[must_use]
     pub fn outlived_restore(&self) -> bool {
         let times = self.period_ms.zip(self.replaced_ms);
@@ -210,7 +210,7 @@ impl AuditedLog {
         self.rules.held_count()
     }
 
-    /// Fails if there are entries from `first` up to `end`.
+    /// Fails if there are leaves from `first` up to `end`.
     fn require_no_hole(&self, first: u64, end: u64) -> Result<(), ArchiveError> {
         let origin = self.end().origin.clone();
         match (first..end).next_back() {

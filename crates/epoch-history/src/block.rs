@@ -1,9 +1,9 @@
 //! Runs of leaves, as the state machine makes them and nodes store and exchange them.
 
-use crate::{Edge, Entry, Hash};
+use crate::{Edge, Hash, Leaf};
 
-/// No block crosses a multiple of this many entries.
-pub const BLOCK_ENTRIES: u64 = 256;
+/// No block crosses a multiple of this many leaves.
+pub const BLOCK_LEAVES: u64 = 256;
 
 /// Consecutive leaves, and the edge before them. So any root within a block follows from it alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -43,27 +43,28 @@ impl Block {
     }
 
     /// Its leaves, in order.
-    pub fn leaves(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn encoded_leaves(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = self.bytes.as_slice();
         std::iter::from_fn(move || {
             let (length, after) = rest.split_first_chunk()?;
-            let leaf;
-            (leaf, rest) = after.split_at_checked(u16::from_be_bytes(*length).into())?;
-            Some(leaf)
+            let encoded;
+            (encoded, rest) = after.split_at_checked(u16::from_be_bytes(*length).into())?;
+            Some(encoded)
         })
     }
 
-    /// Its entries, with their numbers.
-    pub fn entries(&self) -> impl Iterator<Item = (u64, Entry<'_>)> {
-        self.numbers().zip(self.leaves().map_while(Entry::decode))
+    /// Its leaves, with their numbers.
+    pub fn leaves(&self) -> impl Iterator<Item = (u64, Leaf<'_>)> {
+        self.numbers()
+            .zip(self.encoded_leaves().map_while(Leaf::decode))
     }
 
     /// The edge of the tree with `size` leaves, which must end within this block.
     #[must_use]
     pub fn edge_at(&self, size: u64) -> Edge {
         let mut edge = self.start.clone();
-        for (_, leaf) in (edge.size()..size).zip(self.leaves()) {
-            edge.push(leaf);
+        for (_, encoded) in (edge.size()..size).zip(self.encoded_leaves()) {
+            edge.push(encoded);
         }
         edge
     }
@@ -72,24 +73,24 @@ impl Block {
     #[must_use]
     pub fn part(&self, numbers: &std::ops::Range<u64>) -> Self {
         let mut part = Self::new(self.edge_at(numbers.start));
-        for (number, leaf) in self.numbers().zip(self.leaves()) {
+        for (number, encoded) in self.numbers().zip(self.encoded_leaves()) {
             if numbers.contains(&number) {
-                part.push(leaf);
+                part.push(encoded);
             }
         }
         part
     }
 
-    fn push(&mut self, leaf: &[u8]) {
+    fn push(&mut self, encoded: &[u8]) {
         // Names and metadata are bounded, to under 3 KiB together.
-        let length = u16::try_from(leaf.len()).unwrap_or(u16::MAX);
+        let length = u16::try_from(encoded.len()).unwrap_or(u16::MAX);
         self.bytes.extend(length.to_be_bytes());
-        self.bytes.extend(leaf);
+        self.bytes.extend(encoded);
         self.count += 1;
     }
 
     fn is_full(&self) -> bool {
-        self.count > 0 && self.numbers().end.is_multiple_of(BLOCK_ENTRIES)
+        self.count > 0 && self.numbers().end.is_multiple_of(BLOCK_LEAVES)
     }
 
     /// Appends `next` if it follows directly and this block has room. Returns whether it did.
@@ -120,18 +121,22 @@ impl Block {
         let hashes = hashes.as_chunks().0.iter().copied().map(Hash).collect();
         let mut block = Self::new(Edge::new(size, hashes)?);
         block.bytes = leaves.to_vec();
-        block.count = block.leaves().count() as u64;
-        let is_whole = block.leaves().map(|leaf| leaf.len() + 2).sum::<usize>() == leaves.len();
-        (is_whole && size % BLOCK_ENTRIES + block.count <= BLOCK_ENTRIES).then_some(block)
+        block.count = block.encoded_leaves().count() as u64;
+        let is_whole = block
+            .encoded_leaves()
+            .map(|encoded| encoded.len() + 2)
+            .sum::<usize>()
+            == leaves.len();
+        (is_whole && size % BLOCK_LEAVES + block.count <= BLOCK_LEAVES).then_some(block)
     }
 }
 
-/// Adds entries to a tree, and collects them in blocks.
+/// Adds leaves to a tree, and collects them in blocks.
 #[derive(Debug, Default)]
 pub struct Appender {
     edge: Edge,
     blocks: Vec<Block>,
-    leaf: Vec<u8>,
+    encoded: Vec<u8>,
 }
 
 impl Appender {
@@ -144,16 +149,16 @@ impl Appender {
         }
     }
 
-    /// Adds an entry.
-    pub fn push(&mut self, entry: &Entry<'_>) {
-        self.leaf.clear();
-        entry.encode(&mut self.leaf);
+    /// Adds a leaf.
+    pub fn push(&mut self, leaf: &Leaf<'_>) {
+        self.encoded.clear();
+        leaf.encode(&mut self.encoded);
         let block = match self.blocks.last_mut() {
             Some(block) if !block.is_full() => block,
             _ => self.blocks.push_mut(Block::new(self.edge.clone())),
         };
-        block.push(&self.leaf);
-        self.edge.push(&self.leaf);
+        block.push(&self.encoded);
+        self.edge.push(&self.encoded);
     }
 
     /// The new edge, and what was added.

@@ -18,7 +18,7 @@ pub fn origin(cluster: ClusterId, incarnation: Incarnation) -> String {
 pub struct Checkpoint {
     /// The log.
     pub origin: String,
-    /// How many entries it has.
+    /// How many leaves it has.
     pub size: u64,
     /// Their root.
     pub root: Hash,

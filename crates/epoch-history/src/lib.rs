@@ -1,6 +1,6 @@
 //! The history of grants as a Merkle log. Nothing here reads a clock, a disk or the network.
 //!
-//! - [`Entry`]: one leaf. A [`Block`] is a run of them, and a [`Query`] selects grants.
+//! - [`Leaf`]: one leaf. A [`Block`] is a run of them, and a [`Query`] selects grants.
 //! - [`Edge`]: all of the tree that appending needs. It gives roots and proofs (RFC 6962).
 //! - [`Checkpoint`]: a root as nodes and witnesses sign it (C2SP). A [`Note`] adds the signatures.
 //! - [`Head`]: the first line of an archive. [`audit`] checks archives against a pin.
@@ -9,8 +9,8 @@ mod archive;
 mod audit;
 mod block;
 mod checkpoint;
-mod entry;
 mod error;
+mod leaf;
 mod note;
 mod query;
 mod rivals;
@@ -21,10 +21,10 @@ mod tree;
 
 pub use archive::{ARCHIVE_FORMAT, Head, SignedHead, append_line};
 pub use audit::{AuditedLog, audit};
-pub use block::{Appender, BLOCK_ENTRIES, Block};
+pub use block::{Appender, BLOCK_LEAVES, Block};
 pub use checkpoint::{Checkpoint, origin};
-pub use entry::{BackupEnd, Cause, EndedGrant, Entry, LoggedGrant, start_ms};
 pub use error::ArchiveError;
+pub use leaf::{BackupEnd, Cause, EndedGrant, Leaf, LoggedGrant, start_ms};
 pub use note::{Note, NoteKey};
 pub use query::{Query, Scopes};
 pub use tree::{Edge, Hash, consistency_proof};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{ArchiveError, AuditedLog, Cause, Entry, start_ms};
+use crate::{ArchiveError, AuditedLog, Cause, Leaf, start_ms};
 
 /// A scope and an epoch. Within a log, a scope's grants sort by time.
 type GrantKey = (String, u64);
@@ -18,7 +18,7 @@ struct LogTenures {
     origin: String,
     /// When a later log began; `u64::MAX` for the last one.
     replaced_ms: u64,
-    /// The time of its last entry. Its nodes may have stopped at any time after that.
+    /// The time of its last leaf. Its nodes may have stopped at any time after that.
     last_ms: u64,
     /// The end of the grants that have none in the archives.
     assumed_end_ms: u64,
@@ -56,19 +56,19 @@ impl Rivals {
         }
     }
 
-    /// Takes the next entry of a log. All earlier logs must have been added.
-    pub(crate) fn add(&mut self, origin: &str, entry: &Entry<'_>) {
+    /// Takes the next leaf of a log. All earlier logs must have been added.
+    pub(crate) fn add(&mut self, origin: &str, leaf: &Leaf<'_>) {
         let Some(at) = self.logs.iter().position(|log| log.origin == origin) else {
             return;
         };
-        let (grant, end_ms) = match entry {
-            Entry::Begun { .. } => return,
-            Entry::Granted { grant, .. } => (grant, None),
+        let (grant, end_ms) = match leaf {
+            Leaf::Begun { .. } => return,
+            Leaf::Granted { grant, .. } => (grant, None),
             // The first is a copy of an earlier log's grant, and the second is a revoke's epoch.
-            Entry::Ended(end) if end.cause == Cause::Restore || end.grant.holder.is_empty() => {
+            Leaf::Ended(end) if end.cause == Cause::Restore || end.grant.holder.is_empty() => {
                 return;
             }
-            Entry::Ended(end) => (&end.grant, Some(end.time_ms)),
+            Leaf::Ended(end) => (&end.grant, Some(end.time_ms)),
         };
         let Some((log, earlier)) = self.logs.get_mut(..=at).and_then(<[_]>::split_last_mut) else {
             return;

@@ -1,17 +1,17 @@
-//! What consecutive entries must obey. Memory grows with the grants that are held at once, and not
+//! What consecutive leaves must obey. Memory grows with the grants that are held at once, and not
 //! with those that have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Cause, EndedGrant, Entry, Hash, LoggedGrant};
+use crate::{Cause, EndedGrant, Hash, Leaf, LoggedGrant};
 
-/// The grants from before the first entry, which have only an end: its number, by scope.
+/// The grants from before the first leaf, which have only an end: its number, by scope.
 pub(crate) type Inherited = BTreeMap<String, u64>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     time_ms: u64,
-    /// The Raft index and offset of the first epoch that was issued in these entries.
+    /// The Raft index and offset of the first epoch that was issued in these leaves.
     first_position: Option<(u64, u32)>,
     held: BTreeMap<String, Hash>,
     /// Each scope's last epoch, until the [floor](Self::floor) reaches it.
@@ -28,26 +28,26 @@ fn hash(grant: &LoggedGrant<'_>) -> Hash {
 }
 
 impl Rules {
-    /// Checks the next entry. An inherited grant shows only at its end, when a rival may be forgotten.
-    /// So if `inherited` has grown, check all entries again with it.
+    /// Checks the next leaf. An inherited grant shows only at its end, when a rival may be forgotten.
+    /// So if `inherited` has grown, check all leaves again with it.
     pub(crate) fn check(
         &mut self,
         number: u64,
-        entry: &Entry<'_>,
+        leaf: &Leaf<'_>,
         inherited: &mut Inherited,
     ) -> Result<(), String> {
-        let is_begun = matches!(entry, Entry::Begun { .. });
+        let is_begun = matches!(leaf, Leaf::Begun { .. });
         require(is_begun == (number == 0), "exactly entry 0 must be `begun`")?;
-        require(entry.time_ms() >= self.time_ms, "the time goes back")?;
-        self.advance(entry.time_ms());
-        let (grant, checked) = match entry {
-            Entry::Begun { .. } => return Ok(()),
-            Entry::Granted { grant, .. } => {
+        require(leaf.time_ms() >= self.time_ms, "the time goes back")?;
+        self.advance(leaf.time_ms());
+        let (grant, checked) = match leaf {
+            Leaf::Begun { .. } => return Ok(()),
+            Leaf::Granted { grant, .. } => {
                 let issued = self.issue(number, grant, inherited);
                 self.held.insert(grant.scope.to_string(), hash(grant));
                 (grant, issued)
             }
-            Entry::Ended(EndedGrant { grant, cause, .. }) => {
+            Leaf::Ended(EndedGrant { grant, cause, .. }) => {
                 match *cause == Cause::Revoked && grant.holder.is_empty() {
                     true => (grant, self.issue(number, grant, inherited)),
                     false => (grant, self.end(number, grant, inherited)),

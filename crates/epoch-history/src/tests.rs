@@ -1,4 +1,4 @@
-//! Entries, keys and archives that the tests share.
+//! Leaves, keys and archives that the tests share.
 
 mod archives;
 mod leaves;
@@ -11,7 +11,7 @@ use epoch_core::{BundleKey, FirstTerms, Position, RootKey, SignedBundle, Signing
 
 use crate::*;
 
-type Entries = Vec<Entry<'static>>;
+type Leaves = Vec<Leaf<'static>>;
 
 /// The `count`th grant of a scope in one millisecond.
 fn grant(scope: &str, time_ms: u64, count: u32) -> LoggedGrant<'static> {
@@ -31,13 +31,13 @@ fn grant(scope: &str, time_ms: u64, count: u32) -> LoggedGrant<'static> {
     }
 }
 
-fn begun(backup: Option<BackupEnd>) -> Entry<'static> {
-    Entry::Begun { time_ms: 1, backup }
+fn begun(backup: Option<BackupEnd>) -> Leaf<'static> {
+    Leaf::Begun { time_ms: 1, backup }
 }
 
-fn granted(time_ms: u64, grant: &LoggedGrant<'static>) -> Entry<'static> {
+fn granted(time_ms: u64, grant: &LoggedGrant<'static>) -> Leaf<'static> {
     let grant = grant.clone();
-    Entry::Granted { time_ms, grant }
+    Leaf::Granted { time_ms, grant }
 }
 
 fn end(time_ms: u64, grant: &LoggedGrant<'static>, cause: Cause) -> EndedGrant<'static> {
@@ -50,20 +50,20 @@ fn end(time_ms: u64, grant: &LoggedGrant<'static>, cause: Cause) -> EndedGrant<'
     }
 }
 
-fn ended(time_ms: u64, grant: &LoggedGrant<'static>) -> Entry<'static> {
-    Entry::Ended(end(time_ms, grant, Cause::Revoked))
+fn ended(time_ms: u64, grant: &LoggedGrant<'static>) -> Leaf<'static> {
+    Leaf::Ended(end(time_ms, grant, Cause::Revoked))
 }
 
 /// A valid log in which a scope is granted and ended in turn.
-fn log(scope: &str, size: usize) -> Entries {
-    let pair = |at| [granted, ended].map(|entry| entry(at, &grant(scope, at, 1)));
+fn log(scope: &str, size: usize) -> Leaves {
+    let pair = |at| [granted, ended].map(|leaf| leaf(at, &grant(scope, at, 1)));
     let all = [begun(None)].into_iter().chain((1..).flat_map(pair));
     all.take(size).collect()
 }
 
-fn appended(entries: &[Entry<'_>]) -> (Edge, Vec<Block>) {
+fn appended(leaves: &[Leaf<'_>]) -> (Edge, Vec<Block>) {
     let mut appender = Appender::default();
-    entries.iter().for_each(|entry| appender.push(entry));
+    leaves.iter().for_each(|leaf| appender.push(leaf));
     appender.finish()
 }
 
@@ -86,7 +86,7 @@ fn root(incarnation: u8) -> RootKey {
     RootKey::from_seed(cluster, incarnation, &[100; 32]).unwrap()
 }
 
-/// Signs any entries. Its bundles expired in 1970.
+/// Signs any leaves. Its bundles expired in 1970.
 #[derive(Clone)]
 struct Signers {
     origin: String,
@@ -116,7 +116,7 @@ impl Signers {
         }
     }
 
-    fn head(&self, log: &[Entry<'_>], first: usize) -> Head {
+    fn head(&self, log: &[Leaf<'_>], first: usize) -> Head {
         let (start, end) = (appended(&log[..first]).0, appended(log).0);
         let (origin, size, root) = (self.origin.clone(), end.size(), end.root());
         let checkpoint = Checkpoint { origin, size, root };
@@ -137,7 +137,7 @@ impl Signers {
         }
     }
 
-    fn archive(&self, log: &[Entry<'_>], first: usize) -> String {
+    fn archive(&self, log: &[Leaf<'_>], first: usize) -> String {
         let mut lines = vec![serde_json::to_string(&self.head(log, first)).unwrap()];
         lines.extend(
             log[first..]
@@ -148,7 +148,7 @@ impl Signers {
     }
 }
 
-fn archive(log: &[Entry<'_>], first: usize) -> String {
+fn archive(log: &[Leaf<'_>], first: usize) -> String {
     Signers::of(1).archive(log, first)
 }
 

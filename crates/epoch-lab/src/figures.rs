@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 
-use crate::entry::{Answer, Request};
-use crate::history::History;
+use crate::observation::{Answer, Request};
+use crate::recording::Recording;
 
-/// What a history measures. The JSON names are stable.
+/// What a recording measures. The JSON names are stable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Figures {
     /// The length of the run.
@@ -60,10 +60,10 @@ impl Latency {
 }
 
 impl Figures {
-    pub(crate) fn of(history: &History) -> Self {
-        let faults = history.faults();
+    pub(crate) fn of(recording: &Recording) -> Self {
+        let faults = recording.faults();
         let (mut before, mut during, mut after) = (Vec::new(), Vec::new(), Vec::new());
-        for (at_us, call) in history.calls() {
+        for (at_us, call) in recording.calls() {
             if matches!(call.request, Request::Acquire { waits: false, .. }) {
                 let begun = faults.partition_point(|(from, _)| *from <= at_us);
                 let phase = match faults[..begun].last() {
@@ -75,16 +75,16 @@ impl Figures {
             }
         }
         let count =
-            |is: fn(&Answer) -> bool| history.calls().filter(|(_, it)| is(&it.answer)).count();
-        let longest = history
+            |is: fn(&Answer) -> bool| recording.calls().filter(|(_, it)| is(&it.answer)).count();
+        let longest = recording
             .gaps()
             .into_iter()
             .max_by_key(|(from, until)| until - from);
         let (from, until) = longest.unwrap_or_default();
         Self {
-            duration_us: history.end_us(),
+            duration_us: recording.end_us(),
             calls: count(|_| true),
-            grants: history.grants().count(),
+            grants: recording.grants().count(),
             refusals: count(|answer| matches!(answer, Answer::Refused { .. })),
             failed: count(Answer::is_missing),
             longest_gap_us: until - from,

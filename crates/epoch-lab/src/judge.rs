@@ -1,7 +1,7 @@
-//! Turns a history into records, and checks P1 to P6 on them.
+//! Turns a recording into records, and checks P1 to P6 on them.
 //!
-//! Lines that contradict each other break a promise in any history. A line that is missing breaks
-//! one only in a [whole](History::is_whole) history: a call is recorded when it returns, so the log
+//! Lines that contradict each other break a promise in any recording. A line that is missing breaks
+//! one only in a [whole](Recording::is_whole) recording: a call is recorded when it returns, so the log
 //! can show its effect first.
 
 mod commits;
@@ -15,12 +15,12 @@ mod writes;
 use std::collections::BTreeSet;
 
 pub(crate) use self::life::Life;
-use crate::entry::Event;
-use crate::history::History;
+use crate::observation::Event;
 use crate::promise::{self, Violation};
 use crate::record::AnsweredGrant;
+use crate::recording::Recording;
 
-/// What a history shows about one promise.
+/// What a recording shows about one promise.
 pub(crate) struct Judged {
     pub(crate) name: &'static str,
     /// How many records the promise was checked on.
@@ -32,19 +32,23 @@ pub(crate) struct Judged {
 
 type Checked = (usize, Result<(), Violation>);
 
-pub(crate) fn lives(history: &History) -> Vec<Life<'_>> {
-    let is_whole = history.is_whole();
-    let parts = history.entries.split(|it| it.event == Event::RolledBack);
-    parts.map(|entries| Life::of(entries, is_whole)).collect()
+pub(crate) fn lives(recording: &Recording) -> Vec<Life<'_>> {
+    let is_whole = recording.is_whole();
+    let parts = recording
+        .observations
+        .split(|it| it.event == Event::RolledBack);
+    parts
+        .map(|observations| Life::of(observations, is_whole))
+        .collect()
 }
 
-pub(crate) fn promises(history: &History, lives: &[Life<'_>]) -> [Judged; 6] {
+pub(crate) fn promises(recording: &Recording, lives: &[Life<'_>]) -> [Judged; 6] {
     let in_each_life = |check: &dyn Fn(&Life<'_>) -> Checked| {
         let add = |(sum, first): Checked, (count, next): Checked| (sum + count, first.and(next));
         lives.iter().map(check).fold((0, Ok(())), add)
     };
     let and = |(count, first): Checked, next| (count, first.and(next));
-    let faults = history.faults();
+    let faults = recording.faults();
     [
         ("P1 unique and rising", "grants", unique_and_rising(lives)),
         (
@@ -52,7 +56,7 @@ pub(crate) fn promises(history: &History, lives: &[Life<'_>]) -> [Judged; 6] {
             "grants",
             and(
                 in_each_life(&commits::check),
-                commits::only_granted_epochs_are_used(history, lives),
+                commits::only_granted_epochs_are_used(recording, lives),
             ),
         ),
         (
@@ -68,12 +72,12 @@ pub(crate) fn promises(history: &History, lives: &[Life<'_>]) -> [Judged; 6] {
         (
             "P5 no late write",
             "writes and barriers",
-            writes::check(history, lives),
+            writes::check(recording, lives),
         ),
         (
             "P6 no early loss",
             "renewals",
-            leases::check(history, lives),
+            leases::check(recording, lives),
         ),
     ]
     .map(|(name, unit, (checked, result))| Judged {

@@ -5,8 +5,8 @@ use std::fmt;
 use epoch_core::{Epoch, Incarnation, Position, Scope};
 use serde::{Deserialize, Serialize};
 
-use crate::entry::Event;
-use crate::history::History;
+use crate::observation::Event;
+use crate::recording::Recording;
 
 /// A grant as a node lists it. A drill's acquires carry their session's hash as metadata.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,10 +70,10 @@ pub struct Compared {
 impl Compared {
     /// Counts the listings that are complete.
     #[must_use]
-    pub fn of(history: &History) -> Self {
+    pub fn of(recording: &Recording) -> Self {
         let (mut compared, mut listed) = (Self::default(), 0);
-        for entry in &history.entries {
-            match &entry.event {
+        for observation in &recording.observations {
+            match &observation.event {
                 Event::Listed { .. } => listed += 1,
                 Event::HistoryRead { nodes, .. } => {
                     (compared.grants, compared.nodes) = (listed, nodes.len());

@@ -5,20 +5,22 @@ mod coverage;
 use epoch_core::Reason;
 use serde::Serialize;
 
-use crate::entry::{Answer, Entry, Event, LoggedKind, NodeState, Request, Start, seconds};
 use crate::figures::Figures;
-use crate::history::History;
 use crate::judge;
+use crate::observation::{
+    Answer, Event, LoggedKind, NodeState, Observation, Request, Start, seconds,
+};
 use crate::promise::{Suspect, Violation};
+use crate::recording::Recording;
 
 /// At most one call in this many may fail: 0.05 %.
 const CALLS_PER_FAILURE: usize = 2_000;
 /// The length of the evidence: what a person reads at a glance.
 const EVIDENCE_LINES_MAX: usize = 10;
-/// Of those, the entries that show the failure itself. The rest tell what led to it.
+/// Of those, the observations that show the failure itself. The rest tell what led to it.
 const DIRECT_LINES_MAX: usize = 6;
 
-/// The judgement of one history. The JSON names are stable.
+/// The judgement of one recording. The JSON names are stable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Verdict {
     /// What was run.
@@ -26,7 +28,7 @@ pub struct Verdict {
     pub start: Start,
     /// Whether every check held.
     pub passed: bool,
-    /// Whether the history has no end, and nothing else is wrong with it.
+    /// Whether the recording has no end, and nothing else is wrong with it.
     pub incomplete: bool,
     /// P1 to P6, the share of failed calls, the drill's own expectations, and the history of grants.
     pub checks: Vec<Check>,
@@ -45,40 +47,42 @@ pub struct Check {
     pub checked: usize,
     /// What those records are.
     pub unit: &'static str,
-    /// If it did not hold: what happened, then the entries that show it. At most ten lines.
+    /// If it did not hold: what happened, then the observations that show it. At most ten lines.
     pub evidence: Vec<String>,
 }
 
-/// A sentence, and the indexes of the entries that it is about.
+/// A sentence, and the indexes of the observations that it is about.
 type Failure = (String, Vec<usize>);
 
 impl Verdict {
-    /// Judges a history, in O(n log n) time.
+    /// Judges a recording, in O(n log n) time.
     #[must_use]
-    pub fn of(history: &History) -> Self {
-        let figures = Figures::of(history);
+    pub fn of(recording: &Recording) -> Self {
+        let figures = Figures::of(recording);
         let check = |name, checked, unit, failure: Option<Failure>| Check {
             name,
             held: failure.is_none(),
             checked,
             unit,
-            evidence: failure.map(|it| evidence(history, it)).unwrap_or_default(),
+            evidence: failure
+                .map(|it| evidence(recording, it))
+                .unwrap_or_default(),
         };
-        let lives = judge::lives(history);
+        let lives = judge::lives(recording);
         let judged = |judged: judge::Judged| {
-            let failure = judged.result.err().map(|found| violated(history, found));
+            let failure = judged.result.err().map(|found| violated(recording, found));
             check(judged.name, judged.checked, judged.unit, failure)
         };
-        let promises = judge::promises(history, &lives).map(judged);
-        let expected = indexes(history, |event| matches!(event, Event::Expected { .. }));
-        let surprise = unexpected(history);
-        let incomplete = !history.has_end() && surprise.is_none();
-        let surprise = surprise.or_else(|| cut_off(history)).or_else(|| {
-            coverage::lack(history, &lives).map(|sentence| (sentence.to_owned(), Vec::new()))
+        let promises = judge::promises(recording, &lives).map(judged);
+        let expected = indexes(recording, |event| matches!(event, Event::Expected { .. }));
+        let surprise = unexpected(recording);
+        let incomplete = !recording.has_end() && surprise.is_none();
+        let surprise = surprise.or_else(|| cut_off(recording)).or_else(|| {
+            coverage::lack(recording, &lives).map(|sentence| (sentence.to_owned(), Vec::new()))
         });
         // The share of unanswered calls in a part says nothing about the whole.
-        let (calls, unanswered) = match history.has_end() {
-            true => (figures.calls, unanswered(history, &figures)),
+        let (calls, unanswered) = match recording.has_end() {
+            true => (figures.calls, unanswered(recording, &figures)),
             false => (0, None),
         };
         let mut checks = Vec::from(promises);
@@ -90,9 +94,13 @@ impl Verdict {
                 "expectations",
                 surprise,
             ),
-            judged(judge::listings::check(history)),
+            judged(judge::listings::check(recording)),
         ]);
-        let start = match history.entries.first().map(|entry| &entry.event) {
+        let start = match recording
+            .observations
+            .first()
+            .map(|observation| &observation.event)
+        {
             Some(Event::Start(start)) => start.clone(),
             _ => Start::default(),
         };
@@ -121,13 +129,13 @@ impl Verdict {
     }
 }
 
-fn indexes(history: &History, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
-    let entries = history.entries.iter().enumerate();
-    let wanted = entries.filter(|(_, entry)| is_wanted(&entry.event));
+fn indexes(recording: &Recording, is_wanted: impl Fn(&Event) -> bool) -> Vec<usize> {
+    let observations = recording.observations.iter().enumerate();
+    let wanted = observations.filter(|(_, observation)| is_wanted(&observation.event));
     wanted.map(|(index, _)| index).collect()
 }
 
-fn unanswered(history: &History, figures: &Figures) -> Option<Failure> {
+fn unanswered(recording: &Recording, figures: &Figures) -> Option<Failure> {
     let Figures { failed, calls, .. } = *figures;
     if calls == 0 {
         return Some(("the history has no calls".to_owned(), Vec::new()));
@@ -135,16 +143,16 @@ fn unanswered(history: &History, figures: &Figures) -> Option<Failure> {
     (failed * CALLS_PER_FAILURE > calls).then(|| {
         let is_failed = |event: &Event| matches!(event, Event::Call(it) if it.answer.is_missing());
         let sentence = format!("{failed} of {calls} calls got no answer; at most 0.05 % may");
-        (sentence, indexes(history, is_failed))
+        (sentence, indexes(recording, is_failed))
     })
 }
 
-fn unexpected(history: &History) -> Option<Failure> {
-    for (index, entry) in history.entries.iter().enumerate() {
+fn unexpected(recording: &Recording) -> Option<Failure> {
+    for (index, observation) in recording.observations.iter().enumerate() {
         if let Event::Expected {
             what,
             instead: Some(instead),
-        } = &entry.event
+        } = &observation.event
         {
             return Some((format!("expected that {what}, but: {instead}"), vec![index]));
         }
@@ -152,20 +160,20 @@ fn unexpected(history: &History) -> Option<Failure> {
     None
 }
 
-fn cut_off(history: &History) -> Option<Failure> {
-    let last = history.entries.len().checked_sub(1);
+fn cut_off(recording: &Recording) -> Option<Failure> {
+    let last = recording.observations.len().checked_sub(1);
     let sentence = "the history has no end: the file is cut off, or the drill was interrupted";
-    (!history.has_end()).then(|| (sentence.to_owned(), Vec::from_iter(last)))
+    (!recording.has_end()).then(|| (sentence.to_owned(), Vec::from_iter(last)))
 }
 
-fn violated(history: &History, found: Violation) -> Failure {
+fn violated(recording: &Recording, found: Violation) -> Failure {
     let is_about = |event: &Event| found.suspects.iter().any(|it| concerns(event, it));
-    let mut shown = indexes(history, is_about);
+    let mut shown = indexes(recording, is_about);
     // A session's last renewals and the first sign of its end.
     if let [Suspect::Session(_)] = found.suspects[..]
         && let Some(end) = shown
             .iter()
-            .position(|index| is_expiry(&history.entries[*index].event))
+            .position(|index| is_expiry(&recording.observations[*index].event))
     {
         shown.truncate(end + 1);
     }
@@ -215,11 +223,11 @@ fn concerns(event: &Event, suspect: &Suspect) -> bool {
     named == (of_scope, of_epoch)
 }
 
-/// The sentence, then its entries among the latest faults and leader changes before them.
-fn evidence(history: &History, (sentence, mut shown): Failure) -> Vec<String> {
+/// The sentence, then its observations among the latest faults and leader changes before them.
+fn evidence(recording: &Recording, (sentence, mut shown): Failure) -> Vec<String> {
     shown.truncate(DIRECT_LINES_MAX);
     let last = shown.last().copied().unwrap_or(0);
-    let causes = indexes(history, |event| {
+    let causes = indexes(recording, |event| {
         let leads = matches!(
             event,
             Event::Node {
@@ -239,7 +247,7 @@ fn evidence(history: &History, (sentence, mut shown): Failure) -> Vec<String> {
     );
     shown.sort_unstable();
     let line = |index: usize| {
-        let Entry { at_us, event } = &history.entries[index];
+        let Observation { at_us, event } = &recording.observations[index];
         format!("{:>9}  {event}", seconds(*at_us))
     };
     let lines = std::iter::once(sentence).chain(shown.into_iter().map(line));

@@ -14,7 +14,7 @@ use epoch_history::Appender;
 
 use crate::map::PREFETCH_KEYS;
 use crate::{
-    Applied, AuditAction, Batch, Command, CommandError, CommandResult, Entry, ForeignLeadership,
+    Applied, AuditAction, Batch, Command, CommandError, CommandResult, EntryId, ForeignLeadership,
     Format, GrantOrigin, Outcome, REMOVED_KEPT_MS, State, StateEvent, epoch_rule,
 };
 
@@ -26,7 +26,11 @@ const FORGOTTEN_PER_BATCH_MAX: usize = 1_024;
 ///
 /// # Errors
 /// Another leadership made the batch than the one that wrote the entry. Nothing has changed.
-pub fn apply(state: &mut State, entry: Entry, batch: &Batch) -> Result<Applied, ForeignLeadership> {
+pub fn apply(
+    state: &mut State,
+    entry: EntryId,
+    batch: &Batch,
+) -> Result<Applied, ForeignLeadership> {
     if batch.leadership != entry.leadership {
         return Err(ForeignLeadership);
     }

@@ -28,7 +28,7 @@ pub struct Leadership {
 
 /// The id of a log entry, according to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Entry {
+pub struct EntryId {
     /// The leadership that wrote the entry.
     pub leadership: Leadership,
     /// The log index.

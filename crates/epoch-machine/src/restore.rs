@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use epoch_core::{Incarnation, SignedBundle, TrustError};
-use epoch_history::{Appender, BackupEnd, Block, Cause, EndedGrant, Entry, origin};
+use epoch_history::{Appender, BackupEnd, Block, Cause, EndedGrant, Leaf, origin};
 
 use crate::{AuditAction, LockDelay, ScopeRow, ScopeStatus, SessionState, State};
 
@@ -97,11 +97,11 @@ impl State {
             root: edge.root().to_string(),
             time_ms: self.now_ms,
         });
-        history.push(&Entry::Begun { time_ms, backup });
+        history.push(&Leaf::Begun { time_ms, backup });
         let rows = self.rows.scopes.iter();
         for grant in rows.filter_map(|(scope, row)| self.logged(scope, row)) {
             let (cause, by) = (Cause::Restore, "".into());
-            history.push(&Entry::Ended(EndedGrant {
+            history.push(&Leaf::Ended(EndedGrant {
                 time_ms,
                 grant,
                 cause,

@@ -9,7 +9,7 @@
 
 use epoch_core::{ClusterId, Holder, Incarnation, OpenId, RequestId, Scope, SessionId};
 use epoch_machine::commands::{Acquire, Open};
-use epoch_machine::{Batch, Command, Entry, Leadership, Outcome, State, Ttl, apply};
+use epoch_machine::{Batch, Command, EntryId, Leadership, Outcome, State, Ttl, apply};
 use uuid::Uuid;
 
 const SESSIONS: u64 = 100;
@@ -35,7 +35,7 @@ fn applied(state: &mut State, index: u64, commands: Vec<Command>) -> Vec<Outcome
     };
     apply(
         state,
-        Entry {
+        EntryId {
             leadership: LEADERSHIP,
             index,
         },

@@ -37,9 +37,9 @@ mod tests {
     use epoch_machine::{Batch, Command, Leadership, Limits, State, Unreadable};
 
     use super::*;
-    use crate::checkpoint::{Checkpoint, CheckpointError, Saved};
     use crate::recovery::{RecoverError, Recovery, StorePaths, recover};
     use crate::snapshot::{self, DamageKind, SnapshotMeta, Snapshots};
+    use crate::state_cache::{Saved, StateCache, StateCacheError};
     use crate::testing::{apply_batch, fresh_state};
     use crate::{LogOptions, RealFs};
 
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_was_raised_comes_back_from_snapshot_and_checkpoint() {
+    fn a_state_that_was_raised_comes_back_from_snapshot_and_state_cache() {
         read_drill_format();
         let root = tempfile::tempdir().unwrap();
         let folder = root.path().join("snapshots");
@@ -111,11 +111,11 @@ mod tests {
         apply_batch(&mut state, 5, &limit(Some(7)));
         let changes = state.take_changes();
         let folder = root.path().join("checkpoint");
-        let (mut checkpoint, _) = Checkpoint::open(&folder, &fresh_state()).unwrap();
+        let (mut state_cache, _) = StateCache::open(&folder, &fresh_state()).unwrap();
         let base = Some((&first.meta).into());
-        let saved = checkpoint.save(&state, &meta(5), Some(1), &changes, base, &mut || ());
+        let saved = state_cache.save(&state, &meta(5), Some(1), &changes, base, &mut || ());
         assert!(matches!(saved.unwrap(), Saved::Begun { .. }));
-        let loaded = checkpoint.load(&RealFs, Some(&first)).unwrap().unwrap();
+        let loaded = state_cache.load(&RealFs, Some(&first)).unwrap().unwrap();
         let (loaded, _) = loaded.unwrap();
         assert_eq!((&loaded, loaded.hash()), (&state, state.hash()));
 
@@ -153,24 +153,24 @@ mod tests {
     }
 
     #[test]
-    fn a_start_refuses_a_newer_versions_checkpoint_by_name_and_leaves_it() {
+    fn a_start_refuses_a_newer_versions_state_cache_by_name_and_leaves_it() {
         let root = tempfile::tempdir().unwrap();
         let places = StorePaths::real(root.path());
         let mut fresh = fresh_state();
         fresh.track_changes();
         let mut state = raised(fresh, UNREADABLE);
         let changes = state.take_changes();
-        let (mut checkpoint, _) =
-            Checkpoint::open(places.checkpoint.as_ref().unwrap(), &fresh_state()).unwrap();
-        let saved = checkpoint.save(&state, &meta(4), None, &changes, None, &mut || ());
+        let (mut state_cache, _) =
+            StateCache::open(places.state_cache.as_ref().unwrap(), &fresh_state()).unwrap();
+        let saved = state_cache.save(&state, &meta(4), None, &changes, None, &mut || ());
         saved.unwrap();
-        drop(checkpoint);
+        drop(state_cache);
         for _ in 0..2 {
             let refused = start(&places).unwrap_err();
             assert!(
                 matches!(
                     refused,
-                    RecoverError::Checkpoint(CheckpointError::Format(_))
+                    RecoverError::StateCache(StateCacheError::Format(_))
                 ),
                 "{refused}"
             );

@@ -1,4 +1,4 @@
-//! What is on disk: segment log, vote, snapshots, checkpoint.
+//! What is on disk: segment log, vote, snapshots, state cache.
 //!
 //! - [`FileSystem`] and [`File`]: the few file operations everything here is built on, so that a
 //!   simulation can stand in for the disk; [`RealFs`] is the real one. With the feature `sim` there is
@@ -9,10 +9,10 @@
 //!   [`inspect_log`] reads one without changing it.
 //! - [`snapshot`]: the whole state as a file, for starts, lagging peers and purging the log.
 //! - [`BackupFolder`]: copies of snapshots, of which the newest are kept.
-//! - `checkpoint`: what has changed since a snapshot, in a table, for fast starts.
+//! - `state_cache`: what has changed since a snapshot, in a table, for fast starts.
 //! - [`history`]: the history of grants, in compressed segments with an index.
 //! - `recovery`: finds the newest state at start, and checks that the log continues it.
-//!   These two need the feature `checkpoint`.
+//!   These two need the feature `state_cache`.
 //! - [`readable`]: the formats of all this that can be read.
 //! - [`write_durably`] and [`read_bounded`]: small files that are replaced atomically;
 //!   [`write_sealed`] and [`read_sealed`]: with a hash, so that damage is found.
@@ -21,8 +21,6 @@
 //! Votes and log ids are opaque bytes, and rows are bytes with keys: their form is `epoch-machine`'s.
 
 mod backup_folder;
-#[cfg(any(test, feature = "checkpoint"))]
-pub mod checkpoint;
 mod durable_file;
 mod folder_lock;
 mod format;
@@ -30,11 +28,13 @@ mod fs;
 pub mod history;
 mod log;
 mod real_fs;
-#[cfg(any(test, feature = "checkpoint"))]
+#[cfg(any(test, feature = "state-cache"))]
 pub mod recovery;
 #[cfg(any(test, feature = "sim"))]
 mod sim_fs;
 pub mod snapshot;
+#[cfg(any(test, feature = "state-cache"))]
+pub mod state_cache;
 #[cfg(test)]
 mod testing;
 

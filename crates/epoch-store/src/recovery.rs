@@ -2,11 +2,11 @@
 //!
 //! # Promises
 //!
-//! - The state is the newest one among the intact snapshots and the checkpoint on top of its base
+//! - The state is the newest one among the intact snapshots and the state cache on top of its base
 //!   snapshot, fully checked. If there is none, it is the fresh state.
 //! - A node never starts from a state below the log's purge point, because the entries between the
 //!   two are gone. The result is then [`Recovery::Gap`].
-//! - Recovery removes nothing but an unusable checkpoint.
+//! - Recovery removes nothing but an unusable state cache.
 //! - Data in a newer format is refused and left unchanged.
 
 #[cfg(test)]
@@ -18,10 +18,10 @@ use std::sync::Arc;
 use epoch_core::error_chain;
 use epoch_machine::{State, Unreadable};
 
-use crate::checkpoint::{Base, Checkpoint, CheckpointError};
 use crate::fs::FileSystem;
 use crate::log::{Log, LogOptions, OpenError};
 use crate::snapshot::{self, FolderError, SnapshotFile, SnapshotMeta, Snapshots};
+use crate::state_cache::{Base, StateCache, StateCacheError};
 
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
@@ -33,9 +33,9 @@ pub struct StorePaths {
     pub fs: Arc<dyn FileSystem>,
     /// The parent of the folders `log` and `snapshots`.
     pub folder: PathBuf,
-    /// The checkpoint's folder. It is always on the real file system: sled supports no other.
-    /// `None` goes without checkpoints.
-    pub checkpoint: Option<PathBuf>,
+    /// The state cache's folder. It is always on the real file system: sled supports no other.
+    /// `None` goes without the state cache.
+    pub state_cache: Option<PathBuf>,
 }
 
 impl StorePaths {
@@ -45,7 +45,7 @@ impl StorePaths {
         Self {
             fs: crate::RealFs::shared(),
             folder: folder.to_path_buf(),
-            checkpoint: Some(folder.join("checkpoint")),
+            state_cache: Some(folder.join("checkpoint")),
         }
     }
 }
@@ -67,8 +67,8 @@ pub struct Recovered {
     pub log: Log,
     /// The snapshots.
     pub snapshots: Snapshots,
-    /// The checkpoint. If the state came from it, the next save extends its chain.
-    pub checkpoint: Checkpoint,
+    /// The state cache. If the state came from it, the next save extends its chain.
+    pub state_cache: StateCache,
     /// The state.
     pub state: State,
     /// The state's log position; `None` for the fresh state, before the first entry.
@@ -82,7 +82,7 @@ pub struct Recovered {
 pub enum StateSource {
     /// No state was stored.
     Fresh,
-    /// The checkpoint, on top of its base snapshot.
+    /// The state cache, on top of its base snapshot. The node's log prints this name, so it stays.
     Checkpoint,
     /// A snapshot.
     Snapshot,
@@ -110,9 +110,9 @@ pub enum RecoverError {
     /// The snapshot folder cannot be opened.
     #[error(transparent)]
     Snapshots(#[from] FolderError),
-    /// The checkpoint can be neither opened nor emptied.
+    /// The state cache can be neither opened nor emptied.
     #[error(transparent)]
-    Checkpoint(#[from] CheckpointError),
+    StateCache(#[from] StateCacheError),
     /// The data is in a format that this version cannot read.
     #[error("another version of epochd wrote this data folder")]
     Format(#[source] Unreadable),
@@ -124,11 +124,11 @@ pub enum RecoverError {
     Foreign(PathBuf),
 }
 
-/// Opens log, snapshots and checkpoint, and loads the newest state. `fresh` is the state before the
+/// Opens log, snapshots and state cache, and loads the newest state. `fresh` is the state before the
 /// first entry. A stored state must have the same cluster, incarnation and group.
 ///
 /// # Errors
-/// [`RecoverError`]. A damaged checkpoint or snapshot is no error: recovery skips it.
+/// [`RecoverError`]. A damaged state cache or snapshot is no error: recovery skips it.
 pub fn recover(
     paths: &StorePaths,
     log_options: LogOptions,
@@ -141,11 +141,11 @@ pub fn recover(
     if let Some(unreadable) = damaged.find_map(|error| Unreadable::behind(error)) {
         return Err(RecoverError::Format(unreadable));
     }
-    let mut checkpoint = match &paths.checkpoint {
-        Some(folder) => Checkpoint::open(folder, &fresh)?.0,
-        None => Checkpoint::off(),
+    let mut state_cache = match &paths.state_cache {
+        Some(folder) => StateCache::open(folder, &fresh)?.0,
+        None => StateCache::off(),
     };
-    let found = newest_state(fs.as_ref(), &snapshots, &mut checkpoint, &fresh)?;
+    let found = newest_state(fs.as_ref(), &snapshots, &mut state_cache, &fresh)?;
     let (state, meta, source) = match found {
         Some((state, meta, source)) => (state, Some(meta), source),
         None => (fresh, None, StateSource::Fresh),
@@ -164,7 +164,7 @@ pub fn recover(
         Some(_) | None => Ok(Recovery::Complete(Box::new(Recovered {
             log,
             snapshots,
-            checkpoint,
+            state_cache,
             state,
             meta,
             source,
@@ -172,21 +172,21 @@ pub fn recover(
     }
 }
 
-/// The newest state that can be loaded. If the checkpoint is newer than every snapshot, only its
+/// The newest state that can be loaded. If the state cache is newer than every snapshot, only its
 /// base snapshot is read.
 fn newest_state(
     fs: &dyn FileSystem,
     snapshots: &Snapshots,
-    checkpoint: &mut Checkpoint,
+    state_cache: &mut StateCache,
     fresh: &State,
 ) -> Result<Option<(State, SnapshotMeta, StateSource)>, RecoverError> {
     let whole = snapshots.whole();
     for file in &whole {
-        let newer = checkpoint
+        let newer = state_cache
             .chain()
             .filter(|chain| chain.index > file.meta.index);
         if newer.is_some()
-            && let Some((state, meta)) = load_checkpoint(fs, &whole, checkpoint)?
+            && let Some((state, meta)) = load_state_cache(fs, &whole, state_cache)?
         {
             return Ok(Some((state, meta, StateSource::Checkpoint)));
         }
@@ -203,20 +203,20 @@ fn newest_state(
             ),
         }
     }
-    let loaded = load_checkpoint(fs, &whole, checkpoint)?;
+    let loaded = load_state_cache(fs, &whole, state_cache)?;
     Ok(loaded.map(|(state, meta)| (state, meta, StateSource::Checkpoint)))
 }
 
-/// The checkpoint's state. A checkpoint that fails to load is removed.
-fn load_checkpoint(
+/// The state cache's state. A state cache that fails to load is removed.
+fn load_state_cache(
     fs: &dyn FileSystem,
     whole: &[SnapshotFile],
-    checkpoint: &mut Checkpoint,
-) -> Result<Option<(State, SnapshotMeta)>, CheckpointError> {
-    let base = checkpoint.chain().and_then(|chain| chain.base);
+    state_cache: &mut StateCache,
+) -> Result<Option<(State, SnapshotMeta)>, StateCacheError> {
+    let base = state_cache.chain().and_then(|chain| chain.base);
     let base = whole
         .iter()
         .find(|file| Some(Base::from(&file.meta)) == base);
-    // `load` has logged why the checkpoint is unusable.
-    Ok(checkpoint.load(fs, base)?.unwrap_or_default())
+    // `load` has logged why the state cache is unusable.
+    Ok(state_cache.load(fs, base)?.unwrap_or_default())
 }

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use epoch_core::{ClusterId, Incarnation};
-use epoch_machine::{Batch, Entry, Outcome, State, apply};
+use epoch_machine::{Batch, EntryId, Outcome, State, apply};
 use uuid::Uuid;
 
 use crate::SplitMix;
@@ -104,7 +104,7 @@ pub(crate) fn fresh_state() -> State {
 
 pub(crate) fn apply_batch(state: &mut State, index: u64, batch: &Batch) -> Vec<Outcome> {
     let leadership = batch.leadership;
-    let entry = Entry { leadership, index };
+    let entry = EntryId { leadership, index };
     apply(state, entry, batch).unwrap().outcomes
 }
 

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use epoch_drill::report::{BEGINNING, Section};
 use epoch_drill::{DRILLS, Drill};
-use epoch_lab::History;
+use epoch_lab::Recording;
 use serde_json::json;
 
 use self::results::Results;
@@ -99,12 +99,12 @@ fn is_other_file(path: &Path) -> bool {
         && head != BEGINNING.as_bytes()
 }
 
-fn read(path: &Path) -> CliResult<History> {
+fn read(path: &Path) -> CliResult<Recording> {
     let history = match path == Path::new("-") {
-        true => History::read(std::io::stdin().lock()),
+        true => Recording::read(std::io::stdin().lock()),
         false => File::open(path)
             .map_err(Into::into)
-            .and_then(|it| History::read(BufReader::new(it))),
+            .and_then(|it| Recording::read(BufReader::new(it))),
     };
     history.map_err(|error| {
         let message = format!("cannot read the history {}: {error}", path.display());

@@ -28,7 +28,7 @@ pub fn stop(why: &str) -> ! {
 /// and leave a node that looks alive.
 pub fn stop_on_panic() {
     panic::set_hook(Box::new(|info| {
-        if epoch_store::checkpoint::contains_panic() {
+        if epoch_store::state_cache::contains_panic() {
             // The store reports the failed checkpoint table, and continues without it.
             tracing::warn!(%info, "a panic in the checkpoint's table");
             return;

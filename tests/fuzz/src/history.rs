@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use epoch_core::TextKind;
 use epoch_history::{
-    ARCHIVE_FORMAT, Block, Checkpoint, Edge, Entry, Hash, Head, Note, NoteKey, Query, Scopes,
+    ARCHIVE_FORMAT, Block, Checkpoint, Edge, Hash, Head, Leaf, Note, NoteKey, Query, Scopes,
     append_line, audit, origin,
 };
 use epoch_store::RealFs;
@@ -77,14 +77,14 @@ pub(crate) fn block(input: &[u8]) -> bool {
     assert_eq!(block.encode(), input);
     let (second, end) = (block.numbers().start + 1, block.numbers().end);
     assert_eq!(block.part(&(second..end)).edge_at(end), block.edge_at(end));
-    for (_, entry) in block.entries() {
-        let (line, mut leaf) = (serde_json::to_vec(&entry).expect("JSON"), Vec::new());
+    for (_, entry) in block.leaves() {
+        let (line, mut encoded) = (serde_json::to_vec(&entry).expect("JSON"), Vec::new());
         append_line(&mut Edge::default(), &line)
             .expect("an entry")
-            .encode(&mut leaf);
-        assert_eq!(Entry::decode(&leaf), Some(entry));
+            .encode(&mut encoded);
+        assert_eq!(Leaf::decode(&encoded), Some(entry));
     }
-    block.entries().count() == block.leaves().count()
+    block.leaves().count() == block.encoded_leaves().count()
 }
 
 /// The history in a data folder, and the path of its first segment.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_lab::{Answer, History, Request};
+use epoch_lab::{Answer, Recording, Request};
 use epoch_tests::cluster::{Cluster, array, number, text};
 use epoch_tests::eventually;
 use epoch_tests::json_client::JsonClient;
@@ -30,7 +30,7 @@ pub(crate) async fn grants(client: &JsonClient, query: &[(&str, &str)]) -> Resul
 
 /// Checks that all nodes have the same history, with exactly the grants that a [`Load`] got after
 /// the history began.
-pub(crate) async fn agrees(cluster: &Cluster, seen: &History) -> Result<()> {
+pub(crate) async fn agrees(cluster: &Cluster, seen: &Recording) -> Result<()> {
     let mut answered = BTreeSet::new();
     for (_, call) in seen.calls() {
         if let (

@@ -16,7 +16,7 @@ use crate::system::postgres::CONNECTIONS_MAX;
 
 /// What a new cluster of epochd reports about its history of grants.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub(crate) struct History {
+pub(crate) struct HistorySetup {
     pub(crate) format: u32,
     pub(crate) kept: bool,
 }
@@ -31,7 +31,7 @@ pub struct Setup {
     pub(super) etcd: Option<String>,
     pub(super) postgres: Option<String>,
     /// Absent until a cluster has started.
-    pub(crate) history: Option<History>,
+    pub(crate) history: Option<HistorySetup>,
     repetitions: u32,
     pub(crate) generator_threads: usize,
     cores: usize,
@@ -102,7 +102,7 @@ impl Setup {
             counted(self.generator_threads, "thread")
         );
         let mut facts = vec![("epochd", self.epochd.clone())];
-        if let Some(History { format, kept }) = self.history {
+        if let Some(HistorySetup { format, kept }) = self.history {
             let state = if kept { "on" } else { "off" };
             facts.push(("history", format!("{state}, at format {format}")));
         }

@@ -55,7 +55,7 @@ impl Replicated {
                 let batch = plant!(EpochWithoutClock, batch => crate::planted::without_time(batch, &self.state));
                 let (leadership, index) = (leadership(&entry.log_id.leader_id), entry.log_id.index);
                 let batch = plant!(ForeignBatchApplied, batch => Batch { leadership, ..batch });
-                let at = epoch_machine::Entry { leadership, index };
+                let at = epoch_machine::EntryId { leadership, index };
                 let result = epoch_machine::apply(&mut self.state, at, &batch);
                 plant!(RowForgotten => self.state.forget_free_scopes());
                 if result.is_ok() && self.led[0] != Some(leadership) {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
 use epoch_core::error_chain;
-use epoch_store::checkpoint::{Checkpoint, CheckpointError, Saved};
+use epoch_store::state_cache::{Saved, StateCache, StateCacheError};
 use tokio::sync::oneshot;
 
 use crate::Host;
@@ -27,7 +27,7 @@ const REST_RATIO: u32 = 3;
 /// A handle to the thread, which owns the checkpoint.
 #[derive(Debug, Clone)]
 pub(crate) struct BackgroundWriter {
-    jobs: Arc<Mutex<Worker<Checkpoint>>>,
+    jobs: Arc<Mutex<Worker<StateCache>>>,
     reports: Reports,
     /// Set once the checkpoint's table has failed.
     off: Arc<AtomicBool>,
@@ -35,7 +35,7 @@ pub(crate) struct BackgroundWriter {
 }
 
 impl BackgroundWriter {
-    pub(crate) fn start(checkpoint: Checkpoint, reports: Reports, host: Arc<dyn Host>) -> Self {
+    pub(crate) fn start(checkpoint: StateCache, reports: Reports, host: Arc<dyn Host>) -> Self {
         Self {
             jobs: Arc::new(Mutex::new(Worker::start(checkpoint, lower_priority))),
             reports,
@@ -61,7 +61,7 @@ impl BackgroundWriter {
     pub(crate) fn run<T: Send + 'static>(
         &self,
         state: &SharedState,
-        work: impl FnOnce(FrozenState, &mut Checkpoint, &mut dyn FnMut()) -> T + Send + 'static,
+        work: impl FnOnce(FrozenState, &mut StateCache, &mut dyn FnMut()) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (done, result) = oneshot::channel();
         // Held while freezing, to keep that order.
@@ -93,7 +93,7 @@ impl BackgroundWriter {
         &self,
         frozen: &FrozenState,
         snapshots: &SnapshotStore,
-        checkpoint: &mut Checkpoint,
+        checkpoint: &mut StateCache,
         pace: &mut dyn FnMut(),
     ) -> Option<Saved> {
         let (applied, changes) = (&frozen.applied, &frozen.changes);
@@ -108,7 +108,7 @@ impl BackgroundWriter {
                 tracing::debug!(index, rows, ?saved, "checkpoint saved");
                 Some(saved)
             }
-            Err(CheckpointError::Off(reason)) => {
+            Err(StateCacheError::Off(reason)) => {
                 let error = error_chain(&reason);
                 tracing::warn!(error, "no more checkpoints: starts take longer");
                 self.off.store(true, Ordering::Release);

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use epoch_machine::State;
 use epoch_store::FileSystem;
-use epoch_store::checkpoint::Base;
 use epoch_store::snapshot::{self, Chunks, ReadSnapshotError, SnapshotFile, WriteSnapshotError};
+use epoch_store::state_cache::Base;
 use openraft::storage::Snapshot;
 
 use crate::clock;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use epoch_lab::{Answer, Entry, Event, Figures, History, NodeState, Request, seconds};
+use epoch_lab::{Answer, Event, Figures, NodeState, Observation, Recording, Request, seconds};
 
 use super::duration;
 
@@ -69,16 +69,16 @@ fn log_of(us: u64) -> u64 {
 }
 
 impl Timeline {
-    pub(super) fn of(history: &History, figures: &Figures) -> Self {
+    pub(super) fn of(history: &Recording, figures: &Figures) -> Self {
         // After the last call, a drill only stops its nodes and reads their folders.
-        let is_shown = |entry: &&Entry| {
+        let is_shown = |entry: &&Observation| {
             matches!(
                 entry.event,
                 Event::Call(_) | Event::Fault { .. } | Event::Node { .. }
             )
         };
         let times = history
-            .entries
+            .observations
             .iter()
             .filter(is_shown)
             .map(|entry| entry.at_us);
@@ -152,11 +152,11 @@ impl Timeline {
         }
     }
 
-    fn faults(&mut self, history: &History) {
+    fn faults(&mut self, history: &Recording) {
         let y = self.lane("faults".to_owned(), String::new(), 18);
         let mut open: Option<(u64, &String)> = None;
         let changes = history
-            .entries
+            .observations
             .iter()
             .filter_map(|entry| match &entry.event {
                 Event::Fault { what } => Some((entry.at_us, Some(what))),
@@ -179,9 +179,9 @@ impl Timeline {
         }
     }
 
-    fn nodes(&mut self, history: &History) {
+    fn nodes(&mut self, history: &Recording) {
         let mut nodes = BTreeMap::<_, Vec<(u64, NodeState)>>::new();
-        for entry in &history.entries {
+        for entry in &history.observations {
             if let Event::Node { node, state } = entry.event {
                 nodes.entry(node).or_default().push((entry.at_us, state));
             }
@@ -215,7 +215,7 @@ impl Timeline {
         }
     }
 
-    fn calls(&mut self, history: &History, figures: &Figures) {
+    fn calls(&mut self, history: &Recording, figures: &Figures) {
         let [mut grants, mut refusals, mut failed, mut slowest] = [[0; BUCKETS as usize]; 4];
         let mut refused_writes = Vec::new();
         for (at_us, call) in history.calls() {

@@ -1,4 +1,4 @@
-//! Entries, blocks and queries.
+//! Leaves, blocks and queries.
 
 use super::*;
 
@@ -6,13 +6,13 @@ use super::*;
 fn the_bytes_of_every_kind_of_leaf_and_cause_never_change() {
     use Cause::*;
     const GRANT: &[u8] = b"\x01s\x81\x10\x01h\x01p\x03\xc3\xa9\n\x00\x02\x03\x02\x01";
-    let check = |entry: Entry<'_>, parts: &[&[u8]]| {
-        let mut leaf = Vec::new();
-        entry.encode(&mut leaf);
-        assert_eq!(leaf, parts.concat());
-        assert_eq!(Entry::decode(&leaf), Some(entry));
-        assert!((0..leaf.len()).all(|end| Entry::decode(&leaf[..end]).is_none()));
-        assert_eq!(Entry::decode(&[&leaf, &[0][..]].concat()), None);
+    let check = |leaf: Leaf<'_>, parts: &[&[u8]]| {
+        let mut encoded = Vec::new();
+        leaf.encode(&mut encoded);
+        assert_eq!(encoded, parts.concat());
+        assert_eq!(Leaf::decode(&encoded), Some(leaf));
+        assert!((0..encoded.len()).all(|end| Leaf::decode(&encoded[..end]).is_none()));
+        assert_eq!(Leaf::decode(&[&encoded, &[0][..]].concat()), None);
     };
     let backup = BackupEnd {
         origin: "o".into(),
@@ -39,7 +39,7 @@ fn the_bytes_of_every_kind_of_leaf_and_cause_never_change() {
     assert_eq!(causes.map(Cause::as_str).join(" "), names);
     for (number, cause) in (0..).zip(causes) {
         check(
-            Entry::Ended(end(5, grant, cause)),
+            Leaf::Ended(end(5, grant, cause)),
             &[&[2, 5], GRANT, &[number, 1, b'o']],
         );
         assert_eq!(serde_json::to_value(cause).unwrap(), cause.as_str());
@@ -59,7 +59,7 @@ fn blocks_end_at_multiples_of_256_and_their_parts_join_again() {
     assert!(
         blocks
             .iter()
-            .flat_map(Block::entries)
+            .flat_map(Block::leaves)
             .eq((0..).zip(log.clone()))
     );
     let (mut left, right) = (blocks[1].part(&(0..300)), blocks[1].part(&(300..999)));
@@ -73,14 +73,19 @@ fn blocks_end_at_multiples_of_256_and_their_parts_join_again() {
 #[test]
 fn a_stored_block_is_read_whole_or_not_at_all() {
     let block = appended(&[begun(None), begun(None)]).1[0].part(&(1..2));
-    let leaf = b"\0\x03\0\x01\0";
-    let stored = [&1_u64.to_be_bytes()[..], &Hash::of_leaf(&leaf[2..]).0, leaf].concat();
+    let encoded = b"\0\x03\0\x01\0";
+    let stored = [
+        &1_u64.to_be_bytes()[..],
+        &Hash::of_leaf(&encoded[2..]).0,
+        encoded,
+    ]
+    .concat();
     assert_eq!(block.encode(), stored);
     assert_eq!(Block::decode(&stored), Some(block));
     for end in 0..stored.len() {
         assert_eq!(Block::decode(&stored[..end]).is_some(), end == 40);
     }
-    let longer = |more| Block::decode(&[stored.clone(), leaf.repeat(more)].concat());
+    let longer = |more| Block::decode(&[stored.clone(), encoded.repeat(more)].concat());
     assert!(longer(254).is_some() && longer(255).is_none());
 }
 

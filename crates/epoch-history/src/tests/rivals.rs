@@ -7,7 +7,7 @@ type Tenures<'a> = &'a [(&'a str, u64, Option<u64>)];
 
 const RESTORED_MS: u64 = 10;
 
-fn extended(mut log: Entries, tenures: Tenures<'_>) -> Entries {
+fn extended(mut log: Leaves, tenures: Tenures<'_>) -> Leaves {
     for &(scope, start_ms, end_ms) in tenures {
         let grant = grant(scope, start_ms, 1);
         log.push(granted(start_ms, &grant));
@@ -16,7 +16,7 @@ fn extended(mut log: Entries, tenures: Tenures<'_>) -> Entries {
     log
 }
 
-fn restore_of(backup: &[Entry<'_>]) -> Entries {
+fn restore_of(backup: &[Leaf<'_>]) -> Leaves {
     let edge = appended(backup).0;
     let backup = BackupEnd {
         origin: Signers::of(1).origin,
@@ -24,7 +24,7 @@ fn restore_of(backup: &[Entry<'_>]) -> Entries {
         root: edge.root().to_string(),
         time_ms: 1,
     };
-    vec![Entry::Begun {
+    vec![Leaf::Begun {
         time_ms: RESTORED_MS,
         backup: Some(backup),
     }]
@@ -99,12 +99,12 @@ fn a_log_is_compared_with_every_earlier_one() {
 fn a_backups_grant_is_no_rival_of_itself_but_of_a_new_one() {
     let old = extended(vec![begun(None)], &[("s", 5, Some(25))]);
     let mut new = restore_of(&old[..2]);
-    new.push(Entry::Ended(end(
+    new.push(Leaf::Ended(end(
         RESTORED_MS,
         &grant("s", 5, 1),
         Cause::Restore,
     )));
-    // From entry 2 on, the archive has only that grant's end.
+    // From leaf 2 on, the archive has only that grant's end.
     for old in [archive(&old, 0), archive(&old, 2)] {
         let logs = verify(&[&old, &Signers::of(2).archive(&new, 0)]).unwrap();
         assert!(logs[0].outlived_restore());

@@ -5,14 +5,14 @@ use crate::rules::{Inherited, Rules};
 
 /// It fails in one archive, and wherever it is cut into two.
 #[track_caller]
-fn breaks(entries: &[Entry<'static>], why: &str) {
-    let log = [&[begun(None)], entries].concat();
+fn breaks(leaves: &[Leaf<'static>], why: &str) {
+    let log = [&[begun(None)], leaves].concat();
     for cut in 1..=log.len() {
         fails(&[&archive(&log[..cut], 0), &archive(&log, cut)], why);
     }
 }
 
-fn holderless(time_ms: u64, count: u32) -> Entry<'static> {
+fn holderless(time_ms: u64, count: u32) -> Leaf<'static> {
     let mut grant = grant("s", time_ms, count);
     grant.holder = "".into();
     ended(time_ms, &grant)

@@ -68,7 +68,7 @@ fn retired_keys_sign_neither_with_the_whole_chain_nor_with_a_shortened_or_forked
 
 #[test]
 fn a_restore_must_name_an_archived_root_and_its_loss_is_counted() {
-    let restored = |incarnation, backup: &[Entry<'_>], first| {
+    let restored = |incarnation, backup: &[Leaf<'_>], first| {
         let (edge, origin) = (appended(backup).0, Signers::of(1).origin);
         let backup = BackupEnd {
             origin,

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Checked;
 use super::life::{Life, Place};
-use crate::entry::{Answer, Event, Request};
-use crate::history::History;
+use crate::observation::{Answer, Event, Request};
 use crate::promise::{self, Suspect, Violation, broken};
+use crate::recording::Recording;
 
 const P2: &str = "P2 committed before seen";
 
@@ -33,17 +33,18 @@ fn kept(life: &Life<'_>) -> Result<(), Violation> {
         of_scope.push((seen_us, grant.incarnation, grant.epoch));
     }
     grants.values_mut().for_each(|it| it.sort_unstable());
-    for entry in life.entries {
+    for observation in life.observations {
         let Event::Kept {
             scope,
             epoch,
             found,
-        } = &entry.event
+        } = &observation.event
         else {
             continue;
         };
         let grants = grants.get(scope).map_or(&[][..], Vec::as_slice);
-        let earlier = &grants[..grants.partition_point(|(seen_us, ..)| *seen_us <= entry.at_us)];
+        let earlier =
+            &grants[..grants.partition_point(|(seen_us, ..)| *seen_us <= observation.at_us)];
         let why = match earlier.last() {
             _ if *found != Some(*epoch) => "was never released, and is gone",
             Some((.., last)) if last == epoch => continue,
@@ -57,7 +58,7 @@ fn kept(life: &Life<'_>) -> Result<(), Violation> {
 
 /// A release, write or barrier that succeeded names a grant. Its answer was recorded before.
 pub(super) fn only_granted_epochs_are_used(
-    history: &History,
+    recording: &Recording,
     lives: &[Life<'_>],
 ) -> Result<(), Violation> {
     let (mut of_sessions, mut of_incarnations) = (BTreeSet::new(), BTreeSet::new());
@@ -65,8 +66,8 @@ pub(super) fn only_granted_epochs_are_used(
         of_sessions.insert((grant.epoch, &grant.scope, Some(grant.session)));
         of_incarnations.insert((grant.epoch, &grant.scope, grant.incarnation));
     }
-    for entry in &history.entries {
-        let (scope, epoch, why) = match &entry.event {
+    for observation in &recording.observations {
+        let (scope, epoch, why) = match &observation.event {
             Event::Admitted {
                 scope,
                 incarnation,

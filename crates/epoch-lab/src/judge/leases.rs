@@ -6,18 +6,18 @@ use epoch_core::{Epoch, Reason, Scope, SessionHash};
 
 use super::Checked;
 use super::life::Life;
-use crate::entry::{Answer, Request};
-use crate::history::{History, calls};
+use crate::observation::{Answer, Request};
 use crate::promise::{self, Violation, broken};
 use crate::record::{KeepaliveAck, LoggedGrant, ObservedExpiry};
+use crate::recording::{Recording, calls};
 
 /// When each release (with a grant) or close (without) was first sent. Whatever its outcome, it
 /// explains the end from then on, unless it is known to have had no effect.
 type GivenUp<'a> = BTreeMap<(SessionHash, Option<(Epoch, &'a Scope)>), u64>;
 
-pub(super) fn check(history: &History, lives: &[Life<'_>]) -> Checked {
+pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
     let (mut acks, mut refused, mut given_up) = (Vec::new(), Vec::new(), GivenUp::new());
-    for (returned_us, call) in history.calls() {
+    for (returned_us, call) in recording.calls() {
         let Some(session) = call.session else {
             continue;
         };
@@ -85,7 +85,7 @@ fn ends<'a>(life: &'a Life<'_>) -> Vec<(&'a LoggedGrant, u64, &'a LoggedGrant)> 
     let answers = life.answers.iter().rev();
     let answers = answers.map(|it| ((Some(it.grant.session), it.request_id), it));
     let first_answers: BTreeMap<_, _> = answers.collect();
-    for (returned_us, call) in calls(life.entries) {
+    for (returned_us, call) in calls(life.observations) {
         let Request::Acquire {
             scope,
             request_id,

@@ -1,17 +1,17 @@
-//! The part of a history between two rollbacks. Within it, no request id or log position repeats.
+//! The part of a recording between two rollbacks. Within it, no request id or log position repeats.
 
 use std::collections::BTreeMap;
 
 use epoch_core::{Incarnation, Position, RequestId};
 
-use crate::entry::{Answer, Call, Entry, Event, LoggedKind, Request};
-use crate::history::calls;
+use crate::observation::{Answer, Call, Event, LoggedKind, Observation, Request};
 use crate::record::{AnsweredGrant, LoggedGrant};
+use crate::recording::calls;
 
 /// Its grants have no request ids, because the log's events have none.
 pub(crate) struct Life<'a> {
-    pub(super) entries: &'a [Entry],
-    /// See [`History::is_whole`](crate::History::is_whole).
+    pub(super) observations: &'a [Observation],
+    /// See [`Recording::is_whole`](crate::Recording::is_whole).
     pub(super) is_whole: bool,
     pub(super) answers: Vec<Received<'a>>,
     /// The grants, in the order of the log.
@@ -85,10 +85,10 @@ impl<'a> Received<'a> {
 }
 
 impl<'a> Life<'a> {
-    pub(super) fn of(entries: &'a [Entry], is_whole: bool) -> Self {
+    pub(super) fn of(observations: &'a [Observation], is_whole: bool) -> Self {
         let (mut log, mut expired, mut watched) = (Vec::new(), Vec::new(), BTreeMap::new());
-        for entry in entries {
-            match entry.event {
+        for observation in observations {
+            match observation.event {
                 Event::Logged {
                     kind,
                     incarnation,
@@ -111,7 +111,7 @@ impl<'a> Life<'a> {
                     events.push(Logged {
                         grant,
                         index,
-                        seen_us: entry.at_us,
+                        seen_us: observation.at_us,
                     });
                 }
                 Event::Watched {
@@ -130,9 +130,9 @@ impl<'a> Life<'a> {
             part.sort_by_key(|it| (it.index, it.grant.epoch));
         }
         Self {
-            entries,
+            observations,
             is_whole,
-            answers: calls(entries).filter_map(Received::of).collect(),
+            answers: calls(observations).filter_map(Received::of).collect(),
             indexes: log.iter().map(|it| (it.grant.clone(), it.index)).collect(),
             log,
             expired,

@@ -6,10 +6,10 @@ use std::ops::Range;
 use epoch_core::{Epoch, Incarnation, NodeId, Position, Reason, Scope, SessionHash};
 
 use super::Judged;
-use crate::entry::{Answer, Call, Entry, Event, LoggedKind, Request};
-use crate::history::History;
 use crate::listing::{Compared, ListedGrant, RestoredBackup};
+use crate::observation::{Answer, Call, Event, LoggedKind, Observation, Request};
 use crate::promise::{Suspect, Violation, broken};
+use crate::recording::Recording;
 
 const NAME: &str = "history of grants";
 const NEVER: u64 = u64::MAX;
@@ -55,26 +55,26 @@ struct Seen<'a> {
     listed: Vec<(&'a [NodeId], &'a ListedGrant)>,
 }
 
-pub(crate) fn check(history: &History) -> Judged {
+pub(crate) fn check(recording: &Recording) -> Judged {
     let (mut surviving, mut copied) = (Vec::new(), 0);
-    for entry in &history.entries {
-        match entry.event {
+    for observation in &recording.observations {
+        match observation.event {
             Event::Copied => copied = surviving.len(),
             Event::RolledBack => surviving.truncate(copied),
-            _ => surviving.push(entry),
+            _ => surviving.push(observation),
         }
     }
     let mut seen = Seen::default();
     Judged {
         name: NAME,
-        checked: Compared::of(history).grants,
+        checked: Compared::of(recording).grants,
         unit: "grants",
         result: surviving.into_iter().try_for_each(|it| seen.add(it)),
     }
 }
 
 impl<'a> Seen<'a> {
-    fn add(&mut self, Entry { at_us, event }: &'a Entry) -> Result<(), Violation> {
+    fn add(&mut self, Observation { at_us, event }: &'a Observation) -> Result<(), Violation> {
         match *event {
             Event::Call(
                 ref call @ Call {

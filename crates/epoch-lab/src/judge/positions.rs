@@ -45,7 +45,7 @@ fn together(life: &Life<'_>) -> Result<(), Violation> {
 }
 
 fn of_one_log(answers: &[&Received<'_>]) -> Result<(), Violation> {
-    let (mut grants, mut entries) = (BTreeMap::new(), BTreeMap::new());
+    let (mut grants, mut observations) = (BTreeMap::new(), BTreeMap::new());
     let leadership = |it: &Received<'_>| (it.position.term, it.position.leader);
     for (number, &received) in answers.iter().enumerate() {
         let (grant, position) = (&received.grant, received.position);
@@ -66,7 +66,7 @@ fn of_one_log(answers: &[&Received<'_>]) -> Result<(), Violation> {
             leader,
             ..
         } = position;
-        entries.entry(index).or_insert(AppliedEntry {
+        observations.entry(index).or_insert(AppliedEntry {
             index,
             term,
             leader,
@@ -77,6 +77,6 @@ fn of_one_log(answers: &[&Received<'_>]) -> Result<(), Violation> {
         grant: grant.clone(),
         position,
     });
-    let entries: Vec<_> = entries.into_values().collect();
-    promise::provenance(&grants.collect::<Vec<_>>(), &entries)
+    let observations: Vec<_> = observations.into_values().collect();
+    promise::provenance(&grants.collect::<Vec<_>>(), &observations)
 }

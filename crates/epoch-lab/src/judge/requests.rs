@@ -6,9 +6,9 @@ use epoch_core::Reason;
 
 use super::Checked;
 use super::life::Life;
-use crate::entry::{Answer, Call, Request};
-use crate::history::calls;
+use crate::observation::{Answer, Call, Request};
 use crate::promise::{self, Violation, broken};
+use crate::recording::calls;
 
 const P3: &str = "P3 exactly one";
 /// A client does not leave a silent node sooner than this.
@@ -24,7 +24,7 @@ struct Asked {
 pub(super) fn check(life: &Life<'_>, faults: &[(u64, u64)]) -> Checked {
     let is_acquire = |(_, call): &(u64, &Call)| matches!(call.request, Request::Acquire { .. });
     let result = promise::exactly_one(&life.answered()).and_then(|()| explained(life, faults));
-    (calls(life.entries).filter(is_acquire).count(), result)
+    (calls(life.observations).filter(is_acquire).count(), result)
 }
 
 /// Whether a call without a granted answer may have led to a grant.
@@ -46,7 +46,7 @@ fn may_be_granted(returned_us: u64, call: &Call, faults: &[(u64, u64)]) -> bool 
 /// Finds a second grant whose answer was lost, and a grant that nobody asked for.
 fn explained(life: &Life<'_>, faults: &[(u64, u64)]) -> Result<(), Violation> {
     let mut requests = BTreeMap::new();
-    for (returned_us, call) in calls(life.entries) {
+    for (returned_us, call) in calls(life.observations) {
         if let Request::Acquire {
             scope, request_id, ..
         } = &call.request

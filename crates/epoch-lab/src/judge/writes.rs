@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 
 use super::Checked;
 use super::life::Life;
-use crate::entry::{Answer, Event, Request};
-use crate::history::History;
+use crate::observation::{Answer, Event, Request};
 use crate::promise::{self, Suspect, Violation, broken};
 use crate::record::{AdmissionKind, AdmittedWrite};
+use crate::recording::Recording;
 
 const P5: &str = "P5 no late write";
 
-pub(super) fn check(history: &History, lives: &[Life<'_>]) -> Checked {
+pub(super) fn check(recording: &Recording, lives: &[Life<'_>]) -> Checked {
     let (mut resources, mut admitted) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-    for entry in &history.entries {
+    for observation in &recording.observations {
         if let Event::Admitted {
             ref resource,
             kind,
             ref scope,
             incarnation,
             epoch,
-        } = entry.event
+        } = observation.event
         {
             let write = AdmittedWrite {
                 scope: scope.clone(),
@@ -29,22 +29,22 @@ pub(super) fn check(history: &History, lives: &[Life<'_>]) -> Checked {
                 kind,
             };
             resources.entry(resource).or_default().push(write.clone());
-            admitted.push((entry.at_us, write));
+            admitted.push((observation.at_us, write));
         }
     }
     let count = admitted.len();
     let result = resources
         .values()
         .try_for_each(|it| promise::no_late_write(it))
-        .and_then(|()| acknowledged_in_order(history, lives, admitted))
-        .and_then(|()| rows_match_answers(history));
+        .and_then(|()| acknowledged_in_order(recording, lives, admitted))
+        .and_then(|()| rows_match_answers(recording));
     (count, result)
 }
 
 /// No write succeeds that was sent after a higher epoch was admitted. A drill writes each scope to
 /// one resource.
 fn acknowledged_in_order(
-    history: &History,
+    recording: &Recording,
     lives: &[Life<'_>],
     mut admitted: Vec<(u64, AdmittedWrite)>,
 ) -> Result<(), Violation> {
@@ -53,7 +53,7 @@ fn acknowledged_in_order(
     let grants = grants.map(|it| ((it.epoch, &it.scope, Some(it.session)), it.incarnation));
     let incarnations: BTreeMap<_, _> = grants.collect();
     let mut sent = Vec::new();
-    for (returned_us, call) in history.calls() {
+    for (returned_us, call) in recording.calls() {
         if let (Request::Write { scope, epoch }, Answer::Ok) = (&call.request, &call.answer)
             && let Some(&incarnation) = incarnations.get(&(*epoch, scope, call.session))
         {
@@ -85,14 +85,14 @@ fn acknowledged_in_order(
 }
 
 /// Otherwise the rows are not all that took effect, or a refused write did.
-fn rows_match_answers(history: &History) -> Result<(), Violation> {
-    if !history.is_whole() {
+fn rows_match_answers(recording: &Recording) -> Result<(), Violation> {
+    if !recording.is_whole() {
         return Ok(());
     }
     // For each grant: its rows, its acknowledged writes, and those with an unknown outcome.
     let mut counts = BTreeMap::<_, [usize; 3]>::new();
-    for entry in &history.entries {
-        let (key, column) = match &entry.event {
+    for observation in &recording.observations {
+        let (key, column) = match &observation.event {
             Event::Admitted {
                 kind: AdmissionKind::Write,
                 scope,

@@ -1,22 +1,27 @@
-//! Whether a whole history shows enough to pass. Promises hold trivially where nothing happened.
+//! Whether a whole recording shows enough to pass. Promises hold trivially where nothing happened.
 
 use std::collections::BTreeSet;
 
-use crate::entry::{Answer, Event, Request};
-use crate::history::History;
 use crate::judge::Life;
+use crate::observation::{Answer, Event, Request};
+use crate::recording::Recording;
 
-/// What the history lacks, although every drill records it.
-pub(super) fn lack(history: &History, lives: &[Life<'_>]) -> Option<&'static str> {
-    let events = || history.entries.iter().map(|entry| &entry.event);
+/// What the recording lacks, although every drill records it.
+pub(super) fn lack(recording: &Recording, lives: &[Life<'_>]) -> Option<&'static str> {
+    let events = || {
+        recording
+            .observations
+            .iter()
+            .map(|observation| &observation.event)
+    };
     let has = |is: fn(&Event) -> bool| events().any(is);
     let is_renewal = |event: &Event| {
         matches!(event, Event::Call(call)
             if matches!((&call.request, &call.answer), (Request::Keepalive { .. }, Answer::Ok)))
     };
     let writes = has(|it| matches!(it, Event::Start(it) if it.drill.starts_with("late-writer")));
-    let last_fault_us = history.faults().last().map(|(_, until)| *until);
-    let last_grant_us = history.grants().map(|(at_us, _)| at_us).max();
+    let last_fault_us = recording.faults().last().map(|(_, until)| *until);
+    let last_grant_us = recording.grants().map(|(at_us, _)| at_us).max();
     [
         (
             last_grant_us.is_none(),
@@ -44,7 +49,7 @@ pub(super) fn lack(history: &History, lives: &[Life<'_>]) -> Option<&'static str
             "the drill checked no effect of its faults",
         ),
         (
-            is_unread(history),
+            is_unread(recording),
             "the nodes' history of grants was not read",
         ),
     ]
@@ -53,10 +58,10 @@ pub(super) fn lack(history: &History, lives: &[Life<'_>]) -> Option<&'static str
 }
 
 /// Whether an incarnation's history of grants was left out without a reason. Format 1 has none.
-fn is_unread(history: &History) -> bool {
+fn is_unread(recording: &Recording) -> bool {
     let mut unread = BTreeSet::new();
-    for entry in &history.entries {
-        match &entry.event {
+    for observation in &recording.observations {
+        match &observation.event {
             Event::Start(start) if start.format < 2 => return false,
             Event::HistoryUnread { .. } => unread.clear(),
             Event::Watched { incarnation, .. } => _ = unread.insert(incarnation),

@@ -1,4 +1,4 @@
-//! Whole histories, written as the lines of a file.
+//! Whole recordings, written as the lines of a file.
 
 mod listings;
 
@@ -13,10 +13,10 @@ fn session(number: u8) -> String {
     SessionHash([number; 32]).to_string()
 }
 
-fn with(mut entry: Value, fields: Value) -> Value {
+fn with(mut observation: Value, fields: Value) -> Value {
     let fields = fields.as_object().unwrap().clone();
-    entry.as_object_mut().unwrap().extend(fields);
-    entry
+    observation.as_object_mut().unwrap().extend(fields);
+    observation
 }
 
 fn event(at_ms: u64, name: &str, fields: Value) -> Value {
@@ -118,7 +118,7 @@ fn after_a_rollback(request_id: u64, epoch: u64) -> Vec<Value> {
 }
 
 fn verdict(text: &str) -> Verdict {
-    Verdict::of(&History::read(text.as_bytes()).unwrap())
+    Verdict::of(&Recording::read(text.as_bytes()).unwrap())
 }
 
 fn broken(more: &[Value]) -> Vec<&'static str> {
@@ -214,8 +214,8 @@ fn a_history_that_is_cut_at_any_byte_is_incomplete() {
     let whole = text(&late);
     assert!(verdict(&whole).passed);
     for length in 1..whole.len() - 1 {
-        let history = History::read(&whole.as_bytes()[..length]).unwrap();
-        assert_eq!(Verdict::of(&history).outcome(), "INCOMPLETE", "{length}");
+        let recording = Recording::read(&whole.as_bytes()[..length]).unwrap();
+        assert_eq!(Verdict::of(&recording).outcome(), "INCOMPLETE", "{length}");
     }
     // Lines that contradict each other need no end.
     let broken = text(&[granted(60, 3, 200, 30)]);
@@ -309,12 +309,12 @@ fn latency_is_split_at_the_fault_and_leaves_out_waits() {
 #[test]
 fn a_file_reads_the_same_after_a_rewrite_or_an_editor() {
     let clean = text(&[unknown(60, 3), expired(1_000)]);
-    let history = History::read(clean.as_bytes()).unwrap();
+    let recording = Recording::read(clean.as_bytes()).unwrap();
     let mut written = Vec::new();
-    history.write(&mut written).unwrap();
+    recording.write(&mut written).unwrap();
     let edited = format!("\u{feff}{}", clean.replace('\n', " \r\n\r\n"));
     for same in [&written, edited.as_bytes(), clean.trim_end().as_bytes()] {
-        assert_eq!(History::read(same).unwrap(), history);
+        assert_eq!(Recording::read(same).unwrap(), recording);
     }
 }
 
@@ -351,7 +351,7 @@ fn a_file_that_is_no_history_is_refused_with_the_line() {
             "line 18: a successful acquire",
         ),
     ] {
-        let error = History::read(text.as_bytes()).unwrap_err().to_string();
+        let error = Recording::read(text.as_bytes()).unwrap_err().to_string();
         assert!(error.starts_with(why), "{error}");
     }
 }

@@ -1,7 +1,7 @@
 //! Adding entries to the history. Nothing is added before it has begun.
 
 use epoch_core::{Epoch, Position, Principal, Scope};
-use epoch_history::{Cause, EndedGrant, Entry, LoggedGrant};
+use epoch_history::{Cause, EndedGrant, Leaf, LoggedGrant};
 
 use crate::{Applying, ScopeRow};
 
@@ -11,7 +11,7 @@ impl Applying<'_> {
             && let Some(grant) = self.state.logged(scope, row)
         {
             let time_ms = self.state.now_ms;
-            history.push(&Entry::Granted { time_ms, grant });
+            history.push(&Leaf::Granted { time_ms, grant });
         }
     }
 
@@ -23,7 +23,7 @@ impl Applying<'_> {
         by: Option<&Principal>,
     ) -> Option<Cause> {
         let (history, state) = (self.history.as_mut()?, &*self.state);
-        history.push(&Entry::Ended(EndedGrant {
+        history.push(&Leaf::Ended(EndedGrant {
             time_ms: state.now_ms,
             grant: state.logged(scope, state.rows.scopes.get(scope)?)?,
             cause,
@@ -43,7 +43,7 @@ impl Applying<'_> {
         let Some(history) = &mut self.history else {
             return;
         };
-        history.push(&Entry::Ended(EndedGrant {
+        history.push(&Leaf::Ended(EndedGrant {
             time_ms: self.state.now_ms,
             grant: LoggedGrant {
                 scope: scope.as_str().into(),

@@ -1,6 +1,6 @@
 //! Beginning the history of grants.
 
-use epoch_history::{Appender, Entry};
+use epoch_history::{Appender, Leaf};
 
 use crate::{Applying, CommandKind, CommandResult, DecodeError, Format, Outcome, Stored, proto};
 
@@ -24,7 +24,7 @@ impl CommandKind for BeginHistory {
         if changed {
             let (time_ms, backup) = (cx.state.now_ms, None);
             let history = cx.history.insert(Appender::default());
-            history.push(&Entry::Begun { time_ms, backup });
+            history.push(&Leaf::Begun { time_ms, backup });
         }
         Ok(Outcome::Done { changed })
     }

@@ -7,7 +7,7 @@ use super::consistent::consistent;
 pub(super) use super::golden::{principal, scope};
 use crate::commands::{Acquire, Close, Open, Release};
 use crate::{
-    Applied, Batch, Command, Entry, GrantTerms, IssuedGrant, Leadership, Outcome, State,
+    Applied, Batch, Command, EntryId, GrantTerms, IssuedGrant, Leadership, Outcome, State,
     StateEvent, Ttl, Verb, Verbs, Wait, apply,
 };
 
@@ -55,14 +55,14 @@ impl TestMachine {
         }
     }
 
-    pub(super) fn next_entry(&self, commands: Vec<Command>) -> (Entry, Batch) {
+    pub(super) fn next_entry(&self, commands: Vec<Command>) -> (EntryId, Batch) {
         let (leadership, index) = (self.leadership, self.index + 1);
         let batch = Batch {
             leadership,
             wall_ms: self.knows_time.then_some(self.wall_ms),
             commands,
         };
-        (Entry { leadership, index }, batch)
+        (EntryId { leadership, index }, batch)
     }
 
     pub(super) fn apply(&mut self, commands: Vec<Command>) -> Vec<Outcome> {

@@ -5,7 +5,7 @@ mod bugs;
 use super::random::Workload;
 use super::run::RandomRun;
 use crate::{
-    Applied, Batch, Command, CommandError, Entry, ForeignLeadership, Outcome, State, StateEvent,
+    Applied, Batch, Command, CommandError, EntryId, ForeignLeadership, Outcome, State, StateEvent,
 };
 use crate::{GrantEventKind, WaitEnd, apply};
 
@@ -13,7 +13,7 @@ use crate::{GrantEventKind, WaitEnd, apply};
 struct Mutation<'a> {
     before: State,
     state: &'a mut State,
-    entry: Entry,
+    entry: EntryId,
     batch: Batch,
     outcomes: Vec<Outcome>,
     events: Vec<StateEvent>,

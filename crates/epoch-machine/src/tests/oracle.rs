@@ -9,7 +9,7 @@ mod trust;
 use super::keys::check_chain;
 use super::{CheckResult, named};
 use crate::commands::PutBundle;
-use crate::{Applied, Batch, Command, Entry, ForeignLeadership, Outcome, State, StateEvent};
+use crate::{Applied, Batch, Command, EntryId, ForeignLeadership, Outcome, State, StateEvent};
 use events::EventModel;
 use permissions::PermissionModel;
 use records::RecordModel;
@@ -17,13 +17,13 @@ use trust::TrustModel;
 
 /// The function under test: `apply`, or `apply` with a planted bug.
 pub(super) type ApplyFn<'a> =
-    &'a dyn Fn(&mut State, Entry, &Batch) -> Result<Applied, ForeignLeadership>;
+    &'a dyn Fn(&mut State, EntryId, &Batch) -> Result<Applied, ForeignLeadership>;
 
 /// One applied log entry.
 pub(super) struct Transition<'a> {
     pub(super) before: &'a State,
     pub(super) after: &'a State,
-    pub(super) entry: Entry,
+    pub(super) entry: EntryId,
     pub(super) batch: &'a Batch,
     pub(super) outcomes: &'a [Outcome],
     pub(super) events: &'a [StateEvent],

@@ -12,7 +12,7 @@ use super::random::{CommandSource, Random, Workload};
 use super::restore::check_restore;
 use super::shadow::Shadow;
 use super::{CheckResult, named};
-use crate::{Batch, Changes, Command, Entry, ForeignLeadership, Leadership, Outcome, State};
+use crate::{Batch, Changes, Command, EntryId, ForeignLeadership, Leadership, Outcome, State};
 use history::{RunHistory, SurvivingHistory};
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
@@ -143,7 +143,7 @@ impl<'a> RandomRun<'a> {
     }
 
     /// The next log entry, with up to four pending commands and the times they were sent.
-    fn next_entry(&mut self) -> (Entry, Batch, Vec<u64>) {
+    fn next_entry(&mut self) -> (EntryId, Batch, Vec<u64>) {
         self.index += 1;
         let (leadership, index) = (self.leadership, self.index);
         let count = usize::try_from(self.random.below(5)).unwrap();
@@ -153,7 +153,7 @@ impl<'a> RandomRun<'a> {
             wall_ms: self.knows_time.then_some(self.wall_ms),
             commands,
         };
-        (Entry { leadership, index }, batch, sent)
+        (EntryId { leadership, index }, batch, sent)
     }
 
     /// A batch that another leader stamped has no effect, and its callers retry.

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use epoch_core::{ClusterId, Holder, Incarnation, OpenId, RequestId, Scope, SessionId};
 use epoch_machine::commands::{Acquire, Close, Open};
 use epoch_machine::{
-    Batch, Command, Entry, GrantTerms, Leadership, Outcome, State, Ttl, Wait, apply,
+    Batch, Command, EntryId, GrantTerms, Leadership, Outcome, State, Ttl, Wait, apply,
 };
 use uuid::Uuid;
 
@@ -89,7 +89,7 @@ fn last_epoch(walls: &[u64]) -> u64 {
                 }),
             ],
         };
-        let applied = apply(&mut state, Entry { leadership, index }, &batch).unwrap();
+        let applied = apply(&mut state, EntryId { leadership, index }, &batch).unwrap();
         let [_, Outcome::Granted { grant, .. }, _] = &applied.outcomes[..] else {
             panic!("{applied:?}")
         };

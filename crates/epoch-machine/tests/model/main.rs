@@ -23,7 +23,10 @@ use restores::{CertificateCache, RestoreModel};
 use rule::SafetyRule;
 use sessions::SessionModel;
 
-const DOCUMENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../epochd/docs/internals/model.md");
+const DOCUMENT: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../epochd/docs/internals/model.md"
+);
 /// The test generates the document from this line on.
 const HEADING: &str = "## What the checker finds\n";
 

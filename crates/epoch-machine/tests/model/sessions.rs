@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use epoch_core::OpenId;
 use epoch_machine::commands::Expire;
-use epoch_machine::{Batch, Command, Entry, Leadership, Outcome, SessionKey, apply};
+use epoch_machine::{Batch, Command, EntryId, Leadership, Outcome, SessionKey, apply};
 use stateright::{Model, Property};
 use uuid::Uuid;
 
@@ -87,7 +87,7 @@ fn takes_effect(made: Leadership, written: Leadership) -> bool {
             commands: vec![command],
         };
         let leadership = written;
-        apply(&mut state, Entry { leadership, index }, &batch)
+        apply(&mut state, EntryId { leadership, index }, &batch)
     };
     applied(1, FIRST, FIRST, machine::open(OpenId(Uuid::nil()))).unwrap();
     let session = SessionKey {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use bytes::Bytes;
-use epoch_history::{Block, Entry, Query, start_ms};
+use epoch_history::{Block, Leaf, Query, start_ms};
 use serde::{Deserialize, Serialize};
 use zstd::bulk::Compressor;
 
@@ -72,9 +72,9 @@ impl Packed {
             highest_epoch: 0,
         };
         let mut keys = Vec::new();
-        for (_, entry) in block.entries() {
+        for (_, entry) in block.leaves() {
             span.last_ms = entry.time_ms();
-            if let Entry::Ended(ended) = entry {
+            if let Leaf::Ended(ended) = entry {
                 span.lowest_epoch = span.lowest_epoch.min(ended.grant.epoch);
                 span.highest_epoch = span.highest_epoch.max(ended.grant.epoch);
                 keys.extend(keys_of(&ended.grant));
@@ -97,7 +97,7 @@ impl Packed {
 }
 
 pub(super) fn first_ms(block: &Block) -> Option<u64> {
-    block.entries().next().map(|(_, entry)| entry.time_ms())
+    block.leaves().next().map(|(_, entry)| entry.time_ms())
 }
 
 pub(super) fn compress(block: &Block) -> Bytes {

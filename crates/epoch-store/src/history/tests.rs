@@ -1,7 +1,7 @@
 use std::ops::ControlFlow;
 
 use epoch_core::Position;
-use epoch_history::{Appender, Cause, Edge, EndedGrant, Entry, LoggedGrant, Query, Scopes};
+use epoch_history::{Appender, Cause, Edge, EndedGrant, Leaf, LoggedGrant, Query, Scopes};
 
 use super::*;
 use crate::{DiskFault, Repeat, SimFs};
@@ -73,7 +73,7 @@ impl TestNode {
         while self.edge.size() < size {
             let mut appender = Appender::new(self.edge.clone());
             for n in (self.edge.size()..size).take(100) {
-                appender.push(&Entry::Ended(ended(n, self.tenant)));
+                appender.push(&Leaf::Ended(ended(n, self.tenant)));
             }
             let (edge, blocks) = appender.finish();
             self.edge = edge;

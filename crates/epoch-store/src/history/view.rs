@@ -3,7 +3,7 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use epoch_history::{Block, Edge, EndedGrant, Entry, Hash, Query, consistency_proof};
+use epoch_history::{Block, Edge, EndedGrant, Hash, Leaf, Query, consistency_proof};
 
 use super::filter::keys_for;
 use super::segment::{Segment, SegmentError};
@@ -102,7 +102,7 @@ impl View {
         let proof = consistency_proof(&old, size, |number| {
             let block = self.block(number).map_err(Some)?.ok_or(None)?;
             let part = block.part(&(number..number + 1));
-            let leaf = part.leaves().next().ok_or(None)?;
+            let leaf = part.encoded_leaves().next().ok_or(None)?;
             Ok((part.start().clone(), Hash::of_leaf(leaf)))
         });
         proof
@@ -136,8 +136,8 @@ impl View {
                 }
                 searched += 1;
                 let block = reader.block(at)?;
-                let found = block.entries().filter_map(|(number, entry)| match entry {
-                    Entry::Ended(it) if number < before && query.selects(&it) => Some((number, it)),
+                let found = block.leaves().filter_map(|(number, entry)| match entry {
+                    Leaf::Ended(it) if number < before && query.selects(&it) => Some((number, it)),
                     _ => None,
                 });
                 for (number, ended) in Vec::from_iter(found).into_iter().rev() {

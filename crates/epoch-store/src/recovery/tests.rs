@@ -6,7 +6,7 @@ mod node;
 
 use super::*;
 use crate::SimFs;
-use crate::checkpoint::Saved;
+use crate::state_cache::Saved;
 use crate::testing::{fresh_state, memory_folder};
 
 use self::model::{CommittedLog, meta};
@@ -25,12 +25,12 @@ struct StoreFixture {
     _root: tempfile::TempDir,
 }
 
-fn paths(fs: &SimFs, checkpoint: PathBuf) -> StorePaths {
+fn paths(fs: &SimFs, state_cache: PathBuf) -> StorePaths {
     let (fs, folder) = (fs.shared(), PathBuf::from("/data"));
     StorePaths {
         fs,
         folder,
-        checkpoint: Some(checkpoint),
+        state_cache: Some(state_cache),
     }
 }
 
@@ -86,13 +86,13 @@ impl StoreFixture {
         written.unwrap();
     }
 
-    /// Begins a checkpoint chain at the newest snapshot.
-    fn checkpoint(&self, found: &mut Recovered, index: u64) {
+    /// Begins a state cache chain at the newest snapshot.
+    fn state_cache(&self, found: &mut Recovered, index: u64) {
         let base = found.snapshots.newest().map(|file| Base::from(&file.meta));
         let since = base.map(|base| base.index);
         let (state, changes) = self.model.changed(since, index);
-        let checkpoint = &mut found.checkpoint;
-        let saved = checkpoint.save(&state, &meta(index), since, &changes, base, &mut || ());
+        let state_cache = &mut found.state_cache;
+        let saved = state_cache.save(&state, &meta(index), since, &changes, base, &mut || ());
         assert!(matches!(saved.unwrap(), Saved::Begun { .. }));
     }
 
@@ -102,11 +102,11 @@ impl StoreFixture {
 }
 
 #[test]
-fn the_newer_of_checkpoint_and_snapshot_is_loaded() {
+fn the_newer_of_state_cache_and_snapshot_is_loaded() {
     let (store, mut found) = StoreFixture::new();
     store.snapshot(&found, 10);
-    store.checkpoint(&mut found, 30);
-    // The checkpoint is based on the older snapshot, and newer than both.
+    store.state_cache(&mut found, 30);
+    // The state cache is based on the older snapshot, and newer than both.
     store.snapshot(&found, 20);
     let mut found = store.restart(found, StateSource::Checkpoint, 30);
     // At the same index the snapshot wins: it needs no changed rows.
@@ -118,7 +118,7 @@ fn the_newer_of_checkpoint_and_snapshot_is_loaded() {
 #[test]
 fn damaged_snapshots_are_skipped_while_the_log_covers_them() {
     let (store, mut found) = StoreFixture::new();
-    store.checkpoint(&mut found, 5);
+    store.state_cache(&mut found, 5);
     store.snapshot(&found, 10);
     store.snapshot(&found, 20);
     for file in found.snapshots.whole() {
@@ -129,15 +129,15 @@ fn damaged_snapshots_are_skipped_while_the_log_covers_them() {
 }
 
 #[test]
-fn a_checkpoint_whose_snapshot_is_damaged_is_discarded() {
+fn a_state_cache_whose_snapshot_is_damaged_is_discarded() {
     let (store, mut found) = StoreFixture::new();
     store.snapshot(&found, 10);
     store.snapshot(&found, 20);
-    store.checkpoint(&mut found, 30);
+    store.state_cache(&mut found, 30);
     store.damage(&found.snapshots.newest().unwrap());
     let mut found = store.restart(found, StateSource::Snapshot, 10);
-    assert_eq!(found.checkpoint.chain(), None);
-    store.checkpoint(&mut found, 35);
+    assert_eq!(found.state_cache.chain(), None);
+    store.state_cache(&mut found, 35);
     store.restart(found, StateSource::Checkpoint, 35);
 }
 

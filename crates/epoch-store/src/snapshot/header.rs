@@ -1,4 +1,4 @@
-//! The fields before the rows, in snapshots and in the checkpoint.
+//! The fields before the rows, in snapshots and in the state cache.
 
 use std::io::Read;
 

@@ -107,7 +107,7 @@ pub(crate) struct RowReader {
 }
 
 impl RowReader {
-    #[cfg(any(test, feature = "checkpoint"))]
+    #[cfg(any(test, feature = "state-cache"))]
     pub(crate) fn open(file: Arc<dyn File>) -> Result<Self, DamageKind> {
         Self::new(HashedReader::of_file(file)?)
     }

@@ -11,7 +11,7 @@ use clap::value_parser;
 use epoch_core::{Holder, Pin, Reason, Scope};
 use epoch_drill::report::Section;
 use epoch_drill::{CredentialFile, DRILLS, Drill, NotRun, RunningCluster, Settings, Target};
-use epoch_lab::History;
+use epoch_lab::Recording;
 use indicatif::ProgressBar;
 use tokio_util::sync::CancellationToken;
 
@@ -145,7 +145,7 @@ fn chosen(names: &[String], on_running: bool) -> CliResult<Vec<(&'static Drill, 
     Ok(drills)
 }
 
-fn store(history: &History, path: &Path) -> CliResult {
+fn store(history: &Recording, path: &Path) -> CliResult {
     let written = File::create(path).and_then(|file| history.write(BufWriter::new(file)));
     written.map_err(unwritable(path))
 }

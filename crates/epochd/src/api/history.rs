@@ -248,7 +248,7 @@ fn entries(
     while bytes < ENTRIES_BYTES
         && let Some(block) = view.block(next)?
     {
-        for (_, entry) in block.entries().filter(|(number, _)| *number >= next) {
+        for (_, entry) in block.leaves().filter(|(number, _)| *number >= next) {
             bytes += entries
                 .push_mut(serde_json::to_string(&entry).unwrap_or_default())
                 .len();

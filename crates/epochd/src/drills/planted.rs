@@ -7,7 +7,7 @@ use epoch_core::RequestId;
 use epoch_lab::planted::{Bug, VARIABLE};
 use epoch_machine::commands::Acquire;
 use epoch_machine::{
-    Batch, EncodedCommand, Entry, ForeignLeadership, Outcome, RequestStatus, State,
+    Batch, EncodedCommand, EntryId, ForeignLeadership, Outcome, RequestStatus, State,
 };
 
 use tokio::sync::oneshot;
@@ -31,7 +31,7 @@ fn foreseen(consensus: &Consensus, batch: &Batch<EncodedCommand>) -> Vec<Outcome
         };
         let batch = Batch::decode(&batch.encode(state.format()), epoch_store::readable()).ok()?;
         let leadership = batch.leadership;
-        let applied = epoch_machine::apply(&mut state, Entry { leadership, index }, &batch);
+        let applied = epoch_machine::apply(&mut state, EntryId { leadership, index }, &batch);
         Some(applied.ok()?.outcomes)
     };
     foresee().unwrap_or_default()

@@ -184,7 +184,7 @@ impl NodeMachine {
             paths: StorePaths {
                 fs: self.disk.shared(),
                 folder: FOLDER.into(),
-                checkpoint: None,
+                state_cache: None,
             },
             lock: FolderLock::acquire(&self.disk, Path::new(FOLDER)).unwrap(),
             begun: clock::boot(),

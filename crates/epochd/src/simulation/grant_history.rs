@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use epoch_core::{Position, SessionHash};
-use epoch_history::{Block, Cause, Entry, Query, Scopes};
+use epoch_history::{Block, Cause, Leaf, Query, Scopes};
 use epoch_lab::LoggedGrant;
 
 use super::history::History;
@@ -72,11 +72,11 @@ pub(super) fn check(node: &Node, seen: &History, may_forget: bool) -> Result<usi
     };
     let applied: BTreeMap<_, _> = seen.logged.keys().map(|it| (key(it), it)).collect();
     let mut causes = BTreeMap::new();
-    for (_, entry) in blocks.iter().flat_map(Block::entries) {
+    for (_, entry) in blocks.iter().flat_map(Block::leaves) {
         let (listed, cause) = match entry {
-            Entry::Begun { .. } => continue,
-            Entry::Granted { grant, .. } => (grant, None),
-            Entry::Ended(ended) => (ended.grant, Some(ended.cause)),
+            Leaf::Begun { .. } => continue,
+            Leaf::Granted { grant, .. } => (grant, None),
+            Leaf::Ended(ended) => (ended.grant, Some(ended.cause)),
         };
         if !listed.scope.starts_with(workers::PREFIX) {
             continue;

@@ -7,8 +7,8 @@ use epoch_core::OpenId;
 use epoch_machine::commands::Open;
 use epoch_machine::{Batch, Command, Leadership, Ttl};
 use epoch_store::LogOptions;
-use epoch_store::checkpoint::{Base, Chain};
 use epoch_store::recovery::{Recovery, StateSource, StorePaths, recover};
+use epoch_store::state_cache::{Base, Chain};
 use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::RaftStateMachine as _;
 
@@ -41,7 +41,7 @@ impl StoredNode {
             state: SharedState::new(found.state, applied.unwrap_or_default()),
             snapshots: SnapshotStore::new(found.snapshots),
             background: BackgroundWriter::start(
-                found.checkpoint,
+                found.state_cache,
                 Reports::default(),
                 Arc::new(TestHost),
             ),
@@ -64,7 +64,7 @@ impl StoredNode {
                 wall_ms: Some(1_700_000_000_000 + index),
                 commands: vec![open(index)],
             };
-            let place = epoch_machine::Entry { leadership, index };
+            let place = epoch_machine::EntryId { leadership, index };
             epoch_machine::apply(&mut replicated.state, place, &batch).unwrap();
             replicated.applied.last_log_id = Some(log_id(1, index));
         }

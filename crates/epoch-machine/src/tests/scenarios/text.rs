@@ -119,7 +119,7 @@ impl SessionNames {
             }
             StateEvent::Grant(event) => self.grant_event(event),
             StateEvent::Logged(blocks) => {
-                let entries = blocks.iter().flat_map(|block| block.entries());
+                let entries = blocks.iter().flat_map(|block| block.leaves());
                 Vec::from_iter(entries.map(|(number, it)| format!("#{number} {}", logged(&it))))
                     .join("; ")
             }
@@ -262,8 +262,8 @@ pub(super) fn stall(limit: Option<Ttl>) -> String {
     })
 }
 
-fn logged(entry: &epoch_history::Entry<'_>) -> String {
-    use epoch_history::Entry::{Begun, Ended, Granted};
+fn logged(entry: &epoch_history::Leaf<'_>) -> String {
+    use epoch_history::Leaf::{Begun, Ended, Granted};
     let (what, by, grant) = match entry {
         Begun { time_ms, .. } => return format!("begun at {time_ms}"),
         Granted { grant, .. } => ("granted", "", grant),

@@ -30,7 +30,7 @@ fn assert_recovers(damage: ExtraDamage) {
     let crashes = number_from_env("EPOCH_NODE_CRASHES", CRASHES);
     let seen = crash(crashes, None, damage).unwrap();
     if crashes >= CRASHES {
-        assert!(seen.from_snapshot && seen.from_checkpoint && seen.crashed_start);
+        assert!(seen.from_snapshot && seen.from_state_cache && seen.crashed_start);
         assert!(seen.chain_begun && seen.chain_extended);
         assert_eq!(seen.damaged_snapshot, damage == ExtraDamage::NewestSnapshot);
     }
@@ -42,8 +42,8 @@ fn after_a_crash_a_node_starts_with_all_it_acknowledged() {
 }
 
 #[test]
-fn after_a_crash_a_node_starts_without_its_checkpoint_too() {
-    assert_recovers(ExtraDamage::Checkpoint);
+fn after_a_crash_a_node_starts_without_its_state_cache_too() {
+    assert_recovers(ExtraDamage::StateCache);
 }
 
 #[test]

@@ -8,8 +8,8 @@ use epoch_machine::{Changes, State};
 
 use super::model::{CommittedLog, meta};
 use super::{LOG_OPTIONS, complete, paths};
-use crate::checkpoint::{Base, Saved};
 use crate::recovery::{Recovered, StateSource, recover};
+use crate::state_cache::{Base, Saved};
 use crate::testing::{copy_folder, damage_folder, fresh_state, memory_folder};
 use crate::{SimFs, SplitMix};
 
@@ -30,9 +30,9 @@ pub(super) enum StorageBug {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExtraDamage {
     None,
-    /// The checkpoint's folder is damaged or lost.
-    Checkpoint,
-    /// The newest snapshot is damaged, and the checkpoint often lost. No peer's snapshot is installed
+    /// The state cache's folder is damaged or lost.
+    StateCache,
+    /// The newest snapshot is damaged, and the state cache often lost. No peer's snapshot is installed
     /// then: a node whose log begins at one has nothing to fall back on.
     NewestSnapshot,
 }
@@ -40,7 +40,7 @@ pub(super) enum ExtraDamage {
 /// The cases that a run has reached. A run that misses one proves nothing about it.
 #[derive(Debug, Default)]
 pub(super) struct RunCoverage {
-    pub(super) from_checkpoint: bool,
+    pub(super) from_state_cache: bool,
     pub(super) from_snapshot: bool,
     pub(super) crashed_start: bool,
     pub(super) damaged_snapshot: bool,
@@ -53,9 +53,9 @@ pub(super) struct CrashingNode<'a> {
     model: CommittedLog,
     fs: SimFs,
     root: tempfile::TempDir,
-    /// Numbers the checkpoint's folder: each process gets a new one.
+    /// Numbers the state cache's folder: each process gets a new one.
     folder: u64,
-    /// The index of a checkpoint that is known to have survived.
+    /// The index of a state cache that is known to have survived.
     saved: Option<u64>,
     /// The highest acknowledged index.
     acknowledged: Option<u64>,
@@ -126,11 +126,11 @@ impl<'a> CrashingNode<'a> {
         Ok(())
     }
 
-    fn checkpoint(&self) -> PathBuf {
+    fn state_cache(&self) -> PathBuf {
         self.root.path().join(format!("checkpoint-{}", self.folder))
     }
 
-    /// A copy of the checkpoint's folder as of its last sync.
+    /// A copy of the state cache's folder as of its last sync.
     fn synced(&self) -> PathBuf {
         self.root.path().join("synced")
     }
@@ -138,17 +138,17 @@ impl<'a> CrashingNode<'a> {
     /// Recovers, checks the result, and applies the log.
     fn start(&mut self) -> Result<NodeProcess, ProcessEnd> {
         let recovery = recover(
-            &paths(&self.fs, self.checkpoint()),
+            &paths(&self.fs, self.state_cache()),
             LOG_OPTIONS,
             fresh_state(),
         );
         if recovery.is_err() {
             self.coverage.crashed_start = true;
-            // Recovery discards a checkpoint whose snapshot it cannot read.
+            // Recovery discards a state cache whose snapshot it cannot read.
             self.saved = None;
         }
         let mut store = complete(self.alive(recovery)?).map_err(ProcessEnd::Violation)?;
-        self.coverage.from_checkpoint |= store.source == StateSource::Checkpoint;
+        self.coverage.from_state_cache |= store.source == StateSource::Checkpoint;
         self.coverage.from_snapshot |= store.source == StateSource::Snapshot;
         self.coverage.damaged_snapshot |= !store.snapshots.damaged().is_empty();
         let applied = store.meta.as_ref().map(|meta| meta.index);
@@ -189,7 +189,7 @@ impl<'a> CrashingNode<'a> {
     fn work(&mut self, process: &mut NodeProcess) -> Result<(), ProcessEnd> {
         match self.random.below(100) {
             0..70 => self.append(process),
-            70..80 => self.save_checkpoint(process),
+            70..80 => self.save_state_cache(process),
             80..87 => self.write_snapshot(process),
             87..95 => {
                 let snapshots = &process.store.snapshots;
@@ -219,14 +219,14 @@ impl<'a> CrashingNode<'a> {
         self.check_hash(&process.store.state, index)
     }
 
-    fn save_checkpoint(&mut self, process: &mut NodeProcess) -> Result<(), ProcessEnd> {
+    fn save_state_cache(&mut self, process: &mut NodeProcess) -> Result<(), ProcessEnd> {
         let (Some(mut head), since) = (process.applied, process.since) else {
             return Ok(());
         };
         let Recovered {
             state,
             snapshots,
-            checkpoint,
+            state_cache,
             ..
         } = &mut process.store;
         let mut changes = state.take_changes();
@@ -237,19 +237,19 @@ impl<'a> CrashingNode<'a> {
             Some(StorageBug::LostChanges) if begins_chain => changes = Changes::default(),
             _ => {}
         }
-        let saved = checkpoint.save(state, &meta(head), since, &changes, base, &mut || ());
+        let saved = state_cache.save(state, &meta(head), since, &changes, base, &mut || ());
         (self.saved, process.since) = (process.applied, process.applied);
         match saved.map_err(|error| ProcessEnd::Violation(format!("{error:?}")))? {
             Saved::Nothing => self.saved = None,
             Saved::Appended { .. } => self.coverage.chain_extended = true,
             Saved::Begun { .. } => self.coverage.chain_begun = true,
         }
-        replace_folder(&self.checkpoint(), &self.synced());
+        replace_folder(&self.state_cache(), &self.synced());
         Ok(())
     }
 
     fn write_snapshot(&mut self, process: &mut NodeProcess) -> Result<(), ProcessEnd> {
-        self.save_checkpoint(process)?;
+        self.save_state_cache(process)?;
         if let Some(meta) = process.applied.map(meta) {
             let store = &process.store;
             self.alive(store.snapshots.write(&store.state, &meta, &mut || ()))?;
@@ -299,7 +299,7 @@ impl<'a> CrashingNode<'a> {
             // Crash during a save: part of it reaches the disk, but it does not count as synced.
             let (synced, saved) = (self.root.path().join("synced-before"), self.saved);
             replace_folder(&self.synced(), &synced);
-            self.save_checkpoint(&mut process).unwrap_or_default();
+            self.save_state_cache(&mut process).unwrap_or_default();
             replace_folder(&synced, &self.synced());
             self.saved = saved;
         }
@@ -309,16 +309,16 @@ impl<'a> CrashingNode<'a> {
         } else {
             self.fs.restart(seed)
         };
-        self.power_off_checkpoint();
+        self.power_off_state_cache();
         if self.damage == ExtraDamage::NewestSnapshot {
             self.damage_newest_snapshot();
         }
     }
 
-    fn power_off_checkpoint(&mut self) {
-        let (current, synced) = (self.checkpoint(), self.synced());
+    fn power_off_state_cache(&mut self) {
+        let (current, synced) = (self.state_cache(), self.synced());
         self.folder += 1;
-        let next = self.checkpoint();
+        let next = self.state_cache();
         match self.random.below(3) {
             0 => replace_folder(&synced, &next),
             1 => replace_folder(&current, &next),
@@ -329,7 +329,7 @@ impl<'a> CrashingNode<'a> {
         }
         let lost = match self.damage {
             ExtraDamage::None => false,
-            ExtraDamage::Checkpoint => self.random.below(8) == 0,
+            ExtraDamage::StateCache => self.random.below(8) == 0,
             ExtraDamage::NewestSnapshot => self.random.coin(),
         };
         if self.damage != ExtraDamage::None {
@@ -337,7 +337,7 @@ impl<'a> CrashingNode<'a> {
         }
         if lost {
             remove_folder(&next);
-        } else if self.damage == ExtraDamage::Checkpoint
+        } else if self.damage == ExtraDamage::StateCache
             && self.random.below(4) == 0
             && next.exists()
         {

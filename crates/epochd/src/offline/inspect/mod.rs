@@ -11,8 +11,8 @@ use clap::Args;
 use epoch_consensus::GROUP;
 use epoch_consensus::offline::{Replay, check_owner, has_been_served, remembered_loss};
 use epoch_machine::{State, Unreadable};
-use epoch_store::checkpoint::{self, Checkpoint, TableError, Unusable};
 use epoch_store::snapshot::{self, SnapshotFile, SnapshotMeta};
+use epoch_store::state_cache::{self, StateCache, TableError, Unusable};
 use epoch_store::{FolderLock, LogReader, LogReport, RealFs, inspect_log};
 
 pub use self::report::InspectReport;
@@ -211,7 +211,7 @@ fn load_checkpoint(
     intact: &[SnapshotFile],
     fresh: &State,
 ) -> anyhow::Result<Result<Option<(State, SnapshotMeta)>, Unusable>> {
-    let (mut checkpoint, found) = Checkpoint::open(folder, fresh)?;
+    let (mut checkpoint, found) = StateCache::open(folder, fresh)?;
     let chain = match found {
         Ok(chain) => chain,
         Err(why) => return Ok(Err(why)),
@@ -219,15 +219,15 @@ fn load_checkpoint(
     let begins_at = chain.and_then(|chain| chain.base);
     let file = intact
         .iter()
-        .find(|file| Some(checkpoint::Base::from(&file.meta)) == begins_at);
+        .find(|file| Some(state_cache::Base::from(&file.meta)) == begins_at);
     Ok(checkpoint.load(&RealFs, file)?)
 }
 
 /// Copies the folder and its marker file. Returns the folder's size in bytes.
 fn copy_checkpoint(from: &Path, to: &Path) -> io::Result<u64> {
-    let marker = checkpoint::marker_file(from);
+    let marker = state_cache::marker_file(from);
     if marker.exists() {
-        std::fs::copy(marker, checkpoint::marker_file(to))?;
+        std::fs::copy(marker, state_cache::marker_file(to))?;
     }
     std::fs::create_dir(to)?;
     copy_folder(from, to)

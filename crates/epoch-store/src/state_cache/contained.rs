@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::error::{OffReason, TableError};
 
-/// Name of the threads in which the checkpoint calls sled.
+/// Name of the threads in which the state cache calls sled.
 const THREAD_NAME: &str = "checkpoint";
 
 /// How the names of sled's own threads begin.
@@ -23,7 +23,7 @@ const LOOK: Duration = Duration::from_millis(100);
 static SLED_THREAD_DIED: AtomicBool = AtomicBool::new(false);
 
 /// A panic hook that ends the process must call this first. If it returns `true`, the panic is the
-/// checkpoint's, which continues without its table, and the process must live.
+/// state cache's, which continues without its table, and the process must live.
 #[must_use]
 pub fn contains_panic() -> bool {
     contains_panic_of(thread::current().name(), &SLED_THREAD_DIED)

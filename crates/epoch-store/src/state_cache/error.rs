@@ -1,4 +1,4 @@
-//! What can go wrong with the checkpoint.
+//! What can go wrong with the state cache.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,9 +9,9 @@ use epoch_machine::{DecodeError, LoadError, Unreadable};
 use super::{Base, CHUNK_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::snapshot::DamageKind;
 
-/// Why a checkpoint was not opened or saved. The state is also stored elsewhere, so the node can continue.
+/// Why a state cache was not opened or saved. The state is also stored elsewhere, so the node can continue.
 #[derive(Debug, thiserror::Error)]
-pub enum CheckpointError {
+pub enum StateCacheError {
     /// The folder cannot be emptied or made.
     #[error("cannot {step} {}; check permissions and the disk", .path.display())]
     Folder {
@@ -56,7 +56,7 @@ pub enum OffReason {
     Earlier,
 }
 
-/// Why an existing checkpoint is unusable. It is removed, and the node starts without it.
+/// Why an existing state cache is unusable. It is removed, and the node starts without it.
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
     /// The last process left its marker.
@@ -84,7 +84,7 @@ pub enum ChunkError {
     Row(#[from] DecodeError),
 }
 
-/// What is wrong with the checkpoint's table.
+/// What is wrong with the state cache's table.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
     /// sled reports an error.
@@ -103,7 +103,7 @@ pub enum TableError {
     InUse,
     /// The folder cannot be emptied.
     #[error(transparent)]
-    Folder(#[from] Box<CheckpointError>),
+    Folder(#[from] Box<StateCacheError>),
     /// It has no head. sled often takes a damaged file for an empty table, so one without a head is
     /// never written to.
     #[error("it has no head: its first save was cut off, or it is damaged")]

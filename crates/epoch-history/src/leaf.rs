@@ -1,6 +1,6 @@
 //! The leaves of the log.
 //!
-//! A leaf is its entry in postcard's wire format, which is positional. So never reorder or change
+//! A leaf is its leaf in postcard's wire format, which is positional. So never reorder or change
 //! fields or variants: a new format may only append variants.
 
 use std::borrow::Cow;
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 /// One leaf. Times are the cluster's, in milliseconds since 1970, and never go back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Entry<'a> {
-    /// The first entry of every log. Grants that are held at this point have no `Granted` entry.
+pub enum Leaf<'a> {
+    /// The first leaf of every log. Grants that are held at this point have no `Granted` leaf.
     Begun {
         /// When.
         time_ms: u64,
@@ -38,7 +38,7 @@ pub enum Entry<'a> {
 pub struct BackupEnd {
     /// That log's origin.
     pub origin: String,
-    /// How many entries it had.
+    /// How many leaves it had.
     pub size: u64,
     /// Its root, in base64.
     pub root: String,
@@ -55,7 +55,7 @@ pub struct LoggedGrant<'a> {
     pub scope: Cow<'a, str>,
     /// The epoch.
     pub epoch: u64,
-    /// Empty for the epoch that a revoke issues. That one ends at once, and has no `Granted` entry.
+    /// Empty for the epoch that a revoke issues. That one ends at once, and has no `Granted` leaf.
     #[serde(borrow)]
     pub holder: Cow<'a, str>,
     /// Who opened the session; empty if unknown.
@@ -145,7 +145,7 @@ pub fn start_ms(epoch: u64, granted_by_ms: u64) -> u64 {
     (epoch.saturating_sub(1) >> 10).min(granted_by_ms)
 }
 
-impl<'a> Entry<'a> {
+impl<'a> Leaf<'a> {
     /// When it happened.
     #[must_use]
     pub fn time_ms(&self) -> u64 {
@@ -164,8 +164,8 @@ impl<'a> Entry<'a> {
 
     /// Reads a leaf. Returns `None` if it is malformed.
     #[must_use]
-    pub fn decode(leaf: &'a [u8]) -> Option<Self> {
-        let (entry, rest) = postcard::take_from_bytes(leaf).ok()?;
-        rest.is_empty().then_some(entry)
+    pub fn decode(encoded: &'a [u8]) -> Option<Self> {
+        let (leaf, rest) = postcard::take_from_bytes(encoded).ok()?;
+        rest.is_empty().then_some(leaf)
     }
 }

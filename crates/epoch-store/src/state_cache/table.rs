@@ -1,4 +1,4 @@
-//! The checkpoint's table in sled. Everything here is called in a contained thread.
+//! The state cache's table in sled. Everything here is called in a contained thread.
 
 use std::fs::File;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use super::chunk::Packer;
 use super::contained::Steps;
 use super::error::TableError;
 use super::folder;
-use super::head::{CheckpointHead, HeadBytes};
+use super::head::{HeadBytes, StateCacheHead};
 
 /// The key of the head. It sorts before those of the chunks.
 const HEAD_KEY: [u8; 1] = [0];
@@ -75,9 +75,9 @@ impl SledTable {
         })
     }
 
-    pub(super) fn head(&self) -> Result<CheckpointHead, TableError> {
+    pub(super) fn head(&self) -> Result<StateCacheHead, TableError> {
         let head = self.db.get(HEAD_KEY)?;
-        CheckpointHead::decode(&head.ok_or(TableError::NoHead)?)
+        StateCacheHead::decode(&head.ok_or(TableError::NoHead)?)
     }
 
     /// Whether there are other chunks, left by an interrupted save.

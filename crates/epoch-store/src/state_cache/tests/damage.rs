@@ -9,8 +9,8 @@ use crate::testing::{copy_folder, damage_folder, number_from_env};
 
 #[test]
 fn a_file_that_sled_left_unfinished_does_not_block_the_start() {
-    let (running, checkpoint) = Running::begun(6);
-    drop(checkpoint);
+    let (running, cache) = Running::begun(6);
+    drop(cache);
     let left_over = running.folder().join("snap.FFFFFFFFFFFFFFF0.generating");
     fs::write(&left_over, "half").unwrap();
     running.assert_loads();
@@ -18,9 +18,9 @@ fn a_file_that_sled_left_unfinished_does_not_block_the_start() {
 }
 
 #[test]
-fn a_checkpoint_with_blobs_is_removed() {
-    let (running, checkpoint) = Running::begun(7);
-    drop(checkpoint);
+fn a_state_cache_with_blobs_is_removed() {
+    let (running, cache) = Running::begun(7);
+    drop(cache);
     fs::write(running.folder().join("blobs/1"), "value").unwrap();
     assert_matches!(
         unusable(&running.folder()),
@@ -28,7 +28,7 @@ fn a_checkpoint_with_blobs_is_removed() {
     );
 }
 
-/// Installs a panic hook that, like a node's, survives the checkpoint's panics. Counts them.
+/// Installs a panic hook that, like a node's, survives the state cache's panics. Counts them.
 fn contain_panics() -> Arc<AtomicU64> {
     let contained = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&contained);
@@ -56,27 +56,27 @@ fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     running.snapshot();
     let saved = running.folder();
     let mut states = Vec::new();
-    let mut checkpoint = open(&saved);
+    let mut cache = open(&saved);
     for round in 0..24 {
         // Some saves after a start: then sled has written its snapshot of pages. And two chains.
         if round % 8 == 4 {
-            checkpoint = running.restart(checkpoint);
+            cache = running.restart(cache);
         }
         if round == 16 {
             running.snapshot();
         }
-        running.save(&mut checkpoint, 20);
+        running.save(&mut cache, 20);
         states.push((running.state.clone(), meta(running.index)));
     }
-    drop(checkpoint);
+    drop(cache);
 
     let (mut loaded, mut none, mut stopped) = (0, 0, 0);
     for number in 0..damages {
         let folder = running.root.path().join(format!("{number}"));
         copy_folder(&saved, &folder);
         damage_folder(&folder, &mut random);
-        let (mut checkpoint, _) = Checkpoint::open(&folder, &fresh_state()).unwrap();
-        match running.load_from(&mut checkpoint) {
+        let (mut cache, _) = StateCache::open(&folder, &fresh_state()).unwrap();
+        match running.load_from(&mut cache) {
             Ok(Some(found)) => {
                 assert!(
                     states.contains(&found),
@@ -86,10 +86,10 @@ fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
             }
             Ok(None) | Err(_) => none += 1,
         }
-        if checkpoint.off {
+        if cache.off {
             stopped += 1;
         } else {
-            assert_goes_on(&running, checkpoint, &folder, number);
+            assert_goes_on(&running, cache, &folder, number);
         }
         fs::remove_dir_all(&folder).unwrap();
     }
@@ -100,15 +100,15 @@ fn a_damaged_folder_loads_a_state_that_was_saved_or_none() {
     assert!(loaded > 0 && none > 0);
 }
 
-/// The checkpoint stays usable after damage, for the old state or for a new one.
-fn assert_goes_on(running: &Running, mut checkpoint: Checkpoint, folder: &Path, number: u64) {
+/// The state cache stays usable after damage, for the old state or for a new one.
+fn assert_goes_on(running: &Running, mut cache: StateCache, folder: &Path, number: u64) {
     let mut after = Running::new(number, 200);
     after.advance(20);
     after.snapshot();
     if number.is_multiple_of(2)
-        && let Some(chain) = checkpoint.chain()
+        && let Some(chain) = cache.chain()
     {
-        let saved = checkpoint.save(
+        let saved = cache.save(
             &running.state,
             &meta(running.index),
             Some(chain.index),
@@ -118,7 +118,7 @@ fn assert_goes_on(running: &Running, mut checkpoint: Checkpoint, folder: &Path, 
         );
         saved.unwrap();
     }
-    after.save(&mut checkpoint, 20);
-    drop(checkpoint);
+    after.save(&mut cache, 20);
+    drop(cache);
     after.assert_loads_from(folder);
 }

@@ -6,7 +6,10 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use super::error::{CheckpointError, TableError};
+use super::error::{StateCacheError, TableError};
+
+/// Operators' log filters know the module by this name.
+const LOG_TARGET: &str = "epoch_store::checkpoint::folder";
 
 const FOLDER_MODE: u32 = 0o700;
 const DB: &str = "db";
@@ -49,9 +52,9 @@ pub(super) fn sync_names(folder: &Path) -> Result<(), TableError> {
 
 /// Creates the folder durably, and returns whether it has any content. A file of that name is
 /// removed first.
-pub(super) fn create(folder: &Path) -> Result<bool, CheckpointError> {
+pub(super) fn create(folder: &Path) -> Result<bool, StateCacheError> {
     if folder.symlink_metadata().is_ok() && !folder.is_dir() {
-        tracing::warn!(checkpoint = %folder.display(), "the checkpoint is no folder: it is removed");
+        tracing::warn!(target: LOG_TARGET, checkpoint = %folder.display(), "the checkpoint is no folder: it is removed");
         fs::remove_file(folder).map_err(|source| error("remove", folder, source))?;
     }
     let created = DirBuilder::new()
@@ -65,7 +68,7 @@ pub(super) fn create(folder: &Path) -> Result<bool, CheckpointError> {
 }
 
 /// Removes everything in the folder, durably.
-pub(super) fn clear(folder: &Path) -> Result<(), CheckpointError> {
+pub(super) fn clear(folder: &Path) -> Result<(), StateCacheError> {
     let entries = fs::read_dir(folder).map_err(|source| error("read", folder, source))?;
     for entry in entries {
         let entry = entry.map_err(|source| error("read", folder, source))?;
@@ -81,7 +84,7 @@ pub(super) fn clear(folder: &Path) -> Result<(), CheckpointError> {
 }
 
 /// Removes what sled had not finished.
-pub(super) fn remove_unfinished(folder: &Path) -> Result<(), CheckpointError> {
+pub(super) fn remove_unfinished(folder: &Path) -> Result<(), StateCacheError> {
     let entries = fs::read_dir(folder).map_err(|source| error("read", folder, source))?;
     for entry in entries {
         let path = entry
@@ -89,7 +92,7 @@ pub(super) fn remove_unfinished(folder: &Path) -> Result<(), CheckpointError> {
             .path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.ends_with(UNFINISHED_SUFFIX) {
-            tracing::info!(file = %path.display(), "removing an unfinished file of the checkpoint");
+            tracing::info!(target: LOG_TARGET, file = %path.display(), "removing an unfinished file of the checkpoint");
             fs::remove_file(&path).map_err(|source| error("remove", &path, source))?;
         }
     }
@@ -117,7 +120,7 @@ impl Marker {
     }
 
     /// Sets it, durably.
-    pub(super) fn set(&self) -> Result<(), CheckpointError> {
+    pub(super) fn set(&self) -> Result<(), StateCacheError> {
         File::create(&self.0)
             .and_then(|file| file.sync_all())
             .and_then(|()| sync(parent(&self.0)))
@@ -125,7 +128,7 @@ impl Marker {
     }
 
     /// Removes it, durably.
-    pub(super) fn remove(&self) -> Result<(), CheckpointError> {
+    pub(super) fn remove(&self) -> Result<(), StateCacheError> {
         fs::remove_file(&self.0)
             .and_then(|()| sync(parent(&self.0)))
             .map_err(|source| error("remove", &self.0, source))
@@ -143,8 +146,8 @@ fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-fn error(step: &'static str, path: &Path, source: io::Error) -> CheckpointError {
-    CheckpointError::Folder {
+fn error(step: &'static str, path: &Path, source: io::Error) -> StateCacheError {
+    StateCacheError::Folder {
         step,
         path: path.to_path_buf(),
         source,

@@ -1,4 +1,4 @@
-//! The checkpoint holds the rows that changed since a snapshot. A start loads that snapshot, overlays
+//! The state cache holds the rows that changed since a snapshot. A start loads that snapshot, overlays
 //! these rows, and replays only the log after them. It is never the only copy: snapshots and the log
 //! hold the same.
 //!
@@ -12,7 +12,7 @@
 //!   `<folder>.opening` and removes the table unread.
 //! - The marker also stands while a table is made or removed. So a process that ends at that moment,
 //!   even by a clean stop, leaves nothing that looks like damage.
-//! - A finished save survives a power failure. One during a save may cost the whole checkpoint,
+//! - A finished save survives a power failure. One during a save may cost the whole state cache,
 //!   because sled reuses space that it has not synced yet.
 //! - Saves on top of a damaged file may be lost: sled can mistake damage for the end of the file,
 //!   and meet the old tail at a later start. An older saved state is then loaded, or none. This
@@ -84,11 +84,11 @@ use epoch_core::error_chain;
 use epoch_machine::{Changes, ROW_BYTES_MAX, State, Unreadable};
 
 pub use self::contained::contains_panic;
-pub use self::error::{CheckpointError, ChunkError, OffReason, TableError, Unusable};
+pub use self::error::{ChunkError, OffReason, StateCacheError, TableError, Unusable};
 
 use self::contained::{SledFailure, contained};
 use self::folder::Marker;
-use self::head::{CheckpointHead, HeadBytes};
+use self::head::{HeadBytes, StateCacheHead};
 use self::table::SledTable;
 use crate::fs::FileSystem;
 use crate::snapshot::read::RowReader;
@@ -134,7 +134,7 @@ impl fmt::Display for Base {
     }
 }
 
-/// What a checkpoint holds.
+/// What a state cache holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chain {
     /// Where it begins; `None` for the fresh state, before the first entry.
@@ -156,7 +156,7 @@ pub enum Saved {
         /// Bytes of the chunks written.
         bytes: u64,
     },
-    /// The changes continue neither the chain nor a snapshot. There is no checkpoint until the next
+    /// The changes continue neither the chain nor a snapshot. There is no state cache until the next
     /// snapshot.
     Nothing,
 }
@@ -168,8 +168,8 @@ struct StoredChain {
     chunks: Range<u64>,
 }
 
-/// A node's checkpoint. Calls block.
-pub struct Checkpoint {
+/// A node's state cache. Calls block.
+pub struct StateCache {
     folder: PathBuf,
     table: Option<SledTable>,
     held: Option<StoredChain>,
@@ -185,9 +185,9 @@ pub struct Checkpoint {
     off: bool,
 }
 
-impl fmt::Debug for Checkpoint {
+impl fmt::Debug for StateCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Checkpoint")
+        f.debug_struct("StateCache")
             .field("folder", &self.folder)
             .field("held", &self.held)
             .field("off", &self.off)
@@ -195,8 +195,8 @@ impl fmt::Debug for Checkpoint {
     }
 }
 
-impl Checkpoint {
-    /// A checkpoint that holds nothing, and refuses every save.
+impl StateCache {
+    /// A state cache that holds nothing, and refuses every save.
     pub(crate) fn off() -> Self {
         Self {
             folder: PathBuf::new(),
@@ -210,17 +210,17 @@ impl Checkpoint {
         }
     }
 
-    /// Opens the checkpoint in `folder`, which is created if missing, and reads which chain it
+    /// Opens the state cache in `folder`, which is created if missing, and reads which chain it
     /// holds. An unusable one, or one of another group than `fresh`, is logged and removed.
     ///
     /// # Errors
-    /// The folder cannot be made or emptied, or is open elsewhere; or the checkpoint is of a format
+    /// The folder cannot be made or emptied, or is open elsewhere; or the state cache is of a format
     /// that cannot be read, and is left as it is.
     pub fn open(
         folder: &Path,
         fresh: &State,
-    ) -> Result<(Self, Result<Option<Chain>, Unusable>), CheckpointError> {
-        let mut checkpoint = Self {
+    ) -> Result<(Self, Result<Option<Chain>, Unusable>), StateCacheError> {
+        let mut cache = Self {
             folder: folder.to_path_buf(),
             off: false,
             ..Self::off()
@@ -228,41 +228,41 @@ impl Checkpoint {
         let used = folder::create(folder)?;
         let marker = Marker::beside(folder);
         if marker.is_there() {
-            let why = checkpoint.give_up(Unusable::Marked)?;
-            return Ok((checkpoint, Err(why)));
+            let why = cache.give_up(Unusable::Marked)?;
+            return Ok((cache, Err(why)));
         }
         if !used {
-            return Ok((checkpoint, Ok(None)));
+            return Ok((cache, Ok(None)));
         }
         folder::remove_unfinished(folder)?;
         marker.set()?;
         let found = match open_table(folder, fresh) {
             Ok((table, head, has_leftovers)) => {
-                checkpoint.table = Some(table);
-                checkpoint.has_leftovers = has_leftovers;
-                checkpoint.inherited = true;
-                checkpoint.hold(&head);
+                cache.table = Some(table);
+                cache.has_leftovers = has_leftovers;
+                cache.inherited = true;
+                cache.hold(&head);
                 marker.remove()?;
-                Ok(checkpoint.chain())
+                Ok(cache.chain())
             }
             Err(SledFailure::Failed(TableError::InUse)) => {
                 marker.remove()?;
-                return Err(CheckpointError::InUse(folder.to_path_buf()));
+                return Err(StateCacheError::InUse(folder.to_path_buf()));
             }
             Err(failure) => {
                 if let SledFailure::Failed(error) = &failure
                     && let Some(unreadable) = Unreadable::behind(error)
                 {
                     marker.remove()?;
-                    return Err(CheckpointError::Format(unreadable));
+                    return Err(StateCacheError::Format(unreadable));
                 }
-                Err(checkpoint.give_up(failure.into())?)
+                Err(cache.give_up(failure.into())?)
             }
         };
-        Ok((checkpoint, found))
+        Ok((cache, found))
     }
 
-    fn hold(&mut self, head: &CheckpointHead) {
+    fn hold(&mut self, head: &StateCacheHead) {
         self.next = head.chunks.end;
         self.held = Some(StoredChain {
             chain: Chain {
@@ -273,11 +273,11 @@ impl Checkpoint {
         });
     }
 
-    /// Removes an unusable checkpoint.
-    fn give_up(&mut self, why: Unusable) -> Result<Unusable, CheckpointError> {
-        let checkpoint = self.folder.display();
+    /// Removes an unusable state cache.
+    fn give_up(&mut self, why: Unusable) -> Result<Unusable, StateCacheError> {
         tracing::warn!(
-            %checkpoint,
+            target: "epoch_store::checkpoint",
+            checkpoint = %self.folder.display(),
             error = error_chain(&why),
             "the checkpoint is unusable; starting without it"
         );
@@ -292,7 +292,7 @@ impl Checkpoint {
     }
 
     /// Removes everything, durably, and the marker last.
-    fn remove(&mut self) -> Result<(), CheckpointError> {
+    fn remove(&mut self) -> Result<(), StateCacheError> {
         self.held = None;
         let marker = Marker::beside(&self.folder);
         marker.set()?;
@@ -325,7 +325,7 @@ impl Checkpoint {
         &mut self,
         fs: &dyn FileSystem,
         base: Option<&SnapshotFile>,
-    ) -> Result<Result<Option<(State, SnapshotMeta)>, Unusable>, CheckpointError> {
+    ) -> Result<Result<Option<(State, SnapshotMeta)>, Unusable>, StateCacheError> {
         let Some(StoredChain { chain, chunks }) = self.held.clone() else {
             return Ok(Ok(None));
         };
@@ -373,13 +373,13 @@ impl Checkpoint {
     /// one, and `base` is the newest snapshot that is kept. Durable when this returns.
     ///
     /// If `changes` start at `base`, they begin a chain. If they start at the last save, they continue
-    /// its chain. Otherwise there is no checkpoint until the next snapshot.
+    /// its chain. Otherwise there is no state cache until the next snapshot.
     ///
     /// `pace` is called between batches of 768 KiB: a caller that sleeps there leaves processor
     /// and disk to the log.
     ///
     /// # Errors
-    /// Any error ends the chain, except [`CheckpointError::HeadTooLarge`], which leaves it as it was.
+    /// Any error ends the chain, except [`StateCacheError::HeadTooLarge`], which leaves it as it was.
     pub fn save(
         &mut self,
         state: &State,
@@ -388,9 +388,9 @@ impl Checkpoint {
         changes: &Changes,
         base: Option<Base>,
         pace: &mut dyn FnMut(),
-    ) -> Result<Saved, CheckpointError> {
+    ) -> Result<Saved, StateCacheError> {
         if self.off {
-            return Err(CheckpointError::Off(OffReason::Earlier));
+            return Err(StateCacheError::Off(OffReason::Earlier));
         }
         let goes_on = self.chain().filter(|chain| Some(chain.index) == since);
         let on_base = since == base.map(|base| base.index);
@@ -405,7 +405,7 @@ impl Checkpoint {
             }
         };
         let begins = goes_on.is_none_or(|chain| chain.base != chain_base);
-        let head = HeadBytes::new(chain_base, meta, state).ok_or(CheckpointError::HeadTooLarge)?;
+        let head = HeadBytes::new(chain_base, meta, state).ok_or(StateCacheError::HeadTooLarge)?;
         let chain = Chain {
             base: chain_base,
             index: meta.index,
@@ -421,7 +421,7 @@ impl Checkpoint {
         chain: Chain,
         begins: bool,
         pace: &mut dyn FnMut(),
-    ) -> Result<Saved, CheckpointError> {
+    ) -> Result<Saved, StateCacheError> {
         let next = self.next;
         let old_chunks = self.held.take().map_or(next..next, |held| held.chunks);
         let replaced = begins && (self.inherited || self.is_bloated(&old_chunks));
@@ -474,16 +474,16 @@ impl Checkpoint {
         })
     }
 
-    /// After a panic or a hang, turns checkpoints off for this process. The marker makes the next
+    /// After a panic or a hang, turns the state cache off for this process. The marker makes the next
     /// process start with an empty table.
-    fn stop(&mut self, failure: SledFailure) -> CheckpointError {
+    fn stop(&mut self, failure: SledFailure) -> StateCacheError {
         let reason = match failure {
             SledFailure::Failed(error) => return error.into(),
             SledFailure::Gone(reason) => reason,
         };
         self.off = true;
         match Marker::beside(&self.folder).set() {
-            Ok(()) => CheckpointError::Off(reason),
+            Ok(()) => StateCacheError::Off(reason),
             Err(error) => error,
         }
     }
@@ -508,14 +508,14 @@ impl From<SledFailure> for Unusable {
     }
 }
 
-/// The file beside the checkpoint's folder that exists while a table is opened, read, made or removed.
+/// The file beside the state cache's folder that exists while a table is opened, read, made or removed.
 /// If a start finds it, the table is incomplete, or reading it may have killed the last process.
 #[must_use]
 pub fn marker_file(folder: &Path) -> PathBuf {
     Marker::beside(folder).path().to_path_buf()
 }
 
-fn in_folder(error: CheckpointError) -> SledFailure {
+fn in_folder(error: StateCacheError) -> SledFailure {
     SledFailure::Failed(TableError::Folder(Box::new(error)))
 }
 
@@ -529,7 +529,7 @@ fn step_time_max(folder: &Path) -> Duration {
 fn open_table(
     folder: &Path,
     fresh: &State,
-) -> Result<(SledTable, CheckpointHead, bool), SledFailure> {
+) -> Result<(SledTable, StateCacheHead, bool), SledFailure> {
     if folder::has_blobs(folder).map_err(SledFailure::Failed)? {
         return Err(SledFailure::Failed(TableError::Blobs));
     }

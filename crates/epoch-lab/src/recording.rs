@@ -4,28 +4,28 @@ use std::io::{self, BufRead, Read as _, Write};
 
 use epoch_core::{Certificate, Epoch, RequestId, SessionId, without_bom};
 
-use crate::entry::{Answer, Call, Entry, Event, Request, Start};
 use crate::judge;
+use crate::observation::{Answer, Call, Event, Observation, Request, Start};
 use crate::promise::Violation;
 use crate::record::AdmissionKind;
 
-/// Far above any entry. It keeps a file that is no history from filling the memory.
+/// Far above any observation. It keeps a file that is no recording from filling the memory.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
-/// The entries of a run, in the order in which they were recorded.
+/// The observations of a run, in the order in which they were recorded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct History {
-    /// The entries.
-    pub entries: Vec<Entry>,
+pub struct Recording {
+    /// The observations.
+    pub observations: Vec<Observation>,
 }
 
-/// Why a file is not a history.
+/// Why a file is not a recording.
 #[derive(Debug, thiserror::Error)]
-pub enum HistoryError {
+pub enum RecordingError {
     /// Reading failed.
     #[error(transparent)]
     Read(#[from] io::Error),
-    /// The file has no entry.
+    /// The file has no observation.
     #[error("it is empty")]
     Empty,
     /// A line is wrong.
@@ -47,15 +47,15 @@ pub struct CallSpan {
     pub returned_ns: u64,
 }
 
-impl History {
-    /// Reads a history. Blank lines, CRLF and a byte-order mark are ignored. So is a last line that
-    /// was cut off, which leaves the history without its end.
+impl Recording {
+    /// Reads a recording. Blank lines, CRLF and a byte-order mark are ignored. So is a last line that
+    /// was cut off, which leaves the recording without its end.
     ///
     /// # Errors
-    /// A line is no entry or follows the `end`. The first one is not the only `start`, or is of
+    /// A line is no observation or follows the `end`. The first one is not the only `start`, or is of
     /// an unknown format.
-    pub fn read(mut from: impl BufRead) -> Result<Self, HistoryError> {
-        let (mut entries, mut cut_line) = (Vec::<Entry>::new(), None);
+    pub fn read(mut from: impl BufRead) -> Result<Self, RecordingError> {
+        let (mut observations, mut cut_line) = (Vec::<Observation>::new(), None);
         let mut bytes = Vec::new();
         for line in 1.. {
             bytes.clear();
@@ -69,7 +69,7 @@ impl History {
             }
             if bytes.len() as u64 == LINE_BYTES_MAX {
                 let why = "it is 1 MiB or longer, and no entry is".to_owned();
-                return Err(HistoryError::Line { line, why });
+                return Err(RecordingError::Line { line, why });
             }
             let text = without_bom(&bytes).trim_ascii();
             if text.is_empty() {
@@ -77,27 +77,27 @@ impl History {
             }
             if let Some(line) = cut_line {
                 let why = "it ends in the middle of an entry".to_owned();
-                return Err(HistoryError::Line { line, why });
+                return Err(RecordingError::Line { line, why });
             }
-            let before = entries.last().map(|entry| &entry.event);
-            match parse(text, before).map_err(|why| HistoryError::Line { line, why })? {
-                Some(entry) => entries.push(entry),
+            let before = observations.last().map(|observation| &observation.event);
+            match parse(text, before).map_err(|why| RecordingError::Line { line, why })? {
+                Some(observation) => observations.push(observation),
                 None => cut_line = Some(line),
             }
         }
-        match entries.is_empty() && cut_line.is_none() {
-            true => Err(HistoryError::Empty),
-            false => Ok(Self { entries }),
+        match observations.is_empty() && cut_line.is_none() {
+            true => Err(RecordingError::Empty),
+            false => Ok(Self { observations }),
         }
     }
 
-    /// Writes the history.
+    /// Writes the recording.
     ///
     /// # Errors
     /// Those of `to`.
     pub fn write(&self, mut to: impl Write) -> io::Result<()> {
-        for entry in &self.entries {
-            serde_json::to_writer(&mut to, entry)?;
+        for observation in &self.observations {
+            serde_json::to_writer(&mut to, observation)?;
             to.write_all(b"\n")?;
         }
         to.flush()
@@ -127,10 +127,10 @@ impl History {
             },
         });
         let at_us = span.returned_ns / 1_000;
-        self.entries.push(Entry { at_us, event });
+        self.observations.push(Observation { at_us, event });
     }
 
-    /// Records a write or barrier that the resource admitted after all entries so far.
+    /// Records a write or barrier that the resource admitted after all observations so far.
     pub fn admitted(&mut self, certificate: &Certificate, kind: AdmissionKind) {
         let event = Event::Admitted {
             resource: "the resource".to_owned(),
@@ -140,15 +140,15 @@ impl History {
             epoch: certificate.epoch(),
         };
         let at_us = self.end_us();
-        self.entries.push(Entry { at_us, event });
+        self.observations.push(Observation { at_us, event });
     }
 
-    /// Adds another client's entries.
+    /// Adds another client's observations.
     pub fn append(&mut self, mut other: Self) {
-        self.entries.append(&mut other.entries);
+        self.observations.append(&mut other.observations);
     }
 
-    /// Checks P1 to P6, as far as the entries allow.
+    /// Checks P1 to P6, as far as the observations allow.
     ///
     /// # Errors
     /// The first broken promise.
@@ -158,19 +158,21 @@ impl History {
     }
 
     pub(crate) fn has_end(&self) -> bool {
-        self.entries.last().is_some_and(|it| it.event == Event::End)
+        self.observations
+            .last()
+            .is_some_and(|it| it.event == Event::End)
     }
 
     /// Whether every call is recorded. A drill that is interrupted or meets a surprise drops the
     /// calls that are under way, and so does a file that is cut off.
     pub(crate) fn is_whole(&self) -> bool {
-        let is_surprise = |entry: &Entry| matches!(&entry.event, Event::Expected { instead, .. } if instead.is_some());
-        self.has_end() && !self.entries.iter().any(is_surprise)
+        let is_surprise = |observation: &Observation| matches!(&observation.event, Event::Expected { instead, .. } if instead.is_some());
+        self.has_end() && !self.observations.iter().any(is_surprise)
     }
 
     /// Every call, with the time at which it returned.
     pub fn calls(&self) -> impl Iterator<Item = (u64, &Call)> {
-        calls(&self.entries)
+        calls(&self.observations)
     }
 
     /// The time and the epoch of every successful acquire, repeats included.
@@ -181,12 +183,12 @@ impl History {
         })
     }
 
-    /// The time of the latest entry.
+    /// The time of the latest observation.
     #[must_use]
     pub fn end_us(&self) -> u64 {
-        self.entries
+        self.observations
             .iter()
-            .map(|entry| entry.at_us)
+            .map(|observation| observation.at_us)
             .max()
             .unwrap_or(0)
     }
@@ -195,10 +197,12 @@ impl History {
     #[must_use]
     pub fn faults(&self) -> Vec<(u64, u64)> {
         let (mut spans, mut since) = (Vec::new(), None);
-        for entry in &self.entries {
-            match entry.event {
-                Event::Fault { .. } => since = since.or(Some(entry.at_us)),
-                Event::Healed { .. } => spans.extend(since.take().map(|from| (from, entry.at_us))),
+        for observation in &self.observations {
+            match observation.event {
+                Event::Fault { .. } => since = since.or(Some(observation.at_us)),
+                Event::Healed { .. } => {
+                    spans.extend(since.take().map(|from| (from, observation.at_us)))
+                }
                 _ => {}
             }
         }
@@ -225,44 +229,48 @@ impl History {
     }
 }
 
-pub(crate) fn calls(entries: &[Entry]) -> impl Iterator<Item = (u64, &Call)> {
-    entries.iter().filter_map(|entry| match &entry.event {
-        Event::Call(call) => Some((entry.at_us, call)),
-        _ => None,
-    })
+pub(crate) fn calls(observations: &[Observation]) -> impl Iterator<Item = (u64, &Call)> {
+    observations
+        .iter()
+        .filter_map(|observation| match &observation.event {
+            Event::Call(call) => Some((observation.at_us, call)),
+            _ => None,
+        })
 }
 
-/// The entry after `before`. `None` if the text stops in the middle of it.
-fn parse(text: &[u8], before: Option<&Event>) -> Result<Option<Entry>, String> {
+/// The observation after `before`. `None` if the text stops in the middle of it.
+fn parse(text: &[u8], before: Option<&Event>) -> Result<Option<Observation>, String> {
     let is_over = before == Some(&Event::End);
-    let entry: Entry = match serde_json::from_slice(text) {
-        Ok(entry) => entry,
+    let observation: Observation = match serde_json::from_slice(text) {
+        Ok(observation) => observation,
         Err(error) if error.is_eof() && text.starts_with(b"{") && !is_over => return Ok(None),
         // The parser sees one line at a time, so its own line number is always 1.
         Err(error) => return Err(error.to_string().replace(" at line 1 column", " at column")),
     };
-    let why = match (&entry.event, before) {
+    let why = match (&observation.event, before) {
         (Event::Start(Start { format, .. }), None) if !(1..=Start::FORMAT).contains(format) => {
             let own = Start::FORMAT;
             return Err(format!(
                 "the format is {format}, and this version reads formats 1 to {own}"
             ));
         }
-        (Event::Start(_), None) => return Ok(Some(entry)),
+        (Event::Start(_), None) => return Ok(Some(observation)),
         (Event::Start(_), _) => "a second history starts here; each needs a file of its own",
         (_, None) => "the first event must be \"start\"",
         _ if is_over => "it follows the \"end\"",
         (Event::Call(call), _) => match (&call.request, &call.answer) {
-            _ if call.sent_us > entry.at_us => "the call returned before it was sent",
+            _ if call.sent_us > observation.at_us => "the call returned before it was sent",
             (Request::Acquire { .. }, Answer::Ok) => "a successful acquire is \"granted\"",
             (request, Answer::Granted { .. }) if !matches!(request, Request::Acquire { .. }) => {
                 "only an acquire can be \"granted\""
             }
-            (Request::Open { .. }, answer) if *answer != Answer::Ok => return Ok(Some(entry)),
+            (Request::Open { .. }, answer) if *answer != Answer::Ok => {
+                return Ok(Some(observation));
+            }
             _ if call.session.is_none() => "the call names no session",
-            _ => return Ok(Some(entry)),
+            _ => return Ok(Some(observation)),
         },
-        _ => return Ok(Some(entry)),
+        _ => return Ok(Some(observation)),
     };
     Err(why.to_owned())
 }

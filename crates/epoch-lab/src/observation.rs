@@ -1,6 +1,6 @@
-//! One line of a history. The JSON names are a stored format: see `docs/reference/drill-history.md` of epochd.
+//! One line of a recording. The JSON names are a stored format: see `docs/reference/drill-history.md` of epochd.
 //!
-//! Sessions appear as their hashes, and certificates not at all, so a history holds no secret.
+//! Sessions appear as their hashes, and certificates not at all, so a recording holds no secret.
 
 use std::fmt;
 
@@ -12,8 +12,9 @@ use crate::record::AdmissionKind;
 
 /// An event and its time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    /// Microseconds on a monotonic clock that all entries share. For a call, when it returned.
+#[serde(expecting = "struct Entry")]
+pub struct Observation {
+    /// Microseconds on a monotonic clock that all observations share. For a call, when it returned.
     pub at_us: u64,
     /// What happened.
     #[serde(flatten)]
@@ -25,7 +26,7 @@ pub struct Entry {
 #[serde(tag = "event", rename_all = "snake_case")]
 #[expect(missing_docs, reason = "each variant's comment covers its fields")]
 pub enum Event {
-    /// The first entry.
+    /// The first observation.
     Start(Start),
     /// A client's call, with all its retries.
     Call(Call),
@@ -72,7 +73,7 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         instead: Option<String>,
     },
-    /// The last entry.
+    /// The last observation.
     End,
     /// All disks were copied, while no call was under way. The next rollback returns to here.
     Copied,
@@ -98,7 +99,7 @@ pub enum Event {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Start {
-    /// The version of the history's format.
+    /// The version of the recording's format.
     pub format: u32,
     /// The drill's name.
     pub drill: String,

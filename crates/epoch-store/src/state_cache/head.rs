@@ -1,4 +1,4 @@
-//! The checkpoint's head: its base, its chunks, and the state that they yield.
+//! The state cache's head: its base, its chunks, and the state that they yield.
 
 use std::io::Read;
 use std::ops::Range;
@@ -16,7 +16,7 @@ const CHUNKS_BYTES: usize = 16;
 
 /// What the head says.
 #[derive(Clone, Debug)]
-pub(super) struct CheckpointHead {
+pub(super) struct StateCacheHead {
     pub(super) base: Option<Base>,
     pub(super) meta: SnapshotMeta,
     pub(super) state: StateHeader,
@@ -49,7 +49,7 @@ impl HeadBytes {
     }
 }
 
-impl CheckpointHead {
+impl StateCacheHead {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, TableError> {
         let damaged = |kind: DamageKind| TableError::Head(Box::new(kind));
         let chunks_at = bytes.len().saturating_sub(CHUNKS_BYTES);
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn a_head_is_read_back() {
         for base in [None, Some(Base { index: 4, term: 1 })] {
-            let head = CheckpointHead::decode(&stored(base)).unwrap();
+            let head = StateCacheHead::decode(&stored(base)).unwrap();
             assert_eq!((head.base, head.meta.index, head.meta.term), (base, 9, 2));
             assert_eq!(head.meta.opaque, Bytes::from_static(b"membership"));
             assert_eq!(head.state.empty.now_ms(), random_state(1, 50).now_ms());
@@ -116,20 +116,20 @@ mod tests {
     fn a_malformed_head_is_refused() {
         let good = stored(None);
         for end in 0..good.len() {
-            CheckpointHead::decode(&good[..end]).unwrap_err();
+            StateCacheHead::decode(&good[..end]).unwrap_err();
         }
         for at in [0, 8, 12, 13, 21] {
             let mut changed = good.clone();
             changed[at] ^= 0x40;
-            CheckpointHead::decode(&changed).unwrap_err();
+            StateCacheHead::decode(&changed).unwrap_err();
         }
         let mut beyond = good.clone();
         let len = beyond.len();
         beyond[len - 8..].fill(0xff);
-        let error = CheckpointHead::decode(&beyond).unwrap_err();
+        let error = StateCacheHead::decode(&beyond).unwrap_err();
         assert!(matches!(error, TableError::ChunkNumbers), "{error:?}");
         let mut longer = good;
         longer.push(0);
-        CheckpointHead::decode(&longer).unwrap_err();
+        StateCacheHead::decode(&longer).unwrap_err();
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of the checkpoint. By subject: ordinary use here, and damage.
+//! Tests of the state cache. By subject: ordinary use here, and damage.
 
 macro_rules! assert_matches {
     ($value:expr, $($pattern:tt)*) => {
@@ -30,14 +30,14 @@ fn meta(index: u64) -> SnapshotMeta {
     }
 }
 
-fn open(folder: &Path) -> Checkpoint {
-    let (checkpoint, found) = Checkpoint::open(folder, &fresh_state()).unwrap();
+fn open(folder: &Path) -> StateCache {
+    let (cache, found) = StateCache::open(folder, &fresh_state()).unwrap();
     found.unwrap();
-    checkpoint
+    cache
 }
 
 fn unusable(folder: &Path) -> Unusable {
-    let (_, found) = Checkpoint::open(folder, &fresh_state()).unwrap();
+    let (_, found) = StateCache::open(folder, &fresh_state()).unwrap();
     found.unwrap_err()
 }
 
@@ -76,13 +76,13 @@ impl Running {
     }
 
     /// With a chain from a snapshot on.
-    fn begun(seed: u64) -> (Self, Checkpoint) {
+    fn begun(seed: u64) -> (Self, StateCache) {
         let mut running = Self::new(seed, 500);
         running.advance(50);
         running.snapshot();
-        let mut checkpoint = open(&running.folder());
-        assert!(is_begun(running.save(&mut checkpoint, 50)));
-        (running, checkpoint)
+        let mut cache = open(&running.folder());
+        assert!(is_begun(running.save(&mut cache, 50)));
+        (running, cache)
     }
 
     fn folder(&self) -> PathBuf {
@@ -110,57 +110,54 @@ impl Running {
         self.since = Some(self.index);
     }
 
-    fn try_save(&mut self, checkpoint: &mut Checkpoint) -> Result<Saved, CheckpointError> {
-        self.try_save_paced(checkpoint, &mut || ())
+    fn try_save(&mut self, cache: &mut StateCache) -> Result<Saved, StateCacheError> {
+        self.try_save_paced(cache, &mut || ())
     }
 
     fn try_save_paced(
         &mut self,
-        checkpoint: &mut Checkpoint,
+        cache: &mut StateCache,
         pace: &mut dyn FnMut(),
-    ) -> Result<Saved, CheckpointError> {
+    ) -> Result<Saved, StateCacheError> {
         let changes = self.state.take_changes();
         let since = self.since.replace(self.index);
         let (meta, base) = (meta(self.index), self.base());
-        checkpoint.save(&self.state, &meta, since, &changes, base, pace)
+        cache.save(&self.state, &meta, since, &changes, base, pace)
     }
 
     /// Advances and saves what has changed.
-    fn save(&mut self, checkpoint: &mut Checkpoint, batches: u64) -> Saved {
+    fn save(&mut self, cache: &mut StateCache, batches: u64) -> Saved {
         self.advance(batches);
-        self.try_save(checkpoint).unwrap()
+        self.try_save(cache).unwrap()
     }
 
-    fn load_from(
-        &self,
-        checkpoint: &mut Checkpoint,
-    ) -> Result<Option<(State, SnapshotMeta)>, Unusable> {
-        let base = checkpoint.chain().and_then(|chain| chain.base);
+    fn load_from(&self, cache: &mut StateCache) -> Result<Option<(State, SnapshotMeta)>, Unusable> {
+        let base = cache.chain().and_then(|chain| chain.base);
         let whole = self.snapshots.whole();
         let base = whole
             .iter()
             .find(|file| Some(Base::from(&file.meta)) == base);
-        checkpoint.load(&RealFs, base).unwrap()
+        cache.load(&RealFs, base).unwrap()
     }
 
-    /// Closes the checkpoint, and checks that the next start loads the current state.
-    fn restart(&self, checkpoint: Checkpoint) -> Checkpoint {
-        drop(checkpoint);
+    /// Closes the state cache, and checks that the next start loads the current state.
+    fn restart(&self, cache: StateCache) -> StateCache {
+        drop(cache);
         self.assert_loads()
     }
 
-    fn assert_loads(&self) -> Checkpoint {
+    fn assert_loads(&self) -> StateCache {
         self.assert_loads_from(&self.folder())
     }
 
-    fn assert_loads_from(&self, folder: &Path) -> Checkpoint {
-        let mut checkpoint = open(folder);
-        let (state, found) = self.load_from(&mut checkpoint).unwrap().unwrap();
+    fn assert_loads_from(&self, folder: &Path) -> StateCache {
+        let mut cache = open(folder);
+        let (state, found) = self.load_from(&mut cache).unwrap().unwrap();
         assert_eq!(found, meta(self.index));
         // Not assert_eq: a state is pages long.
         assert!(state == self.state);
-        assert_eq!(checkpoint.chain().unwrap().index, self.index);
-        checkpoint
+        assert_eq!(cache.chain().unwrap().index, self.index);
+        cache
     }
 
     fn assert_no_chain(&self) {
@@ -173,13 +170,13 @@ fn entries(folder: &Path) -> usize {
 }
 
 #[test]
-fn an_empty_folder_is_an_empty_checkpoint() {
+fn an_empty_folder_is_an_empty_state_cache() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path().join("a/checkpoint");
     for _ in 0..2 {
-        let mut checkpoint = open(&folder);
-        assert!(checkpoint.chain().is_none());
-        assert!(checkpoint.load(&RealFs, None).unwrap().unwrap().is_none());
+        let mut cache = open(&folder);
+        assert!(cache.chain().is_none());
+        assert!(cache.load(&RealFs, None).unwrap().unwrap().is_none());
     }
 }
 
@@ -197,16 +194,16 @@ fn what_is_no_folder_is_removed() {
 #[test]
 fn a_chain_from_the_fresh_state_on_is_loaded_without_any_snapshot() {
     let mut running = Running::new(1, 5_000);
-    let mut checkpoint = open(&running.folder());
-    assert!(is_begun(running.save(&mut checkpoint, 400)));
+    let mut cache = open(&running.folder());
+    assert!(is_begun(running.save(&mut cache, 400)));
     for _ in 0..5 {
-        assert!(is_appended(running.save(&mut checkpoint, 3)));
+        assert!(is_appended(running.save(&mut cache, 3)));
     }
-    assert_eq!(checkpoint.chain().unwrap().base, None);
-    let mut checkpoint = running.restart(checkpoint);
+    assert_eq!(cache.chain().unwrap().base, None);
+    let mut cache = running.restart(cache);
     // The loaded chain can be continued.
-    assert!(is_appended(running.save(&mut checkpoint, 3)));
-    running.restart(checkpoint);
+    assert!(is_appended(running.save(&mut cache, 3)));
+    running.restart(cache);
 }
 
 #[test]
@@ -214,63 +211,63 @@ fn a_chain_from_a_snapshot_on_is_loaded_with_it_and_only_changes_are_written() {
     let mut running = Running::new(13, 5_000);
     running.advance(400);
     running.snapshot();
-    let mut checkpoint = open(&running.folder());
-    let Saved::Begun { bytes } = running.save(&mut checkpoint, 40) else {
+    let mut cache = open(&running.folder());
+    let Saved::Begun { bytes } = running.save(&mut cache, 40) else {
         panic!("no chain was begun")
     };
-    let Saved::Appended { bytes: fewer } = running.save(&mut checkpoint, 4) else {
+    let Saved::Appended { bytes: fewer } = running.save(&mut cache, 4) else {
         panic!("another chain was begun")
     };
     assert!(fewer * 5 < bytes, "{bytes}, {fewer}");
-    let mut checkpoint = running.restart(checkpoint);
-    assert!(is_appended(running.save(&mut checkpoint, 3)));
-    running.restart(checkpoint);
+    let mut cache = running.restart(cache);
+    assert!(is_appended(running.save(&mut cache, 3)));
+    running.restart(cache);
 }
 
 #[test]
 fn the_next_snapshot_begins_another_chain_and_the_old_one_is_removed() {
-    let (mut running, mut checkpoint) = Running::begun(14);
+    let (mut running, mut cache) = Running::begun(14);
     for _ in 0..3 {
         // A last delta of the old chain, as before every snapshot.
         let old = running.base();
-        assert!(is_appended(running.save(&mut checkpoint, 50)));
-        assert_eq!(checkpoint.chain().unwrap().base, old);
-        let before = checkpoint.held.clone().unwrap().chunks;
+        assert!(is_appended(running.save(&mut cache, 50)));
+        assert_eq!(cache.chain().unwrap().base, old);
+        let before = cache.held.clone().unwrap().chunks;
         running.snapshot();
-        assert!(is_begun(running.save(&mut checkpoint, 2)));
-        let chain = checkpoint.chain().unwrap();
+        assert!(is_begun(running.save(&mut cache, 2)));
+        let chain = cache.chain().unwrap();
         assert_eq!(chain.base, running.base());
         assert_ne!(chain.base, old);
-        let held = checkpoint.held.clone().unwrap();
+        let held = cache.held.clone().unwrap();
         assert_eq!(held.chunks.start, before.end, "numbers keep rising");
-        let table = checkpoint.table.clone().unwrap();
+        let table = cache.table.clone().unwrap();
         assert!(!table.has_others(&held.chunks).unwrap());
     }
-    running.restart(checkpoint);
+    running.restart(cache);
 }
 
 #[test]
 fn the_first_chain_of_a_process_gets_a_new_table() {
-    let (mut running, mut checkpoint) = Running::begun(25);
+    let (mut running, mut cache) = Running::begun(25);
     for _ in 0..20 {
-        running.save(&mut checkpoint, 20);
+        running.save(&mut cache, 20);
     }
-    drop(checkpoint);
+    drop(cache);
     let grown = folder::db_bytes(&running.folder());
-    let mut checkpoint = running.assert_loads();
-    assert!(is_appended(running.save(&mut checkpoint, 1)));
+    let mut cache = running.assert_loads();
+    assert!(is_appended(running.save(&mut cache, 1)));
     assert!(folder::db_bytes(&running.folder()) >= grown);
-    let next = checkpoint.next;
+    let next = cache.next;
     running.snapshot();
-    assert!(is_begun(running.save(&mut checkpoint, 1)));
+    assert!(is_begun(running.save(&mut cache, 1)));
     assert!(folder::db_bytes(&running.folder()) < grown);
-    assert_eq!(checkpoint.held.clone().unwrap().chunks.start, next);
-    running.restart(checkpoint);
+    assert_eq!(cache.held.clone().unwrap().chunks.start, next);
+    running.restart(cache);
 }
 
 #[test]
 fn a_chain_goes_on_while_its_snapshot_is_kept_when_a_newer_one_is_not_what_it_is_at() {
-    let (mut running, mut checkpoint) = Running::begun(15);
+    let (mut running, mut cache) = Running::begun(15);
     // A snapshot of a peer's that is ahead, before it is installed.
     let ahead = Running::new(16, 500);
     let written = running
@@ -278,8 +275,8 @@ fn a_chain_goes_on_while_its_snapshot_is_kept_when_a_newer_one_is_not_what_it_is
         .write(&ahead.state, &meta(1_000), &mut || ());
     written.unwrap();
     assert_eq!(running.base().unwrap().index, 1_000);
-    assert!(is_appended(running.save(&mut checkpoint, 5)));
-    running.restart(checkpoint);
+    assert!(is_appended(running.save(&mut cache, 5)));
+    running.restart(cache);
 }
 
 #[test]
@@ -287,62 +284,62 @@ fn a_save_of_many_changes_is_loaded_too() {
     let mut running = Running::new(2, 60_000);
     running.advance(1);
     running.snapshot();
-    let mut checkpoint = open(&running.folder());
-    running.save(&mut checkpoint, 1);
+    let mut cache = open(&running.folder());
+    running.save(&mut cache, 1);
     running.advance(2_500);
     let mut steps = 0;
-    let saved = running.try_save_paced(&mut checkpoint, &mut || steps += 1);
+    let saved = running.try_save_paced(&mut cache, &mut || steps += 1);
     assert!(is_appended(saved.unwrap()));
-    let chunks = checkpoint.held.clone().unwrap().chunks;
+    let chunks = cache.held.clone().unwrap().chunks;
     let chunks = usize::try_from(chunks.end - chunks.start).unwrap() - 1;
     assert!(chunks > 2 * table::BATCH_CHUNKS, "{chunks}");
     assert_eq!(steps, (chunks - 1) / table::BATCH_CHUNKS);
-    let mut checkpoint = running.restart(checkpoint);
+    let mut cache = running.restart(cache);
     // They are as many to remove.
     running.snapshot();
-    assert!(is_begun(running.save(&mut checkpoint, 1)));
-    running.restart(checkpoint);
+    assert!(is_begun(running.save(&mut cache, 1)));
+    running.restart(cache);
 }
 
 #[test]
 fn changes_that_follow_on_nothing_end_the_chain_until_the_next_snapshot() {
-    let (mut running, mut checkpoint) = Running::begun(3);
+    let (mut running, mut cache) = Running::begun(3);
     // These changes are never saved.
     running.advance(50);
     running.state.take_changes();
     running.since = Some(running.index);
     for _ in 0..2 {
-        assert_eq!(running.save(&mut checkpoint, 5), Saved::Nothing);
-        assert_eq!(checkpoint.chain(), None);
+        assert_eq!(running.save(&mut cache, 5), Saved::Nothing);
+        assert_eq!(cache.chain(), None);
     }
-    drop(checkpoint);
+    drop(cache);
     running.assert_no_chain();
-    let mut checkpoint = open(&running.folder());
+    let mut cache = open(&running.folder());
     running.snapshot();
-    assert!(is_begun(running.save(&mut checkpoint, 5)));
-    running.restart(checkpoint);
+    assert!(is_begun(running.save(&mut cache, 5)));
+    running.restart(cache);
 }
 
 #[test]
 fn a_save_that_was_cut_off_leaves_the_state_before_it() {
-    let (mut running, mut checkpoint) = Running::begun(17);
+    let (mut running, mut cache) = Running::begun(17);
     running.snapshot();
-    assert!(is_begun(running.save(&mut checkpoint, 1)));
-    let held = checkpoint.held.clone().unwrap();
-    let table = checkpoint.table.take().unwrap();
-    drop(checkpoint);
+    assert!(is_begun(running.save(&mut cache, 1)));
+    let held = cache.held.clone().unwrap();
+    let table = cache.table.take().unwrap();
+    drop(cache);
     // As before an old chain was removed, and after the first batches of a save.
     table.put_chunk(held.chunks.start - 1, b"old");
     table.put_chunk(held.chunks.end, b"cut off");
     table.put_chunk(held.chunks.end + 1, b"cut off");
     drop(table);
-    let mut checkpoint = running.assert_loads();
-    assert!(checkpoint.has_leftovers);
-    assert!(is_appended(running.save(&mut checkpoint, 1)));
-    let held = checkpoint.held.clone().unwrap();
-    let table = checkpoint.table.clone().unwrap();
+    let mut cache = running.assert_loads();
+    assert!(cache.has_leftovers);
+    assert!(is_appended(running.save(&mut cache, 1)));
+    let held = cache.held.clone().unwrap();
+    let table = cache.table.clone().unwrap();
     assert!(!table.has_others(&held.chunks).unwrap());
-    drop((table, checkpoint));
+    drop((table, cache));
     running.assert_loads();
 }
 
@@ -351,7 +348,7 @@ fn a_first_save_that_was_cut_off_does_not_look_like_damage() {
     let mut running = Running::new(26, 60_000);
     running.advance(1_500);
     let (folder, left) = (running.folder(), running.root.path().join("left"));
-    let mut checkpoint = open(&folder);
+    let mut cache = open(&folder);
     // Copies what a process would leave if it ended after the first batch.
     let mut copy = || {
         if !left.exists() {
@@ -361,18 +358,18 @@ fn a_first_save_that_was_cut_off_does_not_look_like_damage() {
             }
         }
     };
-    running.try_save_paced(&mut checkpoint, &mut copy).unwrap();
+    running.try_save_paced(&mut cache, &mut copy).unwrap();
     assert_matches!(unusable(&left), Unusable::Marked);
-    running.restart(checkpoint);
+    running.restart(cache);
 }
 
 #[test]
 fn a_removal_that_was_cut_off_does_not_look_like_damage() {
-    let (running, mut checkpoint) = Running::begun(27);
+    let (running, mut cache) = Running::begun(27);
     // Without its folder, the removal ends before it is complete.
     let aside = running.root.path().join("aside");
     fs::rename(running.folder(), &aside).unwrap();
-    checkpoint.remove().unwrap_err();
+    cache.remove().unwrap_err();
     fs::rename(&aside, running.folder()).unwrap();
     fs::remove_file(folder::db_file(&running.folder())).unwrap();
     assert_matches!(unusable(&running.folder()), Unusable::Marked);
@@ -392,15 +389,15 @@ fn a_table_without_a_head_is_removed() {
 }
 
 #[test]
-fn a_checkpoint_of_another_cluster_is_removed() {
-    let (running, checkpoint) = Running::begun(4);
-    drop(checkpoint);
+fn a_state_cache_of_another_cluster_is_removed() {
+    let (running, cache) = Running::begun(4);
+    drop(cache);
     let other = State::new(
         ClusterId(Uuid::from_u128(1)),
         Incarnation(Uuid::from_u128(3)),
         0,
     );
-    let (_, found) = Checkpoint::open(&running.folder(), &other).unwrap();
+    let (_, found) = StateCache::open(&running.folder(), &other).unwrap();
     let why = found.unwrap_err();
     assert_matches!(why, Unusable::Table(TableError::Foreign));
     assert_eq!(entries(&running.folder()), 0);
@@ -408,19 +405,19 @@ fn a_checkpoint_of_another_cluster_is_removed() {
 
 #[test]
 fn a_chain_without_its_snapshot_is_removed() {
-    let (running, checkpoint) = Running::begun(19);
-    drop(checkpoint);
-    let mut checkpoint = open(&running.folder());
-    let named = checkpoint.chain().unwrap().base.unwrap();
-    let why = checkpoint.load(&RealFs, None).unwrap().unwrap_err();
+    let (running, cache) = Running::begun(19);
+    drop(cache);
+    let mut cache = open(&running.folder());
+    let named = cache.chain().unwrap().base.unwrap();
+    let why = cache.load(&RealFs, None).unwrap().unwrap_err();
     assert_matches!(&why, Unusable::Table(TableError::NoBase(base)) if *base == named);
-    assert_eq!((checkpoint.chain(), entries(&running.folder())), (None, 0));
+    assert_eq!((cache.chain(), entries(&running.folder())), (None, 0));
 }
 
 #[test]
 fn a_chain_with_a_damaged_or_another_snapshot_is_removed() {
-    let (running, checkpoint) = Running::begun(20);
-    drop(checkpoint);
+    let (running, cache) = Running::begun(20);
+    drop(cache);
     let file = running.snapshots.newest().unwrap();
     // Whole, and of another state.
     let other = Running::new(21, 500);
@@ -435,8 +432,8 @@ fn a_chain_with_a_damaged_or_another_snapshot_is_removed() {
     let why = running.load_from(&mut open(&running.folder())).unwrap_err();
     assert_matches!(&why, Unusable::Table(TableError::Rows(_)));
 
-    let (running, checkpoint) = Running::begun(22);
-    drop(checkpoint);
+    let (running, cache) = Running::begun(22);
+    drop(cache);
     let file = running.snapshots.newest().unwrap();
     fs::write(&file.path, "damaged").unwrap();
     let why = running.load_from(&mut open(&running.folder())).unwrap_err();
@@ -444,86 +441,86 @@ fn a_chain_with_a_damaged_or_another_snapshot_is_removed() {
 }
 
 #[test]
-fn a_marker_from_the_last_start_removes_the_checkpoint_unread() {
-    let (mut running, checkpoint) = Running::begun(5);
-    drop(checkpoint);
+fn a_marker_from_the_last_start_removes_the_state_cache_unread() {
+    let (mut running, cache) = Running::begun(5);
+    drop(cache);
     let marker = marker_file(&running.folder());
     fs::write(&marker, "").unwrap();
     assert_matches!(unusable(&running.folder()), Unusable::Marked);
     assert!(!marker.exists());
-    let mut checkpoint = open(&running.folder());
+    let mut cache = open(&running.folder());
     running.snapshot();
-    assert!(is_begun(running.save(&mut checkpoint, 1)));
-    running.restart(checkpoint);
+    assert!(is_begun(running.save(&mut cache, 1)));
+    running.restart(cache);
     assert!(!marker.exists());
 }
 
 #[test]
-fn a_checkpoint_that_is_open_is_not_removed() {
-    let (running, checkpoint) = Running::begun(9);
-    let refused = Checkpoint::open(&running.folder(), &fresh_state()).unwrap_err();
-    assert_matches!(refused, CheckpointError::InUse(_));
-    running.restart(checkpoint);
+fn a_state_cache_that_is_open_is_not_removed() {
+    let (running, cache) = Running::begun(9);
+    let refused = StateCache::open(&running.folder(), &fresh_state()).unwrap_err();
+    assert_matches!(refused, StateCacheError::InUse(_));
+    running.restart(cache);
 }
 
 #[test]
 fn a_save_that_fails_ends_the_chain() {
-    let (mut running, mut checkpoint) = Running::begun(10);
+    let (mut running, mut cache) = Running::begun(10);
     // As if sled had put a value there.
     fs::write(running.folder().join("blobs/1"), "value").unwrap();
     running.advance(5);
-    let failed = running.try_save(&mut checkpoint).unwrap_err();
-    assert_matches!(failed, CheckpointError::Table(TableError::Blobs));
-    assert_eq!(checkpoint.chain(), None);
-    assert_eq!(running.save(&mut checkpoint, 5), Saved::Nothing);
+    let failed = running.try_save(&mut cache).unwrap_err();
+    assert_matches!(failed, StateCacheError::Table(TableError::Blobs));
+    assert_eq!(cache.chain(), None);
+    assert_eq!(running.save(&mut cache, 5), Saved::Nothing);
     running.snapshot();
-    assert!(is_begun(running.save(&mut checkpoint, 5)));
-    running.restart(checkpoint);
+    assert!(is_begun(running.save(&mut cache, 5)));
+    running.restart(cache);
 }
 
 #[test]
 fn a_table_that_was_given_up_is_not_called_again_nor_opened_by_the_next_process() {
-    let (mut running, mut checkpoint) = Running::begun(11);
-    let stopped = checkpoint.stop(SledFailure::Gone(OffReason::ThreadDied));
-    assert_matches!(stopped, CheckpointError::Off(_));
-    let refused = running.try_save(&mut checkpoint).unwrap_err();
-    assert_matches!(refused, CheckpointError::Off(OffReason::Earlier));
-    drop(checkpoint);
+    let (mut running, mut cache) = Running::begun(11);
+    let stopped = cache.stop(SledFailure::Gone(OffReason::ThreadDied));
+    assert_matches!(stopped, StateCacheError::Off(_));
+    let refused = running.try_save(&mut cache).unwrap_err();
+    assert_matches!(refused, StateCacheError::Off(OffReason::Earlier));
+    drop(cache);
     assert_matches!(unusable(&running.folder()), Unusable::Marked);
     // The marker counts once: the next table is used again.
-    let mut checkpoint = open(&running.folder());
+    let mut cache = open(&running.folder());
     running.snapshot();
-    running.save(&mut checkpoint, 1);
-    running.restart(checkpoint);
+    running.save(&mut cache, 1);
+    running.restart(cache);
 }
 
 #[test]
 fn a_new_chain_gets_a_new_table_when_the_file_has_grown_far_beyond_what_is_in_it() {
-    let (mut running, mut checkpoint) = Running::begun(12);
+    let (mut running, mut cache) = Running::begun(12);
     for _ in 0..40 {
-        running.save(&mut checkpoint, 10);
+        running.save(&mut cache, 10);
     }
     let grown = folder::db_bytes(&running.folder());
-    checkpoint.rebuild_bytes_min = grown - 1;
+    cache.rebuild_bytes_min = grown - 1;
     // As if there were nothing in it.
-    let held = checkpoint.held.as_mut().unwrap();
+    let held = cache.held.as_mut().unwrap();
     held.chunks.start = held.chunks.end;
-    let next = checkpoint.next;
+    let next = cache.next;
     running.snapshot();
-    assert!(is_begun(running.save(&mut checkpoint, 1)));
+    assert!(is_begun(running.save(&mut cache, 1)));
     assert!(folder::db_bytes(&running.folder()) < grown);
-    assert_eq!(checkpoint.held.clone().unwrap().chunks.start, next);
-    let mut checkpoint = running.restart(checkpoint);
-    assert!(is_appended(running.save(&mut checkpoint, 1)));
-    running.restart(checkpoint);
+    assert_eq!(cache.held.clone().unwrap().chunks.start, next);
+    let mut cache = running.restart(cache);
+    assert!(is_appended(running.save(&mut cache, 1)));
+    running.restart(cache);
 }
 
 #[test]
 fn a_head_beyond_the_bound_is_not_saved() {
-    let (mut running, mut checkpoint) = Running::begun(23);
+    let (mut running, mut cache) = Running::begun(23);
     let mut long = meta(running.index);
     long.opaque = vec![0; HEAD_BYTES_MAX].into();
-    let refused = checkpoint.save(
+    let refused = cache.save(
         &running.state,
         &long,
         running.since,
@@ -532,6 +529,6 @@ fn a_head_beyond_the_bound_is_not_saved() {
         &mut || (),
     );
     let refused = refused.unwrap_err();
-    assert_matches!(refused, CheckpointError::HeadTooLarge);
-    assert!(is_appended(running.save(&mut checkpoint, 1)));
+    assert_matches!(refused, StateCacheError::HeadTooLarge);
+    assert!(is_appended(running.save(&mut cache, 1)));
 }
