@@ -6,7 +6,7 @@ mod wait;
 use std::sync::Arc;
 
 use crate::error::Error;
-use crate::session::OpenSessions;
+use crate::session_state::open_sessions::OpenSessions;
 use crate::transport::ClientTransport;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::options::Options;

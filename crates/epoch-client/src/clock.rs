@@ -4,10 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::time::clock_gettime;
-
-use crate::platform::BOOT_CLOCK;
-
 /// The longest a timer sleeps before the lease clock is read again. Timers stop in suspend and the
 /// lease does not: after a resume, a lapsed lease is noticed within this time.
 const TICK: Duration = Duration::from_millis(250);
@@ -25,7 +21,7 @@ impl Clock {
     pub(crate) fn now_ms(&self) -> u64 {
         self.0
             .as_ref()
-            .map_or_else(boottime_ms, |read_ms| read_ms())
+            .map_or_else(epoch_clock::boot_ms, |read_ms| read_ms())
     }
 
     /// Sleeps until `wake_ms`, but no longer than one [`TICK`]. With `None` it sleeps forever.
@@ -47,16 +43,6 @@ impl fmt::Debug for Clock {
             Some(_) => "a test's clock",
         })
     }
-}
-
-fn boottime_ms() -> u64 {
-    let time = clock_gettime(BOOT_CLOCK);
-    // The clock starts at 0 and its nanoseconds stay below a second: neither conversion fails.
-    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-    let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);
-    seconds
-        .saturating_mul(1_000)
-        .saturating_add(nanos / 1_000_000)
 }
 
 #[cfg(test)]

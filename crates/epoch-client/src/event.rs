@@ -5,7 +5,7 @@ use std::fmt;
 use epoch_core::{Cursor, Epoch, Holder, Scope, SessionHash};
 use epoch_proto::v1;
 
-use crate::wire::{epoch, parse};
+use crate::wire::{WireError, epoch, parse};
 
 /// What happened to a scope.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,11 +74,11 @@ impl fmt::Display for EventKind {
 }
 
 impl Event {
-    pub(crate) fn from_wire(event: v1::Event) -> Result<Self, String> {
+    pub(crate) fn from_wire(event: v1::Event) -> Result<Self, WireError> {
         let mut kinds = EventKind::ALL.into_iter();
         let kind = kinds.find(|kind| kind.as_str() == event.kind);
         Ok(Self {
-            kind: kind.ok_or_else(|| format!("an event of the unknown kind {:?}", event.kind))?,
+            kind: kind.ok_or(WireError::EventKind(event.kind))?,
             scope: parse(&event.scope)?,
             epoch: epoch(event.epoch)?,
             ended: event.ended.map(epoch).transpose()?,

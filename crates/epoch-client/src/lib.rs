@@ -98,8 +98,8 @@
 //!
 //! # Run a job
 //!
-//! Wait for the scope, resume from the last holder's checkpoint, and stop on loss. Only the current
-//! grant can write the record, so a stale holder cannot move the checkpoint back.
+//! Wait for the scope, resume from the last holder's bookmark, and stop on loss. Only the current
+//! grant can write the record, so a stale holder cannot move the bookmark back.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -115,8 +115,8 @@
 //!     .send()
 //!     .await?;
 //!
-//! let checkpoint = client.get_record(&scope).await?.value.unwrap_or_default();
-//! let done: u64 = String::from_utf8(checkpoint)?.parse().unwrap_or(0);
+//! let bookmark = client.get_record(&scope).await?.value.unwrap_or_default();
+//! let done: u64 = String::from_utf8(bookmark)?.parse().unwrap_or(0);
 //! for step in done..100 {
 //!     let certificate = grant.certificate();
 //!     tokio::select! {
@@ -124,8 +124,8 @@
 //!         // The step is abandoned; the next holder starts it again.
 //!         () = grant.lost() => return Ok(()),
 //!     }
-//!     let checkpoint = (step + 1).to_string();
-//!     match grant.put_record(checkpoint, RecordOptions::default()).await {
+//!     let bookmark = (step + 1).to_string();
+//!     match grant.put_record(bookmark, RecordOptions::default()).await {
 //!         Ok(_written) => {}
 //!         Err(error) if error.reason() == Some(Reason::EpochSuperseded) => return Ok(()),
 //!         Err(error) => return Err(error.into()),
@@ -330,6 +330,36 @@
 //! }
 //! # }
 //! ```
+//!
+//! # Source files
+//!
+//! Each row imports no row below it.
+//!
+//! | Subject | Files |
+//! | --- | --- |
+//! | Basics | The error of every call (`error.rs`), why something is lost (`loss.rs`), a watch's events (`event.rs`), parsing answers (`wire.rs`), the lease clock (`clock.rs`), locks (`sync.rs`), and the system's CAs on Linux and macOS (`platform.rs`). |
+//! | Settings | Time-outs (`transport/options.rs`), addresses (`transport/endpoint.rs`), credentials (`transport/tls.rs`, `transport/token.rs`), and tests' connections in memory (`transport/connector.rs`). |
+//! | Failures | Which are retried, and after what pause (`transport/retry.rs`); their texts (`transport/status.rs`). |
+//! | Connections | Opening one (`transport/tcp.rs`, `transport/dialer.rs`), checking the node's cluster (`transport/greeting.rs`, `transport/channel.rs`), and batching a busy client's calls (`transport/batch.rs`). |
+//! | Leader following | `transport/pool.rs` picks the next node, `transport/pool/hint.rs` follows hints, and `transport/pool/deposed.rs` notices a replaced leader. |
+//! | One call | `transport.rs` owns the pool. `transport/call.rs` makes attempts until the deadline, and `transport/attempts.rs` turns their failures into one error. |
+//! | Leases and the loss signal | `session_state/` calls no node. `session_state/lease.rs` computes when a lease ends and a keepalive is due, and `session_state/session.rs` signals the loss. `session_state/registry.rs` has a session's grants (`session_state/grant.rs`, `session_state/holding.rs`). `session_state/listing.rs` decides when to list them, and `session_state/certificate.rs` when to refresh a certificate. `session_state/open_sessions.rs` has a client's sessions, and `session_state/keepalive_handle.rs` the commands to their task. |
+//! | RPCs | `client.rs` is the client, and `client/rpc.rs` has a method for each RPC. `client/wait.rs` splits a long wait into several calls. |
+//! | Background work | `session/keepalive.rs` renews all leases, on its own thread (`session/keepalive_thread.rs`). It lists grants (`session/holdings.rs`), and replaces certificates that are old (`session/refresh.rs`) or whose key was retired (`session/signers.rs`). |
+//! | Sessions and grants | `session/` has the handles (`session/handle.rs`, `session/grant.rs`) and what users do with them: `session/open.rs`, `session/acquire.rs`, `session/transfer.rs`, `session/record.rs`, `session/shutdown.rs`, and close and release (`session/give_back.rs`). `session/request_id.rs` and `session/request_guard.rs` make an acquire safe to retry. |
+//! | Watches | `watch.rs`, with `watch/compaction.rs`. |
+//! | Trust | `trust.rs` follows bundles for a resource. `trust/` fetches and stores them. |
+//! | Gateways | `gateway.rs`, with the `tower` layer (`gateway/layer.rs`), barriers (`gateway/barrier.rs`) and MCP tool calls (`gateway/tool.rs`). |
+//! | Tests | `tests/` runs the client against scripted nodes (`tests/fake_node.rs`). |
+//!
+//! A new RPC is a row in `client/rpc.rs`. The word `batched` there batches one that `epoch-proto`
+//! lists as safe to repeat.
+//!
+//! Architecture invariants:
+//!
+//! - A client stays with one cluster. A connection carries no call before its node has named it
+//!   (`transport/channel.rs`).
+//! - A lease ends here before it ends in the cluster (`session_state/lease.rs`).
 
 mod client;
 mod clock;
@@ -339,6 +369,7 @@ mod gateway;
 mod loss;
 mod platform;
 mod session;
+mod session_state;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -355,11 +386,11 @@ pub use event::{Event, EventKind};
 pub use gateway::{GatewayLayer, GatewayService};
 pub use loss::{GrantLoss, Loss};
 pub use session::{
-    Acquire, Grant, Holding, OpenOptions, Record, RecordDeleted, RecordOptions, RecordWritten,
-    Session, Waiting,
+    Acquire, Grant, OpenOptions, Record, RecordDeleted, RecordOptions, RecordWritten, Session,
 };
+pub use session_state::holding::{Holding, Waiting};
 #[doc(hidden)]
-pub use transport::dialer::Connector;
+pub use transport::connector::Connector;
 pub use transport::endpoint::{Endpoint, EndpointError};
 pub use transport::options::{ATTEMPT_TIMEOUT_DEFAULT, DEADLINE_DEFAULT, Options};
 pub use transport::tls::Tls;

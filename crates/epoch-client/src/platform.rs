@@ -2,17 +2,7 @@
 
 use std::sync::OnceLock;
 
-use rustix::time::ClockId;
 use rustls::RootCertStore;
-
-#[cfg(not(any(target_os = "linux", target_os = "macos")))]
-compile_error!("epoch-client supports Linux and macOS. On Windows, use WSL 2");
-
-/// The monotonic clock that keeps running while the machine sleeps.
-#[cfg(target_os = "linux")]
-pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
-#[cfg(target_os = "macos")]
-pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 /// The system's CAs. If it has none, every handshake fails, and that error explains it.
 pub(crate) fn system_roots() -> RootCertStore {

@@ -1,4 +1,8 @@
 //! Locking, and clean-up from `Drop`.
+//!
+//! The locks are the standard library's, because this crate runs in forked Python children.
+//! `parking_lot` queues the waiters of all its locks in one table for the process. A fork can copy
+//! that table while it is locked, and even the child's new locks could then hang.
 
 use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -81,7 +81,8 @@ impl SuspendableClock {
     }
 
     fn options(&self) -> Options {
-        let (began, suspended) = (Instant::now(), Arc::clone(&self.0));
+        let began = Instant::now();
+        let suspended = Arc::clone(&self.0);
         let clock = Clock::given(move || {
             let awake = u64::try_from(began.elapsed().as_millis()).unwrap();
             // Not from zero: a machine has been up for a while.

@@ -1,15 +1,18 @@
 //! Everything between a call and a node: endpoints, credentials, connections, leader following and
 //! retries. It knows nothing of sessions.
 
-mod batch;
+pub(crate) mod attempts;
+pub(crate) mod batch;
 mod call;
-mod channel;
-pub(crate) mod dialer;
+pub(crate) mod channel;
+pub(crate) mod connector;
+mod dialer;
 pub(crate) mod endpoint;
 mod greeting;
 pub(crate) mod options;
 pub(crate) mod pool;
 pub(crate) mod retry;
+pub(crate) mod status;
 mod tcp;
 pub(crate) mod tls;
 pub(crate) mod token;
@@ -23,9 +26,6 @@ use self::options::Options;
 use self::pool::NodePool;
 use crate::error::Error;
 use crate::sync::lock;
-
-pub(crate) use batch::batched;
-pub(crate) use call::{CallEffect, describe, to_error, within};
 
 /// A client's connections to its cluster.
 #[derive(Debug)]

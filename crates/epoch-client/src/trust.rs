@@ -6,7 +6,7 @@ mod settings;
 mod store;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use backon::{BackoffBuilder as _, ConstantBuilder};
 use epoch_core::{
@@ -211,7 +211,10 @@ impl SharedFollower {
         }
         let mut newer = adopted?;
         for statement in &chain.statements {
-            match self.verifier.adopt_statement(statement, wall_ms()) {
+            match self
+                .verifier
+                .adopt_statement(statement, epoch_clock::unix_ms())
+            {
                 Ok(adopted) => newer |= adopted,
                 Err(StatementError::ForTheCluster | StatementError::Expired { .. }) => {}
                 Err(error) => {
@@ -228,7 +231,10 @@ impl SharedFollower {
 
     /// Writes the trust file, if there is one. After a failure, the next change writes it again.
     async fn save(&self) {
-        let (Some(path), Some(trust)) = (&self.settings.file, self.verifier.trust()) else {
+        let Some(path) = &self.settings.file else {
+            return;
+        };
+        let Some(trust) = self.verifier.trust() else {
             return;
         };
         let to = path.clone();
@@ -238,9 +244,4 @@ impl SharedFollower {
             tracing::error!(%path, %error, "trust is not stored: a restart could roll it back");
         }
     }
-}
-
-pub(crate) fn wall_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }

@@ -19,11 +19,11 @@ use self::compaction::CompactionCheck;
 use crate::client::Client;
 use crate::error::Error;
 use crate::event::Event;
-use crate::transport::dialer::Channel;
+use crate::transport::channel::Channel;
 use crate::transport::pool::RemoteNode;
 use crate::transport::retry::{AttemptOutcome, backoff};
-use crate::transport::{describe, to_error, within};
-use crate::wire;
+use crate::transport::status::{describe, to_error, within};
+use crate::wire::{self, WireError};
 
 /// A node reports its log position about once a second. After this much silence it counts as cut
 /// off or stopped, and the watch moves to the next node.
@@ -207,7 +207,7 @@ impl Watch {
     }
 
     /// Queues an answer's new events. A lagging node never moves the cursor back.
-    fn accept(&mut self, answer: v1::WatchResponse) -> Result<(), String> {
+    fn accept(&mut self, answer: v1::WatchResponse) -> Result<(), WireError> {
         let events = answer.events.into_iter().map(|mut event| {
             let cause = event.cause.take();
             Event::from_wire(event).map(|event| (event, cause))
@@ -249,7 +249,8 @@ async fn open(
     request: v1::WatchRequest,
     node: Arc<RemoteNode>,
 ) -> Result<OpenWatchStream, Status> {
-    let (transport, channel) = (client.transport(), node.long_call_channel());
+    let transport = client.transport();
+    let channel = node.long_call_channel();
     let mut service = EpochServiceClient::new(Channel::clone(&channel));
     let response = within(transport.options.attempt_timeout, service.watch(request)).await?;
     transport.pool().answered(&node, response.metadata());

@@ -21,9 +21,10 @@ use uuid::Uuid;
 
 use super::Client;
 use crate::error::Error;
-use crate::transport::dialer::Channel;
-use crate::transport::pool::LEADER_KEY;
-use crate::transport::{CallEffect, batched, to_error};
+use crate::transport::attempts::CallEffect;
+use crate::transport::batch::{batched, unbatched};
+use crate::transport::channel::Channel;
+use crate::transport::status::{LEADER_KEY, to_error};
 
 /// How long a node may take to change the membership: a leader transfer and two log entries.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
@@ -35,21 +36,20 @@ const BACKUP_WAIT: Duration = Duration::from_secs(600);
 /// Calls `Service.method` with retries. With `wait`, see `ClientTransport::call_waiting`.
 macro_rules! call {
     ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr, batched) => {{
-        let send = |channel, request| batched(channel, request, call!($service.$method));
+        let send = |path, request| batched(path, request, call!($service.$method));
         $client.transport().call($effect, $request, send).await
     }};
-    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr) => {
+    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr) => {{
+        let send = |path, request| unbatched(path, request, call!($service.$method));
+        $client.transport().call($effect, $request, send).await
+    }};
+    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr, wait: $wait:expr) => {{
+        let send = |path, request| unbatched(path, request, call!($service.$method));
         $client
             .transport()
-            .call($effect, $request, call!($service.$method))
+            .call_waiting($effect, $wait, $request, send)
             .await
-    };
-    ($client:expr, $effect:expr, $service:ident.$method:ident, $request:expr, wait: $wait:expr) => {
-        $client
-            .transport()
-            .call_waiting($effect, $wait, $request, call!($service.$method))
-            .await
-    };
+    }};
     ($service:ident.$method:ident) => {
         |channel, request| async move { $service::new(channel).$method(request).await }
     };
@@ -117,7 +117,7 @@ unary_rpcs! {
     /// Reads a current checkpoint of the history, signed by a majority of the nodes.
     history_checkpoint(HistoryCheckpointRequest) -> HistoryCheckpointResponse
         = Read History.checkpoint;
-    /// Reads consecutive entries of the history's log.
+    /// Reads consecutive leaves of the history, which the API calls entries.
     history_entries(HistoryEntriesRequest) -> HistoryEntriesResponse = Read History.entries;
 
     /// Reads who the cluster takes this client for, and its permissions.
@@ -221,10 +221,8 @@ impl Client {
     /// # Errors
     /// `SESSION_EXPIRED` if the session is gone.
     pub async fn keepalive(&self, request: KeepAliveRequest) -> Result<KeepAliveResponse, Error> {
-        let transport = self.transport();
-        transport
-            .call(CallEffect::Read, request, keepalive_once)
-            .await
+        let send = |path, request| unbatched(path, request, keepalive_once);
+        self.transport().call(CallEffect::Read, request, send).await
     }
 
     /// Acquires a scope for a session, or waits for it. A repeat with the same request id is the
@@ -247,7 +245,7 @@ impl Client {
             }
             attempt
         };
-        let send = |channel, request| batched(channel, request, super::wait::acquire);
+        let send = |path, request| batched(path, request, super::wait::acquire);
         self.transport()
             .call_waiting(CallEffect::Repeatable, wait, attempt, send)
             .await
@@ -258,7 +256,8 @@ impl Client {
     /// # Errors
     /// After an error the wait may be cancelled and its grant not released.
     pub async fn give_up_wait(&self, request: v1::CancelWaitRequest) -> Result<(), Error> {
-        let (scope, session_id) = (request.scope.clone(), request.session_id.clone());
+        let scope = request.scope.clone();
+        let session_id = request.session_id.clone();
         if let Some(epoch) = self.cancel_wait(request).await?.epoch {
             let request = v1::ReleaseRequest {
                 scope,
@@ -411,7 +410,8 @@ async fn keepalive_once(
     // The request side stays open until this returns. It must end then: hyper keeps a stream whose
     // response was dropped for as long as its request goes on.
     let (_open, no_more) = mpsc::channel(1);
-    let request = request.map(|it| tokio_stream::once(it).chain(ReceiverStream::new(no_more)));
+    let request =
+        request.map(|message| tokio_stream::once(message).chain(ReceiverStream::new(no_more)));
     let response = Sessions::new(channel).keep_alive(request).await?;
     let (metadata, mut answers, extensions) = response.into_parts();
     let answer = answers.message().await?;

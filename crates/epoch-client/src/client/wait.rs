@@ -8,7 +8,7 @@ use epoch_proto::{duration, v1};
 use tokio::time::{Instant, timeout};
 use tonic::{Extensions, Request, Response, Status};
 
-use crate::transport::dialer::Channel;
+use crate::transport::channel::Channel;
 
 /// How long one call waits. The next one has the same request id, so it keeps the place.
 const CALL_MAX: Duration = Duration::from_secs(40);

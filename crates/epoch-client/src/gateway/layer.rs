@@ -75,7 +75,8 @@ impl GatewayLayer {
     }
 
     fn attach<B>(&self, request: &mut Request<B>) -> Result<(), Error> {
-        let (method, url) = (request.method(), self.origin.url(request.uri().path()));
+        let method = request.method();
+        let url = self.origin.url(request.uri().path());
         let shown = Credentials::new(&self.grant, self.key.as_deref(), method.as_str(), &url)?;
         let headers = request.headers_mut();
         headers.insert("epoch-certificate", sensitive(shown.certificate)?);

@@ -10,7 +10,8 @@ impl Origin {
     /// `None` unless the URL is absolute HTTP. A URL with a user name has none either, since
     /// parsers disagree on where its host begins.
     pub(super) fn of(url: &Uri) -> Option<Self> {
-        let (scheme, authority) = (url.scheme_str()?, url.authority()?.as_str());
+        let scheme = url.scheme_str()?;
+        let authority = url.authority()?.as_str();
         let default_port = match scheme {
             "http" => ":80",
             "https" => ":443",

@@ -1,14 +1,20 @@
 //! Acquiring scopes in a session.
+//!
+//! Invariant: the lease is checked again after the answer has arrived. If the process was paused in
+//! between, the answer could otherwise hand the user a grant that has already expired.
 
 use std::time::Duration;
 
 use epoch_core::Scope;
 use epoch_proto::{duration, v1};
 
-use super::Session;
-use super::grant::{Grant, GrantOptions};
-use super::request_id::{AcquireKey, RequestIdGuard};
+use super::grant::Grant;
+use super::handle::Session;
+use super::request_guard::RequestIdGuard;
+use super::request_id::AcquireKey;
 use crate::error::Error;
+use crate::session_state::grant::GrantOptions;
+use crate::wire::WireError;
 
 impl Session {
     /// Acquires a scope if it is free.
@@ -151,7 +157,8 @@ impl Acquire {
             signatures: self.options.signatures,
             seen: self.seen.clone(),
         };
-        let granted = id.settle(session.until_lost(session.client().acquire(request)).await)?;
+        let answer = session.until_lost(session.client().acquire(request)).await;
+        let granted = id.settle(answer)?;
         session.check_not_lost()?;
         Grant::from_wire(session.clone(), &self.of, &self.options, granted)
     }
@@ -180,10 +187,11 @@ impl Acquire<Vec<Scope>> {
             signatures: options.signatures,
         };
         let call = session.client().acquire_many(request);
-        let granted = id.settle(session.until_lost(call).await)?;
+        let answer = session.until_lost(call).await;
+        let granted = id.settle(answer)?;
         session.check_not_lost()?;
         if granted.grants.len() != key.scopes.len() {
-            let error = Error::malformed("AcquireMany", "the number of grants is wrong");
+            let error = Error::malformed("AcquireMany", WireError::GrantCount);
             return Err(error.with_outcome_unknown(true));
         }
         let grants = key.scopes.iter().zip(granted.grants);

@@ -1,20 +1,24 @@
-//! One scope held by a session.
+//! The user's handle of one scope that a session holds.
+//!
+//! Invariant: a live grant has at most one handle, which all its [`Grant`] values share. A repeated
+//! acquire or an adoption gets the existing one. With two handles, dropping one would release the
+//! scope under the other.
 
-use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use epoch_core::{Epoch, Incarnation, Position, Scope};
 use epoch_proto::v1;
 use tokio_util::sync::CancellationToken;
 
-use super::Session;
-use super::refresh::{self, CertificateLifetime};
-use super::registry::GrantKey;
+use super::handle::Session;
+use super::{give_back, refresh};
 use crate::error::Error;
 use crate::loss::GrantLoss;
-use crate::sync::{lock, spawn_cleanup};
-use crate::wire;
+use crate::session_state::certificate::CurrentCertificate;
+use crate::session_state::grant::{GrantIdentity, GrantOptions, SharedGrant};
+use crate::sync::spawn_cleanup;
+use crate::wire::{self, WireError};
 
 /// One scope held by a session, with the certificate to attach to each write. The certificate is
 /// refreshed in the background.
@@ -31,54 +35,10 @@ pub struct Grant {
 }
 
 #[derive(Debug)]
-pub(super) struct GrantHandle {
+struct GrantHandle {
     session: Session,
     shared: Arc<SharedGrant>,
     kept: AtomicBool,
-}
-
-/// A grant's state, shared by its handle and the session's background work.
-#[derive(Debug)]
-pub(super) struct SharedGrant {
-    id: GrantIdentity,
-    audience: Vec<String>,
-    /// How many nodes sign the next certificate; 0 means one.
-    signatures: AtomicU32,
-    certificate: Mutex<CurrentCertificate>,
-    lost: CancellationToken,
-    loss: OnceLock<GrantLoss>,
-}
-
-/// What the cluster assigned to a grant.
-#[derive(Debug)]
-pub(super) struct GrantIdentity {
-    pub(super) scope: Scope,
-    pub(super) epoch: Epoch,
-    pub(super) incarnation: Incarnation,
-    pub(super) position: Position,
-}
-
-/// What an acquire chooses for each of its grants.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct GrantOptions {
-    pub(super) audience: Vec<String>,
-    pub(super) lock_delay_ms: Option<u64>,
-    pub(super) metadata: String,
-    /// How many nodes sign the certificate; 0 means one.
-    pub(super) signatures: u32,
-}
-
-#[derive(Clone)]
-pub(super) struct CurrentCertificate {
-    pub(super) token: Arc<str>,
-    pub(super) requested_ms: u64,
-}
-
-/// Hides the token, which lets anyone write under the grant.
-impl fmt::Debug for CurrentCertificate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CurrentCertificate").finish_non_exhaustive()
-    }
 }
 
 impl Grant {
@@ -90,9 +50,7 @@ impl Grant {
         granted: v1::Grant,
     ) -> Result<Self, Error> {
         if granted.scope != scope.as_str() || granted.session_id != session.id().to_string() {
-            return Err(malformed_grant(
-                "it is for another scope or session".to_owned(),
-            ));
+            return Err(malformed_grant(WireError::OtherGrant));
         }
         let id = GrantIdentity {
             scope: scope.clone(),
@@ -115,29 +73,25 @@ impl Grant {
             requested_ms: session.shared().clock.now_ms(),
         };
         let mut registry = session.shared().registry();
-        let shared = match registry.live(&(id.scope.clone(), id.epoch)) {
+        let shared = match registry.live(&id.key()) {
             Some((shared, handle)) => {
                 shared.update_certificate(certificate);
-                if let Some(handle) = handle {
+                if let Some(Ok(handle)) = handle.map(Arc::downcast::<GrantHandle>) {
                     return Self { handle };
                 }
                 shared
             }
-            None => Arc::new(SharedGrant {
-                id,
-                audience: options.audience.clone(),
-                signatures: AtomicU32::new(options.signatures),
-                certificate: Mutex::new(certificate),
-                lost: session.shared().lost.child_token(),
-                loss: OnceLock::new(),
-            }),
+            None => {
+                let session_lost = &session.shared().lost;
+                Arc::new(SharedGrant::new(id, options, certificate, session_lost))
+            }
         };
         let handle = Arc::new(GrantHandle {
             session: session.clone(),
             shared,
             kept: AtomicBool::new(false),
         });
-        registry.insert(&handle.shared, Arc::downgrade(&handle));
+        registry.insert(&handle.shared, Arc::<GrantHandle>::downgrade(&handle));
         drop(registry);
         refresh::schedule(session.shared(), &handle.shared);
         Self { handle }
@@ -207,14 +161,14 @@ impl Grant {
     /// [`Session::loss`].
     #[must_use]
     pub fn loss(&self) -> Option<GrantLoss> {
-        let own = self.shared().loss.get().copied();
+        let own = self.shared().own_loss();
         own.or_else(|| self.session().loss().map(GrantLoss::Session))
     }
 
     /// Sets how many nodes sign future certificates. See
     /// [`Acquire::signatures`](crate::Acquire::signatures).
     pub fn set_signatures(&self, nodes: u32) {
-        self.shared().signatures.store(nodes, Ordering::Relaxed);
+        self.shared().set_signatures(nodes);
     }
 
     /// Gets a fresh certificate, and returns it.
@@ -248,10 +202,11 @@ impl Grant {
     /// If the grant was lost in another way, this fails without a call.
     pub async fn release(&self) -> Result<bool, Error> {
         self.check_not_lost_except(GrantLoss::Released)?;
-        let (session, key) = (self.session().shared(), self.shared().key());
+        let session = self.session().shared();
+        let key = self.shared().key();
         // Work must stop before the cluster can grant the scope to another session.
         session.registry().give_up(&key, GrantLoss::Released);
-        session.release(self.session().client(), &key).await
+        give_back::release(self.session().client(), session, &key).await
     }
 
     /// Leaves the scope held until the session ends: dropping the last clone no longer releases it.
@@ -263,7 +218,8 @@ impl Grant {
     /// Loses the grant because a resource has refused it for good. Only the cluster can say that it
     /// has ended there, so dropping it still releases it.
     pub(crate) fn superseded(&self) {
-        let (session, key) = (self.session().shared(), self.shared().key());
+        let session = self.session().shared();
+        let key = self.shared().key();
         session.registry().give_up(&key, GrantLoss::Superseded);
     }
 
@@ -307,110 +263,13 @@ impl Drop for GrantHandle {
         if needs_release && session.current_loss().is_none() && !self.session.closes_when_dropped()
         {
             let client = self.session.client().clone();
-            let release = async move { session.release(&client, &key).await };
+            let release = async move { give_back::release(&client, &session, &key).await };
             spawn_cleanup("a dropped grant was not released", release);
         }
     }
 }
 
-impl SharedGrant {
-    pub(super) fn key(&self) -> GrantKey {
-        (self.id.scope.clone(), self.id.epoch)
-    }
-
-    pub(super) fn epoch(&self) -> Epoch {
-        self.id.epoch
-    }
-
-    pub(super) fn is_lost(&self) -> bool {
-        self.lost.is_cancelled()
-    }
-
-    /// Ends the grant here, permanently. The first cause is kept.
-    pub(super) fn lose(&self, loss: GrantLoss) {
-        if self.loss.set(loss).is_ok() {
-            tracing::debug!(scope = %self.id.scope, epoch = %self.id.epoch, %loss, "grant lost");
-        }
-        self.lost.cancel();
-    }
-
-    pub(super) fn token(&self) -> Arc<str> {
-        Arc::clone(&lock(&self.certificate).token)
-    }
-
-    /// `None` if the certificate cannot be read.
-    pub(super) fn certificate_lifetime(&self) -> Option<CertificateLifetime> {
-        let certificate = lock(&self.certificate).clone();
-        CertificateLifetime::of(&certificate.token, certificate.requested_ms)
-    }
-
-    /// Keeps whichever certificate was requested later.
-    pub(super) fn update_certificate(&self, fresh: CurrentCertificate) {
-        let mut certificate = lock(&self.certificate);
-        if certificate.requested_ms <= fresh.requested_ms {
-            *certificate = fresh;
-        }
-    }
-
-    pub(super) fn certify_request(&self, session_id: String) -> v1::CertifyRequest {
-        v1::CertifyRequest {
-            scope: self.id.scope.as_str().to_owned(),
-            epoch: self.id.epoch.get(),
-            session_id,
-            audience: self.audience.clone(),
-            signatures: self.signatures.load(Ordering::Relaxed),
-        }
-    }
-}
-
 /// The call has succeeded, so it has taken effect although its answer is unusable.
-pub(super) fn malformed_grant(fault: String) -> Error {
+pub(super) fn malformed_grant(fault: WireError) -> Error {
     Error::malformed("a call for a grant", fault).with_outcome_unknown(true)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Weak;
-
-    use super::*;
-    use crate::Holding;
-    use crate::session::registry::GrantRegistry;
-
-    #[test]
-    fn a_lost_grant_that_the_cluster_lists_again_is_given_up_when_it_is_adopted() {
-        let holding = Holding {
-            scope: Scope::parse("a").unwrap(),
-            epoch: Epoch::new(7).unwrap(),
-            request_id: None,
-            position: wire::position(Some(v1::Position::default())).unwrap(),
-            metadata: String::new(),
-        };
-        let grant = Arc::new(SharedGrant {
-            id: GrantIdentity {
-                scope: holding.scope.clone(),
-                epoch: holding.epoch,
-                incarnation: "01a2bf0c-4c46-70b5-b440-2e2919938696".parse().unwrap(),
-                position: holding.position,
-            },
-            audience: Vec::new(),
-            signatures: AtomicU32::new(0),
-            certificate: Mutex::new(CurrentCertificate {
-                token: "".into(),
-                requested_ms: 0,
-            }),
-            lost: CancellationToken::new(),
-            loss: OnceLock::new(),
-        });
-        let mut registry = GrantRegistry::default();
-        registry.loss_notified(&v1::LostGrant {
-            scope: "a".to_owned(),
-            epoch: 7,
-            ..v1::LostGrant::default()
-        });
-        registry.reconcile(&[], vec![holding]);
-        registry.insert(&grant, Weak::new());
-        assert!(grant.is_lost());
-        assert_eq!(registry.unclaimed(), []);
-        assert_eq!(registry.keys(), [grant.key()]);
-    }
 }

@@ -1,79 +1,22 @@
-//! A session's grants and waits as the cluster lists them, and reconciling the registry with them.
+//! Listing a session's grants and waits in the cluster, and reconciling the registry with them.
+//!
+//! Invariant: the expected grants are read before the first page is requested. A grant that is
+//! acquired later may be missing from the pages, and would otherwise be taken for lost.
 
 use std::sync::Arc;
 
-use epoch_core::{Epoch, Position, Reason, RequestId, Scope, SessionId};
+use epoch_core::{Reason, RequestId, SessionId};
 use epoch_proto::v1;
 
-use super::Session;
-use super::shared::SharedSession;
 use crate::client::Client;
 use crate::error::Error;
 use crate::loss::Loss;
-use crate::wire;
+use crate::session_state::holding::{Holding, Waiting};
+use crate::session_state::session::SharedSession;
+use crate::wire::{self, WireError};
 
 /// The most rows a node returns in one page.
 const PAGE_ROWS_MAX: u32 = 1_000;
-
-/// A grant of a session, as the cluster lists it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Holding {
-    /// The scope.
-    pub scope: Scope,
-    /// The grant's epoch.
-    pub epoch: Epoch,
-    /// The request id of its acquire; `None` if it was transferred to the session.
-    pub request_id: Option<RequestId>,
-    /// The grant's position in the log.
-    pub position: Position,
-    /// The text that others see with it.
-    pub metadata: String,
-}
-
-/// A wait of a session in a scope's queue, as the cluster lists it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
-    /// The scope.
-    pub scope: Scope,
-    /// The request id of its acquire.
-    pub request_id: RequestId,
-    /// How many waits are ahead of it; 0 means that it is next.
-    pub ahead: u32,
-}
-
-impl Session {
-    /// The session's grants, read from the cluster. Each page is read at its own time, but a grant
-    /// that is held throughout is included.
-    ///
-    /// # Errors
-    /// [`crate::ErrorKind::SessionLost`] once the session is lost.
-    pub async fn grants(&self) -> Result<Vec<Holding>, Error> {
-        self.check_not_lost()?;
-        self.until_lost(list_grants(self.client(), self.id())).await
-    }
-
-    /// The session's waits by request id, each with its place in its queue. Waits are listed after
-    /// grants, so this costs one page for every 1,000 grants.
-    ///
-    /// # Errors
-    /// [`crate::ErrorKind::SessionLost`] once the session is lost.
-    pub async fn waits(&self) -> Result<Vec<Waiting>, Error> {
-        self.check_not_lost()?;
-        let mut waits = Vec::new();
-        let reading = read_pages(self.client(), self.id(), |page| {
-            for wait in page.waits {
-                waits.push(Waiting {
-                    scope: wire::parse(&wait.scope)?,
-                    request_id: request_id(wait.request_id)?,
-                    ahead: wait.ahead,
-                });
-            }
-            Ok(true)
-        });
-        self.until_lost(reading).await?;
-        Ok(waits)
-    }
-}
 
 /// Lists the session's grants after a keepalive found a different digest. A grant that the cluster
 /// does not list is lost.
@@ -93,7 +36,10 @@ pub(super) async fn reconcile(client: Client, session: Arc<SharedSession>) {
     }
 }
 
-async fn list_grants(client: &Client, session: SessionId) -> Result<Vec<Holding>, Error> {
+pub(super) async fn list_grants(
+    client: &Client,
+    session: SessionId,
+) -> Result<Vec<Holding>, Error> {
     let mut holdings = Vec::new();
     let reading = read_pages(client, session, |page| {
         for granted in page.grants {
@@ -101,7 +47,7 @@ async fn list_grants(client: &Client, session: SessionId) -> Result<Vec<Holding>
             holdings.push(Holding {
                 scope: wire::parse(&granted.scope)?,
                 epoch: wire::epoch(granted.epoch)?,
-                request_id: acquired_with.map(request_id).transpose()?,
+                request_id: acquired_with.map(RequestId::new).transpose()?,
                 position: wire::position(granted.position)?,
                 metadata: granted.metadata,
             });
@@ -113,11 +59,27 @@ async fn list_grants(client: &Client, session: SessionId) -> Result<Vec<Holding>
     Ok(holdings)
 }
 
+pub(super) async fn list_waits(client: &Client, session: SessionId) -> Result<Vec<Waiting>, Error> {
+    let mut waits = Vec::new();
+    let reading = read_pages(client, session, |page| {
+        for wait in page.waits {
+            waits.push(Waiting {
+                scope: wire::parse(&wait.scope)?,
+                request_id: RequestId::new(wait.request_id)?,
+                ahead: wait.ahead,
+            });
+        }
+        Ok(true)
+    });
+    reading.await?;
+    Ok(waits)
+}
+
 /// Passes a session's pages to `read`, which returns whether it wants another.
 async fn read_pages(
     client: &Client,
     session: SessionId,
-    mut read: impl FnMut(v1::SessionState) -> Result<bool, String>,
+    mut read: impl FnMut(v1::SessionState) -> Result<bool, WireError>,
 ) -> Result<(), Error> {
     let mut page = None;
     loop {
@@ -134,15 +96,8 @@ async fn read_pages(
             return Ok(());
         }
         if next_page == page {
-            return Err(Error::malformed(
-                "GetSession",
-                "its next page is the same one",
-            ));
+            return Err(Error::malformed("GetSession", WireError::SamePage));
         }
         page = next_page;
     }
-}
-
-fn request_id(id: u64) -> Result<RequestId, String> {
-    RequestId::new(id).map_err(|error| error.to_string())
 }

@@ -1,6 +1,19 @@
 //! The keepalives of all sessions of a client: one background task, one stream to the leader.
+//!
+//! Invariant: an acknowledgement renews a lease from the time at which its own keepalive was sent.
+//! An answer names only its session, so a session has at most one unanswered keepalive on a stream,
+//! and after a time-out it uses another stream. If an old answer were credited to a newer
+//! keepalive, the lease here would outlast the cluster's.
+//!
+//! Invariant: the task never waits for a call. Listings, refreshes and the streams' readers are
+//! tasks of their own. Otherwise one silent node would delay every session's keepalive and loss
+//! signal.
+//!
+//! A session goes round three stages: *idle* until its keepalive is due, *ready* until a stream has
+//! room, and *in flight* until the answer. A time-out or a broken stream makes it ready again.
+//! After a node has failed, the task pauses, and probes the next node with a few keepalives before
+//! it sends the rest.
 
-mod handle;
 mod schedule;
 mod stream;
 
@@ -16,21 +29,19 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::Status;
 
-use self::handle::KeepaliveCommand;
 use self::schedule::{KeepaliveSchedule, KeepaliveStage, SentKeepalive};
 use self::stream::{KeepaliveStreams, PROXIED_REQUESTS_MAX, StreamEvent};
-use super::lease::{KeepalivePace, LocalLease};
-use super::shared::SharedSession;
 use super::signers::{CHECK_INTERVAL, SignerCheck};
 use super::{holdings, refresh};
 use crate::client::{Client, keepalive_refusal};
 use crate::clock::Clock;
 use crate::loss::Loss;
+use crate::session_state::keepalive_handle::KeepaliveCommand;
+use crate::session_state::lease::{KeepalivePace, LocalLease};
+use crate::session_state::session::SharedSession;
 use crate::transport::options::Options;
 use crate::transport::pool::NodePool;
 use crate::transport::retry::backoff;
-
-pub(super) use self::handle::KeepaliveHandle;
 
 /// After a failure, the most keepalives in flight until the new node has served one. That is enough
 /// to test the node, and little load for a cluster without a leader.
@@ -41,11 +52,11 @@ const RETRY_MS: u64 = 100;
 /// Answers and commands handled before the next keepalives go out.
 const EVENTS_MAX: usize = 1_024;
 
-struct KeepaliveTask {
+pub(super) struct KeepaliveTask {
     /// For refreshes and listings. It uses this task's connections, because the caller's runtime
     /// may be blocked.
     client: Client,
-    commands: mpsc::UnboundedReceiver<KeepaliveCommand>,
+    commands: mpsc::UnboundedReceiver<KeepaliveCommand<Arc<SharedSession>>>,
     clock: Clock,
     attempt_ms: u64,
     sessions: BTreeMap<SessionId, TrackedSession>,
@@ -68,15 +79,15 @@ struct TrackedSession {
 }
 
 impl KeepaliveTask {
-    fn new(
+    pub(super) fn new(
         options: Options,
         pool: Arc<NodePool>,
-        commands: mpsc::UnboundedReceiver<KeepaliveCommand>,
+        commands: mpsc::UnboundedReceiver<KeepaliveCommand<Arc<SharedSession>>>,
     ) -> Self {
         Self {
             commands,
             clock: options.clock.clone(),
-            attempt_ms: u64::try_from(options.attempt_timeout.as_millis()).unwrap_or(u64::MAX),
+            attempt_ms: epoch_clock::ms(options.attempt_timeout),
             client: Client::over(Arc::clone(&pool), options),
             sessions: BTreeMap::new(),
             schedule: KeepaliveSchedule::default(),
@@ -88,7 +99,7 @@ impl KeepaliveTask {
     }
 
     /// Runs until the client and all its sessions are dropped.
-    async fn run(mut self) {
+    pub(super) async fn run(mut self) {
         let mut commands = Vec::new();
         let mut answers = Vec::new();
         let mut signer_ticks = interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
@@ -108,11 +119,11 @@ impl KeepaliveTask {
             }
             let now_ms = self.clock.now_ms();
             for command in commands.drain(..) {
-                self.command(command);
+                self.handle_command(command);
             }
             for (stream, event) in answers.drain(..) {
                 match event {
-                    StreamEvent::Answer(answer) => self.answer(stream, &answer, now_ms),
+                    StreamEvent::Answer(answer) => self.handle_answer(stream, &answer, now_ms),
                     StreamEvent::Ended(status) => {
                         tracing::debug!(error = status.message(), "a keepalive stream has ended");
                         self.stream_failed(stream, &status, now_ms);
@@ -161,7 +172,7 @@ impl KeepaliveTask {
         room.min(self.streams.proxy_room())
     }
 
-    fn command(&mut self, command: KeepaliveCommand) {
+    fn handle_command(&mut self, command: KeepaliveCommand<Arc<SharedSession>>) {
         match command {
             KeepaliveCommand::Track(shared) => self.track(shared),
             KeepaliveCommand::Forget(id) => self.remove(id),
@@ -212,6 +223,8 @@ impl KeepaliveTask {
         }
     }
 
+    /// Moves a session to `stage`, and schedules the earliest of the stage's time-out, its next
+    /// certificate refresh and the end of its lease.
     fn set_stage(&mut self, id: SessionId, stage: KeepaliveStage) {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;
@@ -227,7 +240,8 @@ impl KeepaliveTask {
         self.schedule.set(id, wake_ms, lease_end_ms);
     }
 
-    fn answer(&mut self, stream: u64, answer: &KeepAliveResponse, now_ms: u64) {
+    /// Applies a message of a stream: a loss notice, or the answer to a keepalive.
+    fn handle_answer(&mut self, stream: u64, answer: &KeepAliveResponse, now_ms: u64) {
         let id = answer.session_id.parse::<SessionId>().ok();
         let Some((&id, session)) = id.and_then(|id| self.sessions.get_key_value(&id)) else {
             return;
@@ -265,6 +279,7 @@ impl KeepaliveTask {
                     stage => stage,
                 }
             }
+            // A late refusal is ignored: the newer keepalive decides.
             (Some(_), _) if !is_latest => return,
             (Some(_), Some(Reason::SessionStalled)) => {
                 if session.shared.refused_as_stalled(sent.progress) {
@@ -283,6 +298,7 @@ impl KeepaliveTask {
                     Some(Reason::Unauthenticated | Reason::PermissionDenied)
                 );
                 session.shared.keepalives.set_denied(denied);
+                // A node that serves other sessions has not failed.
                 if self.streams.served_since(stream, sent.sent_ms) {
                     self.set_stage(id, KeepaliveStage::idle(now_ms + RETRY_MS));
                 } else {
@@ -299,6 +315,7 @@ impl KeepaliveTask {
         self.set_stage(id, stage);
     }
 
+    /// Starts a listing of the session's grants if the registry asks for one.
     fn digest_compared(&self, session: &Arc<SharedSession>, differs: bool) {
         if !differs {
             session.registry().digest_matches();
@@ -326,10 +343,10 @@ impl KeepaliveTask {
         self.make_ready(|stage| matches!(stage, KeepaliveStage::Idle { stalled: false, .. }));
     }
 
+    /// Sends nothing for a time that grows with each failure in a row.
     fn pause(&mut self, now_ms: u64) {
         let pause = self.pauses.get_or_insert_with(backoff).next();
-        let pause = pause.unwrap_or(Duration::ZERO).as_millis();
-        self.resume_ms = now_ms + u64::try_from(pause).unwrap_or(u64::MAX);
+        self.resume_ms = now_ms + epoch_clock::ms(pause.unwrap_or(Duration::ZERO));
     }
 
     /// Abandons the requests in flight on a stream. They are sent again on another one.
@@ -368,13 +385,13 @@ impl KeepaliveTask {
             let lease = session.shared.lease();
             let attempt_ms_max = attempt_ms_max(self.attempt_ms, self.pauses.is_some(), lease);
             let ends_ms = session.stage.ends_ms(lease, attempt_ms_max);
-            let over = ends_ms.is_some_and(|ms| ms <= now_ms);
-            let stage = if over {
+            let has_timed_out = ends_ms.is_some_and(|ms| ms <= now_ms);
+            let stage = if has_timed_out {
                 KeepaliveStage::Ready
             } else {
                 session.stage
             };
-            if let (true, KeepaliveStage::InFlight(sent)) = (over, session.stage) {
+            if has_timed_out && let KeepaliveStage::InFlight(sent) = session.stage {
                 self.overdue(sent.stream, sent.sent_ms, now_ms);
             }
             self.set_stage(id, stage);
@@ -394,6 +411,7 @@ impl KeepaliveTask {
         self.drain(stream);
     }
 
+    /// Stops sending on a stream. If that pushes the oldest stream out, resends its keepalives.
     fn drain(&mut self, stream: u64) {
         if let Some(dropped) = self.streams.drain(stream) {
             self.resend_all_of(dropped);
@@ -422,7 +440,10 @@ impl KeepaliveTask {
                 self.remove(id);
                 continue;
             }
-            let compares = std::mem::replace(&mut session.has_sent, true);
+            let digest = session
+                .has_sent
+                .then(|| session.shared.registry().digest_to_send());
+            session.has_sent = true;
             let sent = SentKeepalive {
                 stream,
                 sent_ms: now_ms,
@@ -430,7 +451,7 @@ impl KeepaliveTask {
             };
             let request = KeepAliveRequest {
                 session_id: id.to_string(),
-                grants: compares.then(|| session.shared.registry().digest_to_send().to_string()),
+                grants: digest.map(|digest| digest.to_string()),
                 progress: sent.progress,
                 notify: true,
             };

@@ -7,14 +7,14 @@ use epoch_core::{Holder, OpenId, Thumbprint};
 use epoch_proto::{duration, v1};
 use uuid::Uuid;
 
-use super::lease::LocalLease;
-use super::request_id::RequestIds;
-use super::shared::SharedSession;
-use super::{Session, SessionHandle};
+use super::handle::Session;
+use super::keepalive_thread;
 use crate::client::Client;
 use crate::error::Error;
+use crate::session_state::lease::LocalLease;
+use crate::session_state::session::SharedSession;
 use crate::sync::spawn_cleanup;
-use crate::wire;
+use crate::wire::{self, WireError};
 
 /// How a session is opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,25 +122,19 @@ impl Session {
             None => open_or_undo(&client, request).await?,
             Some(_) => client.open(request).await?,
         };
-        let malformed = |fault: &str| Error::malformed("Open", fault);
-        let id = wire::parse(&opened.session_id).map_err(|fault| malformed(&fault))?;
+        let malformed = |fault: WireError| Error::malformed("Open", fault);
+        let id = wire::parse(&opened.session_id).map_err(malformed)?;
         let granted_ms = opened.ttl.as_ref().and_then(duration::to_ms);
-        let granted_ms = granted_ms.ok_or_else(|| malformed("it has no TTL"))?;
+        let granted_ms = granted_ms.ok_or_else(|| malformed(WireError::NoTtl))?;
         let lease = LocalLease::new(sent_ms, granted_ms.min(ttl_ms));
-        let shared = Arc::new(SharedSession::new(
-            &client,
-            id,
-            lease,
-            stall_limit.is_some(),
-        ));
-        shared.keepalives.track(&shared);
-        let handle = Arc::new(SessionHandle {
-            client,
-            shared,
-            request_ids: RequestIds::new(resumed.is_some()),
-            closes_on_drop: resumed.is_none(),
-        });
-        let session = Self { handle };
+        let clock = client.transport().options.clock.clone();
+        let keepalives = client
+            .sessions()
+            .keepalives(|| keepalive_thread::start(&client));
+        let shared = SharedSession::new(id, lease, stall_limit.is_some(), clock, keepalives);
+        let shared = Arc::new(shared);
+        shared.start_keepalives();
+        let session = Self::new(client, shared, resumed.is_some());
         // After a concurrent shutdown this fails, and the drop closes the session.
         session.client().sessions().insert(session.shared())?;
         session.check_not_lost()?;
@@ -157,21 +151,27 @@ fn whole_ms(what: &str, time: Duration) -> Result<u64, Error> {
 /// Opens a session. If the future is dropped or the outcome is unknown, the session is closed in
 /// the background, so that it does not linger for a TTL of up to a day.
 async fn open_or_undo(client: &Client, request: v1::OpenRequest) -> Result<v1::Session, Error> {
-    let mut undo = UndoOpen(client, Some(request.clone()));
+    let mut undo = UndoOpen {
+        client,
+        request: Some(request.clone()),
+    };
     let opened = client.open(request).await;
     if !opened.as_ref().is_err_and(Error::outcome_unknown) {
-        undo.1 = None;
+        undo.request = None;
     }
     opened
 }
 
 /// When dropped with a request, closes the session that the request may have opened.
-struct UndoOpen<'a>(&'a Client, Option<v1::OpenRequest>);
+struct UndoOpen<'a> {
+    client: &'a Client,
+    request: Option<v1::OpenRequest>,
+}
 
 impl Drop for UndoOpen<'_> {
     fn drop(&mut self) {
-        if let Some(request) = self.1.take() {
-            let client = self.0.clone();
+        if let Some(request) = self.request.take() {
+            let client = self.client.clone();
             spawn_cleanup(
                 "an abandoned session was not closed; it expires",
                 async move {

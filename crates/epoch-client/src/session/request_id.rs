@@ -1,17 +1,17 @@
 //! The request ids by which the cluster recognises a retried acquire.
+//!
+//! Invariant: an id stands for one acquire with the same scopes and options, and is used again only
+//! while that acquire's outcome is unknown. With a new id, the retry of an acquire that did succeed
+//! would be refused instead of returning its grant.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use epoch_core::{Reason, Scope};
-use epoch_proto::v1;
+use epoch_core::Scope;
 
-use super::Session;
-use super::grant::GrantOptions;
-use crate::error::Error;
-use crate::sync::{lock, spawn_cleanup};
+use crate::session_state::grant::GrantOptions;
+use crate::sync::lock;
 
 /// How many acquires of unknown outcome are remembered. The cluster keeps at least this many
 /// request ids for a session.
@@ -38,7 +38,7 @@ impl AcquireKey {
 #[derive(Debug)]
 pub(super) struct RequestIds {
     next: AtomicU64,
-    /// A key has several entries if it was acquired several times concurrently.
+    /// A key has several ids if it was acquired several times concurrently.
     pending: Mutex<BTreeSet<(AcquireKey, u64)>>,
 }
 
@@ -46,8 +46,7 @@ impl RequestIds {
     /// A new session counts from 1. A resumed one counts from the time in microseconds, which is
     /// above any id that earlier processes used.
     pub(super) fn new(resumed: bool) -> Self {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now_us = u64::try_from(since.unwrap_or_default().as_micros()).unwrap_or(1);
+        let now_us = u64::try_from(epoch_clock::wall().as_micros()).unwrap_or(1);
         Self {
             next: AtomicU64::new(if resumed { now_us.max(1) } else { 1 }),
             pending: Mutex::default(),
@@ -55,7 +54,7 @@ impl RequestIds {
     }
 
     /// The oldest pending id of `key`, or else the first of a run of new ids, one for each scope.
-    fn take(&self, key: &AcquireKey) -> u64 {
+    pub(super) fn take(&self, key: &AcquireKey) -> u64 {
         let mut pending = lock(&self.pending);
         let oldest = pending.range((key.clone(), 0)..).next();
         if let Some(found) = oldest.filter(|(of, _)| of == key).cloned() {
@@ -66,79 +65,12 @@ impl RequestIds {
         // No session lives long enough to use 2^53 ids.
         self.next.fetch_add(count, Ordering::Relaxed)
     }
-}
 
-/// The request ids of an acquire in flight.
-///
-/// If its outcome stays unknown or its future is dropped, the next identical acquire reuses them. A
-/// dropped wait is the exception: it is cancelled, and its id is retired.
-#[derive(Debug)]
-pub(super) struct RequestIdGuard<'a> {
-    session: &'a Session,
-    key: &'a AcquireKey,
-    /// The id of the first scope. Those of the others follow it.
-    pub(super) first: u64,
-    on_drop: RequestIdFate,
-}
-
-#[derive(Debug)]
-enum RequestIdFate {
-    Retire,
-    Reuse,
-    CancelWait,
-}
-
-impl<'a> RequestIdGuard<'a> {
-    pub(super) fn take(session: &'a Session, key: &'a AcquireKey, is_wait: bool) -> Self {
-        Self {
-            session,
-            key,
-            first: session.handle.request_ids.take(key),
-            on_drop: match is_wait {
-                true => RequestIdFate::CancelWait,
-                false => RequestIdFate::Reuse,
-            },
-        }
-    }
-
-    /// Records the acquire's result, and passes it on.
-    pub(super) fn settle<T>(mut self, result: Result<T, Error>) -> Result<T, Error> {
-        // A finished wait is final even after a lost answer: its id cannot start another wait.
-        let wait_ended = [Some(Reason::WaitExpired), Some(Reason::WaitCancelled)];
-        self.on_drop = match &result {
-            Err(error) if error.outcome_unknown() && !wait_ended.contains(&error.reason()) => {
-                RequestIdFate::Reuse
-            }
-            Ok(_) | Err(_) => RequestIdFate::Retire,
-        };
-        result
-    }
-}
-
-impl Drop for RequestIdGuard<'_> {
-    fn drop(&mut self) {
-        match self.on_drop {
-            RequestIdFate::Reuse => {
-                let mut pending = lock(&self.session.handle.request_ids.pending);
-                if pending.len() < PENDING_MAX {
-                    pending.insert((self.key.clone(), self.first));
-                }
-            }
-            // A lost session has no waits.
-            RequestIdFate::CancelWait if self.session.loss().is_none() => {
-                let request = v1::CancelWaitRequest {
-                    scope: self.key.scope_names().concat(),
-                    session_id: self.session.id().to_string(),
-                    request_id: self.first,
-                };
-                let client = self.session.client().clone();
-                let cancel = async move { client.give_up_wait(request).await };
-                spawn_cleanup(
-                    "a wait was not cancelled; it ends soon after its connection",
-                    cancel,
-                );
-            }
-            RequestIdFate::CancelWait | RequestIdFate::Retire => {}
+    /// Keeps the first id of an acquire whose outcome is unknown, for the next identical one.
+    pub(super) fn put_back(&self, key: &AcquireKey, first: u64) {
+        let mut pending = lock(&self.pending);
+        if pending.len() < PENDING_MAX {
+            pending.insert((key.clone(), first));
         }
     }
 }

@@ -14,9 +14,9 @@ use epoch_proto::v1;
 use tokio::task::JoinSet;
 
 use super::refresh;
-use super::shared::SharedSession;
 use crate::client::Client;
 use crate::error::Error;
+use crate::session_state::session::SharedSession;
 
 /// How often a client with grants reads the newest bundle: less often than it renews a 10 s lease.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,12 +1,16 @@
 //! Transferring a grant to another session, and adopting one.
+//!
+//! Invariant: a grant stays live after its transfer only if the cluster is known to have refused
+//! it. After a time-out or a dropped future, the other session may hold the scope.
 
 use epoch_core::{Epoch, Scope, SessionHash};
 use epoch_proto::v1;
 
-use super::Session;
-use super::grant::{Grant, GrantIdentity, GrantOptions, malformed_grant};
+use super::grant::{Grant, malformed_grant};
+use super::handle::Session;
 use crate::error::{Error, ErrorKind};
 use crate::loss::GrantLoss;
+use crate::session_state::grant::{GrantIdentity, GrantOptions};
 use crate::wire;
 
 impl Grant {
@@ -31,7 +35,8 @@ impl Grant {
             grant: self,
             refused: false,
         };
-        let (session, key) = (self.session(), self.shared().key());
+        let session = self.session();
+        let key = self.shared().key();
         match session.until_lost(session.client().transfer(request)).await {
             Ok(answer) => {
                 session

@@ -81,7 +81,8 @@ async fn request_ids_count_from_one_and_an_unknown_outcome_keeps_its_id() {
 #[tokio::test(start_paused = true)]
 async fn two_concurrent_acquires_of_unknown_outcome_both_keep_their_ids() {
     let (node, session) = node_and_session().await;
-    let (unknown, scope) = (Refuse(Reason::Internal), scope("s"));
+    let unknown = Refuse(Reason::Internal);
+    let scope = scope("s");
     node.reply::<AcquireRequest>(&[unknown, unknown, Serve]);
     let (one, other) = tokio::join!(session.acquire(&scope), session.acquire(&scope));
     assert!(one.unwrap_err().outcome_unknown() && other.unwrap_err().outcome_unknown());

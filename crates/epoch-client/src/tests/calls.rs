@@ -73,7 +73,7 @@ async fn a_late_refusal_counts_only_if_the_retry_is_not_granted() {
         first.reply::<AcquireRequest>(&[RefuseLate(Reason::ScopeHeld, 2_400)]);
         second.reply::<AcquireRequest>(&[retry]);
         let error = client(&[&first, &second]).acquire(request()).await.err();
-        let kind = error.map(|it| it.kind());
+        let kind = error.map(|error| error.kind());
         assert_eq!(kind, refusal.map(ErrorKind::Refused), "{retry:?}");
         let counts = [first, second].map(|node| node.count::<AcquireRequest>());
         assert_eq!(counts, [1, 1], "{retry:?}");
@@ -251,7 +251,8 @@ async fn single_keepalives_leave_no_stream_open() {
 #[tokio::test(start_paused = true)]
 async fn a_node_without_batches_gets_each_concurrent_call_once_and_without_a_pause() {
     let [node] = nodes();
-    let (client, begun) = (client(&[&node]), Instant::now());
+    let client = client(&[&node]);
+    let begun = Instant::now();
     let calls = (0..50).map(|_| {
         let client = client.clone();
         async move { client.acquire(request()).await.unwrap() }
@@ -265,7 +266,8 @@ async fn a_node_without_batches_gets_each_concurrent_call_once_and_without_a_pau
 async fn a_silent_stream_costs_an_acquire_one_attempt_and_not_its_wait() {
     let [node] = nodes();
     node.script().swallows_batches = true;
-    let (client, begun) = (client(&[&node]), Instant::now());
+    let client = client(&[&node]);
+    let begun = Instant::now();
     for _ in 0..4 {
         let wait = Duration::from_secs(30).try_into().ok();
         client

@@ -126,7 +126,7 @@ async fn a_new_cluster_at_the_same_address_gets_no_call_and_the_error_says_so() 
         (error.kind(), error.outcome_unknown()),
         (WRONG_CLUSTER, false)
     );
-    for id in [10, 11].map(|it| cluster_name(it, 1).cluster.to_string()) {
+    for id in [10, 11].map(|cluster| cluster_name(cluster, 1).cluster.to_string()) {
         assert!(error.to_string().contains(&id), "{error}");
     }
     let error = client.watch(Watched::All, None).await.unwrap_err();
@@ -141,7 +141,7 @@ async fn a_new_cluster_at_the_same_address_gets_no_call_and_the_error_says_so() 
 
 #[tokio::test(start_paused = true)]
 async fn a_client_moves_on_to_a_restore_and_never_back() {
-    let [before, restored] = [1, 2].map(|it| node_of(cluster_name(10, it)));
+    let [before, restored] = [1, 2].map(|incarnation| node_of(cluster_name(10, incarnation)));
     let client = client(&[&before, &restored]);
     before.reply::<AcquireRequest>(&[Refuse(Reason::NoLeader), Serve]);
     restored.reply::<AcquireRequest>(&[Refuse(Reason::NoLeader), Serve]);
@@ -152,7 +152,8 @@ async fn a_client_moves_on_to_a_restore_and_never_back() {
 
 #[tokio::test(start_paused = true)]
 async fn an_older_node_without_a_bundle_is_called_and_asked_again_for_its_cluster() {
-    let (node, other) = (older_node(1), node_of(cluster_name(11, 1)));
+    let node = older_node(1);
+    let other = node_of(cluster_name(11, 1));
     node.reply::<BundleRequest>(&[Refuse(Reason::NoLeader), Serve]);
     let client = client(&[&node, &other]);
     client.status().await.unwrap();

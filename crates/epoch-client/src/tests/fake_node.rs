@@ -18,7 +18,7 @@ use tonic::transport::server::{Router, Server};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::*;
-use crate::transport::pool::LEADER_KEY;
+use crate::transport::status::LEADER_KEY;
 use crate::v1::batch_service_server::{BatchService, BatchServiceServer};
 use crate::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use crate::v1::epoch_service_server::{EpochService, EpochServiceServer};
@@ -264,7 +264,8 @@ impl FakeNode {
 
     /// Records a request, and takes its scripted reply.
     fn record<R: Any + Send>(&self, request: R) -> FakeReply {
-        let (mut script, id) = (self.script(), TypeId::of::<R>());
+        let mut script = self.script();
+        let id = TypeId::of::<R>();
         let entry = script.requests.entry(id).or_default();
         entry.push((Instant::now(), Box::new(request)));
         self.called.notify_waiters();

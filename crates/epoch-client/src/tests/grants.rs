@@ -12,7 +12,8 @@ fn released(node: &FakeNode) -> Vec<u64> {
 #[tokio::test(start_paused = true)]
 async fn dropping_the_last_clone_releases_the_scope_and_leaves_the_session_open() {
     let (node, session, grant) = node_and_grant().await;
-    let (clone, lost) = (grant.clone(), grant.lost_token());
+    let clone = grant.clone();
+    let lost = grant.lost_token();
     drop(grant);
     settle().await;
     assert!(released(&node).is_empty());
@@ -93,7 +94,8 @@ async fn each_certificate_is_refreshed_before_it_expires_despite_failures() {
     let failed = Refuse(Reason::Internal);
     let (node, grant) = certified(&[Serve, Serve, failed, failed, failed, Serve]).await;
     for (calls, name) in [(1, "second"), (2, "third"), (6, "fourth")] {
-        let (began, fresh) = (Instant::now(), certificate_for(LIFETIME, name));
+        let began = Instant::now();
+        let fresh = certificate_for(LIFETIME, name);
         node.script().certificate = fresh.clone();
         node.received::<CertifyRequest>(calls).await;
         assert_eq!(*grant.certificate(), *fresh);

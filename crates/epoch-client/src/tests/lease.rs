@@ -92,7 +92,8 @@ async fn a_lease_counts_from_the_first_attempt_to_open_it() {
     let node = FakeNode::start();
     node.reply::<OpenRequest>(&[Silence, Serve, Late(1_500)]);
     node.reply::<KeepAliveRequest>(&[Silence]);
-    let (client, first) = (client(&[&node]), Instant::now());
+    let client = client(&[&node]);
+    let first = Instant::now();
     assert!(lapsed_at(&open(&client).await).await <= first + TTL);
     let too_slow = client.open_session(&holder(), SECOND).await;
     assert_eq!(kind(too_slow), ErrorKind::SessionLost(Loss::Lapsed));
@@ -145,7 +146,8 @@ async fn an_expired_session_stays_lost_and_nothing_is_opened_or_acquired_again()
 }
 
 async fn suspendable() -> (FakeNode, SuspendableClock, Session) {
-    let (node, clock) = (FakeNode::start(), SuspendableClock::default());
+    let node = FakeNode::start();
+    let clock = SuspendableClock::default();
     let session = open(&client_with(&[&node], clock.options())).await;
     (node, clock, session)
 }

@@ -9,7 +9,8 @@ const CLOSED: ErrorKind = ErrorKind::SessionLost(Loss::Closed);
 async fn an_open_names_the_holders_key_only_if_there_is_one() {
     let node = FakeNode::start();
     let key = "kPrK_qmxVWaYVA9wwBF6Iuo3vVzz7TxHCTwXBygrS4k";
-    let (client, plain) = (client(&[&node]), OpenOptions::new(TTL));
+    let client = client(&[&node]);
+    let plain = OpenOptions::new(TTL);
     for options in [plain.clone(), plain.with_holder_key(key.parse().unwrap())] {
         client.open_session_with(&holder(), options).await.unwrap();
     }
@@ -20,7 +21,8 @@ async fn an_open_names_the_holders_key_only_if_there_is_one() {
 #[tokio::test(start_paused = true)]
 async fn a_resumed_session_uses_its_open_id_and_fresh_request_ids_and_is_left_open() {
     let node = FakeNode::start();
-    let (client, holder) = (client(&[&node]), holder());
+    let client = client(&[&node]);
+    let holder = holder();
     let open_id = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11".parse().unwrap();
     for _process in 0..2 {
         let resuming = client.resume_session(open_id, &holder, OpenOptions::new(TTL));
@@ -73,7 +75,8 @@ async fn a_close_loses_the_grants_at_once_and_the_drop_repeats_it_only_if_it_did
         let closed = timeout(SECOND, session.close()).await;
         assert_eq!(matches!(closed, Ok(Ok(true))), closes == 1);
         assert_eq!(grant.loss(), Some(GrantLoss::Session(Loss::Closed)));
-        drop((session, grant));
+        drop(session);
+        drop(grant);
         settle().await;
         assert_eq!(node.count::<CloseRequest>(), closes, "{reply:?}");
     }
@@ -94,7 +97,8 @@ async fn a_shutdown_closes_every_session_once_and_later_calls_in_them_fail() {
     assert_eq!(kind(grant.release().await), CLOSED);
 
     let keepalives = node.count::<KeepAliveRequest>();
-    drop((grant, sessions));
+    drop(grant);
+    drop(sessions);
     settle().await;
     assert_eq!(node.count::<KeepAliveRequest>(), keepalives);
     assert_eq!(node.count::<CloseRequest>(), 200);

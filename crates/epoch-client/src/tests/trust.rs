@@ -2,37 +2,39 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use epoch_clock::unix_ms;
 use epoch_core::{
     Bundle, BundleKey, Claims, Fence, FirstTerms, GrantHash, RootKey, SignedBundle, SigningKey,
     StatementKind, TextKind, Validity,
 };
 
 use super::*;
-use crate::trust::{PAUSE_MAX, wall_ms};
+use crate::trust::PAUSE_MAX;
 use crate::v1::BundleRequest;
 
 const MAX_AGE: Duration = Duration::from_secs(600);
 const LIFETIME_S: u64 = 86_400;
 
 fn now_s() -> u64 {
-    wall_ms() / 1_000
+    unix_ms() / 1_000
 }
 
-fn key(seed: u8) -> SigningKey {
-    SigningKey::from_seed(&[seed; 32]).unwrap()
+fn key(key_number: u8) -> SigningKey {
+    SigningKey::from_seed(&[key_number; 32]).unwrap()
 }
 
 fn root(incarnation: u8) -> RootKey {
     let id = |last: u8| format!("018f4d1c-0000-7000-8000-0000000000{last:02x}");
-    let (cluster, incarnation) = (id(10).parse().unwrap(), id(incarnation).parse().unwrap());
+    let cluster = id(10).parse().unwrap();
+    let incarnation = id(incarnation).parse().unwrap();
     RootKey::from_seed(cluster, incarnation, &[100; 32]).unwrap()
 }
 
-/// Bundle keys from pairs of a node id and a seed.
+/// Bundle keys from pairs of a node id and a key's number.
 fn keys(of: &[(u64, u8)]) -> Vec<BundleKey> {
-    let key = |(node, seed): &(u64, u8)| BundleKey {
+    let key = |(node, key_number): &(u64, u8)| BundleKey {
         node: *node,
-        key: key(*seed).verifying_key().clone(),
+        key: key(*key_number).verifying_key().clone(),
         since_s: 0,
     };
     of.iter().map(key).collect()
@@ -53,8 +55,8 @@ pub(super) fn first(incarnation: u8) -> SignedBundle {
 fn next(current: &Bundle, with: &[(u64, u8)], signers: [u8; 2]) -> SignedBundle {
     let issued_at_s = current.terms().issued_at_s;
     let payload = current.next(issued_at_s, keys(with)).unwrap().to_json();
-    let sign = |seed| {
-        let key = key(seed);
+    let sign = |key_number| {
+        let key = key(key_number);
         (key.id(), key.signature(TextKind::Bundle, &payload))
     };
     let signatures = signers.map(sign).to_vec();
@@ -81,12 +83,12 @@ fn for_an_hour(jti: &str) -> Validity {
     }
 }
 
-/// A certificate signed by the key of `seed`, for an epoch that is `ahead_ms` in the future.
-fn certificate(incarnation: u8, seed: u8, ahead_ms: u64) -> String {
+/// A certificate signed by the key of `key_number`, for an epoch that is `ahead_ms` in the future.
+fn certificate(incarnation: u8, key_number: u8, ahead_ms: u64) -> String {
     let pin = root(incarnation).pin();
     let fence = Fence {
         incarnation: root(incarnation).incarnation(),
-        epoch: Epoch::new((wall_ms() + ahead_ms) << 10).unwrap(),
+        epoch: Epoch::new((unix_ms() + ahead_ms) << 10).unwrap(),
         position: wire::position(Some(v1::Position::default())).unwrap(),
         grant: Some(epoch_core::Grant {
             holder: holder(),
@@ -94,7 +96,7 @@ fn certificate(incarnation: u8, seed: u8, ahead_ms: u64) -> String {
         }),
     };
     let claims = Claims::new(pin.cluster, scope("a/b"), fence, for_an_hour("c"));
-    key(seed).sign(&claims.unwrap()).unwrap()
+    key(key_number).sign(&claims.unwrap()).unwrap()
 }
 
 async fn start(nodes: &[&FakeNode], settings: TrustSettings) -> TrustFollower {
@@ -121,7 +123,7 @@ fn sequence(follower: &TrustFollower) -> u64 {
 
 /// Why a certificate does not verify now; `None` if it does.
 async fn rejection(follower: &TrustFollower, token: &str) -> Option<VerifyError> {
-    follower.verify(token, wall_ms()).await.err()
+    follower.verify(token, unix_ms()).await.err()
 }
 
 #[tokio::test(start_paused = true)]
@@ -134,7 +136,7 @@ async fn an_unknown_key_triggers_a_fetch_after_which_the_old_key_no_longer_verif
         (None, 1)
     );
     serve(&node, &[&old, &new]);
-    let verified = follower.verify(&certificate(1, 4, 0), wall_ms()).await;
+    let verified = follower.verify(&certificate(1, 4, 0), unix_ms()).await;
     assert_eq!(verified.unwrap().scope().as_str(), "a/b");
     assert_eq!((fetches(&node), sequence(&follower)), (2, 2));
     let rejected = rejection(&follower, &before).await;
@@ -162,7 +164,9 @@ async fn the_chain_is_fetched_within_half_its_max_age_until_the_last_handle_is_d
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_unknown_keys_causes_one_fetch_for_each_cool_down() {
     let (node, follower) = following(&[&first(1)]).await;
-    let tokens: Vec<_> = (10..=u8::MAX).map(|seed| certificate(1, seed, 0)).collect();
+    let tokens: Vec<_> = (10..=u8::MAX)
+        .map(|key_number| certificate(1, key_number, 0))
+        .collect();
     for (pause, count) in [(Duration::ZERO, 2), (SECOND, 2), (REFETCH_AFTER_DEFAULT, 3)] {
         sleep(pause).await;
         let mut flood = JoinSet::new();
@@ -228,7 +232,7 @@ async fn without_nodes_it_has_no_bundle_at_first_and_later_keeps_its_last_until_
 
     node.received::<BundleRequest>(fetches(&node) + 3).await;
     assert_eq!(rejection(&follower, &token).await, None);
-    let later_ms = wall_ms() + (LIFETIME_S + 60) * 1_000;
+    let later_ms = unix_ms() + (LIFETIME_S + 60) * 1_000;
     let expired = follower.verify(&token, later_ms).await;
     assert!(matches!(expired, Err(VerifyError::BundleExpired { .. })));
 }
@@ -241,7 +245,8 @@ async fn the_trust_file_prevents_a_rollback_by_a_restart() {
         file: Some(file.clone()),
         ..TrustSettings::default()
     };
-    let (node, [old, new]) = (FakeNode::start(), rotated());
+    let node = FakeNode::start();
+    let [old, new] = rotated();
     serve(&node, &[&old, &new]);
     assert_eq!(sequence(&start(&[&node], settings()).await), 2);
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
@@ -262,9 +267,9 @@ async fn the_trust_file_prevents_a_rollback_by_a_restart() {
 #[tokio::test(start_paused = true)]
 async fn a_long_chain_is_read_in_pages_and_a_new_incarnation_with_lower_numbers_is_followed() {
     let mut chain = vec![first(1)];
-    for seed in 10..16 {
+    for key_number in 10..16 {
         let last = chain.last().unwrap().bundle();
-        chain.push(next(last, &[(1, seed), (2, 2), (3, 3)], [2, 3]));
+        chain.push(next(last, &[(1, key_number), (2, 2), (3, 3)], [2, 3]));
     }
     let (node, follower) = following(&chain.iter().collect::<Vec<_>>()).await;
     assert_eq!((fetches(&node), sequence(&follower)), (4, 7));
@@ -296,14 +301,16 @@ async fn an_operators_statement_allows_epochs_further_in_the_future() {
 
 #[tokio::test(start_paused = true)]
 async fn the_settings_for_signatures_and_audience_are_enforced() {
-    let (node, token) = (FakeNode::start(), certificate(1, 1, 0));
+    let node = FakeNode::start();
+    let token = certificate(1, 1, 0);
     serve(&node, &[&first(1)]);
     let settings = TrustSettings {
         signatures: 2,
         ..TrustSettings::default()
     };
     let rejected = rejection(&start(&[&node], settings).await, &token).await;
-    let (found, needed) = (1, 2);
+    let found = 1;
+    let needed = 2;
     assert_eq!(
         rejected,
         Some(VerifyError::TooFewSignatures { found, needed })
@@ -325,7 +332,7 @@ async fn a_holder_soon_replaces_just_the_certificates_whose_key_has_left_the_bun
     let (node, session) = node_and_session().await;
     let [first, second] = rotated();
     serve(&node, &[&first]);
-    let signed = |seed| certificate(1, seed, 0);
+    let signed = |key_number| certificate(1, key_number, 0);
     let quorum = format!("{},{}", signed(2), signed(1));
     let mut grants = Vec::new();
     for (name, certificate) in [("a", signed(1)), ("b", quorum), ("c", signed(2))] {
@@ -344,7 +351,10 @@ async fn a_holder_soon_replaces_just_the_certificates_whose_key_has_left_the_bun
     let is_fresh = grants.iter().map(|grant| *grant.certificate() == fresh);
     assert_eq!(is_fresh.collect::<Vec<_>>(), [true, true, false]);
     settle().await;
-    assert_eq!(node.each(|it: CertifyRequest| it.scope), ["a", "b", "a"]);
+    assert_eq!(
+        node.each(|request: CertifyRequest| request.scope),
+        ["a", "b", "a"]
+    );
 
     grants.clear();
     let reads = node.count::<BundleRequest>();

@@ -77,7 +77,8 @@ async fn a_silent_node_is_left_and_a_cancelled_next_loses_nothing() {
     for patience in [SECOND * 60, Duration::from_millis(5), Duration::ZERO] {
         let two_events = Events(&["7.1", "7.2"], "7.2");
         let nodes = nodes_with([&[&[Events(&[], "6.5")]], &[&[two_events]]]);
-        let (mut watch, mut cursors) = (watch_after_6(&nodes).await, Vec::new());
+        let mut watch = watch_after_6(&nodes).await;
+        let mut cursors = Vec::new();
         while cursors.len() < 2 {
             cursors.extend(timeout(patience, next_cursor(&mut watch)).await);
             sleep(Duration::from_millis(5)).await;

@@ -3,62 +3,45 @@
 //! Only a call's first attempt is batched. So whatever happens to a stream, at the node or at a
 //! proxy, the retries do not depend on it.
 
+mod load;
 mod stream;
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use epoch_proto::batch::{Batchable, MESSAGE_BYTES_MAX, UNANSWERED_MAX};
+use epoch_proto::batch::{Batchable, MESSAGE_BYTES_MAX};
 use epoch_proto::v1::BatchedCall;
 use prost::Message;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Code, Request, Response, Status};
 
-use self::stream::{CallStream, Caller};
-use super::call::timed_out;
+use self::load::{BatchLoad, IDLE_AFTER};
+use self::stream::{CallStream, Queued};
 use super::channel::{Channel, SentMark};
+use super::status::timed_out;
 use crate::sync::lock;
 
-/// A client is busy once it has made more than this many calls without being idle. A stream would
-/// save a short command nothing.
-const SINGLE_CALLS: usize = 3;
-/// After this time without a call, a client is idle and ends its stream.
-const IDLE_AFTER: Duration = Duration::from_millis(250);
-/// How long calls are sent alone after a stream has answered none of its calls.
-const SINGLY_FOR: Duration = Duration::from_secs(5);
-/// A working node answers a full window within this time.
-const BACKLOG_WITHIN: Duration = Duration::from_secs(2);
 /// A larger request is sent alone, so that its refusal concerns no other call.
 const REQUEST_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4;
-
-type Queued = (BatchedCall, Caller);
 
 /// The batching of calls to one node.
 #[derive(Debug)]
 pub(super) struct Batcher {
     channel: Channel,
-    /// A permit for each unanswered call. Further calls wait here, where they can still be dropped.
-    window: Semaphore,
+    load: Arc<BatchLoad>,
     state: Mutex<BatchState>,
 }
 
 #[derive(Debug, Default)]
 struct BatchState {
-    last_call: Option<Instant>,
-    /// Calls since the client was last idle.
-    calls: usize,
-    singly_until: Option<Instant>,
     /// To the task that sends, while there is one.
     queue: Option<mpsc::UnboundedSender<Queued>>,
     wants_new_stream: bool,
-    /// When answers last arrived while the window was full.
-    backlog_moved: Option<Instant>,
 }
 
 /// An attempt that may be batched.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct BatchedAttempt {
     pub(super) batcher: Arc<Batcher>,
     pub(super) deadline: Instant,
@@ -67,9 +50,26 @@ pub(super) struct BatchedAttempt {
     pub(super) sent: SentMark,
 }
 
+/// The two ways in which an attempt can reach its node.
+#[derive(Debug)]
+pub(crate) struct AttemptPath {
+    pub(super) channel: Channel,
+    /// `None` for a retry.
+    pub(super) batched: Option<BatchedAttempt>,
+}
+
+/// Sends one attempt of an RPC that is never batched.
+pub(crate) fn unbatched<Req, Fut>(
+    path: AttemptPath,
+    request: Request<Req>,
+    alone: impl FnOnce(Channel, Request<Req>) -> Fut,
+) -> Fut {
+    alone(path.channel, request)
+}
+
 /// Sends one attempt in a batch if it can, and otherwise `alone`.
 pub(crate) async fn batched<Req, Res, Fut>(
-    channel: Channel,
+    path: AttemptPath,
     request: Request<Req>,
     alone: impl FnOnce(Channel, Request<Req>) -> Fut,
 ) -> Result<Response<Res>, Status>
@@ -78,7 +78,8 @@ where
     Res: Message + Default,
     Fut: Future<Output = Result<Response<Res>, Status>>,
 {
-    if let Some(attempt) = channel.batched.as_ref().filter(|it| it.batcher.is_busy())
+    if let Some(attempt) = &path.batched
+        && attempt.batcher.load.is_busy()
         && let encoded = request.get_ref().encode_to_vec()
         && encoded.len() <= REQUEST_BYTES_MAX
     {
@@ -87,18 +88,18 @@ where
             answer => {
                 let (metadata, bytes, extensions) = answer?.into_parts();
                 let message =
-                    Res::decode(&*bytes).map_err(|it| Status::internal(it.to_string()))?;
+                    Res::decode(&*bytes).map_err(|error| Status::internal(error.to_string()))?;
                 return Ok(Response::from_parts(metadata, message, extensions));
             }
         }
     }
     // Boxed, so that a batched call's future stays small.
-    Box::pin(alone(channel, request)).await
+    Box::pin(alone(path.channel, request)).await
 }
 
 impl BatchedAttempt {
     async fn send(&self, method: &str, request: Vec<u8>) -> Result<Response<Vec<u8>>, Status> {
-        let _permit = self.batcher.window.acquire().await;
+        let _permit = self.batcher.load.window.acquire().await;
         self.batcher.channel.connected().await?;
         let left = self.deadline.saturating_duration_since(Instant::now());
         let call = BatchedCall {
@@ -127,7 +128,7 @@ impl Batcher {
     pub(super) fn new(channel: Channel) -> Arc<Self> {
         Arc::new(Self {
             channel,
-            window: Semaphore::new(UNANSWERED_MAX),
+            load: Arc::new(BatchLoad::new()),
             state: Mutex::default(),
         })
     }
@@ -137,23 +138,9 @@ impl Batcher {
         lock(&self.state).wants_new_stream = true;
     }
 
-    /// Waits while the node works off this client's backlog, which retries would only enlarge.
+    /// See [`BatchLoad::backlog_stands_still`].
     pub(super) async fn backlog_stands_still(&self) {
-        let until = || Some(lock(&self.state).backlog_moved? + BACKLOG_WITHIN);
-        while let Some(until) = until().filter(|until| *until > Instant::now()) {
-            sleep_until(until).await;
-        }
-    }
-
-    /// Counts a call, and returns whether to batch it.
-    fn is_busy(&self) -> bool {
-        let (mut state, now) = (lock(&self.state), Instant::now());
-        let last = state.last_call.replace(now);
-        state.calls = match last.is_some_and(|last| now < last + IDLE_AFTER) {
-            true => state.calls.saturating_add(1),
-            false => 1,
-        };
-        state.calls > SINGLE_CALLS && state.singly_until < Some(now)
+        self.load.backlog_stands_still().await;
     }
 
     fn enqueue(self: &Arc<Self>, call: Queued) {
@@ -174,11 +161,9 @@ impl Batcher {
         let mut stream: Option<CallStream> = None;
         loop {
             let Ok(Some(first)) = timeout(IDLE_AFTER, queue.recv()).await else {
-                if lock(&self.state)
-                    .queue
-                    .take_if(|_| queue.is_empty())
-                    .is_some()
-                {
+                // Under the lock, so that no call is queued between the check and the end.
+                let mut state = lock(&self.state);
+                if state.queue.take_if(|_| queue.is_empty()).is_some() {
                     return;
                 }
                 continue;
@@ -187,19 +172,9 @@ impl Batcher {
             let identity = self.channel.identity();
             let is_left = std::mem::take(&mut lock(&self.state).wants_new_stream);
             stream.take_if(|stream| is_left || !stream.takes_more(&identity));
-            let open = || CallStream::open(Arc::clone(&self), identity);
+            let open = || CallStream::open(self.channel.clone(), Arc::clone(&self.load), identity);
             stream.get_or_insert_with(open).send(calls);
         }
-    }
-
-    fn answers_arrived(&self) {
-        if self.window.available_permits() == 0 {
-            lock(&self.state).backlog_moved = Some(Instant::now());
-        }
-    }
-
-    fn stream_was_useless(&self) {
-        lock(&self.state).singly_until = Some(Instant::now() + SINGLY_FOR);
     }
 }
 

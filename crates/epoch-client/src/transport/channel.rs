@@ -17,11 +17,10 @@ use tonic::codegen::http::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 
-use super::batch::BatchedAttempt;
 use super::dialer::{Connection, Dialer, not_connected};
 use super::greeting::{AddressSource, Greeting, HomeCluster, greet, ungreeted};
+use super::status::within;
 use super::token::Token;
-use super::within;
 use crate::sync::lock;
 
 /// How many connections to a silent load balancer are begun within one attempt's time-out.
@@ -45,7 +44,6 @@ pub(super) struct ChannelTarget {
 pub(crate) struct Channel {
     shared: Arc<SharedChannel>,
     sent: Option<SentMark>,
-    pub(super) batched: Option<BatchedAttempt>,
 }
 
 /// The cluster and the token that a call names in its headers.
@@ -91,11 +89,7 @@ impl Channel {
             target: Arc::clone(target),
             latest: Mutex::default(),
         });
-        Self {
-            shared,
-            sent: None,
-            batched: None,
-        }
+        Self { shared, sent: None }
     }
 
     /// A clone whose calls set `sent`.
@@ -103,7 +97,6 @@ impl Channel {
         Self {
             shared: Arc::clone(&self.shared),
             sent: Some(sent.clone()),
-            batched: None,
         }
     }
 
@@ -211,7 +204,8 @@ impl ChannelTarget {
         let head_start = self.dialer.options.attempt_timeout / CONNECTIONS_PER_ATTEMPT;
         let mut opening = JoinSet::new();
         loop {
-            let (target, connection) = (Arc::clone(&self), connection.take());
+            let target = Arc::clone(&self);
+            let connection = connection.take();
             opening.spawn(async move { target.open(connection).await });
             if let Ok(Some(opened)) = timeout(head_start, opening.join_next()).await {
                 return opened.map_err(not_connected)?;

@@ -1,16 +1,14 @@
 //! Connecting to one node: over TCP, over TLS, or in a test's memory.
 
 use std::error::Error as StdError;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
@@ -18,7 +16,6 @@ use tonic::codegen::http::header::{HeaderValue, USER_AGENT};
 use tonic::codegen::http::{Request, Response, Uri};
 use tonic::{ConnectError, Status};
 
-pub(crate) use super::channel::Channel;
 use super::endpoint::Endpoint;
 use super::options::Options;
 use super::tcp;
@@ -67,7 +64,8 @@ impl Dialer {
 
     async fn connect(&self) -> Result<SendRequest<Body>, Cause> {
         if let Some(memory) = &self.options.connector {
-            return self.speak_http2(memory.0(self.origin.clone()).await?).await;
+            let stream = memory.connect(self.origin.clone()).await?;
+            return self.speak_http2(stream).await;
         }
         let stream = tcp::connect(self.endpoint.authority()).await?;
         let Some(tls) = self.options.tls.as_ref().filter(|_| self.endpoint.is_tls()) else {
@@ -132,27 +130,5 @@ impl Connection {
         let agent = const { HeaderValue::from_static(AGENT) };
         request.headers_mut().insert(USER_AGENT, agent);
         self.sender.try_send_request(request)
-    }
-}
-
-type Connecting = Pin<Box<dyn Future<Output = io::Result<DuplexStream>> + Send>>;
-
-/// Makes connections in memory, for tests.
-#[derive(Clone)]
-pub struct Connector(Arc<dyn Fn(Uri) -> Connecting + Send + Sync>);
-
-impl Connector {
-    /// `connect` returns this side's end of a connection to the node at that address.
-    pub fn new<F>(connect: impl Fn(Uri) -> F + Send + Sync + 'static) -> Self
-    where
-        F: Future<Output = io::Result<DuplexStream>> + Send + 'static,
-    {
-        Self(Arc::new(move |uri| Box::pin(connect(uri))))
-    }
-}
-
-impl fmt::Debug for Connector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Connector")
     }
 }

@@ -20,9 +20,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
-use super::describe;
 use super::dialer::{Connection, not_connected};
 use super::retry::{AttemptOutcome, classify};
+use super::status::describe;
 use crate::sync::lock;
 
 /// Any answer names the cluster and its leader. This call needs no permission, and no work from the

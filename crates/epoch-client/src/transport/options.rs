@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::dialer::Connector;
+use super::connector::Connector;
 use super::tls::Tls;
 use super::token::Token;
 use crate::clock::Clock;

@@ -23,8 +23,6 @@ use super::tls::Tls;
 use crate::error::Error;
 use crate::sync::lock;
 
-/// The metadata key under which every answer names the leader.
-pub(crate) const LEADER_KEY: &str = "epochd-leader";
 /// The most long calls on one connection. Load balancers commonly allow 100 to 128 streams, and
 /// nodes of the first release 1,024.
 const LONG_CALLS_PER_CONNECTION_MAX: usize = 100;
@@ -49,7 +47,8 @@ impl RemoteNode {
     /// calls share no connection with short ones, and many long calls use several.
     pub(crate) fn long_call_channel(&self) -> Arc<Channel> {
         let mut channels = lock(&self.long_call_channels);
-        let has_room = |it: &&Arc<Channel>| Arc::strong_count(it) <= LONG_CALLS_PER_CONNECTION_MAX;
+        let has_room =
+            |channel: &&Arc<Channel>| Arc::strong_count(channel) <= LONG_CALLS_PER_CONNECTION_MAX;
         let with_room = channels.iter().find(has_room).map(Arc::clone);
         channels.retain(|channel| Arc::strong_count(channel) > 1);
         with_room.unwrap_or_else(|| {
@@ -282,6 +281,7 @@ fn runtime_sentinel() -> oneshot::Sender<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::status::LEADER_KEY;
 
     fn pool_of(endpoints: &[&str], options: &Options) -> Result<NodePool, Error> {
         let endpoints = endpoints.iter().map(|text| text.parse().unwrap());

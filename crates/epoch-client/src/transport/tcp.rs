@@ -20,7 +20,8 @@ pub(super) async fn connect(authority: &str) -> io::Result<TcpStream> {
 
 /// An address that drops packets delays the others only by its head start.
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let (mut untried, mut trying) = (addresses.into_iter(), JoinSet::new());
+    let mut untried = addresses.into_iter();
+    let mut trying = JoinSet::new();
     let mut first_error = None;
     loop {
         if let Some(address) = untried.next() {
@@ -54,7 +55,8 @@ mod tests {
             socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
             (socket.local_addr().unwrap(), socket)
         };
-        let ((refusing, _not_listening), (dropping, socket)) = (bound(), bound());
+        let (refusing, _not_listening) = bound();
+        let (dropping, socket) = bound();
         // Linux drops further connections while the backlog is full.
         let _never_accepts = socket.listen(0).unwrap();
         let _fills_it = TcpStream::connect(dropping).await.unwrap();

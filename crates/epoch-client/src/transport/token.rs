@@ -61,7 +61,8 @@ impl Token {
             return Ok(Self(TokenSource::Text(first)));
         }
         // The process may change its directory.
-        let (path, last) = (path::absolute(path)?, Mutex::new(first));
+        let path = path::absolute(path)?;
+        let last = Mutex::new(first);
         Ok(Self(TokenSource::File(Arc::new(TokenFile { path, last }))))
     }
 

@@ -8,7 +8,7 @@ use tonic::{Code, Request};
 use crate::client::Client;
 use crate::error::Error;
 use crate::transport::pool::RemoteNode;
-use crate::transport::{to_error, within};
+use crate::transport::status::{to_error, within};
 
 /// The longest chain. Nodes renew a bundle at half its lifetime, and the operator should sign one
 /// with the root key long before there are this many.

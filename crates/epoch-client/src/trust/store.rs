@@ -83,7 +83,8 @@ mod tests {
             root: VerifyingKey::new([4; 32]),
         });
         let folder = tempfile::tempdir().unwrap();
-        let (link, real) = (folder.path().join("link"), folder.path().join("real"));
+        let link = folder.path().join("link");
+        let real = folder.path().join("real");
         symlink("real", &link).unwrap();
         save(&trust, &link).unwrap();
         fs::set_permissions(&real, fs::Permissions::from_mode(0o640)).unwrap();

@@ -1,10 +1,13 @@
 //! When the keepalive task next looks at each session.
+//!
+//! Invariant: between two turns of the task, each session has one wake-up time, no later than the
+//! end of its lease. A session without one would lapse without waking those who wait for its loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use epoch_core::SessionId;
 
-use crate::session::lease::LocalLease;
+use crate::session_state::lease::LocalLease;
 
 /// The state of a session's next keepalive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,4 +1,8 @@
 //! The keepalive streams: one in use, and a few older ones that may still deliver answers.
+//!
+//! Invariant: each stream remembers when its unanswered keepalives were sent, and is still read
+//! after it was replaced. So a late answer renews the lease from the right time. Without that, a
+//! cluster that is slower than the attempt time-out would renew no lease here.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -92,16 +96,16 @@ impl KeepaliveStreams {
             return current.number;
         }
         self.next_number += 1;
-        let (number, node) = (self.next_number, self.pool.pick());
+        let number = self.next_number;
+        let node = self.pool.pick();
         let (requests, receiver) = mpsc::unbounded_channel();
-        let (pool, to, events) = (
-            Arc::clone(&self.pool),
-            Arc::clone(&node),
-            self.sender.clone(),
-        );
+        let pool = Arc::clone(&self.pool);
+        let reader_node = Arc::clone(&node);
+        let events = self.sender.clone();
         let is_proxied = Arc::clone(&self.is_proxied);
         let reader = tokio::spawn(async move {
-            let read = read_answers(number, &pool, &to, receiver, &events, &is_proxied).await;
+            let read =
+                read_answers(number, &pool, &reader_node, receiver, &events, &is_proxied).await;
             let status = read.err().unwrap_or_else(keepalive_stream_ended);
             // This fails only if the keepalive task has ended.
             drop(events.send((number, StreamEvent::Ended(status))).await);
@@ -264,11 +268,8 @@ async fn read_answers(
     );
     let mut answers = response.into_inner();
     while let Some(answer) = answers.message().await? {
-        if events
-            .send((number, StreamEvent::Answer(answer)))
-            .await
-            .is_err()
-        {
+        let delivery = events.send((number, StreamEvent::Answer(answer))).await;
+        if delivery.is_err() {
             return Ok(());
         }
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use epoch_proto::v1::batch_service_client::BatchServiceClient;
-use epoch_proto::v1::{AnswerBatch, CallBatch};
+use epoch_proto::v1::{AnswerBatch, BatchedCall, CallBatch};
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -13,12 +13,11 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Response, Status};
 
-use super::{Batcher, Queued};
+use super::load::BatchLoad;
 use crate::sync::lock;
-use crate::transport::channel::CallIdentity;
-use crate::transport::describe;
-use crate::transport::pool::LEADER_KEY;
+use crate::transport::channel::{CallIdentity, Channel};
 use crate::transport::retry::{AttemptOutcome, classify};
+use crate::transport::status::{LEADER_KEY, describe};
 
 /// nginx ends a stream after 1 MiB of requests. One more message fits after this.
 const BYTES_MAX: usize = 896 << 10;
@@ -29,7 +28,9 @@ const ABANDONED_POLL: Duration = Duration::from_secs(1);
 /// What gRPC puts before each message.
 const FRAME_BYTES: usize = 5;
 
-pub(super) type Caller = oneshot::Sender<Result<Response<Vec<u8>>, Status>>;
+pub(super) type Queued = (BatchedCall, Caller);
+
+type Caller = oneshot::Sender<Result<Response<Vec<u8>>, Status>>;
 
 /// The callers by id, or what they get now that the stream has ended.
 type Unanswered = Arc<Mutex<Result<BTreeMap<u64, Caller>, Status>>>;
@@ -46,10 +47,10 @@ pub(super) struct CallStream {
 
 impl CallStream {
     /// Calls may be sent at once, so a new stream costs no round trip.
-    pub(super) fn open(batcher: Arc<Batcher>, identity: CallIdentity) -> Self {
+    pub(super) fn open(channel: Channel, load: Arc<BatchLoad>, identity: CallIdentity) -> Self {
         let (messages, unsent) = mpsc::unbounded_channel();
         let unanswered = Arc::new(Mutex::new(Ok(BTreeMap::new())));
-        tokio::spawn(receive(batcher, unsent, Arc::clone(&unanswered)));
+        tokio::spawn(receive(channel, load, unsent, Arc::clone(&unanswered)));
         Self {
             messages,
             unanswered,
@@ -70,7 +71,7 @@ impl CallStream {
     pub(super) fn send(&mut self, queued: Vec<Queued>) {
         let mut calls = Vec::with_capacity(queued.len());
         let mut unanswered = lock(&self.unanswered);
-        for (mut call, caller) in queued.into_iter().filter(|it| !it.1.is_closed()) {
+        for (mut call, caller) in queued.into_iter().filter(|(_, caller)| !caller.is_closed()) {
             match &mut *unanswered {
                 Ok(callers) => {
                     self.last_id += 1;
@@ -94,18 +95,19 @@ pub(super) fn ended() -> Status {
 }
 
 async fn receive(
-    batcher: Arc<Batcher>,
+    channel: Channel,
+    load: Arc<BatchLoad>,
     unsent: mpsc::UnboundedReceiver<CallBatch>,
     unanswered: Unanswered,
 ) {
     let mut has_answered = false;
     let receiving = async {
-        let mut service = BatchServiceClient::new(batcher.channel.clone());
+        let mut service = BatchServiceClient::new(channel.clone());
         let response = service.call(UnboundedReceiverStream::new(unsent)).await?;
         let mut answers = response.into_inner();
         while let Some(batch) = answers.message().await? {
             has_answered = true;
-            batcher.answers_arrived();
+            load.answers_arrived();
             hand_out(batch, &unanswered);
         }
         Ok(())
@@ -116,7 +118,7 @@ async fn receive(
         () = abandoned(&unanswered) => Err(ended()),
     };
     if end.is_err() && !has_answered {
-        batcher.stream_was_useless();
+        load.stream_was_useless();
     }
     let status = end.err().unwrap_or_else(ended);
     let status = match classify(&status) {
@@ -139,7 +141,10 @@ fn hand_out(batch: AnswerBatch, unanswered: &Unanswered) {
         return;
     };
     for answer in batch.answers {
-        let Some(caller) = callers.remove(&answer.id).filter(|it| !it.is_closed()) else {
+        let Some(caller) = callers
+            .remove(&answer.id)
+            .filter(|caller| !caller.is_closed())
+        else {
             continue;
         };
         let mut result = answer.into_result().map(Response::new);

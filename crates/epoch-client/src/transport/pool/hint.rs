@@ -11,12 +11,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 
-use super::{LEADER_KEY, NodeChoice, NodePool, RemoteNode, Route};
+use super::{NodeChoice, NodePool, RemoteNode, Route};
 use crate::sync::lock;
-use crate::transport::describe;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::greeting::{AddressSource, check_health};
-use crate::transport::within;
+use crate::transport::status::{LEADER_KEY, describe, within};
 
 /// How long leader hints to an unresponsive node are ignored. Followers keep naming a dead leader
 /// until they have elected the next one, about a second later.
@@ -45,7 +44,9 @@ impl NodeChoice {
         let is_checked = |check: &HintCheck| {
             names(&check.endpoint) && check.failed.is_none_or(|at| at.elapsed() < check.pause)
         };
-        self.leader.as_ref().is_some_and(|it| names(&it.endpoint))
+        self.leader
+            .as_ref()
+            .is_some_and(|leader| names(&leader.endpoint))
             || self.avoided.as_ref().is_some_and(is_avoided)
             || self.check.as_ref().is_some_and(is_checked)
     }
@@ -64,23 +65,30 @@ impl NodePool {
         let Some(endpoint) = node.endpoint.leader(hint) else {
             return;
         };
-        let known = self.configured.iter().find(|it| it.endpoint == endpoint);
+        let known = self
+            .configured
+            .iter()
+            .find(|node| node.endpoint == endpoint);
         if let Some(known) = known.filter(|known| known.endpoint == node.endpoint) {
             return self.route.follow(&mut choice, Arc::clone(known));
         }
-        let before = choice.check.take().filter(|it| it.endpoint == endpoint);
+        let before = choice
+            .check
+            .take()
+            .filter(|check| check.endpoint == endpoint);
         let mut check = HintCheck {
             endpoint: endpoint.clone(),
             ended: CancellationToken::new(),
             failed: None,
-            pause: before.map_or(AVOID_FOR, |it| (it.pause * 2).min(AVOID_FOR_MAX)),
+            pause: before.map_or(AVOID_FOR, |check| (check.pause * 2).min(AVOID_FOR_MAX)),
         };
         let connect = || self.connector.node(endpoint, AddressSource::LeaderHint);
         match known.cloned().map_or_else(connect, Ok) {
             Ok(hinted) => {
                 // To connect, to greet, and for the check itself.
                 let limit = self.connector.options.attempt_timeout * 3;
-                let (route, ended) = (Arc::clone(&self.route), check.ended.clone().drop_guard());
+                let route = Arc::clone(&self.route);
+                let ended = check.ended.clone().drop_guard();
                 self.connector.runtime.spawn(async move {
                     route.check(hinted, limit).await;
                     drop(ended);
@@ -119,7 +127,8 @@ impl Route {
         match answer {
             Ok(_metadata) => self.follow(&mut choice, hinted),
             Err(status) => {
-                let (node, why) = (&hinted.endpoint, describe(&status));
+                let node = &hinted.endpoint;
+                let why = describe(&status);
                 tracing::debug!(%node, why, "a leader hint is not followed");
                 check.failed = Some(Instant::now());
             }

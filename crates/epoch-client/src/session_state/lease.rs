@@ -1,4 +1,12 @@
-//! How long a session may be relied on: pure arithmetic over the lease clock.
+//! How long a session may be relied on, and when to renew it: arithmetic over the lease clock.
+//!
+//! Invariant: the lease ends here before it ends in the cluster. Otherwise the cluster could grant
+//! a scope to a successor while this holder still works. A guard would refuse its late writes, but
+//! an unguarded resource would not.
+//!
+//! The client counts the TTL from when it *sent* the last acknowledged keepalive. The cluster
+//! counts from the arrival, which is never earlier. So the two clocks need not agree, and no
+//! network delay can break the order. A margin covers the difference in their rates.
 
 /// The loss is signalled early by 1/50 of the TTL, from 20 ms to 500 ms. That covers clock drift
 /// and the time to act on the signal.
@@ -16,54 +24,52 @@ const RETRY_MS_MIN: u64 = 250;
 const SLOT_MS: u64 = 100;
 
 /// The client's view of a session's lease.
-///
-/// It counts from when the last acknowledged message was *sent*. The cluster counts from its
-/// arrival, which is never earlier, so the holder learns of the loss first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct LocalLease {
+pub(crate) struct LocalLease {
+    /// When the last acknowledged keepalive, or else the open, was sent.
     sent_ms: u64,
     ttl_ms: u64,
 }
 
 impl LocalLease {
-    pub(super) fn new(sent_ms: u64, ttl_ms: u64) -> Self {
+    pub(crate) fn new(sent_ms: u64, ttl_ms: u64) -> Self {
         Self { sent_ms, ttl_ms }
     }
 
-    pub(super) fn ttl_ms(&self) -> u64 {
+    pub(crate) fn ttl_ms(&self) -> u64 {
         self.ttl_ms
     }
 
     /// How long a keepalive is awaited before another node is tried. A later answer still counts if
     /// it arrives before the lease ends.
-    pub(super) fn attempt_ms(&self) -> u64 {
+    pub(crate) fn attempt_ms(&self) -> u64 {
         self.ttl_ms / KEEPALIVES_PER_TTL
     }
 
     /// As [`attempt_ms`](Self::attempt_ms), from a failure until a node serves again.
-    pub(super) fn retry_ms(&self) -> u64 {
+    pub(crate) fn retry_ms(&self) -> u64 {
         (self.ttl_ms / RETRIES_PER_TTL).max(RETRY_MS_MIN)
     }
 
     /// When the session counts as lost.
-    pub(super) fn ends_ms(&self) -> u64 {
+    pub(crate) fn ends_ms(&self) -> u64 {
         let margin = (self.ttl_ms / MARGIN_PART).clamp(MARGIN_MS_MIN, MARGIN_MS_MAX);
         self.sent_ms
             .saturating_add(self.ttl_ms.saturating_sub(margin))
     }
 
-    pub(super) fn left_ms(&self, now_ms: u64) -> u64 {
+    pub(crate) fn left_ms(&self, now_ms: u64) -> u64 {
         self.ends_ms().saturating_sub(now_ms)
     }
 
-    pub(super) fn is_lapsed(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_lapsed(&self, now_ms: u64) -> bool {
         self.left_ms(now_ms) == 0
     }
 
     /// The lease after the keepalive sent at `sent_ms` was acknowledged. A late acknowledgement
     /// never shortens it.
     #[must_use]
-    pub(super) fn renewed(self, sent_ms: u64) -> Self {
+    pub(crate) fn renewed(self, sent_ms: u64) -> Self {
         Self {
             sent_ms: self.sent_ms.max(sent_ms),
             ..self
@@ -74,14 +80,14 @@ impl LocalLease {
 /// When a session's keepalives are due: in one random slot of each period. So sessions spread out
 /// again even after a failover made them all send at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct KeepalivePace {
+pub(crate) struct KeepalivePace {
     period_ms: u64,
     phase_ms: u64,
 }
 
 impl KeepalivePace {
     /// `draw` picks the slot. Random values spread sessions evenly.
-    pub(super) fn new(ttl_ms: u64, draw: u64) -> Self {
+    pub(crate) fn new(ttl_ms: u64, draw: u64) -> Self {
         let slots = (ttl_ms / KEEPALIVES_PER_TTL / SLOT_MS).max(1);
         Self {
             period_ms: slots * SLOT_MS,
@@ -90,7 +96,7 @@ impl KeepalivePace {
     }
 
     /// The session's first slot after `sent_ms`: at most a quarter of the TTL later.
-    pub(super) fn after(&self, sent_ms: u64) -> u64 {
+    pub(crate) fn after(&self, sent_ms: u64) -> u64 {
         let since_slot = sent_ms.saturating_sub(self.phase_ms) % self.period_ms;
         (sent_ms - since_slot).saturating_add(self.period_ms)
     }

@@ -1,0 +1,42 @@
+//! Closing a session and releasing a grant in the cluster.
+//!
+//! Invariant: the loss is signalled here before the request is sent. The cluster may grant the
+//! scope to the next waiter before its answer arrives, and this holder must have been told to stop
+//! by then.
+
+use epoch_proto::v1;
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::loss::{GrantLoss, Loss};
+use crate::session_state::grant::GrantKey;
+use crate::session_state::session::SharedSession;
+
+/// Ends the session here, then in the cluster.
+pub(super) async fn close(client: &Client, session: &SharedSession) -> Result<bool, Error> {
+    session.lose(Loss::Closed);
+    let request = v1::CloseRequest {
+        session_id: session.id.to_string(),
+    };
+    let closed = client.close(request).await?.closed;
+    session.close_confirmed();
+    Ok(closed)
+}
+
+/// Releases, in the cluster, a grant that was given up here. If it has been acquired or adopted
+/// again meanwhile, that handle is lost too.
+pub(super) async fn release(
+    client: &Client,
+    session: &SharedSession,
+    key: &GrantKey,
+) -> Result<bool, Error> {
+    let request = v1::ReleaseRequest {
+        scope: key.scope.as_str().to_owned(),
+        epoch: key.epoch.get(),
+        session_id: session.id.to_string(),
+    };
+    let response = client.release(request).await;
+    let response = response.inspect_err(|error| session.call_failed(key, error))?;
+    session.registry().end(key, GrantLoss::Released);
+    Ok(response.released)
+}

@@ -1,0 +1,233 @@
+//! The user's handle of a session.
+//!
+//! Invariant: only the user's values own the handle: sessions, grants and acquires. Background
+//! tasks own the shared state alone. Otherwise a session that the user has dropped would be
+//! renewed, and hold its scopes, for as long as the process runs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use epoch_core::{SessionHash, SessionId};
+use tokio_util::sync::CancellationToken;
+
+use super::request_id::RequestIds;
+use super::{give_back, holdings};
+use crate::client::Client;
+use crate::error::Error;
+use crate::loss::Loss;
+use crate::session_state::holding::{Holding, Waiting};
+use crate::session_state::session::SharedSession;
+use crate::sync::spawn_cleanup;
+
+/// A session that keeps itself alive in the background.
+///
+/// One thread sends the keepalives of all sessions of a [`Client`], so they continue even while the
+/// caller blocks its own threads. To end a session whose work is stuck, set a stall limit in
+/// [`OpenOptions`](crate::OpenOptions). [`Session::loss`] reads the clock, so it is correct
+/// immediately after a suspend; [`Session::lost`] wakes its waiters within 250 ms.
+///
+/// The session lives as long as any clone of it or any of its grants. Dropping the last one closes
+/// it in the background, best effort; prefer [`Session::close`]. A session from
+/// [`Client::resume_session`] is left to expire instead.
+#[derive(Debug, Clone)]
+pub struct Session {
+    handle: Arc<SessionHandle>,
+}
+
+#[derive(Debug)]
+struct SessionHandle {
+    client: Client,
+    shared: Arc<SharedSession>,
+    request_ids: RequestIds,
+    /// False for a resumed session, which another process may be using.
+    closes_on_drop: bool,
+}
+
+impl Session {
+    pub(super) fn new(client: Client, shared: Arc<SharedSession>, is_resumed: bool) -> Self {
+        let handle = Arc::new(SessionHandle {
+            client,
+            shared,
+            request_ids: RequestIds::new(is_resumed),
+            closes_on_drop: !is_resumed,
+        });
+        Self { handle }
+    }
+
+    /// The session's id: a bearer secret.
+    #[must_use]
+    pub fn id(&self) -> SessionId {
+        self.shared().id
+    }
+
+    /// The session's public name. Others see it instead of the id, and a transfer is addressed to
+    /// it.
+    #[must_use]
+    pub fn hash(&self) -> SessionHash {
+        self.id().hash()
+    }
+
+    /// Its TTL.
+    #[must_use]
+    pub fn ttl(&self) -> Duration {
+        Duration::from_millis(self.shared().lease().ttl_ms())
+    }
+
+    /// How long the session lasts if no further keepalive is acknowledged. Until then it cannot
+    /// expire. Zero once it is lost. Reads the clock, like [`Session::loss`].
+    #[must_use]
+    pub fn left(&self) -> Duration {
+        let shared = &self.handle.shared;
+        match self.loss() {
+            Some(_) => Duration::ZERO,
+            None => Duration::from_millis(shared.lease().left_ms(shared.clock.now_ms())),
+        }
+    }
+
+    /// Waits until the session is lost or closed. From then on another session may hold its scopes.
+    pub async fn lost(&self) {
+        // `loss` reads the clock, which may be ahead of the keepalive task.
+        if self.loss().is_none() {
+            self.shared().lost.cancelled().await;
+        }
+    }
+
+    /// A token that is cancelled when the session is lost or closed. Give it to work that must stop
+    /// then.
+    #[must_use]
+    pub fn lost_token(&self) -> CancellationToken {
+        self.shared().lost.clone()
+    }
+
+    /// Why the session is lost, or `None`. Reads the clock, so it is correct immediately after the
+    /// process resumes from a stop.
+    #[must_use]
+    pub fn loss(&self) -> Option<Loss> {
+        self.shared().current_loss()
+    }
+
+    /// Reports that the work is advancing. With a stall limit, call this at least once within that
+    /// limit. Otherwise the session is not renewed, and ends as [`Loss::Stalled`] unless a later
+    /// call comes before its TTL runs out. Without a stall limit this does nothing.
+    pub fn progress(&self) {
+        self.shared().report_progress();
+    }
+
+    /// Whether the cluster refused the last keepalive because [`Session::progress`] was not called
+    /// within the stall limit.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.shared().is_stalled()
+    }
+
+    /// The session's grants that have no [`Grant`](crate::Grant) here, as of the last keepalive:
+    /// those transferred to it, and those whose acquire was dropped or lost its answer.
+    /// [`Session::adopt`] takes them over.
+    #[must_use]
+    pub fn unclaimed(&self) -> Vec<Holding> {
+        self.shared().registry().unclaimed()
+    }
+
+    /// Waits until [`Session::unclaimed`] is not empty, and returns it. The next keepalive finds
+    /// new grants, so that takes up to a quarter of the TTL.
+    ///
+    /// The result may include the grant of an acquire that is still in flight here. A grant
+    /// transferred to a session that was not waiting for it has no request id. Grants that are not
+    /// adopted are returned again at once.
+    ///
+    /// # Errors
+    /// [`crate::ErrorKind::SessionLost`] once the session is lost.
+    pub async fn until_unclaimed(&self) -> Result<Vec<Holding>, Error> {
+        let found = self.shared().registry().unclaimed_signal();
+        let looking = async {
+            loop {
+                // Subscribe first, so that a grant found in between is not missed.
+                let notified = found.notified();
+                let unclaimed = self.unclaimed();
+                if !unclaimed.is_empty() {
+                    return Ok(unclaimed);
+                }
+                notified.await;
+            }
+        };
+        self.until_lost(looking).await
+    }
+
+    /// The session's grants, read from the cluster. Each page is read at its own time, but a grant
+    /// that is held throughout is included.
+    ///
+    /// # Errors
+    /// [`crate::ErrorKind::SessionLost`] once the session is lost.
+    pub async fn grants(&self) -> Result<Vec<Holding>, Error> {
+        self.check_not_lost()?;
+        self.until_lost(holdings::list_grants(self.client(), self.id()))
+            .await
+    }
+
+    /// The session's waits by request id, each with its place in its queue. Waits are listed after
+    /// grants, so this costs one page for every 1,000 grants.
+    ///
+    /// # Errors
+    /// [`crate::ErrorKind::SessionLost`] once the session is lost.
+    pub async fn waits(&self) -> Result<Vec<Waiting>, Error> {
+        self.check_not_lost()?;
+        self.until_lost(holdings::list_waits(self.client(), self.id()))
+            .await
+    }
+
+    /// Closes the session. Its grants are lost here at once, and free in the cluster when this
+    /// returns. Returns whether the cluster still had the session.
+    ///
+    /// # Errors
+    /// After an error the session is still lost here, and expires in the cluster.
+    pub async fn close(&self) -> Result<bool, Error> {
+        give_back::close(self.client(), self.shared()).await
+    }
+
+    pub(super) fn shared(&self) -> &Arc<SharedSession> {
+        &self.handle.shared
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.handle.client
+    }
+
+    pub(super) fn request_ids(&self) -> &RequestIds {
+        &self.handle.request_ids
+    }
+
+    /// Whether dropping this clone closes the session.
+    pub(super) fn closes_when_dropped(&self) -> bool {
+        self.handle.closes_on_drop && Arc::strong_count(&self.handle) == 1
+    }
+
+    /// The result of `call`, unless the session is lost first.
+    pub(super) async fn until_lost<T>(
+        &self,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            () = self.lost() => Err(Error::session_lost(self.loss().unwrap_or(Loss::Closed))),
+            result = call => result,
+        }
+    }
+
+    pub(super) fn check_not_lost(&self) -> Result<(), Error> {
+        self.loss()
+            .map_or(Ok(()), |loss| Err(Error::session_lost(loss)))
+    }
+}
+
+impl Drop for SessionHandle {
+    fn drop(&mut self) {
+        self.client.sessions().remove(self.shared.id);
+        self.shared.lose(Loss::Closed);
+        if self.closes_on_drop && self.shared.needs_close() {
+            let client = self.client.clone();
+            let shared = Arc::clone(&self.shared);
+            let close = async move { give_back::close(&client, &shared).await };
+            spawn_cleanup("a dropped session was not closed; it expires", close);
+        }
+    }
+}

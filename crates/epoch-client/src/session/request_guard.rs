@@ -1,0 +1,82 @@
+//! What becomes of an acquire's request ids when it ends, or when its future is dropped.
+//!
+//! Invariant: a dropped wait is cancelled. Otherwise the session could be granted a scope that
+//! nobody here waits for, and block the queue.
+
+use epoch_core::Reason;
+use epoch_proto::v1;
+
+use super::handle::Session;
+use super::request_id::AcquireKey;
+use crate::error::Error;
+use crate::sync::spawn_cleanup;
+
+/// The request ids of an acquire in flight.
+///
+/// If its outcome stays unknown or its future is dropped, the next identical acquire reuses them. A
+/// dropped wait is the exception: it is cancelled, and its id is retired.
+#[derive(Debug)]
+pub(super) struct RequestIdGuard<'a> {
+    session: &'a Session,
+    key: &'a AcquireKey,
+    /// The id of the first scope. Those of the others follow it.
+    pub(super) first: u64,
+    on_drop: RequestIdFate,
+}
+
+#[derive(Debug)]
+enum RequestIdFate {
+    Retire,
+    Reuse,
+    CancelWait,
+}
+
+impl<'a> RequestIdGuard<'a> {
+    pub(super) fn take(session: &'a Session, key: &'a AcquireKey, is_wait: bool) -> Self {
+        Self {
+            session,
+            key,
+            first: session.request_ids().take(key),
+            on_drop: match is_wait {
+                true => RequestIdFate::CancelWait,
+                false => RequestIdFate::Reuse,
+            },
+        }
+    }
+
+    /// Records the acquire's result, and passes it on.
+    pub(super) fn settle<T>(mut self, result: Result<T, Error>) -> Result<T, Error> {
+        // A finished wait is final even after a lost answer: its id cannot start another wait.
+        let wait_ended = [Some(Reason::WaitExpired), Some(Reason::WaitCancelled)];
+        self.on_drop = match &result {
+            Err(error) if error.outcome_unknown() && !wait_ended.contains(&error.reason()) => {
+                RequestIdFate::Reuse
+            }
+            Ok(_) | Err(_) => RequestIdFate::Retire,
+        };
+        result
+    }
+}
+
+impl Drop for RequestIdGuard<'_> {
+    fn drop(&mut self) {
+        match self.on_drop {
+            RequestIdFate::Reuse => self.session.request_ids().put_back(self.key, self.first),
+            // A lost session has no waits.
+            RequestIdFate::CancelWait if self.session.loss().is_none() => {
+                let request = v1::CancelWaitRequest {
+                    scope: self.key.scope_names().concat(),
+                    session_id: self.session.id().to_string(),
+                    request_id: self.first,
+                };
+                let client = self.session.client().clone();
+                let cancel = async move { client.give_up_wait(request).await };
+                spawn_cleanup(
+                    "a wait was not cancelled; it ends soon after its connection",
+                    cancel,
+                );
+            }
+            RequestIdFate::CancelWait | RequestIdFate::Retire => {}
+        }
+    }
+}

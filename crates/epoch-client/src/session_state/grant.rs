@@ -1,0 +1,141 @@
+//! A grant's state: its identity, its newest certificate, and whether it is lost.
+//!
+//! Invariant: a loss is final, and the loss of a session is signalled to all its grants, whose
+//! tokens are children of the session's. Otherwise work that watches only its grant would go on
+//! after the lease has ended.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use epoch_core::{Epoch, Incarnation, Position, Scope};
+use epoch_proto::v1;
+use tokio_util::sync::CancellationToken;
+
+use super::certificate::{CertificateLifetime, CurrentCertificate};
+use crate::loss::GrantLoss;
+use crate::sync::lock;
+
+/// Names a grant in its session.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GrantKey {
+    pub(crate) scope: Scope,
+    pub(crate) epoch: Epoch,
+}
+
+/// What the cluster assigned to a grant.
+#[derive(Debug)]
+pub(crate) struct GrantIdentity {
+    pub(crate) scope: Scope,
+    pub(crate) epoch: Epoch,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) position: Position,
+}
+
+impl GrantIdentity {
+    pub(crate) fn key(&self) -> GrantKey {
+        GrantKey {
+            scope: self.scope.clone(),
+            epoch: self.epoch,
+        }
+    }
+}
+
+/// What an acquire chooses for each of its grants.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) struct GrantOptions {
+    pub(crate) audience: Vec<String>,
+    pub(crate) lock_delay_ms: Option<u64>,
+    pub(crate) metadata: String,
+    /// How many nodes sign the certificate; 0 means one.
+    pub(crate) signatures: u32,
+}
+
+/// A grant's state, shared by its handle and the session's background work.
+#[derive(Debug)]
+pub(crate) struct SharedGrant {
+    pub(crate) id: GrantIdentity,
+    audience: Vec<String>,
+    /// How many nodes sign the next certificate; 0 means one.
+    signatures: AtomicU32,
+    certificate: Mutex<CurrentCertificate>,
+    pub(crate) lost: CancellationToken,
+    loss: OnceLock<GrantLoss>,
+}
+
+impl SharedGrant {
+    pub(crate) fn new(
+        id: GrantIdentity,
+        options: &GrantOptions,
+        certificate: CurrentCertificate,
+        session_lost: &CancellationToken,
+    ) -> Self {
+        Self {
+            id,
+            audience: options.audience.clone(),
+            signatures: AtomicU32::new(options.signatures),
+            certificate: Mutex::new(certificate),
+            lost: session_lost.child_token(),
+            loss: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn key(&self) -> GrantKey {
+        self.id.key()
+    }
+
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.id.epoch
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.lost.is_cancelled()
+    }
+
+    /// Why the grant itself was lost. `None` if only its session is.
+    pub(crate) fn own_loss(&self) -> Option<GrantLoss> {
+        self.loss.get().copied()
+    }
+
+    /// Ends the grant here, permanently. The first cause is kept.
+    pub(crate) fn lose(&self, loss: GrantLoss) {
+        if self.loss.set(loss).is_ok() {
+            tracing::debug!(
+                target: "epoch_client::session::grant",
+                scope = %self.id.scope, epoch = %self.id.epoch, %loss, "grant lost"
+            );
+        }
+        self.lost.cancel();
+    }
+
+    pub(crate) fn token(&self) -> Arc<str> {
+        Arc::clone(&lock(&self.certificate).token)
+    }
+
+    /// `None` if the certificate cannot be read.
+    pub(crate) fn certificate_lifetime(&self) -> Option<CertificateLifetime> {
+        let certificate = lock(&self.certificate).clone();
+        CertificateLifetime::of(&certificate.token, certificate.requested_ms)
+    }
+
+    /// Keeps whichever certificate was requested later.
+    pub(crate) fn update_certificate(&self, fresh: CurrentCertificate) {
+        let mut certificate = lock(&self.certificate);
+        if certificate.requested_ms <= fresh.requested_ms {
+            *certificate = fresh;
+        }
+    }
+
+    pub(crate) fn set_signatures(&self, nodes: u32) {
+        self.signatures.store(nodes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn certify_request(&self, session_id: String) -> v1::CertifyRequest {
+        v1::CertifyRequest {
+            scope: self.id.scope.as_str().to_owned(),
+            epoch: self.id.epoch.get(),
+            session_id,
+            audience: self.audience.clone(),
+            signatures: self.signatures.load(Ordering::Relaxed),
+        }
+    }
+}

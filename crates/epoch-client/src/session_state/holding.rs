@@ -1,0 +1,29 @@
+//! A session's grants and waits, as the cluster lists them.
+
+use epoch_core::{Epoch, Position, RequestId, Scope};
+
+/// A grant of a session, as the cluster lists it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Holding {
+    /// The scope.
+    pub scope: Scope,
+    /// The grant's epoch.
+    pub epoch: Epoch,
+    /// The request id of its acquire; `None` if it was transferred to the session.
+    pub request_id: Option<RequestId>,
+    /// The grant's position in the log.
+    pub position: Position,
+    /// The text that others see with it.
+    pub metadata: String,
+}
+
+/// A wait of a session in a scope's queue, as the cluster lists it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Waiting {
+    /// The scope.
+    pub scope: Scope,
+    /// The request id of its acquire.
+    pub request_id: RequestId,
+    /// How many waits are ahead of it; 0 means that it is next.
+    pub ahead: u32,
+}

@@ -1,0 +1,67 @@
+//! Commands to a client's keepalive task.
+//!
+//! `S` is a session's state. It is a parameter because that state contains this handle.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use epoch_core::SessionId;
+use tokio::sync::mpsc;
+
+/// A handle to a client's keepalive task.
+#[derive(Debug, Clone)]
+pub(crate) struct KeepaliveHandle<S> {
+    commands: mpsc::UnboundedSender<KeepaliveCommand<S>>,
+    /// Whether the last keepalive was denied. This is for all sessions, because they share one
+    /// token.
+    denied: Arc<AtomicBool>,
+}
+
+#[derive(Debug)]
+pub(crate) enum KeepaliveCommand<S> {
+    Track(S),
+    Forget(SessionId),
+    Wake(SessionId),
+}
+
+impl<S> KeepaliveHandle<S> {
+    /// A handle, and the receiver to give to the task.
+    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<KeepaliveCommand<S>>) {
+        // Bounded by the number of sessions: a few commands for each.
+        let (commands, receiver) = mpsc::unbounded_channel();
+        let denied = Arc::default();
+        (Self { commands, denied }, receiver)
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        !self.commands.is_closed()
+    }
+
+    pub(crate) fn set_denied(&self, denied: bool) {
+        self.denied.store(denied, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_denied(&self) -> bool {
+        self.denied.load(Ordering::Relaxed)
+    }
+
+    /// Returns false if the task has ended.
+    #[must_use]
+    pub(crate) fn track(&self, session: S) -> bool {
+        self.commands.send(KeepaliveCommand::Track(session)).is_ok()
+    }
+
+    pub(crate) fn forget(&self, id: SessionId) {
+        self.send(KeepaliveCommand::Forget(id));
+    }
+
+    /// Reschedules a session that may now have something due earlier.
+    pub(crate) fn wake(&self, id: SessionId) {
+        self.send(KeepaliveCommand::Wake(id));
+    }
+
+    fn send(&self, command: KeepaliveCommand<S>) {
+        // A task that has ended has no session to forget or to wake.
+        drop(self.commands.send(command));
+    }
+}

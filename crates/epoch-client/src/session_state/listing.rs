@@ -1,0 +1,80 @@
+//! When to list a session's grants after a keepalive has found a different digest.
+//!
+//! Invariant: at most one listing is in flight, and it remembers the grants that end meanwhile. Its
+//! pages may be older than those ends, and would otherwise bring the grants back as unclaimed.
+//!
+//! Throughout, `changes` is how often the registry's digest has changed so far.
+
+use std::collections::BTreeSet;
+
+use super::grant::GrantKey;
+
+/// After each futile listing, 1, 2, 4 and up to this many digest mismatches are ignored.
+const SKIPS_MAX: u32 = 64;
+
+/// Decides when to list the session's grants: once for each new digest mismatch, and with
+/// exponential backoff for a mismatch that a listing did not explain.
+#[derive(Debug, Default)]
+pub(super) struct ListingState {
+    in_flight: bool,
+    /// Consecutive listings that explained nothing.
+    futile_count: u32,
+    /// Mismatches still to ignore, as long as the digest is unchanged since the last listing.
+    skips_left: u32,
+    /// The value of `changes` at the last keepalive, at the keepalive with the mismatch, and at the
+    /// last listing.
+    changes_at_keepalive: u64,
+    changes_at_mismatch: u64,
+    changes_at_listing: u64,
+    /// Grants that ended during the listing, which may still show them.
+    ended: BTreeSet<GrantKey>,
+}
+
+impl ListingState {
+    pub(super) fn digest_sent(&mut self, changes: u64) {
+        self.changes_at_keepalive = changes;
+    }
+
+    pub(super) fn digest_matches(&mut self) {
+        self.futile_count = 0;
+        self.skips_left = 0;
+    }
+
+    /// Returns whether a listing begins.
+    pub(super) fn digest_differs(&mut self, changes: u64) -> bool {
+        if self.in_flight {
+            return false;
+        }
+        if self.skips_left > 0 && self.changes_at_listing == changes {
+            self.skips_left -= 1;
+            return false;
+        }
+        self.in_flight = true;
+        self.changes_at_mismatch = self.changes_at_keepalive;
+        true
+    }
+
+    pub(super) fn grant_ended(&mut self, key: &GrantKey) {
+        if self.in_flight {
+            self.ended.insert(key.clone());
+        }
+    }
+
+    /// Ends the listing in flight. Returns the grants that ended during it.
+    pub(super) fn finish(&mut self) -> BTreeSet<GrantKey> {
+        self.in_flight = false;
+        std::mem::take(&mut self.ended)
+    }
+
+    /// After a listing was applied, backs off if it has explained nothing.
+    pub(super) fn applied(&mut self, changes: u64) {
+        self.changes_at_listing = changes;
+        // Any change since that keepalive explains the mismatch.
+        if self.changes_at_mismatch == changes {
+            self.skips_left = 2_u32.saturating_pow(self.futile_count).min(SKIPS_MAX);
+            self.futile_count = self.futile_count.saturating_add(1);
+        } else {
+            self.futile_count = 0;
+        }
+    }
+}

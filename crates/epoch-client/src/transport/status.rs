@@ -1,0 +1,84 @@
+//! Reading a node's gRPC answer: the leader that it names, and a failure as text or as an
+//! [`Error`]. Also the status of a time-out.
+
+use std::time::Duration;
+
+use epoch_core::Reason;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::retry::{AttemptOutcome, classify, sources};
+use crate::error::Error;
+
+/// The metadata key under which every answer names the leader.
+pub(crate) const LEADER_KEY: &str = "epochd-leader";
+
+/// Runs a single attempt with a time limit.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    attempt: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let result = timeout(limit, attempt).await;
+    result.unwrap_or_else(|_elapsed| Err(timed_out()))
+}
+
+pub(super) fn timed_out() -> Status {
+    Status::deadline_exceeded("the node did not answer in time")
+}
+
+/// The error for a status that ends a call.
+pub(crate) fn to_error(status: &Status) -> Error {
+    let text = describe(status);
+    match (epoch_proto::reason_of(status), status.code()) {
+        (Some(reason), _) => Error::refused(reason, status.message()),
+        // tonic's code for a message above the server's size limit.
+        (None, Code::OutOfRange) => Error::refused(Reason::TooLarge, text),
+        (None, code) if epoch_proto::is_refusal(status) => Error::protocol(code, text),
+        // For example a node's peer port, or another gRPC server.
+        (None, code) if classify(status) == AttemptOutcome::Refused => {
+            Error::protocol(code, format!("not a client listener? {text}"))
+        }
+        (None, _) => Error::unavailable(None, text),
+    }
+}
+
+/// A status with its chain of causes: the transport's own messages say almost nothing.
+pub(crate) fn describe(status: &Status) -> String {
+    // tonic reads a proxy's error page as gRPC, and blames its first byte.
+    if let Some((_, http_status)) = status.message().split_once("response with status: ")
+        && !epoch_proto::is_refusal(status)
+        && !http_status.starts_with("200")
+    {
+        return format!("a proxy or web server answered {http_status}");
+    }
+    let mut text = match status.message() {
+        "" => status.code().description().to_owned(),
+        message => message.to_owned(),
+    };
+    for cause in sources(status).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::ErrorKind;
+
+    #[test]
+    fn a_status_without_a_message_is_described_by_its_code() {
+        let error = to_error(&Status::unimplemented(""));
+        assert_eq!(error.kind(), ErrorKind::Protocol(Code::Unimplemented));
+        let code = Code::Unimplemented.description();
+        assert!(error.to_string().ends_with(code), "{error}");
+    }
+
+    #[test]
+    fn a_proxys_error_is_not_a_protocol_error() {
+        let error = to_error(&Status::resource_exhausted("too many requests"));
+        assert_eq!(error.kind(), ErrorKind::Unavailable(None));
+    }
+}
