@@ -1,23 +1,20 @@
-//! The connection to a cluster, and the keys that its certificates are verified with.
+//! The native client as Python calls it: its settings and its methods.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Endpoint, OpenOptions, Options, Tls, Token};
-use epoch_core::{
-    Holder, KeySet, Pin, Reason, SignedBundle, Trust, Verifier, error_chain, trimmed,
-};
+use epoch_core::{Holder, error_chain, trimmed};
 use pyo3::prelude::*;
-use serde_json::json;
-use tokio::runtime::Handle;
 
 use crate::certificate::NativeCertificate;
+use crate::cluster::SharedNativeClient;
 use crate::error::ErrorDetail;
 use crate::holder::HolderName;
 use crate::lease::{LeaseRequest, NativeLease, Tickets};
 use crate::per_process::PerProcess;
-use crate::runtime::{Mailbox, NativeRuntime, Ticket};
+use crate::runtime::{NativeRuntime, Ticket};
 
 /// The attributes of `epochd._settings.Settings` that are needed here.
 #[derive(FromPyObject)]
@@ -50,7 +47,8 @@ impl ConnectArguments {
 
     fn options(&self) -> Result<Options, ErrorDetail> {
         let deadline = duration(self.deadline)?;
-        let (ca, identity) = (self.ca.as_ref(), self.identity.as_ref());
+        let ca = self.ca.as_ref();
+        let identity = self.identity.as_ref();
         let contents = identity.map(|(cert, key)| (&*cert.content, &*key.content));
         let paths = identity.map(|(cert, key)| (&*cert.path, &*key.path));
         let tls = (ca.is_some() || identity.is_some())
@@ -82,17 +80,6 @@ fn duration(seconds: f64) -> Result<Duration, ErrorDetail> {
 #[pyclass(frozen, module = "epochd._native", name = "Client")]
 #[derive(Debug)]
 pub(crate) struct NativeClient(PerProcess<Arc<SharedNativeClient>>);
-
-#[derive(Debug)]
-pub(crate) struct SharedNativeClient {
-    pub(crate) client: epoch_client::Client,
-    pub(crate) holder: HolderName,
-    pub(crate) mailbox: Arc<Mailbox>,
-    pub(crate) runtime: Handle,
-    pin: Option<Pin>,
-    /// With the keys of the last chain that was fetched.
-    verifier: Mutex<Option<Verifier>>,
-}
 
 #[pymethods]
 impl NativeClient {
@@ -150,7 +137,8 @@ impl NativeClient {
 
     /// Answers with a fresh certificate, which the lease keeps.
     fn certify(&self, lease: &NativeLease, ticket: Ticket) -> Result<(), ErrorDetail> {
-        let (shared, grant) = (Arc::clone(self.0.get()?), lease.grant()?.clone());
+        let shared = Arc::clone(self.0.get()?);
+        let grant = lease.grant()?.clone();
         self.0.get()?.runtime.spawn(async move {
             let fresh = grant.certify().await.map(|fresh| fresh.to_string());
             shared
@@ -167,7 +155,8 @@ impl NativeClient {
         challenge: String,
         ticket: Ticket,
     ) -> Result<(), ErrorDetail> {
-        let (shared, grant) = (Arc::clone(self.0.get()?), lease.grant()?.clone());
+        let shared = Arc::clone(self.0.get()?);
+        let grant = lease.grant()?.clone();
         self.0.get()?.runtime.spawn(async move {
             let answer = grant.answer(&challenge).await.map_err(ErrorDetail::from);
             shared.mailbox.post(ticket, answer);
@@ -177,21 +166,7 @@ impl NativeClient {
 
     /// Verifies a certificate. The error has `needs_bundles` set if a fresh chain may help.
     fn verify(&self, token: &str, now_ms: u64) -> Result<NativeCertificate, ErrorDetail> {
-        let verifier = self.0.get()?.verifier.lock();
-        let verifier = verifier.unwrap_or_else(PoisonError::into_inner);
-        let (message, needs_bundles, reason) = match verifier.as_ref() {
-            None => (
-                "no key is known".to_owned(),
-                true,
-                Reason::CertificateInvalid,
-            ),
-            Some(verifier) => match verifier.verify(token, now_ms) {
-                Ok(certificate) => return Ok(NativeCertificate(certificate)),
-                Err(error) => (error.to_string(), error.needs_newer_keys(), error.reason()),
-            },
-        };
-        let message = format!("the certificate does not verify: {message}");
-        Err(ErrorDetail::refused(reason, message).with("needs_bundles", needs_bundles))
+        self.0.get()?.verify(token, now_ms)
     }
 }
 
@@ -206,41 +181,4 @@ struct GrantArguments {
     metadata: String,
     audience: Vec<String>,
     signatures: u32,
-}
-
-impl SharedNativeClient {
-    async fn fetch_chain(&self) -> Result<String, ErrorDetail> {
-        let (bundles, statements) = self.client.bundles(0).await?;
-        let verifier = self.verifier_of(&bundles).map_err(|error| {
-            let message = format!("the cluster's trust bundles are refused: {error}");
-            ErrorDetail::refused(Reason::CertificateInvalid, message).with(
-                "next_step",
-                "check that the endpoints and the pin name one cluster",
-            )
-        })?;
-        *self.verifier.lock().unwrap_or_else(PoisonError::into_inner) = Some(verifier);
-        let bundles: Vec<_> = bundles.iter().map(SignedBundle::to_text).collect();
-        Ok(json!({"bundles": bundles, "statements": statements}).to_string())
-    }
-
-    /// Without a pin, the cluster that gave the certificate is trusted for its keys as well. A
-    /// SQLite file has no name that an audience could be compared with.
-    fn verifier_of(&self, chain: &[SignedBundle]) -> Result<Verifier, Box<dyn std::error::Error>> {
-        let verifier = match &self.pin {
-            Some(pin) => {
-                let mut trust = Trust::new(pin.clone());
-                trust.adopt(chain)?;
-                Verifier::pinned(trust)
-            }
-            None => {
-                let bundle = chain.last().ok_or("there are none")?.bundle();
-                let mut keys = KeySet::default();
-                for key in bundle.keys() {
-                    keys.insert(key.key.clone());
-                }
-                Verifier::new(bundle.terms().cluster, keys)
-            }
-        };
-        Ok(verifier.with_any_audience())
-    }
 }

@@ -47,7 +47,8 @@ impl ErrorDetail {
             GrantLoss::Session(_) | GrantLoss::Released => Reason::SessionExpired,
             GrantLoss::Superseded | GrantLoss::Transferred => Reason::EpochSuperseded,
         };
-        let (scope, epoch) = (grant.scope().as_str(), grant.epoch().get());
+        let scope = grant.scope().as_str();
+        let epoch = grant.epoch().get();
         let message = format!("the grant of {scope:?} at epoch {epoch} is lost: {loss}");
         Self::new(Some("lost"), Some(reason), &message, "")
             .with("scope", scope)

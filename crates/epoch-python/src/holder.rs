@@ -1,9 +1,11 @@
 //! The name under which a client opens its sessions.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use epoch_client::{Client, Error, ErrorKind, OpenOptions, Session, v1};
 use epoch_core::{Holder, Reason};
+
+use crate::sync::lock;
 
 /// A cluster with permissions accepts only holders that begin with the caller's principal. A default
 /// name gets that prefix; one that the user gave is never changed.
@@ -29,17 +31,18 @@ impl HolderName {
         client: &Client,
         options: &OpenOptions,
     ) -> Result<(Session, Holder), Error> {
-        let known = self.lock().clone();
+        let known = lock(&self.known).clone();
         if let Some(holder) = known {
             match client.open_session_with(&holder, options.clone()).await {
                 // Permissions were switched on, or the credential now has another principal.
-                Err(it) if self.may_prefix && it.reason() == Some(Reason::PermissionDenied) => {}
+                Err(error)
+                    if self.may_prefix && error.reason() == Some(Reason::PermissionDenied) => {}
                 opened => return Ok((opened?, holder)),
             }
         }
         let holder = self.ask(client).await?;
         let session = client.open_session_with(&holder, options.clone()).await?;
-        *self.lock() = Some(holder.clone());
+        *lock(&self.known) = Some(holder.clone());
         Ok((session, holder))
     }
 
@@ -52,9 +55,5 @@ impl HolderName {
         };
         let prefixed = principal.and_then(|who| format!("{who}/{}", self.plain).parse().ok());
         Ok(prefixed.unwrap_or_else(|| self.plain.clone()))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Holder>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

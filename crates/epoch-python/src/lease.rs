@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::client::SharedNativeClient;
+use crate::cluster::SharedNativeClient;
 use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
 use crate::runtime::Ticket;
@@ -48,10 +48,10 @@ struct SharedNativeLease {
 
 #[pymethods]
 impl NativeLease {
-    /// With a seed of 32 random bytes, the session gets a holder's key.
+    /// With a secret of 32 random bytes, the session gets a holder's key.
     #[new]
-    fn new(seed: Option<[u8; 32]>) -> Result<Self, ErrorDetail> {
-        let key = seed.as_ref().map(HolderKey::from_seed).transpose();
+    fn new(secret: Option<[u8; 32]>) -> Result<Self, ErrorDetail> {
+        let key = secret.as_ref().map(HolderKey::from_seed).transpose();
         let state = Arc::new(SharedNativeLease {
             key: key.map_err(ErrorDetail::usage)?,
             ..SharedNativeLease::default()

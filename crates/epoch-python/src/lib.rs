@@ -5,18 +5,48 @@
 //!
 //! Architecture invariant: no call from Python gives the lock up or runs Python code. An exiting
 //! interpreter kills a daemon thread where it next takes the lock, which crashes under Rust frames.
+//!
+//! # Source files
+//!
+//! | Subject | Files |
+//! | --- | --- |
+//! | Threads and forks | `runtime.rs` has the threads, and the mailbox for their results. `per_process.rs` keeps a forked child from its parent's values, and `sync.rs` has the locks. |
+//! | The client | `client.rs` wraps `epoch-client`. `cluster.rs` has its connection and the cluster's keys, and `holder.rs` the holder's name. |
+//! | A grant | `lease.rs`, from the acquire to the close. |
+//! | Guards | `certificate.rs` decides for the SQLite guard. `objects.rs` guards buckets and folders, and `transfer.rs` streams their content. |
+//! | Errors | `error.rs` |
+//!
+//! # The Python package
+//!
+//! Its files are in `../python/epochd/`. The pytest fixture is in `../python/pytest_epochd/`.
+//!
+//! | Subject | Files |
+//! | --- | --- |
+//! | Connecting | The public names (`__init__.py`), the client (`_client.py`), arguments and variables (`_settings.py`), and a native client for each process (`_cluster.py`). |
+//! | Blocks | The `with` block (`_hold.py`), the decorator (`_fenced.py`), a block's share of a session (`_lease.py`), and the session, which outlasts the block while a transaction is open (`_session.py`). `_canceller.py` tells an async block of its loss. |
+//! | Grants | The grant (`_grant.py`), the caller's current ones (`_current.py`), barriers (`_barriers.py`) and scope templates (`_template.py`). |
+//! | Guarded writes | One write (`_write.py`) on any database (`_guard.py`), on PostgreSQL (`_guard_postgres.py`, `_fence_wait.py`) and on SQLite (`_guard_sqlite.py`, set up by `sqlite.py`). Admitted transactions (`_transactions.py`), and verifying in this process (`_verify.py`). |
+//! | Database drivers | One file each, such as `_drivers/psycopg.py`. `_drivers/base.py` is their interface, and `_drivers/__init__.py` picks one. |
+//! | Objects | A bucket or folder (`_objects/store.py`), a holder's objects (`_objects/granted.py`), and their content (`_objects/transfer.py`). |
+//! | Gateways | HTTP (`_gateway/http.py`, `_gateway/http_clients.py`), MCP (`_gateway/mcp.py`, `_gateway/tools.py`), and one file for each agent framework, such as `_gateway/langchain.py`. `_guesses.py` guesses which tool call is a retry. |
+//! | LangGraph | The checkpointers (`langgraph.py`, `_checkpoints.py`). |
+//! | Waiting | Results from the native part (`_calls.py`, `_reply.py`); threads and gevent (`_threads.py`). |
+//! | Errors | Exceptions for reasons (`_errors.py`), and checks of other libraries' versions (`_supported.py`). |
+//! | Users' tests | The test cluster and its faults (`testing/_cluster.py`), and a guarded database (`testing/_database.py`). |
 
 // A test binary has no interpreter to link with: the tests are in Python.
 #![cfg(not(test))]
 
 mod certificate;
 mod client;
+mod cluster;
 mod error;
 mod holder;
 mod lease;
 mod objects;
 mod per_process;
 mod runtime;
+mod sync;
 mod transfer;
 
 use std::collections::BTreeMap;

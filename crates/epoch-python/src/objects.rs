@@ -51,7 +51,8 @@ impl NativeStore {
             .map(Key::try_from)
             .collect::<Result<_, _>>()?;
         let intent = intent.map(IntentId::parse).transpose();
-        let (intent, own) = (intent.map_err(ErrorDetail::usage)?, certificate.0.clone());
+        let intent = intent.map_err(ErrorDetail::usage)?;
+        let own = certificate.0.clone();
         self.start(ticket, size_hint.is_some(), |guard, end| async move {
             let write = Write {
                 scope: own.scope(),
@@ -66,7 +67,7 @@ impl NativeStore {
                 }
                 (keys, _) => guard.delete(&write, keys).await,
             };
-            Ok(json!(accepted.map_err(|it| with_claims(own, it))?))
+            Ok(json!(accepted.map_err(|error| with_claims(own, error))?))
         })
     }
 
@@ -74,7 +75,7 @@ impl NativeStore {
         let own = certificate.0.clone();
         self.start(ticket, false, |guard, _| async move {
             let raised = guard.advance(own.scope(), &own).await;
-            Ok(json!(raised.map_err(|it| with_claims(own, it))?))
+            Ok(json!(raised.map_err(|error| with_claims(own, error))?))
         })
     }
 
@@ -90,8 +91,13 @@ impl NativeStore {
                     download => break download?,
                 };
                 let now = guard.list(&scope).await?;
-                if now.as_ref().is_none_or(|it| !it.objects.contains_key(&key)) {
-                    return Err(missing.with("revision", now.map_or(0, |it| it.state.revision)));
+                if now
+                    .as_ref()
+                    .is_none_or(|listing| !listing.objects.contains_key(&key))
+                {
+                    return Err(
+                        missing.with("revision", now.map_or(0, |listing| listing.state.revision))
+                    );
                 }
             };
             let revision = download.revision;
@@ -105,7 +111,7 @@ impl NativeStore {
         self.start(ticket, false, |guard, _| async move {
             let listing = guard.list(&scope).await?;
             let (revision, mut objects) = listing
-                .map(|it| (it.state.revision, it.objects))
+                .map(|listing| (listing.state.revision, listing.objects))
                 .unwrap_or_default();
             objects.retain(|key, _| key.as_str().starts_with(&prefix));
             Ok(json!([revision, objects]))
@@ -139,7 +145,9 @@ impl NativeStore {
 
 fn with_claims(certificate: epoch_core::Certificate, error: ObjectError) -> ErrorDetail {
     match error {
-        ObjectError::Denied(Denied::Refused(it)) => NativeCertificate(certificate).refused(&it),
+        ObjectError::Denied(Denied::Refused(refusal)) => {
+            NativeCertificate(certificate).refused(&refusal)
+        }
         error => error.into(),
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::mem;
 use std::os::fd::{AsRawFd as _, RawFd};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use pyo3::prelude::*;
@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
+use crate::sync::lock;
 
 /// Python's number for a result that it waits for.
 pub(crate) type Ticket = u64;
@@ -40,7 +41,7 @@ impl Mailbox {
     }
 
     fn results(&self) -> MutexGuard<'_, Vec<CallResult>> {
-        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.results)
     }
 }
 

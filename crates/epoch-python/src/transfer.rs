@@ -3,7 +3,7 @@
 use std::io;
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use epoch_guard::object::{Content, Download, ObjectError};
 use futures::stream;
@@ -17,6 +17,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::error::ErrorDetail;
 use crate::per_process::PerProcess;
 use crate::runtime::{Mailbox, Ticket, Tripwire};
+use crate::sync::lock;
 
 /// A download collects this much before it wakes Python.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
@@ -60,10 +61,8 @@ impl ObjectTransfer {
 
     /// What a download has read in the last turn.
     fn take(&self) -> Result<Vec<u8>, ErrorDetail> {
-        let received = self.0.get()?.received.lock();
-        Ok(mem::take(
-            &mut received.unwrap_or_else(PoisonError::into_inner),
-        ))
+        let mut received = lock(&self.0.get()?.received);
+        Ok(mem::take(&mut received))
     }
 
     /// A partial upload fails, and removes what it has stored. Any other call stops at once: it
@@ -88,7 +87,8 @@ impl ObjectTransfer {
         call: impl FnOnce(StoreEnd) -> F,
     ) -> Self {
         let (sender, turns) = mpsc::unbounded_channel();
-        let (received, cancelled) = (Arc::default(), CancellationToken::new());
+        let received = Arc::default();
+        let cancelled = CancellationToken::new();
         let task = runtime.spawn(call(StoreEnd {
             turns,
             received: Arc::clone(&received),
@@ -106,8 +106,8 @@ impl ObjectTransfer {
         runtime.spawn(async move {
             let result = task
                 .await
-                .unwrap_or_else(|it| Err(ObjectError::Unknown(it.to_string()).into()));
-            mailbox.post(ticket, result.map(|it| it.to_string()));
+                .unwrap_or_else(|error| Err(ObjectError::Unknown(error.to_string()).into()));
+            mailbox.post(ticket, result.map(|answer| answer.to_string()));
         });
         Self(PerProcess::new(own))
     }
@@ -138,7 +138,7 @@ impl StoreEnd {
             if chunk.is_empty() {
                 break;
             }
-            *self.received.lock().unwrap_or_else(PoisonError::into_inner) = chunk;
+            *lock(&self.received) = chunk;
         }
         Ok(())
     }

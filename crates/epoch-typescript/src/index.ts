@@ -1,5 +1,28 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
+// The npm package `epochd`. It calls the cluster's JSON API, and has no native part.
+//
+// | Subject | Files |
+// | --- | --- |
+// | Connecting | The client (`client.ts`), and what it shares with its grants (`cluster.ts`). |
+// | Settings | Options (`options.ts`), and their checks (`settings.ts`, `values.ts`). |
+// | The holder | Its name (`holder-name.ts`), and its proofs of possession (`holder-key.ts`). |
+// | Calls | `transport/` picks nodes (`transport/pool.ts`) and retries (`transport/call.ts`). |
+// | Keepalives | `keepalive/` is the thread, which is built into a string. `clock.ts` is the lease clock. |
+// | A lease's end | `keepalive/cell.ts` keeps it in shared memory, so a check needs no event loop. |
+// | Taking a grant | `acquire.ts` opens a session (`session.ts`), on which a block has a hold (`hold.ts`). |
+// | Using a grant | For users (`grant.ts`) and for drivers (`lease.ts`). Records (`records.ts`). |
+// | Certificates | `certificates.ts` replaces them before they expire, and when their key is retired. |
+// | Ending | A block's error (`ending.ts`), and the holds that the process gives back (`holds.ts`). |
+// | Async context | The caller's grants (`current.ts`), and a warning if they may be another job's (`overlap.ts`). |
+// | Scope templates | `scope.ts` |
+// | Guarded writes | `postgres/`, with one file or more for each driver in `postgres/drivers/`. |
+// | Gateways | `gateway/` fences HTTP (`gateway/fetch.ts`) and MCP tool calls (`gateway/mcp.ts`). |
+// | LangGraph | `langgraph/` is the checkpointer. |
+// | Users' tests | `testing/` is the test cluster, which reaches into the package by `test-hooks.ts`. |
+// | Errors | Errors for reasons (`errors.ts`), and failures that no caller waits for (`warn.ts`). |
+// | Views | `view.ts` makes an object that shares another's state. |
+
 export { Client, connect } from './client.js';
 export { currentGrant } from './current.js';
 export {
