@@ -1,4 +1,4 @@
-// Checks an archive that begins at entry 0, as docs/operate/audit.md describes it, with none of epochd's code.
+// Checks an archive that begins at entry 0, as docs/reference/archives.md describes it, with none of epochd's code.
 // Prints the root and the consistency proof for every pair of sizes.
 //
 //	go run verify_archive.go ARCHIVE VKEY...

@@ -50,6 +50,7 @@ pages! {
     the_audit_page_runs_as_printed: "operate/audit.md" in Checkout;
     the_health_page_runs_as_printed: "operate/ui.md" in Checkout;
     the_deployment_page_runs_as_printed: "operate/deploy.md" in Empty;
+    the_upgrade_page_runs_as_printed: "operate/upgrade.md" in Checkout;
     the_tls_page_runs_as_printed: "operate/tls.md" in Empty;
     the_permissions_page_runs_as_printed: "operate/permissions.md" in Empty;
     the_drills_page_runs_as_printed: "operate/drills.md" in Checkout;

@@ -69,7 +69,7 @@ write_data
 
 step "the StatefulSet rolls to the new image, and keeps the data"
 IMAGE=epochd:new PATH=$binaries:$path
-eval "$(printed kubernetes 3)"
+eval "$(printed kubernetes 1 operate/upgrade.md)"
 runs_binary_of "$binaries"
 check_data
 # Each node was stopped once, and exited with 0.
@@ -84,7 +84,7 @@ await budget_allows 0
 check_data
 
 step "install.md replaces its node"
-eval "$(printed kubernetes 4)"
+eval "$(printed kubernetes 3)"
 kubectl rollout status -n epochd statefulset/epochd
 ctl member list
 check_data

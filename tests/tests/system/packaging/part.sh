@@ -12,14 +12,14 @@ mount -t cgroup2 cgroup2 /sys/fs/cgroup
 
 step() { echo "== $*"; }
 
-# The code block number $2 among those of install.md that are marked `sh $1`.
+# The code block number $2 among those marked `sh $1` on the page $3, by default install.md.
 printed() {
     awk -v fence='```sh '"$1" -v wanted="$2" '
         $0 == "```" { inside = 0 }
         inside { print; found = 1 }
         $0 == fence { inside = ++count == wanted }
-        END { if (!found) print "echo install.md lacks this block >&2; false" }
-    ' "$checkout/crates/epochd/docs/start/install.md"
+        END { if (!found) print "echo the page lacks this block >&2; false" }
+    ' "$checkout/crates/epochd/docs/${3:-start/install.md}"
 }
 
 # Polls a command until it succeeds. The bound is far above what anything needs: it means a hang.
