@@ -102,7 +102,7 @@ groups:
         annotations:
           summary: "One in 100 log flushes of node {{ $labels.node }} takes over 0.2 s."
           description: "Give the node a faster or less busy disk. At 0.6 s a leader steps down."
-          runbook: runbook.md#a-disk-is-bad
+          runbook: runbook.md#a-disk-or-a-link-is-slow
 
       - alert: EpochdSlowCalls
         expr: histogram_quantile(0.99, sum by (job, rpc, le) (rate(epochd_rpc_seconds_bucket{rpc=~"EpochService.Acquire|EpochService.Release|SessionService.Open|SessionService.KeepAlive"}[5m]))) > 1
