@@ -10,6 +10,8 @@ target=${CARGO_TARGET_DIR:-target}
 export CARGO_TARGET_DIR=$target
 
 PROGRAMS=(epochd epochctl epoch-gateway)
+# The last release. A cluster must roll from it and back, and its public Rust API must still hold.
+RELEASE_COMMIT=67c571e
 
 # fail MESSAGE [EXIT_CODE]
 fail() {

@@ -10,8 +10,6 @@ REPEATING_TIERS=(full-size soak versions)
 TIERS_OF_LONG=(slow optimised "${REPEATING_TIERS[@]}" packages)
 # In the long tiers, these crates' tests are bound by their own CPU time.
 OPTIMISED_CRATES=(epoch-machine epoch-store epochd)
-# A cluster must roll from this commit, and back.
-RELEASE_COMMIT=67c571e
 
 # A test is named after its program, as in epoch_core::scope::…, system::failover::… or script::wheels.
 # `tests` has them in the order of the table's rows, which is the order in which they start.

@@ -1,0 +1,15 @@
+# shellcheck shell=bash
+# A program that compiles against the public crates of the last release must compile against these.
+set -euo pipefail
+source "$(dirname "$0")/../../scripts/lib/common.sh"
+
+PUBLIC_CRATES=(epoch-core epoch-proto epoch-client epoch-guard)
+
+export_commit "$RELEASE_COMMIT"
+cd "$checkout"
+# Otherwise the dependencies are built anew for each crate and each side.
+export CARGO_BUILD_BUILD_DIR=$target/semver-checks/build
+export CARGO_PROFILE_DEV_DEBUG=false
+# "minor" allows additions and deprecations, and no break, whatever the version numbers say.
+cargo semver-checks --baseline-root "$target/$RELEASE_COMMIT" --release-type minor --all-features \
+    "${PUBLIC_CRATES[@]/#/--package=}"
