@@ -2,6 +2,7 @@
 
 mod assurance;
 mod fencing;
+pub(crate) mod links;
 mod page;
 mod rust;
 mod terminal;
@@ -9,7 +10,7 @@ mod terminal;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 
 use self::page::{ManualPage, README};
 use self::terminal::{PageFolder, run_page};
@@ -171,36 +172,6 @@ fn the_readme_is_short_and_the_manuals_index_lists_every_page() -> Result<()> {
     for page in ManualPage::all()? {
         let is_listed = index.text.contains(&format!("]({})", page.name));
         ensure!(is_listed || page.name == index.name, "{}", page.name);
-    }
-    Ok(())
-}
-
-#[test]
-fn every_link_leads_to_a_file_and_its_heading() -> Result<()> {
-    for page in ManualPage::all()? {
-        for link in page
-            .text
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split(')').next())
-            .filter(|link| !link.starts_with("https://"))
-        {
-            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let mut target = page::path(&page.name);
-            if !file.is_empty() {
-                target.set_file_name(file);
-            }
-            let broken = || format!("{}: {link}", page.name);
-            ensure!(target.exists(), broken());
-            if !anchor.is_empty() {
-                let text = fs::read_to_string(target)?.to_lowercase();
-                let text = text.replace([',', '.', '\''], "");
-                let mut headings = text.lines().filter_map(|line| line.strip_prefix("## "));
-                headings
-                    .find(|heading| heading.replace(' ', "-") == anchor)
-                    .with_context(broken)?;
-            }
-        }
     }
     Ok(())
 }

@@ -69,6 +69,8 @@ async fn the_package_has_no_planted_bugs_names_its_own_files_and_serves_once_see
     let (folder, ports) = (tempfile::tempdir()?, Ports::claim()?);
     let folder = folder.path();
     let root = unpacked_deb(folder).await?;
+    let dead = crate::manual::links::dead_links(&root)?;
+    ensure!(dead.is_empty(), "{dead:#?}");
     let unit = fs::read_to_string(root.join("usr/lib/systemd/system/epochd.service"))?;
     let setting = |name: &str| {
         let value = unit.lines().find_map(|line| line.strip_prefix(name));
