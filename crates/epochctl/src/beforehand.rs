@@ -10,8 +10,8 @@ use epoch_client::Client;
 use epoch_core::NodeId;
 use epoch_proto::v1;
 
-use crate::output::note;
-use crate::permission::all_principals;
+use crate::output::remark;
+use crate::paging::all_principals;
 
 /// Whether something existed before the command. `None` if the look failed.
 #[derive(Clone, Copy)]
@@ -21,7 +21,7 @@ impl Existed {
     /// Whether the command removed it, given what the last attempt answered.
     pub(crate) fn is_removed(self, answered: bool) -> bool {
         if !answered {
-            self.note_if_unknown("it is not there now, but this command may have removed it");
+            self.remark_if_unknown("it is not there now, but this command may have removed it");
         }
         answered || self.0 == Some(true)
     }
@@ -29,25 +29,30 @@ impl Existed {
     /// Whether the command replaced it, given what the last attempt answered.
     pub(crate) fn is_replaced(self, answered: bool) -> bool {
         if answered {
-            self.note_if_unknown("this command may have added it, and not replaced it");
+            self.remark_if_unknown("this command may have added it, and not replaced it");
         }
         answered && self.0 != Some(false)
     }
 
-    fn note_if_unknown(self, doubt: &str) {
+    fn remark_if_unknown(self, doubt: &str) {
         if self.0.is_none() {
-            note(format!("{doubt}: reading what existed before failed"));
+            remark(format!("{doubt}: reading what existed before failed"));
         }
     }
 }
 
 pub(crate) async fn permission(client: &Client, name: &str, prefix: &str) -> Existed {
-    let has = |it: &v1::Principal| it.permissions.iter().any(|it| it.prefix == prefix);
+    let has = |principal: &v1::Principal| {
+        principal
+            .permissions
+            .iter()
+            .any(|permission| permission.prefix == prefix)
+    };
     of_principal(client, name, has).await
 }
 
 pub(crate) async fn token(client: &Client, name: &str, label: &str) -> Existed {
-    let has = |it: &v1::Principal| it.tokens.iter().any(|token| token.label == label);
+    let has = |principal: &v1::Principal| principal.tokens.iter().any(|token| token.label == label);
     of_principal(client, name, has).await
 }
 
@@ -57,13 +62,16 @@ async fn of_principal(
     has: impl Fn(&v1::Principal) -> bool,
 ) -> Existed {
     let all = all_principals(client).await.ok();
-    Existed(all.map(|all| all.iter().any(|it| it.principal == name && has(it))))
+    Existed(all.map(|all| {
+        all.iter()
+            .any(|principal| principal.principal == name && has(principal))
+    }))
 }
 
 pub(crate) async fn rule(client: &Client, name: &str) -> Existed {
     let listed = client.list_identity_rules(v1::ListIdentityRulesRequest {});
     let listed = listed.await.ok();
-    Existed(listed.map(|it| it.rules.iter().any(|rule| rule.name == name)))
+    Existed(listed.map(|answer| answer.rules.iter().any(|rule| rule.name == name)))
 }
 
 pub(crate) async fn member(client: &Client, node: NodeId) -> Existed {

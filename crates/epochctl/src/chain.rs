@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::args::Globals;
 use crate::exit::{CliError, CliResult};
 use crate::files;
-use crate::output::note;
+use crate::output::remark;
 
 /// The longest document: many times a chain with years of rotations.
 pub(crate) const CHAIN_BYTES_MAX: usize = 16 << 20;
@@ -104,7 +104,7 @@ impl SuppliedChain {
         for statement in &self.statements {
             match trust.adopt_statement(statement, now_ms) {
                 Ok(_) | Err(StatementError::ForTheCluster | StatementError::Expired { .. }) => {}
-                Err(error) => note(format!("a statement is ignored: {error}")),
+                Err(error) => remark(format!("a statement is ignored: {error}")),
             }
         }
         Ok(trust)
@@ -130,7 +130,10 @@ impl SuppliedChain {
 
     /// The document with the bundles whose number is above `after`.
     pub(crate) fn document(&self, after: u64) -> ChainDocument {
-        let later = self.bundles.iter().filter(|it| sequence(it) > after);
+        let later = self
+            .bundles
+            .iter()
+            .filter(|bundle| sequence(bundle) > after);
         ChainDocument {
             bundles: later.map(SignedBundle::to_text).collect(),
             statements: self.statements.clone(),
@@ -158,7 +161,8 @@ mod tests {
         let first = first_bundle();
         let keys = first.bundle().keys().to_vec();
         let second = root(100).sign_next(first.bundle(), NOW_S + 1, keys);
-        let (bundles, statements) = (vec![first, second.unwrap()], vec!["s".to_owned()]);
+        let bundles = vec![first, second.unwrap()];
+        let statements = vec!["s".to_owned()];
         let chain = SuppliedChain {
             bundles,
             statements,
@@ -175,7 +179,8 @@ mod tests {
 
         let page = |newest| parse(&printed(0).replace("]}", &format!("],\"sequence\":{newest}}}")));
         assert!(page(2).is_ok() && page(3).unwrap_err().message.contains("one page"));
-        let (bad_bundle, unknown_name) = (r#"{"bundles":["x"]}"#, r#"{"bundles":[],"more":1}"#);
+        let bad_bundle = r#"{"bundles":["x"]}"#;
+        let unknown_name = r#"{"bundles":[],"more":1}"#;
         for bad in ["", "[]", "{}", bad_bundle, unknown_name] {
             assert!(parse(bad).unwrap_err().next_step.contains("key bundle"));
         }

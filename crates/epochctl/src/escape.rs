@@ -12,7 +12,9 @@ pub(crate) fn line(text: &str) -> String {
 
 /// As [`line`], but keeps line breaks and tabs.
 pub(crate) fn lines(text: &str) -> String {
-    escaped(text, &['\n', '\t'], |it| it.escape_default().collect())
+    escaped(text, &['\n', '\t'], |letter| {
+        letter.escape_default().collect()
+    })
 }
 
 fn escaped(text: &str, kept: &[char], escape: fn(char) -> String) -> String {
@@ -29,7 +31,9 @@ fn escaped(text: &str, kept: &[char], escape: fn(char) -> String) -> String {
 
 /// Escapes compact JSON without changing its value. JSON itself escapes only up to U+001F.
 pub(crate) fn json(compact: &str) -> String {
-    escaped(compact, &[], |it| format!("\\u{:04x}", u32::from(it)))
+    escaped(compact, &[], |letter| {
+        format!("\\u{:04x}", u32::from(letter))
+    })
 }
 
 /// Quotes one word of a command that the user may paste into a shell.

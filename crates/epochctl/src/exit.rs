@@ -1,9 +1,13 @@
 //! Errors and their exit codes.
 
+mod git;
+
 use std::fmt::Display;
 
 use epoch_client::{Error, ErrorKind};
-use epoch_core::Reason;
+use epoch_core::{Reason, Refusal};
+use epoch_guard::document::Denied;
+use epoch_supervisor::signals::CatchError;
 
 /// Something failed.
 const ERROR: u8 = 1;
@@ -18,7 +22,7 @@ pub(crate) const UNAVAILABLE: u8 = 6;
 /// `run`: the grant was lost while the command ran.
 pub(crate) const RUN_LOST: u8 = 124;
 /// `run`: not acquired, or `run` itself failed.
-pub(crate) const RUN_FAILED: u8 = 125;
+pub(crate) const RUN_FAILED: u8 = epoch_supervisor::watchdog::FAILED;
 /// `run`: the command cannot be executed.
 pub(crate) const RUN_CANNOT_EXECUTE: u8 = 126;
 /// `run`: there is no such command.
@@ -75,6 +79,14 @@ impl CliError {
         Self::refused(Reason::CertificateInvalid, message).with_next_step("do not accept it")
     }
 
+    /// The message and the next step. A node's message includes that already.
+    pub(crate) fn text(&self) -> String {
+        match self.message.contains(&self.next_step) {
+            true => self.message.clone(),
+            false => format!("{}; {}", self.message, self.next_step),
+        }
+    }
+
     pub(crate) fn with_code(self, code: u8) -> Self {
         Self { code, ..self }
     }
@@ -94,6 +106,25 @@ impl From<Error> for CliError {
         };
         let reason = error.reason().map_or(fallback, Reason::as_str);
         Self::new(code, reason, &error, error.next_step())
+    }
+}
+
+impl From<Denied> for CliError {
+    fn from(denied: Denied) -> Self {
+        // The message ends with the next step.
+        Self::refused(denied.reason(), denied).with_next_step("")
+    }
+}
+
+impl From<Refusal> for CliError {
+    fn from(refusal: Refusal) -> Self {
+        Denied::from(refusal).into()
+    }
+}
+
+impl From<CatchError> for CliError {
+    fn from(error: CatchError) -> Self {
+        Self::local(error, "try again")
     }
 }
 

@@ -1,9 +1,8 @@
-//! Bounded reads, scripts, and secret files that are created once and readable only by their owner.
+//! Bounded reads, and secret files that are created once and readable only by their owner.
 
 use std::fmt::Display;
-use std::fs::{self, File, Permissions};
+use std::fs::File;
 use std::io::{self, Read, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use epoch_core::TextKind;
@@ -81,27 +80,6 @@ pub(crate) fn create_secret(path: &Path, what: &str, content: &str) -> CliResult
     created.map_err(|error| unwritable(CliError::usage, what, path, &error))
 }
 
-/// Atomically gives a script this text, unless it has it. Everyone may run it.
-pub(crate) fn replace_script(path: &Path, text: &str) -> CliResult {
-    let replace = || {
-        fs::create_dir_all(folder_of(path))?;
-        let mut file = temporary_for(path)?;
-        file.write_all(text.as_bytes())?;
-        file.as_file()
-            .set_permissions(Permissions::from_mode(0o755))?;
-        file.as_file().sync_all()?;
-        // Closed first: Linux does not run a file that is open for writing.
-        Ok(file.into_temp_path().persist(path)?)
-    };
-    let runs = path
-        .metadata()
-        .is_ok_and(|it| it.permissions().mode() & 0o111 == 0o111);
-    match runs && fs::read(path).is_ok_and(|it| it == text.as_bytes()) {
-        true => Ok(()),
-        false => replace().map_err(|error| unwritable(CliError::local, "hook", path, &error)),
-    }
-}
-
 /// A temporary file in the folder of `path`. Its mode is 0600, whatever the umask.
 pub(crate) fn temporary_for(path: &Path) -> io::Result<NamedTempFile> {
     NamedTempFile::new_in(folder_of(path))
@@ -135,6 +113,7 @@ pub(crate) fn unwritable(
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;

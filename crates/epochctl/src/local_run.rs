@@ -15,7 +15,7 @@ pub(crate) fn find_program(name: &str, given: Option<PathBuf>) -> CliResult<Path
     let on_path = std::env::split_paths(&path).map(|folder| folder.join(name));
     let (found, message) = match given {
         Some(file) => (
-            Some(file.clone()).filter(|it| it.is_file()),
+            Some(file.clone()).filter(|file| file.is_file()),
             format!("there is no file {}", file.display()),
         ),
         None => (
@@ -54,4 +54,15 @@ pub(crate) fn create_folder(kind: &str, given: Option<PathBuf>) -> CliResult<Pat
         ));
     }
     Ok(folder)
+}
+
+/// Refuses a command that reads `/proc`, or uses calls that only Linux has.
+pub(crate) fn require_linux(command: &str) -> CliResult {
+    match cfg!(target_os = "linux") {
+        true => Ok(()),
+        false => Err(CliError::usage(
+            format!("`epochctl {command}` works only on Linux"),
+            "run it on a Linux host, or in a container",
+        )),
+    }
 }

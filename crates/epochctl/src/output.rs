@@ -1,4 +1,4 @@
-//! Results on stdout, notes and errors on stderr.
+//! Results on stdout, remarks and errors on stderr.
 
 use std::fmt::Display;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
@@ -69,34 +69,31 @@ impl Printer {
     }
 
     pub(crate) fn error_text(self, error: &CliError) -> String {
-        // A node's message already includes the next step.
-        let text = match error.message.contains(&error.next_step) {
-            true => error.message.clone(),
-            false => format!("{}; {}", error.message, error.next_step),
-        };
+        let text = error.text();
         match self {
             Self::Table => format!("error: {} [{}]", escape::line(&text), error.reason),
             Self::Json => {
                 // Not a map, which would sort the names.
-                let (reason, text) = (json!(error.reason), json!(text));
+                let reason = json!(error.reason);
+                let text = json!(text);
                 escape::json(&format!(r#"{{"reason":{reason},"message":{text}}}"#))
             }
         }
     }
 }
 
-/// Prints a remark on stderr, without waiting for a reader.
-pub(crate) fn note(text: impl AsRef<str>) {
-    stderr::send(format!("note: {}", escape::line(text.as_ref())));
+/// Prints a remark on stderr, without waiting for a reader. Users know these lines by `note:`.
+pub(crate) fn remark(text: impl Display) {
+    stderr::send(format!("note: {}", escape::line(&text.to_string())));
 }
 
 /// For `map_err`: prints `advice` if the failed call may have taken effect.
-pub(crate) fn note_if_unknown(
-    advice: impl AsRef<str>,
+pub(crate) fn remark_if_unknown(
+    advice: impl Display,
 ) -> impl FnOnce(epoch_client::Error) -> CliError {
     |error| {
         if error.outcome_unknown() {
-            note(advice);
+            remark(advice);
         }
         error.into()
     }

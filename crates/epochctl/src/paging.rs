@@ -1,7 +1,10 @@
 //! Lists that nodes return in pages.
 
+use epoch_client::Client;
+use epoch_proto::v1;
+
 use crate::exit::CliResult;
-use crate::output::note;
+use crate::output::remark;
 
 /// The most rows that a node returns in one page.
 pub(crate) const PAGE_ROWS_MAX: u32 = 1_000;
@@ -26,13 +29,15 @@ impl PagingArgs {
         self,
         mut fetch: impl AsyncFnMut(u32, Option<String>) -> CliResult<ListedRows<T>>,
     ) -> CliResult<ListedRows<T>> {
-        let (mut all, mut page) = (Vec::new(), self.page);
+        let mut all = Vec::new();
+        let mut page = self.page;
         let mut left = self.limit.unwrap_or(u32::MAX);
         loop {
             let (rows, next) = fetch(left.min(PAGE_ROWS_MAX), page).await?;
             let count = u32::try_from(rows.len()).unwrap_or(u32::MAX);
             all.extend(rows);
-            (left, page) = (left.saturating_sub(count), next);
+            left = left.saturating_sub(count);
+            page = next;
             // After an empty page, the loop might never end.
             if page.is_none() || left == 0 || count == 0 {
                 return Ok((all, page));
@@ -41,8 +46,17 @@ impl PagingArgs {
     }
 }
 
-pub(crate) fn note_next_page(next_page: Option<String>) {
+pub(crate) fn remark_on_next_page(next_page: Option<String>) {
     if let Some(next) = next_page {
-        note(format!("there is more: continue with --page {next}"));
+        remark(format!("there is more: continue with --page {next}"));
     }
+}
+
+pub(crate) async fn all_principals(client: &Client) -> CliResult<Vec<v1::Principal>> {
+    let listed = PagingArgs::default().collect(async |limit, page| {
+        let request = v1::ListPermissionsRequest { limit, page };
+        let page = client.list_permissions(request).await?;
+        Ok((page.principals, page.next_page))
+    });
+    Ok(listed.await?.0)
 }

@@ -4,7 +4,7 @@ use clap::Parser as _;
 use epoch_core::{BundleKey, FirstTerms, RootKey, SignedBundle, SigningKey};
 use tempfile::NamedTempFile;
 
-use crate::args::CtlArgs;
+use crate::commands::CtlArgs;
 
 pub(crate) const SESSION_ID: &str = "2f1c0a52-6a39-4b0e-9f56-0f4c7c1e8a11.42.0";
 pub(crate) const NOW_S: u64 = 1_767_225_600;
@@ -22,20 +22,20 @@ pub(crate) fn file_with(text: &str) -> (NamedTempFile, String) {
     (file, path)
 }
 
-pub(crate) fn key(seed: u8) -> SigningKey {
-    SigningKey::from_seed(&[seed; 32]).unwrap()
+pub(crate) fn key(secret: u8) -> SigningKey {
+    SigningKey::from_seed(&[secret; 32]).unwrap()
 }
 
-pub(crate) fn bundle_key(node: u64, seed: u8, since_s: u64) -> BundleKey {
-    let key = key(seed).verifying_key().clone();
+pub(crate) fn bundle_key(node: u64, secret: u8, since_s: u64) -> BundleKey {
+    let key = key(secret).verifying_key().clone();
     BundleKey { node, key, since_s }
 }
 
-/// Root keys of one cluster. The fixtures use seed 100.
-pub(crate) fn root(seed: u8) -> RootKey {
+/// Root keys of one cluster. The fixtures use secret 100.
+pub(crate) fn root(secret: u8) -> RootKey {
     let cluster = "018f4d1c-0000-7000-8000-00000000000a".parse().unwrap();
     let incarnation = "018f4d1c-0000-7000-8000-000000000001".parse().unwrap();
-    RootKey::from_seed(cluster, incarnation, &[seed; 32]).unwrap()
+    RootKey::from_seed(cluster, incarnation, &[secret; 32]).unwrap()
 }
 
 /// A bundle issued at [`NOW_S`], in which nodes 1, 2 and 3 have keys 1, 2 and 3.

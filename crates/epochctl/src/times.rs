@@ -3,35 +3,19 @@
 mod typed;
 
 use std::ops::RangeInclusive;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
-use epoch_core::Epoch;
+use epoch_core::{Epoch, epoch_time};
 use epoch_proto::duration;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
-use crate::output::{note, or_dash};
-
-/// Milliseconds since 1970, by this machine's clock.
-pub(crate) fn now_ms() -> u64 {
-    ms_of(SystemTime::now())
-}
-
-/// Milliseconds since 1970; 0 for any earlier time.
-fn ms_of(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// When an epoch was granted, in milliseconds since 1970: its high bits are the time.
-pub(crate) fn granted_ms(epoch: Epoch) -> u64 {
-    epoch.get() >> 10
-}
+use crate::output::{or_dash, remark};
 
 /// When an epoch was granted and how long ago, or a dash.
 pub(crate) fn granted(epoch: Option<u64>) -> String {
     let epoch = epoch.and_then(|epoch| Epoch::new(epoch).ok());
-    or_dash(&epoch.map(|epoch| moment(granted_ms(epoch), now_ms())))
+    or_dash(&epoch.map(|epoch| moment(epoch_time::ms_of(epoch.get()), epoch_clock::unix_ms())))
 }
 
 /// Rounds up to whole milliseconds, as the API requires.
@@ -70,7 +54,7 @@ pub(crate) fn typed_ms(text: &str) -> Result<RangeInclusive<u64>, String> {
         .ok()
         .filter(|_| TimeZone::try_system().is_err())
     {
-        note(format!(
+        remark(format!(
             "TZ is {name:?}, which this machine does not know: times are in UTC"
         ));
     }
@@ -126,7 +110,7 @@ mod tests {
 
     #[test]
     fn the_time_in_an_epoch_is_shown_with_its_distance() {
-        let ms = granted_ms(Epoch::new((1_700_000_000_123 << 10) + 7).unwrap());
+        let ms = epoch_time::ms_of((1_700_000_000_123 << 10) + 7);
         let time = "2023-11-14T22:13:20.123Z";
         assert_eq!(moment(ms, ms + 61_000), format!("{time} (1m 1s ago)"));
         assert_eq!(moment(ms, ms - 2_000), format!("{time} (in 2s)"));

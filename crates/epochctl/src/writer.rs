@@ -5,14 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use epoch_core::{Certificate, IntentId, Pin, Reason, Refusal, Scope, Verifier, VerifyError};
-use epoch_guard::document::Denied;
 use serde_json::json;
 
 use crate::args::Globals;
 use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
+use crate::files;
 use crate::output::pairs;
-use crate::{files, times};
 
 /// `run` fetches the bundles while its command starts. After 2 s, the command fetches them itself.
 const BUNDLE_POLLS: u32 = 400;
@@ -70,37 +69,42 @@ pub(crate) struct VerifiedWriter {
 
 impl WriterArgs {
     pub(crate) async fn verify(&self, cli: &Globals) -> CliResult<VerifiedWriter> {
-        let (token, scope) = (self.token()?, required_scope(self.scope.clone())?);
-        let checked = |chain: SuppliedChain| {
-            CliResult::Ok((
-                self.verifier(&chain)?.verify(&token, times::now_ms()),
-                chain,
-            ))
-        };
-        let (certificate, chain) = 'found: {
-            if let Some(file) = &self.bundle {
-                break 'found checked(SuppliedChain::read(file)?)?;
-            }
-            if let Some(file) = run_file("EPOCH_BUNDLE_FILE") {
-                for _ in (0..BUNDLE_POLLS).take_while(|_| file.exists()) {
-                    if let Ok(chain) = SuppliedChain::read(&file.to_string_lossy()) {
-                        let found = checked(chain)?;
-                        if !found.0.as_ref().is_err_and(VerifyError::needs_newer_keys) {
-                            break 'found found;
-                        }
-                    }
-                    tokio::time::sleep(BUNDLE_POLL_INTERVAL).await;
-                }
-            }
-            checked(SuppliedChain::fetch_for_verifying(cli).await?)?
-        };
-        let certificate = certificate.map_err(Refusal::from)?;
+        let token = self.token()?;
+        let scope = required_scope(self.scope.clone())?;
+        let (certificate, chain) = self.verify_token(cli, &token).await?;
         Ok(VerifiedWriter {
             scope,
             token,
             certificate,
             chain,
         })
+    }
+
+    /// Uses the bundles of `--bundle`, or else those of `run`, or else those of the cluster.
+    async fn verify_token(
+        &self,
+        cli: &Globals,
+        token: &str,
+    ) -> CliResult<(Certificate, SuppliedChain)> {
+        let verify_under = |chain: SuppliedChain| {
+            let verified = self.verifier(&chain)?.verify(token, epoch_clock::unix_ms());
+            Ok((verified.map_err(Refusal::from)?, chain))
+        };
+        if let Some(file) = &self.bundle {
+            return verify_under(SuppliedChain::read(file)?);
+        }
+        if let Some(file) = run_file("EPOCH_BUNDLE_FILE") {
+            for _ in (0..BUNDLE_POLLS).take_while(|_| file.exists()) {
+                if let Ok(chain) = SuppliedChain::read(&file.to_string_lossy()) {
+                    let verified = self.verifier(&chain)?.verify(token, epoch_clock::unix_ms());
+                    if !verified.as_ref().is_err_and(VerifyError::needs_newer_keys) {
+                        return Ok((verified.map_err(Refusal::from)?, chain));
+                    }
+                }
+                tokio::time::sleep(BUNDLE_POLL_INTERVAL).await;
+            }
+        }
+        verify_under(SuppliedChain::fetch_for_verifying(cli).await?)
     }
 
     fn token(&self) -> CliResult<String> {
@@ -123,7 +127,7 @@ impl WriterArgs {
     /// Without a pin, the cluster that gave the certificate is trusted for its keys as well.
     fn verifier(&self, chain: &SuppliedChain) -> CliResult<Verifier> {
         let pin = self.pin.clone().map_or_else(|| chain.own_pin(), Ok)?;
-        let verifier = Verifier::pinned(chain.trust_at(&pin, times::now_ms())?);
+        let verifier = Verifier::pinned(chain.trust_at(&pin, epoch_clock::unix_ms())?);
         Ok(match (&self.audience, &self.pin) {
             (Some(audience), _) => verifier.with_audience(audience),
             (None, Some(_)) => verifier,
@@ -134,7 +138,7 @@ impl WriterArgs {
 
 fn run_file(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable)
-        .filter(|it| !it.is_empty())
+        .filter(|value| !value.is_empty())
         .map(PathBuf::from)
 }
 
@@ -168,18 +172,14 @@ impl VerifiedWriter {
     }
 
     pub(crate) fn print_receipt(&self, cli: &Globals, raised: bool) -> CliResult {
-        let (incarnation, epoch) = (self.certificate.incarnation(), self.certificate.epoch());
-        let (resource, scope) = (String::new(), self.scope.clone());
-        print_receipt(
-            cli,
-            &epoch_core::Receipt {
-                resource,
-                scope,
-                incarnation,
-                epoch,
-                raised,
-            },
-        )
+        let receipt = epoch_core::Receipt {
+            resource: String::new(),
+            scope: self.scope.clone(),
+            incarnation: self.certificate.incarnation(),
+            epoch: self.certificate.epoch(),
+            raised,
+        };
+        print_receipt(cli, &receipt)
     }
 }
 
@@ -200,17 +200,4 @@ pub(crate) fn print_receipt(cli: &Globals, receipt: &epoch_core::Receipt) -> Cli
         ("raised", raised),
     ]);
     cli.printer.result(&json, || text)
-}
-
-impl From<Denied> for CliError {
-    fn from(denied: Denied) -> Self {
-        // The message ends with the next step.
-        Self::refused(denied.reason(), denied).with_next_step("")
-    }
-}
-
-impl From<Refusal> for CliError {
-    fn from(refusal: Refusal) -> Self {
-        Denied::from(refusal).into()
-    }
 }

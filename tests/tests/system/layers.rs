@@ -18,6 +18,8 @@ const LEVELS: &[(&str, u32)] = &[
     ("epoch-client", 3),
     ("epoch-consensus", 4),
     ("epoch-python", 4),
+    ("epoch-git", 4),
+    ("epoch-supervisor", 4),
     ("epoch-gateway", 4),
     ("epoch-drill", 4),
     ("epochd", 5),

@@ -7,7 +7,7 @@ use epoch_client::{ATTEMPT_TIMEOUT_DEFAULT, Client, Endpoint, EndpointError, Opt
 use epoch_core::error_chain;
 
 use crate::exit::{CliError, CliResult};
-use crate::output::{Printer, note};
+use crate::output::{Printer, remark};
 use crate::{files, times};
 
 /// More than any certificate chain or set of CAs takes.
@@ -28,7 +28,7 @@ pub(crate) struct Globals {
     pub(crate) printer: Printer,
 
     /// How long a call may take, including retries.
-    #[arg(long, global = true, value_parser = super::positive, value_name = "DURATION", default_value = "10s")]
+    #[arg(long, global = true, value_parser = super::values::positive, value_name = "DURATION", default_value = "10s")]
     pub(crate) deadline: Duration,
 
     /// The CAs that sign the nodes' certificates (PEM), instead of the system's. Endpoints without a
@@ -69,7 +69,7 @@ impl Globals {
         let deadline = times::human(self.deadline);
         tokio::spawn(async move {
             let why = unreachable.await;
-            note(format!("{why}; trying again (--deadline is {deadline})"));
+            remark(format!("{why}; trying again (--deadline is {deadline})"));
         });
         Ok(client)
     }
@@ -102,7 +102,8 @@ impl Globals {
             path.map(|path| files::read_file(path, what, PEM_BYTES_MAX))
                 .transpose()
         };
-        let (cert, key) = (read(&self.cert, "certificate")?, read(&self.key, "key")?);
+        let cert = read(&self.cert, "certificate")?;
+        let key = read(&self.key, "key")?;
         let ca = read(&self.ca, "CAs")?;
         if ca.is_none() && cert.is_none() {
             return Ok(None);

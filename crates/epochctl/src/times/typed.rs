@@ -44,7 +44,8 @@ type Period = (Timestamp, i64);
 fn unix(text: &str) -> Option<Period> {
     let text = text.trim_start_matches('@');
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
-    let (number, _) = (whole.parse::<u64>().ok()?, fraction.parse::<u64>().ok()?);
+    let number = whole.parse::<u64>().ok()?;
+    fraction.parse::<u64>().ok()?;
     let ms = match whole.len() {
         10 => format!("{number}{fraction:0<3.3}"),
         13 | 19 => format!("{whole:.13}"),
@@ -60,7 +61,8 @@ fn ago(text: &str, now: Timestamp) -> Option<Timestamp> {
     }
     let text = text.trim_start_matches("now-").trim_start_matches('-');
     // A bare 0 may mean 1970, and a plus means the future.
-    let text = Some(text.trim_end_matches("ago")).filter(|it| *it != "0" && !it.contains('+'))?;
+    let text =
+        Some(text.trim_end_matches("ago")).filter(|text| *text != "0" && !text.contains('+'))?;
     // `duration::parse` ignores spaces, and would read `1 30m` as 130 minutes.
     let words = Vec::from_iter(text.split_whitespace());
     let splits_number = |[left, right]: &[&str; 2]| {
@@ -175,7 +177,8 @@ fn is_abbreviation(word: &str) -> bool {
 fn words(text: &str) -> Vec<String> {
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     let letters = Vec::from_iter(format!(" {text} ").to_lowercase().chars());
-    let (mut spaced, mut in_clock) = (String::new(), false);
+    let mut spaced = String::new();
+    let mut in_clock = false;
     for &[before, letter, after] in letters.array_windows() {
         let in_number = before.is_ascii_digit() && after.is_ascii_digit();
         in_clock = letter == ':' || (in_clock && letter != ' ');
@@ -204,10 +207,12 @@ fn take<T>(words: &mut Vec<String>, read: impl Fn(&str) -> Option<T>) -> Option<
 fn clock(word: &str) -> Option<(Time, i64)> {
     // RFC 3339 allows any number of fractional digits, and jiff reads nine.
     let word = match word.split_at_checked("00:00:00.123456789".len()) {
-        Some((kept, rest)) if rest.bytes().all(|it| it.is_ascii_digit()) => kept,
+        Some((kept, rest)) if rest.bytes().all(|byte| byte.is_ascii_digit()) => kept,
         _ => word,
     };
-    let time = CLOCKS.iter().find_map(|it| Time::strptime(it, word).ok())?;
+    let time = CLOCKS
+        .iter()
+        .find_map(|format| Time::strptime(format, word).ok())?;
     match word.matches([':', '.']).count() {
         0 | 1 => Some((time, 60_000)),
         2 => Some((time, 1_000)),
@@ -227,7 +232,7 @@ fn zone(word: &str, now: &ZonedDateTime) -> Option<TimeZone> {
     let seasons = now.timestamp().series((-90 * 24).hours()).take(4);
     let local = seasons
         .map(|time| now.time_zone().to_offset_info(time))
-        .find(|it| it.abbreviation().eq_ignore_ascii_case(word));
+        .find(|info| info.abbreviation().eq_ignore_ascii_case(word));
     let read = |format| strtime::parse(format, offset).ok()?.offset();
     let hours = offset
         .parse()
@@ -235,13 +240,16 @@ fn zone(word: &str, now: &ZonedDateTime) -> Option<TimeZone> {
         .filter(|_| offset.starts_with(['+', '-']));
     let hours = hours.and_then(|hours| Offset::from_hours(hours).ok());
     let offset = read("%z").or_else(|| read("%:::z")).or(hours);
-    offset.or(local.map(|it| it.offset())).map(TimeZone::fixed)
+    offset
+        .or(local.map(|info| info.offset()))
+        .map(TimeZone::fixed)
 }
 
 /// The day that a text names, or the latest two that it fits.
 fn days(text: &str, today: Date) -> Option<Vec<Date>> {
     let formats = DATES.split('|');
-    let mut formats = formats.flat_map(|it| ["", "%a ", "%A "].map(|day| format!("{day}{it}")));
+    let mut formats =
+        formats.flat_map(|format| ["", "%a ", "%A "].map(|day| format!("{day}{format}")));
     let given = match text {
         "today" => BrokenDownTime::from(today),
         "yesterday" => today.yesterday().ok()?.into(),

@@ -1,0 +1,39 @@
+//! The errors that all operations share.
+
+use std::io;
+use std::path::PathBuf;
+
+use epoch_core::{NameError, PinError, Scope, StoredTrustError};
+
+/// Why a repository, or what the guard stores in it, cannot be used. `name` is that of a ref.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum RepositoryError {
+    #[error("cannot run git: {0}")]
+    CannotRunGit(#[source] io::Error),
+    #[error("git failed: {stderr}")]
+    GitFailed { stderr: String },
+    #[error("this git is too old")]
+    GitTooOld,
+    #[error("cannot write the hook to {}: {source}", path.display())]
+    UnwritableHook { path: PathBuf, source: io::Error },
+    #[error("{name} cannot be used: {source}")]
+    MalformedCommit {
+        name: String,
+        source: serde_json::Error,
+    },
+    #[error("{name} cannot be used: it belongs to the scope {scope:?}")]
+    OtherScope { name: String, scope: Scope },
+    #[error("{name} is damaged: {source}")]
+    DamagedPin {
+        name: &'static str,
+        source: PinError,
+    },
+    #[error("{name} is damaged: {source}")]
+    DamagedTrust {
+        name: &'static str,
+        source: StoredTrustError,
+    },
+    #[error("{name} has no valid scope: {source}")]
+    InvalidScope { name: String, source: NameError },
+}

@@ -1,0 +1,129 @@
+//! A scope's fence in git: a ref whose commits have no files, and the fence as their message.
+
+use epoch_core::Scope;
+use epoch_guard::document::{self, FenceDocument, stored_name};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::error::RepositoryError;
+
+/// The prefix of all refs of the guard.
+///
+/// It sorts after `refs/heads` and `refs/tags`. A server commits a push's existing refs in that order, and
+/// unlocks each as it goes, so no barrier can pass a branch that is still to be moved.
+pub const FENCE_REFS: &str = "refs/x-epoch/";
+/// The message of a fence ref's first commit, if that only tests the server.
+pub(crate) const PROBE_MESSAGE: &str = "no fence yet\n";
+
+pub(crate) fn fence_ref(scope: &Scope) -> String {
+    format!("{FENCE_REFS}{}", stored_name(scope))
+}
+
+/// The scope's [notice](document): a second fence ref, which only barriers move.
+pub(crate) fn notice_ref(scope: &Scope) -> String {
+    format!("{}-notice", fence_ref(scope))
+}
+
+/// One commit of a fence ref. It never has the certificate, which any reader could then present.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FenceCommit {
+    pub(crate) state: FenceDocument,
+    /// The pushed refs, as the pusher states them. None for a barrier.
+    pub(crate) refs: Vec<String>,
+    /// Makes each commit new. Git checks no lease on a ref that has the pushed value already.
+    id: Uuid,
+}
+
+impl FenceCommit {
+    pub(crate) fn new(state: FenceDocument, refs: Vec<String>) -> Self {
+        Self {
+            state,
+            refs,
+            id: Uuid::new_v4(),
+        }
+    }
+
+    pub(crate) fn message(&self) -> String {
+        let fence = self.state.fence();
+        let holder = fence
+            .grant
+            .as_ref()
+            .map_or("a revoke", |grant| grant.holder.as_str());
+        let deed = match self.refs.is_empty() {
+            true => "raised the fence".to_owned(),
+            false => format!("pushed {}", self.refs.join(" ")),
+        };
+        let subject = format!(
+            "epoch {}, revision {}: {holder} {deed}",
+            fence.epoch, self.state.revision
+        );
+        commit_message(&subject, self)
+    }
+
+    /// The fence in a commit of this scope's ref.
+    pub(crate) fn state(
+        scope: &Scope,
+        message: &str,
+    ) -> Result<Option<FenceDocument>, RepositoryError> {
+        let last_line = message.trim_end().lines().next_back();
+        if last_line == Some(PROBE_MESSAGE.trim_end()) {
+            return Ok(None);
+        }
+        Ok(Some(Self::parse(scope, message)?.state))
+    }
+
+    /// Parses a commit of this scope's ref.
+    pub(crate) fn parse(scope: &Scope, message: &str) -> Result<Self, RepositoryError> {
+        let name = fence_ref(scope);
+        let commit: Self = parse_message(&name, message)?;
+        match &commit.state.scope {
+            found if found == scope => Ok(commit),
+            found => Err(RepositoryError::OtherScope {
+                name,
+                scope: found.clone(),
+            }),
+        }
+    }
+}
+
+/// A subject for people, and one line of JSON. The JSON is printable ASCII, because git rewrites
+/// some other characters.
+pub(crate) fn commit_message(subject: &str, value: &impl Serialize) -> String {
+    let json = serde_json::to_string(value).unwrap_or_default();
+    let units = json.encode_utf16().map(|unit| match u8::try_from(unit) {
+        Ok(byte @ b' '..=b'~') => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    });
+    format!(
+        "{}\n\n{}\n",
+        subject.escape_debug(),
+        String::from_iter(units)
+    )
+}
+
+/// Parses the last line of a commit of the ref `name`.
+pub(crate) fn parse_message<T: serde::de::DeserializeOwned>(
+    name: &str,
+    message: &str,
+) -> Result<T, RepositoryError> {
+    let line = message.trim_end().lines().next_back().unwrap_or_default();
+    document::parse(line.as_bytes()).map_err(|source| RepositoryError::MalformedCommit {
+        name: name.to_owned(),
+        source,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_json_of_a_commit_is_printable_ascii_and_keeps_its_value() {
+        let text = "a ~\n\u{7f}\u{9b}é\u{202e}😀";
+        let message = commit_message("subject", &text);
+        let json = r#""a ~\n\u007f\u009b\u00e9\u202e\ud83d\ude00""#;
+        assert_eq!(message, format!("subject\n\n{json}\n"));
+        assert_eq!(parse_message::<String>("ref", &message).unwrap(), text);
+    }
+}

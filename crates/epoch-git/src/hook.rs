@@ -1,0 +1,157 @@
+//! The server's `proc-receive` hook. It changes no branch itself.
+//!
+//! Invariant: a protected branch moves only in an atomic push that adds one commit to its scope's
+//! fence, and that commit is the one that the verified certificate allows. Git then runs its usual
+//! checks, and its transaction fails if the fence has moved meanwhile. In a push that is not atomic,
+//! a late branch would move all the same. No other hook is told whether a push is atomic.
+
+mod commits;
+mod error;
+
+use epoch_core::{Certificate, Refusal, SignedBundle};
+use epoch_guard::HAS_PLANTED_BUGS;
+use epoch_guard::document::Action;
+use epoch_guard::proc_receive::{Push, RefUpdate};
+use epoch_lab::planted::Bug;
+
+use self::commits::{ReadCommit, read_commits};
+pub use self::error::{Fault, GuardedRef, HookError};
+use crate::fence::{FENCE_REFS, FenceCommit, fence_ref, notice_ref};
+use crate::protocol::{BUNDLE, CERTIFICATE, STATEMENT};
+use crate::remark::Remark;
+use crate::repository::Git;
+use crate::settings::{GUARD_REF, HookSettings};
+
+/// Decides whether git may go on with a push to the current repository. It also stores the newer
+/// trust bundles that the push brings.
+pub async fn check(push: &Push, on_remark: fn(Remark)) -> Result<(), HookError> {
+    let is_fence = |update: &&RefUpdate| format!("{}/", update.name).starts_with(FENCE_REFS);
+    let (fences, others): (Vec<_>, Vec<_>) = push.updates.iter().partition(is_fence);
+    let old = fences.first().and_then(|fence| fence.old.as_deref());
+    let new = fences.first().and_then(|fence| fence.new.as_deref());
+    let [guard, before, after] = read_commits([Some(GUARD_REF), old, new]).await?;
+    let guard = guard.ok_or(HookError::NoSettings)?;
+    let settings = HookSettings::parse(&guard.message)?;
+    let mut protected = Vec::new();
+    for update in others {
+        if let Some(scope) = settings.scope_of(&update.name)? {
+            protected.push((update, scope));
+        }
+    }
+    let guarded = match (protected.first(), fences.first()) {
+        (Some((update, scope)), _) => GuardedRef {
+            name: update.name.clone(),
+            scope: Some(scope.clone()),
+        },
+        (None, Some(update)) => GuardedRef {
+            name: update.name.clone(),
+            scope: None,
+        },
+        (None, None) => return Ok(()),
+    };
+    let unfenced = |fault| HookError::Unfenced {
+        guarded: guarded.clone(),
+        fault,
+    };
+
+    let token = push
+        .option(CERTIFICATE)
+        .next()
+        .ok_or_else(|| unfenced(Fault::NoCertificate))?;
+    let certificate = verify(push, token, settings, &guard.id, on_remark).await?;
+    let scope = certificate.scope();
+    if let Some((_, resource)) = protected.iter().find(|(_, resource)| resource != scope) {
+        return Err(Refusal::ScopeDiffers {
+            resource: resource.clone(),
+            certificate: scope.clone(),
+        }
+        .into());
+    }
+    if !(push.is_atomic || HAS_PLANTED_BUGS && Bug::HookWithoutAtomic.is_planted()) {
+        return Err(unfenced(Fault::NotAtomic));
+    }
+
+    let is_only = |name: String| matches!(fences[..], [only] if only.name == name);
+    let is_own = is_only(fence_ref(scope)) || protected.is_empty() && is_only(notice_ref(scope));
+    // An old value that is no commit must not pass for a missing fence.
+    let is_readable = before.is_some() == old.is_some();
+    let after = after.filter(|commit| is_own && is_readable && commit.parents == old.as_slice());
+    let after = after.ok_or_else(|| unfenced(Fault::NoFenceCommit))?;
+    match follows_from(&certificate, before, &after, !protected.is_empty())? {
+        true => Ok(()),
+        false => Err(unfenced(Fault::WrongFenceCommit)),
+    }
+}
+
+/// Repeats the pusher's decision. Returns whether `after` is its result, or takes back the holder's
+/// latest intent. Fails if the fence refuses the certificate.
+fn follows_from(
+    certificate: &Certificate,
+    before: Option<ReadCommit>,
+    after: &ReadCommit,
+    moves_protected: bool,
+) -> Result<bool, HookError> {
+    let scope = certificate.scope();
+
+    let current = before.map_or(Ok(None), |commit| {
+        FenceCommit::state(scope, &commit.message)
+    })?;
+    let pushed = FenceCommit::parse(scope, &after.message)?;
+    let is_fence_only = !moves_protected && pushed.refs.is_empty();
+    let retracted = current
+        .as_ref()
+        .and_then(|state| state.retracted(certificate));
+    let is_retraction = is_fence_only && retracted.as_ref() == Some(&pushed.state);
+    let action = match is_fence_only {
+        // The pin has said which cluster counts.
+        true => Action::Barrier {
+            replace_cluster: true,
+        },
+        false => Action::Write {
+            intent: pushed.state.latest_intent(),
+            expected_revision: None,
+        },
+    };
+    let decided = action.decide(scope, current.as_ref(), certificate);
+    let is_expected = !decided.answer?.replayed
+        && decided.writes != pushed.refs.is_empty()
+        && decided.next.as_ref() == Some(&pushed.state);
+    // The rest of the subject depends on the pusher's version.
+    let is_honest = after
+        .message
+        .starts_with(&format!("epoch {},", certificate.epoch()));
+    Ok((is_expected || is_retraction) && is_honest)
+}
+
+/// Adopts the pusher's bundles if they lead from the pin, and verifies its certificate.
+async fn verify(
+    push: &Push,
+    token: &str,
+    mut settings: HookSettings,
+    tip: &str,
+    on_remark: fn(Remark),
+) -> Result<Certificate, HookError> {
+    let known = settings.trust()?;
+    let now_ms = epoch_clock::unix_ms();
+    let mut trust = known.clone();
+    let bundles = Vec::from_iter(push.option(BUNDLE).flat_map(SignedBundle::parse));
+    if !bundles.is_empty()
+        && let Err(error) = trust.adopt(&bundles)
+    {
+        on_remark(Remark::BundlesIgnored(error));
+    }
+    for statement in push.option(STATEMENT) {
+        drop(trust.adopt_statement(statement, now_ms));
+    }
+    if trust != known {
+        settings.trust = trust.to_json();
+        // If another push is faster, the next one brings what is still missing.
+        if let Err(error) = settings.store(&Git::default(), Some(tip)).await {
+            on_remark(Remark::BundleNotStored(error));
+        }
+    }
+    Ok(settings
+        .verifier(trust)
+        .verify(token, now_ms)
+        .map_err(Refusal::from)?)
+}

@@ -1,0 +1,63 @@
+//! The hook's refusals.
+
+use std::fmt;
+
+use epoch_core::{Refusal, Scope};
+use epoch_guard::document::Denied;
+
+use crate::error::RepositoryError;
+use crate::settings::GUARD_REF;
+
+/// Why the hook refuses a push.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum HookError {
+    #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    #[error("{GUARD_REF} is missing")]
+    NoSettings,
+    #[error("{guarded}, and this push {fault}")]
+    Unfenced { guarded: GuardedRef, fault: Fault },
+    #[error(transparent)]
+    Denied(#[from] Denied),
+}
+
+impl From<Refusal> for HookError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Denied(refusal.into())
+    }
+}
+
+/// How a push differs from a fenced one.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Fault {
+    #[error("has no certificate")]
+    NoCertificate,
+    #[error("is not atomic")]
+    NotAtomic,
+    #[error("does not add one commit to that scope's fence")]
+    NoFenceCommit,
+    #[error(
+        "has a fence commit that does not follow from its certificate, or comes from an outdated \
+         epochctl"
+    )]
+    WrongFenceCommit,
+}
+
+/// A ref that only a fenced push may move.
+#[derive(Debug, Clone)]
+pub struct GuardedRef {
+    pub(super) name: String,
+    /// `None` for one of the guard's own refs.
+    pub(super) scope: Option<Scope>,
+}
+
+impl fmt::Display for GuardedRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.scope {
+            Some(scope) => write!(f, "{} belongs to the scope {scope:?}", self.name),
+            None => write!(f, "{} belongs to the guard", self.name),
+        }
+    }
+}

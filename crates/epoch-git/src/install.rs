@@ -1,0 +1,220 @@
+//! Installs the hook in a repository on the server, changes its settings, and removes it.
+//!
+//! Git gives refs to the hook only once its script and settings exist, and stops before the settings
+//! go. In another order, an interrupted change would leave a server that refuses every push.
+
+mod error;
+mod rule;
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use epoch_core::{Pin, Trust};
+
+pub use self::error::InstallError;
+use self::rule::branch_name;
+pub use self::rule::{BranchRule, RuleError};
+use crate::remark::Remark;
+use crate::repository::Git;
+use crate::script;
+use crate::settings::{GUARD_REF, HookSettings};
+
+/// The setting that lists the refs which git gives to the hook. Without the hook, it refuses them.
+const ROUTES: &str = "receive.procreceiverefs";
+/// The hook needs all refs: of a refused push that is not atomic, git still moves those that the hook
+/// does not get. Older versions set only the first two, and know an installed guard by the first.
+const ROUTED: [&str; 3] = ["refs/x-epoch", "refs/heads", "refs"];
+const SCRIPT_HEAD: &str = "#!/bin/sh\n# Written by `epochctl guard git`.\n";
+
+/// What to change. Everything else stays. A first installation needs a pin and a rule.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// The cluster to trust.
+    pub pin: Option<Pin>,
+    /// Whether `pin` may replace a different one.
+    pub replace_pin: bool,
+    /// Rules to add.
+    pub protect: Vec<BranchRule>,
+    /// The branches or patterns whose rules are dropped.
+    pub unprotect: Vec<String>,
+    /// The audience that certificates must name. An empty one requires none again.
+    pub audience: Option<String>,
+    /// How many different nodes must have signed. At first: 1.
+    pub signatures: Option<u8>,
+}
+
+/// An installation or a change of which nothing is written yet.
+#[derive(Debug)]
+pub struct Installation {
+    git: Git,
+    changes: Changes,
+    /// The commit of [`GUARD_REF`].
+    tip: Option<String>,
+    installed: HookSettings,
+    trust: Trust,
+}
+
+impl Installation {
+    /// Checks that the repository can be guarded, and reads its present settings.
+    pub async fn prepare(repository: &Path, changes: Changes) -> Result<Self, InstallError> {
+        let git = open(repository).await?;
+        check_guardable(&git)?;
+        let format = "--format=%(objectname) %(contents)";
+        let stored = git.text(&["for-each-ref", format, GUARD_REF], "").await?;
+        let (tip, message) = stored.split_once(' ').unzip();
+        let installed = match message {
+            // Before the hook guarded that ref, any pusher could write it.
+            Some(message) if is_routed(&git, ROUTED[0]) => HookSettings::parse(message)?,
+            _ => HookSettings::default(),
+        };
+        let trust = starting_trust(&installed, &changes)?;
+        Ok(Self {
+            git,
+            changes,
+            tip: tip.map(str::to_owned),
+            installed,
+            trust,
+        })
+    }
+
+    /// What the hook will trust. Under a new pin it has no bundle, until the caller adds some.
+    pub fn trust_mut(&mut self) -> &mut Trust {
+        &mut self.trust
+    }
+
+    /// Writes the hook and its settings, and returns those. `hook_command` is the shell command that
+    /// answers git with the result of [`check`](crate::hook::check).
+    pub async fn apply(
+        self,
+        hook_command: &str,
+        on_remark: fn(Remark),
+    ) -> Result<HookSettings, InstallError> {
+        let git = &self.git;
+        let settings = self.changed_settings(on_remark).await?;
+        let text = format!("{SCRIPT_HEAD}exec {hook_command}\n");
+        script::replace(&hook_path(git), &text)?;
+        git.text(&["config", "receive.advertisePushOptions", "true"], "")
+            .await?;
+        if settings != self.installed {
+            settings.store(git, self.tip.as_deref()).await?;
+        }
+        for prefix in ROUTED {
+            if !is_routed(git, prefix) {
+                git.text(&["config", "--add", ROUTES, prefix], "").await?;
+            }
+        }
+        Ok(settings)
+    }
+
+    async fn changed_settings(&self, on_remark: fn(Remark)) -> Result<HookSettings, InstallError> {
+        let Self { git, changes, .. } = self;
+        let mut settings = self.installed.clone();
+        settings.pin = self.trust.pin().to_string();
+        settings.trust = self.trust.to_json();
+        for branch in &changes.unprotect {
+            if settings.branches.remove(branch_name(branch)).is_none() {
+                return Err(InstallError::NoSuchRule {
+                    branch: branch.clone(),
+                });
+            }
+        }
+        for BranchRule { branch, scope } in &changes.protect {
+            let pattern = format!("refs/heads/{branch}");
+            let check = ["check-ref-format", "--refspec-pattern", &pattern];
+            if git.text(&check, "").await.is_err() {
+                return Err(InstallError::InvalidBranch {
+                    branch: branch.clone(),
+                });
+            }
+            settings.branches.insert(branch.clone(), scope.clone());
+        }
+        let format = "--format=%(refname) %(symref)";
+        let heads = git
+            .text(&["for-each-ref", format, "refs/heads"], "")
+            .await?;
+        for BranchRule { branch, .. } in &changes.protect {
+            if !branch.ends_with('*') && !heads.contains(&format!("refs/heads/{branch} ")) {
+                on_remark(Remark::MissingBranch(branch.clone()));
+            }
+        }
+        // The hook gets the name that was pushed to, not the ref that it stands for.
+        for (alias, target) in heads.lines().filter_map(|line| line.split_once(' ')) {
+            if let Some(scope) = settings.scope_of(target)? {
+                settings
+                    .branches
+                    .insert(branch_name(alias).to_owned(), scope.into());
+            }
+        }
+        let audience = changes.audience.clone().or(settings.audience);
+        settings.audience = audience.filter(|audience| !audience.is_empty());
+        settings.signatures = changes.signatures.unwrap_or(settings.signatures.max(1));
+        Ok(settings)
+    }
+}
+
+/// Removes the guard. The fences stay.
+pub async fn remove(repository: &Path) -> Result<(), InstallError> {
+    let git = open(repository).await?;
+    for prefix in ROUTED {
+        if is_routed(&git, prefix) {
+            let unset = ["config", "--fixed-value", "--unset-all", ROUTES, prefix];
+            git.text(&unset, "").await?;
+        }
+    }
+    // The script stays, unused: other repositories may share its folder.
+    git.text(&["update-ref", "-d", GUARD_REF], "").await?;
+    Ok(())
+}
+
+async fn open(repository: &Path) -> Result<Git, InstallError> {
+    let inner = repository.join(".git");
+    let git_dir = if inner.is_dir() { &inner } else { repository };
+    let git = Git::open(Some(git_dir)).await?;
+    let owner = git.common.metadata().map_or(0, |metadata| metadata.uid());
+    if rustix::process::geteuid().is_root() && owner != 0 {
+        return Err(InstallError::RunByRoot { owner });
+    }
+    Ok(git)
+}
+
+fn is_routed(git: &Git, prefix: &str) -> bool {
+    git.values(ROUTES).contains(&prefix)
+}
+
+fn hook_path(git: &Git) -> PathBuf {
+    let folder = match git.value("core.hookspath") {
+        // A server's hooks run in the repository, and a relative path counts from there.
+        Some(path) if !path.starts_with(['~', '%']) => git.common.join(path),
+        _ => git.hooks.clone(),
+    };
+    folder.join("proc-receive")
+}
+
+fn check_guardable(git: &Git) -> Result<(), InstallError> {
+    let path = hook_path(git);
+    if std::fs::read(&path).is_ok_and(|script| !script.starts_with(SCRIPT_HEAD.as_bytes())) {
+        return Err(InstallError::ForeignHook { path });
+    }
+    let on_current_branch = git.value("receive.denycurrentbranch").unwrap_or_default();
+    if on_current_branch.eq_ignore_ascii_case("updateInstead") {
+        return Err(InstallError::UpdatesWorktree);
+    }
+    Ok(())
+}
+
+/// The installed trust, or an empty one under a new pin.
+fn starting_trust(installed: &HookSettings, changes: &Changes) -> Result<Trust, InstallError> {
+    let is_new = installed.pin.is_empty();
+    if is_new && (changes.pin.is_none() || changes.protect.is_empty()) {
+        return Err(InstallError::NotInstalled);
+    }
+    match &changes.pin {
+        Some(pin) if pin.to_string() != installed.pin => match is_new || changes.replace_pin {
+            true => Ok(Trust::new(pin.clone())),
+            false => Err(InstallError::OtherPin {
+                installed: installed.pin.clone(),
+            }),
+        },
+        _ => Ok(installed.trust()?),
+    }
+}

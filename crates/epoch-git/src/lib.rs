@@ -1,0 +1,50 @@
+//! The git guard. A scope's fence is a ref on the server, and a holder moves its branches and that
+//! ref in one atomic push, on the condition that the ref is unchanged.
+//!
+//! A [`FencedPush`] needs nothing but atomic pushes from the server, and binds only those who use it.
+//! With the [`hook`], the server also verifies certificates, and refuses plain pushes to protected
+//! branches. Both take the fencing decision from [`epoch_guard::document`].
+//!
+//! This is the inside of `epochctl git` and `epochctl guard git`. It never calls the cluster, and it
+//! prints only what git prints.
+//!
+//! | Subject | File | Holds |
+//! | --- | --- | --- |
+//! | Pusher | `plan.rs`, `plan/` | From the user's options to refspecs; the options and refs that cannot be fenced. |
+//! | | `push.rs` | The loop that reads the fence, decides and pushes. |
+//! | | `push/remote.rs` | Which remote is meant, and fetching its fence. |
+//! | | `push/memory.rs` | The highest fence that a clone has seen. |
+//! | | `push/pre_push.rs` | The settings of one push, and the user's `pre-push` hook. |
+//! | | `push/failure.rs`, `push/recovery.rs` | Why a push failed; whether it took effect all the same. |
+//! | Server | `hook.rs`, `hook/` | The check of a push. |
+//! | | `install.rs`, `install/` | Installing, changing and removing the guard. |
+//! | Formats | `fence.rs` | The fence's ref and commits. |
+//! | | `settings.rs` | The hook's rules and trust, and their ref. |
+//! | | `protocol.rs` | What pusher and hook send each other. |
+//! | Git | `repository.rs`, `program.rs` | A repository and its settings; running the `git` program. |
+//! | | `script.rs` | Writing a hook's script. |
+//! | Reports | `error.rs` | The errors that all operations share. Each has its own in its folder. |
+//! | | `remark.rs` | What the user should know although the operation goes on. |
+
+mod error;
+mod fence;
+pub mod hook;
+pub mod install;
+mod plan;
+mod program;
+mod protocol;
+mod push;
+mod remark;
+mod repository;
+mod script;
+mod settings;
+
+pub use self::error::RepositoryError;
+pub use self::fence::FENCE_REFS;
+pub use self::plan::{KnownOption, OptionValue, PlanError, PushArguments};
+pub use self::program::{Stream, terminate_running_git};
+pub use self::protocol::{Pusher, refusal_line};
+pub use self::push::{Doubt, FencedPush, GitMessage, PushError, PushOutput};
+pub use self::remark::Remark;
+pub use self::repository::{Git, needs_other_repository};
+pub use self::settings::HookSettings;

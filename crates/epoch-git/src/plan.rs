@@ -1,0 +1,235 @@
+//! The arguments of `git push`, rewritten so that the fence ref can go with them.
+//!
+//! Only known options pass, because `--force` and `--mirror` would override the lease on the fence.
+//! Once it has one refspec, git no longer works out its default, so that is done here.
+
+mod error;
+mod options;
+mod targets;
+
+use std::collections::BTreeMap;
+
+use epoch_core::PayloadDigest;
+
+pub use self::error::PlanError;
+pub use self::options::{KnownOption, OptionValue};
+use self::targets::{sides, upstream_target};
+use crate::error::RepositoryError;
+use crate::repository::Git;
+
+/// What the user would give to `git push`.
+#[derive(Debug, Default)]
+pub struct PushArguments {
+    /// A remote's name or URL.
+    pub remote: Option<String>,
+    /// The words after the remote.
+    pub refspecs: Vec<String>,
+    /// The values of each given option, by its [name](KnownOption::names). A use without a value counts
+    /// as an empty one. Of an option and its negation, only the later one is here.
+    pub options: BTreeMap<String, Vec<String>>,
+}
+
+/// What goes to `git push` beside the fence.
+#[derive(Debug, Default)]
+pub(crate) struct PushPlan {
+    pub(crate) options: Vec<String>,
+    /// The values of `-o`.
+    pub(crate) for_server: Vec<String>,
+    pub(crate) refspecs: Vec<String>,
+}
+
+impl PushArguments {
+    fn values(&self, name: &str) -> impl Iterator<Item = &str> + use<'_> {
+        self.options
+            .get(name)
+            .into_iter()
+            .flatten()
+            .map(String::as_str)
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.options.contains_key(name)
+    }
+
+    pub(crate) fn remote(&self) -> Option<&str> {
+        self.remote.as_deref().or(self.values("repo").last())
+    }
+
+    pub(crate) fn plan(&self, git: &Git, remote: &str) -> Result<PushPlan, PlanError> {
+        if self.has("mirror") || git.is_true(&format!("remote.{remote}.mirror")) {
+            return Err(PlanError::Mirror);
+        }
+        if self.has("no-atomic") {
+            return Err(PlanError::NotAtomic);
+        }
+        let mut plan = PushPlan::default();
+        plan.for_server
+            .extend(self.values("push-option").map(str::to_owned));
+        // A submodule's remote has a fence of its own, so it is checked and never pushed to.
+        if matches!(
+            self.values("recurse-submodules").last(),
+            Some("on-demand" | "only")
+        ) {
+            return Err(PlanError::Submodules);
+        }
+        let recurses = ["push.recursesubmodules", "submodule.recurse"]
+            .into_iter()
+            .find(|name| git.value(name).is_some());
+        if recurses.is_some_and(|name| git.is_true(name)) {
+            plan.options.push("--recurse-submodules=check".to_owned());
+        }
+        for name in KnownOption::passed().flat_map(KnownOption::names) {
+            plan.options
+                .extend(self.values(&name).map(|value| match value {
+                    "" => format!("--{name}"),
+                    value => format!("--{name}={value}"),
+                }));
+        }
+        // It would cancel the lease on the fence too. The user's own are gone already.
+        plan.options
+            .retain(|option| option != "--no-force-with-lease");
+        plan.refspecs = self.expanded_refspecs(git, remote)?;
+        if plan.refspecs.is_empty() {
+            plan.add_default(git, remote)?;
+        }
+        for refspec in &mut plan.refspecs {
+            targets::check(git, remote, refspec)?;
+            if self.has("force") && !refspec.starts_with(['+', '^']) {
+                refspec.insert(0, '+');
+            }
+        }
+        Ok(plan)
+    }
+
+    fn expanded_refspecs(&self, git: &Git, remote: &str) -> Result<Vec<String>, PlanError> {
+        let mut given = self.refspecs.iter().map(String::as_str);
+        let mut refspecs = Vec::new();
+        let is_all = self.has("all") || self.has("branches");
+        let deletes = self.has("delete");
+        let is_name = |word: &String| !word.is_empty() && !word.contains(':');
+        let has_only_names = !self.refspecs.is_empty() && self.refspecs.iter().all(is_name);
+        if deletes && (is_all || self.has("tags") || !has_only_names) {
+            return Err(PlanError::DeleteWithoutNames);
+        }
+        if is_all && (!self.refspecs.is_empty() || self.has("tags")) {
+            return Err(PlanError::AllWithRefspecs);
+        }
+        while let Some(word) = given.next() {
+            let refspec = match word {
+                "tag" => format!("refs/tags/{}", given.next().unwrap_or_default()),
+                // By name, because a second attempt may find another branch checked out.
+                "HEAD" | "@" if !deletes && let Some(branch) = &git.branch => {
+                    format!("refs/heads/{branch}:refs/heads/{branch}")
+                }
+                word => word.to_owned(),
+            };
+            refspecs.push(match refspec.contains(':') {
+                false if deletes => format!(":{refspec}"),
+                false if self.has("force") => mapped(git, remote, refspec)?,
+                _ => refspec,
+            });
+        }
+        refspecs.extend(is_all.then(|| "refs/heads/*".to_owned()));
+        refspecs.extend(self.has("tags").then(|| "refs/tags/*".to_owned()));
+        Ok(refspecs)
+    }
+}
+
+/// Git finds the target of `BRANCH` in its settings, but not that of `+BRANCH`.
+fn mapped(git: &Git, remote: &str, source: String) -> Result<String, PlanError> {
+    if git.value(&format!("remote.{remote}.push")).is_some() {
+        return Err(PlanError::ForceWithoutTarget {
+            remote: remote.to_owned(),
+            refspec: source,
+        });
+    }
+    Ok(match upstream_target(git, &source) {
+        Some(upstream) => format!("{source}:{upstream}"),
+        None => source,
+    })
+}
+
+impl PushPlan {
+    pub(crate) fn has(&self, option: &str) -> bool {
+        self.options.iter().any(|given| given == option)
+    }
+
+    /// For a push that is not the user's own: the same connection, and no extras.
+    pub(crate) fn bare_options(&self) -> impl Iterator<Item = &str> {
+        let connects = |option: &&str| {
+            ["--ipv", "--receive-pack", "--exec", "--signed"]
+                .iter()
+                .any(|name| option.starts_with(name))
+        };
+        let own = self.options.iter().map(String::as_str).filter(connects);
+        own.chain(["--no-verify", "--no-follow-tags", "--recurse-submodules=no"])
+    }
+
+    /// As `push.default` in git-config(1) describes it.
+    fn add_default(&mut self, git: &Git, remote: &str) -> Result<(), PlanError> {
+        let configured = git.values(&format!("remote.{remote}.push"));
+        let mode = git.value("push.default");
+        self.refspecs
+            .extend(configured.into_iter().map(str::to_owned));
+        if self.refspecs.is_empty() && mode == Some("matching") {
+            self.refspecs.push(":".to_owned());
+        }
+        if !self.refspecs.is_empty() {
+            return Ok(());
+        }
+
+        let branch = git.branch.as_ref().ok_or(PlanError::NoBranch)?;
+        let own = format!("refs/heads/{branch}");
+        let mut upstream = git.branch_setting("merge");
+        if upstream.is_none() && git.is_true("push.autosetupremote") {
+            self.options.push("--set-upstream".to_owned());
+            upstream = Some(&own);
+        }
+        let target = match (
+            mode.unwrap_or("simple"),
+            remote == git.upstream_remote(),
+            upstream,
+        ) {
+            ("current", ..) | ("simple", false, _) => &own,
+            ("simple", true, Some(upstream)) if upstream == own => upstream,
+            ("upstream" | "tracking", true, Some(upstream)) => upstream,
+            ("nothing", ..) => return Err(PlanError::DefaultIsNothing),
+            _ => return Err(PlanError::NoUpstream),
+        };
+        self.refspecs.push(format!("{own}:{target}"));
+        Ok(())
+    }
+
+    /// The refs that change, for the fence's commit.
+    pub(crate) fn targets(&self) -> Vec<String> {
+        Vec::from_iter(self.refspecs.iter().map(|refspec| match sides(refspec) {
+            ("", _) => refspec.clone(),
+            (_, target) => target.trim_start_matches("refs/heads/").to_owned(),
+        }))
+    }
+
+    /// The payload is each target with its commit, so a retry may come from another clone.
+    pub(crate) async fn payload(&self, git: &Git) -> Result<PayloadDigest, RepositoryError> {
+        let mut payload = String::new();
+        for refspec in &self.refspecs {
+            let (source, target) = match sides(refspec) {
+                ("", "") => ("refs/heads/*", ""),
+                (source, "HEAD" | "@") => (source, git.branch.as_deref().unwrap_or_default()),
+                (source, target) => (source, target.trim_start_matches("refs/heads/")),
+            };
+            let commits = match source {
+                source if source.is_empty() || source.starts_with('^') => String::new(),
+                source if source.contains('*') => {
+                    git.text(&["rev-parse", &format!("--glob={source}")], "")
+                        .await?
+                }
+                source => {
+                    git.text(&["cat-file", "--batch-check=%(objectname)"], source)
+                        .await?
+                }
+            };
+            payload += &format!("{commits} {target}\n");
+        }
+        Ok(PayloadDigest::of(payload.as_bytes()))
+    }
+}

@@ -1,0 +1,88 @@
+//! The refs that a fenced push must not name.
+
+use super::error::PlanError;
+use crate::fence::FENCE_REFS;
+use crate::repository::Git;
+
+/// Refs that forges keep out of an atomic push's transaction. No server announces them.
+const FORGE_REFS: [&str; 6] = [
+    // These open or change a review. Git runs the `proc-receive` hook that does so before it checks
+    // the fence, so a refused push would take effect.
+    "refs/for/",
+    "refs/for-review/",
+    "refs/draft/",
+    "refs/drafts/",
+    // These are read-only. Git rejects a hidden ref, and commits the rest of the push.
+    "refs/pull/",
+    "refs/merge-requests/",
+];
+
+/// A refspec's source and target.
+pub(super) fn sides(refspec: &str) -> (&str, &str) {
+    let refspec = refspec.strip_prefix('+').unwrap_or(refspec);
+    refspec.rsplit_once(':').unwrap_or((refspec, refspec))
+}
+
+/// Refuses a refspec whose refs would not move if and only if the fence does.
+pub(super) fn check(git: &Git, remote: &str, refspec: &str) -> Result<(), PlanError> {
+    let mut targets = vec![sides(refspec).1.to_owned()];
+    if !refspec.contains(':') {
+        targets.extend(configured_targets(git, remote, refspec));
+    }
+    for target in &targets {
+        // A negative refspec would take the fence out of the push. And git completes `x-epoch/NAME`
+        // to the fence of that name.
+        if covers(target.trim_start_matches('^'), FENCE_REFS)
+            || format!("refs/{target}").starts_with(FENCE_REFS)
+        {
+            let refspec = refspec.to_owned();
+            return Err(PlanError::CoversFences { refspec });
+        }
+        if let Some(prefix) = FORGE_REFS.iter().find(|prefix| covers(target, prefix)) {
+            let refspec = refspec.to_owned();
+            return Err(PlanError::CoversForgeRefs { refspec, prefix });
+        }
+    }
+    Ok(())
+}
+
+/// Whether a name or pattern can stand for a ref below `prefix`.
+fn covers(target: &str, prefix: &str) -> bool {
+    let pattern = target.split_once('*');
+    target.starts_with(prefix) || pattern.is_some_and(|(start, _)| prefix.starts_with(start))
+}
+
+/// The target that `push.default` gives a branch, if that is its upstream.
+pub(super) fn upstream_target<'a>(git: &'a Git, source: &str) -> Option<&'a str> {
+    let branch = source.trim_start_matches("refs/heads/");
+    match git.value("push.default") {
+        Some("upstream" | "tracking") => git.value(&format!("branch.{branch}.merge")),
+        _ => None,
+    }
+}
+
+/// Where git's settings may send a source that is given without a target.
+fn configured_targets(git: &Git, remote: &str, source: &str) -> Vec<String> {
+    let mut targets = Vec::new();
+    for prefix in ["", "refs/", "refs/heads/", "refs/tags/"] {
+        let name = format!("{prefix}{source}");
+        let configured = git.values(&format!("remote.{remote}.push"));
+        targets.extend(
+            configured
+                .iter()
+                .filter_map(|refspec| target_of(&name, refspec)),
+        );
+        targets.extend(upstream_target(git, &name).map(str::to_owned));
+    }
+    targets
+}
+
+/// Where a refspec sends the ref `name`, if it matches.
+fn target_of(name: &str, refspec: &str) -> Option<String> {
+    let (source, target) = sides(refspec);
+    let Some((start, end)) = source.split_once('*') else {
+        return (source == name).then(|| target.to_owned());
+    };
+    let matched = name.strip_prefix(start)?.strip_suffix(end)?;
+    Some(target.replacen('*', matched, 1))
+}

@@ -1,0 +1,57 @@
+//! What pusher and hook send each other: push options one way, and a line on stderr the other way.
+//!
+//! Their versions may differ, so these texts must not change.
+
+use epoch_core::{Certificate, Reason, Scope, SignedBundle, Trust};
+
+pub(crate) const CERTIFICATE: &str = "epoch-certificate=";
+pub(crate) const BUNDLE: &str = "epoch-bundle=";
+pub(crate) const STATEMENT: &str = "epoch-statement=";
+/// Begins the line with a refusal.
+const REFUSED: &str = "epoch guard error: ";
+
+/// A holder, with all that a server needs to verify its certificate.
+#[derive(Debug)]
+pub struct Pusher {
+    /// The scope that is written to.
+    pub scope: Scope,
+    /// The certificate's text.
+    pub token: String,
+    /// The same, verified.
+    pub certificate: Certificate,
+    /// The trust bundles, oldest first.
+    pub bundles: Vec<SignedBundle>,
+    /// The operator's statements.
+    pub statements: Vec<String>,
+}
+
+impl Pusher {
+    /// They carry the bundles that the server lacks, so that it never calls the cluster.
+    pub(crate) fn push_options(&self, server: &Trust) -> Vec<String> {
+        let known = server.bundle().map(|bundle| bundle.rank());
+        let mut options = vec![format!("{CERTIFICATE}{}", self.token)];
+        for signed in &self.bundles {
+            if Some(signed.bundle().rank()) > known {
+                options.push(format!("{BUNDLE}{}", signed.to_text()));
+            }
+        }
+        for statement in &self.statements {
+            options.push(format!("{STATEMENT}{statement}"));
+        }
+        options
+    }
+}
+
+/// What the hook prints to refuse a push. `message` must be one line. If `reason` names a [`Reason`],
+/// the pusher fails with that.
+pub fn refusal_line(message: &str, reason: &str) -> String {
+    format!("{REFUSED}{message} [{reason}]")
+}
+
+/// The reason and message of a [`refusal_line`], in what `git push` has printed.
+pub(crate) fn find_refusal(stderr: &str) -> Option<(Reason, &str)> {
+    let (_, rest) = stderr.split_once(&format!("remote: {REFUSED}"))?;
+    let (message, reason) = rest.lines().next()?.rsplit_once(" [")?;
+    let (reason, _padding) = reason.split_once(']')?;
+    Some((Reason::parse(reason)?, message))
+}

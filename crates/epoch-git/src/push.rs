@@ -1,0 +1,359 @@
+//! The loop that reads the fence, decides, and pushes on the condition that the fence is unchanged.
+//!
+//! Invariant: the user's refs go only into an atomic push that also moves the fence ref, from the very
+//! commit on which the decision was made (git's `--force-with-lease`). So if a later holder raises the
+//! fence while this process is paused, the server rejects the whole push. With two pushes, or with a
+//! forced fence ref, the late branch would land.
+//!
+//! A failed push may have taken effect. So the loop reads the fence again, and looks for its own commit
+//! there, before it repeats the push or reports the failure.
+
+mod error;
+mod failure;
+mod memory;
+mod pre_push;
+mod recovery;
+mod remote;
+
+use std::io::IsTerminal as _;
+
+use epoch_core::{Intent, IntentId, Reason};
+use epoch_guard::HAS_PLANTED_BUGS;
+use epoch_guard::document::{Accepted, Action, FenceDocument, NOTICE_ATTEMPT, Transition, backoff};
+use epoch_lab::planted::Bug;
+
+pub use self::error::{Doubt, GitMessage, PushError};
+use self::failure::failure;
+use self::memory::FenceMemory;
+use self::remote::{GitRemote, RemoteFence};
+use crate::fence::{FenceCommit, PROBE_MESSAGE, fence_ref, notice_ref};
+use crate::plan::{PushArguments, PushPlan};
+use crate::program::{self, GitOutput, Stream};
+use crate::protocol::Pusher;
+use crate::remark::Remark;
+use crate::repository::Git;
+
+/// Attempts that lose to another push. Each of them is someone's progress.
+const ATTEMPTS_MAX: u64 = 200;
+/// Attempts that find a ref locked on the server.
+const LOCKED_MAX: u32 = 8;
+
+/// Where a push reports to its user.
+#[derive(Debug, Clone, Copy)]
+pub struct PushOutput {
+    /// Gets the stdout of the `git push` that has the user's refs. Its stderr goes to stderr.
+    pub git_stdout: Stream,
+    /// Gets each remark.
+    pub on_remark: fn(Remark),
+}
+
+/// What one `git push` moves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PushedRefs {
+    FenceOnly,
+    FenceAndUsers,
+}
+
+/// A write or a barrier that is ready to [run](Self::run).
+#[derive(Debug)]
+pub struct FencedPush<'a> {
+    remote: GitRemote<'a>,
+    pusher: Pusher,
+    action: Action,
+    plan: PushPlan,
+    output: PushOutput,
+}
+
+impl<'a> FencedPush<'a> {
+    /// Plans a push of the user's refs. With an `intent`, repeating it changes nothing.
+    pub async fn write(
+        git: &'a Git,
+        pusher: Pusher,
+        arguments: &PushArguments,
+        intent: Option<IntentId>,
+        expected_revision: Option<u64>,
+        output: PushOutput,
+    ) -> Result<Self, PushError> {
+        let remote = GitRemote::new(git, arguments.remote(), &pusher.scope)?;
+        let plan = arguments.plan(git, &remote.name)?;
+        let intent = match intent {
+            Some(id) => Some(Intent {
+                id,
+                payload: plan.payload(git).await?,
+            }),
+            None => None,
+        };
+        let action = Action::Write {
+            intent,
+            expected_revision,
+        };
+        Ok(Self {
+            remote,
+            pusher,
+            action,
+            plan,
+            output,
+        })
+    }
+
+    /// Plans a push that only raises the fence. The default `remote` is that of `git push`.
+    pub fn barrier(
+        git: &'a Git,
+        pusher: Pusher,
+        remote: Option<&str>,
+        replace_cluster: bool,
+        output: PushOutput,
+    ) -> Result<Self, PushError> {
+        Ok(Self {
+            remote: GitRemote::new(git, remote, &pusher.scope)?,
+            pusher,
+            action: Action::Barrier { replace_cluster },
+            plan: PushPlan::default(),
+            output,
+        })
+    }
+
+    /// Pushes until the fence has admitted or refused the action.
+    ///
+    /// A slow push can outlast its certificate. If the server calls it invalid, `renew` is asked once
+    /// for a newer one of the same grant.
+    pub async fn run(
+        mut self,
+        renew: impl AsyncFn() -> Option<Pusher>,
+    ) -> Result<Accepted, PushError> {
+        let git = self.remote.git;
+        let is_dry = self.plan.has("--dry-run");
+        let digesting = async { Ok(self.plan.payload(git).await?) };
+        let (mut seen, payload) = tokio::try_join!(self.likely_fence(), digesting)?;
+        let fence = fence_ref(&self.pusher.scope);
+        let mut locked = 0;
+        let mut is_renewed = false;
+        for attempt in 1..=ATTEMPTS_MAX {
+            let decided = self.decide(&seen);
+            self.check_memory(&decided)?;
+            let Some(state) = decided.next.filter(|_| decided.writes || !is_dry) else {
+                return Ok(self.replayed(decided.answer?, &seen).await);
+            };
+            // A server that hides the fence ref drops it from a push, and still moves the branch.
+            // So the first commit of a fence goes alone, as a probe.
+            let is_probe = decided.writes && !is_dry && seen == RemoteFence::default();
+            let writes = decided.writes && !is_probe;
+            if writes && attempt > 1 && self.plan.payload(git).await? != payload {
+                return Err(PushError::LocalRefsChanged);
+            }
+            let (targets, refs) = match writes {
+                true => (self.plan.targets(), PushedRefs::FenceAndUsers),
+                false => (Vec::new(), PushedRefs::FenceOnly),
+            };
+            let next = FenceCommit::new(state, targets);
+            let message = match is_probe {
+                true => PROBE_MESSAGE.to_owned(),
+                false => next.message(),
+            };
+            let commit = git.commit(seen.commit(), &message).await?;
+            let pushed = self
+                .push(&seen, &fence, seen.commit(), &commit, refs)
+                .await?;
+            if pushed.succeeded && is_probe {
+                seen.tip.commit = Some(commit);
+                continue;
+            } else if pushed.succeeded {
+                if !is_dry {
+                    self.memory().record(&next.state);
+                    self.remote.remember(&commit).await;
+                }
+                return match writes {
+                    true => Ok(decided.answer?),
+                    false => Ok(self.replayed(decided.answer?, &seen).await),
+                };
+            }
+
+            let now = self.fetch_again(attempt, &pushed).await?;
+            if !is_probe && self.remote.contains(now.commit(), &commit).await? {
+                if writes {
+                    self.recover(&commit, &pushed, &now).await?;
+                }
+                return Ok(decided.answer?);
+            }
+            // While the fence stands, a push whose connection broke can still land.
+            if now.tip != seen.tip || now != seen && pushed.is_final() {
+                seen = now;
+                if attempt >= NOTICE_ATTEMPT && !is_dry && self.decide(&seen).next.is_some() {
+                    self.raise_notice(&seen).await?;
+                }
+                if writes && self.decide(&seen).writes {
+                    self.remark(Remark::FenceMoved);
+                }
+                continue;
+            }
+            let error = failure(&pushed, &seen, writes);
+            if error.is_busy() && locked < LOCKED_MAX {
+                locked += 1;
+            } else if error.is_refused_by_hook(Reason::CertificateInvalid)
+                && !is_renewed
+                && let Some(renewed) = renew().await
+                && self.adopt_certificate(renewed)
+            {
+                is_renewed = true;
+            } else {
+                return Err(error);
+            }
+        }
+        Err(PushError::Contended)
+    }
+
+    /// Goes on with `renewed` if it has another certificate of the same grant, and returns whether it has.
+    fn adopt_certificate(&mut self, renewed: Pusher) -> bool {
+        if renewed.token == self.pusher.token
+            || renewed.certificate.fence() != self.pusher.certificate.fence()
+        {
+            return false;
+        }
+        self.remark(Remark::CertificateRenewed);
+        self.pusher = renewed;
+        // The user's hook has passed, and could outlast this certificate too.
+        self.plan.options.push("--no-verify".to_owned());
+        true
+    }
+
+    fn remark(&self, remark: Remark) {
+        (self.output.on_remark)(remark);
+    }
+
+    /// A fence that this grant left is probably current, and the lease catches it if not.
+    async fn likely_fence(&self) -> Result<RemoteFence, PushError> {
+        let seen = self.remote.last_seen().await.unwrap_or_default();
+        // The copy may be from an older epochctl, and the fetch may prune it.
+        self.memory().record_remote(&seen);
+        let is_own =
+            |state: &FenceDocument| state.is_at(&self.pusher.certificate) && !state.is_notice_due();
+        let is_likely = seen.state().is_some_and(is_own) && self.memory().check().is_ok();
+        match is_likely && self.decide(&seen).writes {
+            true => Ok(seen),
+            false => self.fetch().await,
+        }
+    }
+
+    fn memory(&self) -> FenceMemory {
+        FenceMemory::new(
+            self.remote.git,
+            &self.pusher.certificate,
+            self.output.on_remark,
+        )
+    }
+
+    /// Stops a worker whom the remote admits only because it has lost a fence. A refusal or a replayed
+    /// write that changes nothing stands: it says whether the intent took effect.
+    fn check_memory(&self, decided: &Transition) -> Result<(), PushError> {
+        let is_barrier = matches!(self.action, Action::Barrier { .. });
+        match decided.next.is_some() || is_barrier && decided.answer.is_ok() {
+            true => self.memory().check(),
+            false => Ok(()),
+        }
+    }
+
+    async fn fetch(&self) -> Result<RemoteFence, PushError> {
+        let seen = self.remote.fetch().await?;
+        self.memory().record_remote(&seen);
+        Ok(seen)
+    }
+
+    async fn fetch_again(
+        &self,
+        attempt: u64,
+        pushed: &GitOutput,
+    ) -> Result<RemoteFence, PushError> {
+        tokio::time::sleep(backoff(attempt)).await;
+        self.fetch().await.map_err(|error| match pushed.is_final() {
+            true => error,
+            false => Doubt::FetchFailed(Box::new(error)).into(),
+        })
+    }
+
+    fn decide(&self, seen: &RemoteFence) -> Transition {
+        let Pusher {
+            scope, certificate, ..
+        } = &self.pusher;
+        let decided = self.action.decide(scope, seen.state(), certificate);
+        decided.heed(seen.notice.state.as_ref(), certificate)
+    }
+
+    /// If this fails, the next attempt repeats it.
+    async fn raise_notice(&self, seen: &RemoteFence) -> Result<(), PushError> {
+        let Pusher {
+            scope, certificate, ..
+        } = &self.pusher;
+        let next = Action::NOTICE
+            .decide(scope, seen.notice.state.as_ref(), certificate)
+            .next;
+        if let Some(state) = next
+            && seen.state().is_some_and(|state| !state.is_at(certificate))
+        {
+            self.remark(Remark::RaisingNotice);
+            let parent = seen.notice.commit.as_deref();
+            let message = FenceCommit::new(state, Vec::new()).message();
+            let commit = self.remote.git.commit(parent, &message).await?;
+            self.push(
+                seen,
+                &notice_ref(scope),
+                parent,
+                &commit,
+                PushedRefs::FenceOnly,
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Runs one `git push`, which moves the ref `fence` from `old` to `commit`.
+    async fn push(
+        &self,
+        seen: &RemoteFence,
+        fence: &str,
+        old: Option<&str>,
+        commit: &str,
+        refs: PushedRefs,
+    ) -> Result<GitOutput, PushError> {
+        let plan = &self.plan;
+        // Of several leases on one ref, git takes the first.
+        let lease = format!("--force-with-lease={fence}:{}", old.unwrap_or_default());
+        let mut command = self.remote.git.command(&["push", "--atomic", &lease]);
+        let mut for_server = Vec::new();
+        let has_users_refs = refs == PushedRefs::FenceAndUsers;
+        if has_users_refs {
+            let shows_progress = std::io::stderr().is_terminal() && !plan.has("--quiet");
+            command
+                .args(shows_progress.then_some("--progress"))
+                .args(&plan.options);
+            command.args(["--", &self.remote.name]).args(&plan.refspecs);
+            if !plan.for_server.is_empty() {
+                // As in git, `-o` replaces the configured options. An empty one drops them.
+                for_server.push(String::new());
+            }
+            for_server.extend_from_slice(&plan.for_server);
+        } else {
+            command
+                .args(self.plan.bare_options())
+                .args(["--", &self.remote.name]);
+        }
+        let force = if HAS_PLANTED_BUGS && Bug::FenceForced.is_planted() {
+            "+"
+        } else {
+            ""
+        };
+        command.arg(format!("{force}{commit}:{fence}"));
+        // Only a server that verifies the certificate gets it.
+        if let Some(settings) = &seen.hook {
+            let trust = settings.trust()?;
+            let pinned = trust.pin().cluster;
+            let own = self.pusher.certificate.claims().cluster();
+            if pinned != own {
+                return Err(PushError::WrongCluster { pinned, own });
+            }
+            for_server.extend(self.pusher.push_options(&trust));
+        }
+        pre_push::configure(&self.remote, &mut command, for_server)?;
+        let shown = has_users_refs.then_some(self.output.git_stdout);
+        Ok(program::run(command, "", shown).await?)
+    }
+}

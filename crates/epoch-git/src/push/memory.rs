@@ -1,0 +1,138 @@
+//! The highest fence of a scope that a clone has seen.
+//!
+//! A mirror push or a restore can delete or rewind the server's fence, and the next fetch does the same
+//! to the clone's copy. This memory only rises. It counts for all remotes, because one server can have
+//! many URLs, and a higher epoch at any of them shows that the grant has ended.
+//!
+//! Each fence is an empty file, `INCARNATION-EPOCH`. A ref could be pruned, and a file that is rewritten
+//! needs a lock, with which a paused worker would block its successor.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+
+use epoch_core::{Certificate, ClusterId, Epoch, Fence, Incarnation, Reason};
+use epoch_guard::document::{FenceDocument, stored_name};
+
+use super::error::PushError;
+use super::remote::RemoteFence;
+use crate::remark::Remark;
+use crate::repository::Git;
+
+/// A fence's place among those of its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct FenceHeight {
+    incarnation: Incarnation,
+    epoch: Epoch,
+}
+
+impl FenceHeight {
+    fn of(fence: &Fence) -> Self {
+        Self {
+            incarnation: fence.incarnation,
+            epoch: fence.epoch,
+        }
+    }
+
+    fn file_name(self) -> String {
+        format!("{}-{}", self.incarnation, self.epoch)
+    }
+
+    fn from_file_name(name: &str) -> Option<Self> {
+        let (incarnation, epoch) = name.rsplit_once('-')?;
+        Some(Self {
+            incarnation: incarnation.parse().ok()?,
+            epoch: epoch.parse().ok()?,
+        })
+    }
+}
+
+/// The memory for one certificate's scope and cluster. Epochs of two clusters have no order.
+#[derive(Debug)]
+pub(super) struct FenceMemory {
+    folder: PathBuf,
+    cluster: ClusterId,
+    presented: FenceHeight,
+    on_remark: fn(Remark),
+}
+
+impl FenceMemory {
+    pub(super) fn new(git: &Git, certificate: &Certificate, on_remark: fn(Remark)) -> Self {
+        let cluster = certificate.claims().cluster();
+        let scope = stored_name(certificate.scope());
+        Self {
+            folder: git.common.join(format!("epoch-fences/{cluster}/{scope}")),
+            cluster,
+            presented: FenceHeight::of(certificate.fence()),
+            on_remark,
+        }
+    }
+
+    /// Records a remote's fence and notice.
+    pub(super) fn record_remote(&self, seen: &RemoteFence) {
+        for state in seen.tip.state.iter().chain(&seen.notice.state) {
+            self.record(state);
+        }
+    }
+
+    /// A failure is only a remark: it must not hide the outcome of a push that has been made.
+    pub(super) fn record(&self, state: &FenceDocument) {
+        if state.cluster == self.cluster
+            && let Err(source) = self.raise(FenceHeight::of(&state.fence()))
+        {
+            let folder = self.folder.clone();
+            (self.on_remark)(Remark::UnwritableMemory { folder, source });
+        }
+    }
+
+    /// Refuses the certificate if the clone has seen a higher fence.
+    pub(super) fn check(&self) -> Result<(), PushError> {
+        let heights = self
+            .heights()
+            .map_err(|source| PushError::UnreadableMemory {
+                folder: self.folder.clone(),
+                source,
+            })?;
+        let highest = heights.into_iter().fold(self.presented, Ord::max);
+        if highest == self.presented {
+            return Ok(());
+        }
+        let reason = match highest.incarnation > self.presented.incarnation {
+            true => Reason::IncarnationVoid,
+            false => Reason::EpochSuperseded,
+        };
+        Err(PushError::BelowRememberedFence {
+            reason,
+            presented: self.presented.epoch,
+            fence: highest.epoch,
+        })
+    }
+
+    fn raise(&self, height: FenceHeight) -> io::Result<()> {
+        let known = self.heights()?;
+        if known.iter().any(|other| *other >= height) {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.folder)?;
+        // The new file comes first, so that the highest one never drops, wherever this process stops.
+        fs::write(self.folder.join(height.file_name()), "")?;
+        for lower in known {
+            // Another process may have removed it, and one that stays does no harm.
+            drop(fs::remove_file(self.folder.join(lower.file_name())));
+        }
+        Ok(())
+    }
+
+    fn heights(&self) -> io::Result<Vec<FenceHeight>> {
+        let entries = match fs::read_dir(&self.folder) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut heights = Vec::new();
+        for entry in entries {
+            let name = entry?.file_name();
+            heights.extend(name.to_str().and_then(FenceHeight::from_file_name));
+        }
+        Ok(heights)
+    }
+}

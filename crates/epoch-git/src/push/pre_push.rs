@@ -1,0 +1,58 @@
+//! Settings for one `git push`, and the user's `pre-push` hook, which sees neither them nor the fence.
+//!
+//! Tools such as pre-commit check only the first ref that they are given. They would check the fence
+//! commit, and pass the branch.
+
+use rustix::fs::{Access, access};
+use tokio::process::Command;
+
+use super::remote::GitRemote;
+use crate::error::RepositoryError;
+use crate::script;
+
+const WRAPPER: &str = r#"#!/bin/sh
+# Written by `epochctl git push`: runs your pre-push hook without the fence ref.
+while [ "$GIT_CONFIG_COUNT" -gt "$EPOCH_GIT_CONFIG_COUNT" ]; do
+    GIT_CONFIG_COUNT=$((GIT_CONFIG_COUNT - 1))
+    unset "GIT_CONFIG_VALUE_$GIT_CONFIG_COUNT"
+done
+grep -av ' refs/x-epoch/' | "$EPOCH_PRE_PUSH" "$@"
+"#;
+
+/// Sets the options for the server. They go into the environment, because other users can read
+/// arguments. An empty one drops those before it.
+pub(super) fn configure(
+    remote: &GitRemote<'_>,
+    push: &mut Command,
+    for_server: Vec<String>,
+) -> Result<(), RepositoryError> {
+    let before = std::env::var("GIT_CONFIG_COUNT")
+        .ok()
+        .and_then(|count| count.parse::<u16>().ok());
+    let before = usize::from(before.unwrap_or(0));
+    let mut settings = Vec::from_iter(
+        for_server
+            .into_iter()
+            .map(|option| ("push.pushOption", option)),
+    );
+    // A barrier can be raised from a mirror too.
+    let git = remote.git;
+    let mirror = format!("remote.{}.mirror", remote.name);
+    settings.extend(git.is_true(&mirror).then(|| (&*mirror, "false".to_owned())));
+    let fetch = format!("remote.{}.fetch", remote.name);
+    settings.extend(remote.tracking().map(|refspec| (&*fetch, refspec)));
+    let hook = git.hooks.join("pre-push");
+    if access(&hook, Access::EXEC_OK).is_ok() {
+        let folder = git.common.join("epoch-hooks");
+        script::replace(&folder.join("pre-push"), WRAPPER)?;
+        settings.push(("core.hooksPath", folder.display().to_string()));
+        push.env("EPOCH_PRE_PUSH", hook)
+            .env("EPOCH_GIT_CONFIG_COUNT", before.to_string());
+    }
+    push.env("GIT_CONFIG_COUNT", (before + settings.len()).to_string());
+    for (index, (name, value)) in (before..).zip(settings) {
+        push.env(format!("GIT_CONFIG_KEY_{index}"), name);
+        push.env(format!("GIT_CONFIG_VALUE_{index}"), value);
+    }
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! Which remote a push goes to, and what its fence is.
+
+use epoch_core::{PayloadDigest, Scope};
+use epoch_guard::document::FenceDocument;
+
+use super::error::PushError;
+use crate::fence::{FENCE_REFS, FenceCommit, fence_ref, notice_ref};
+use crate::plan::PlanError;
+use crate::program;
+use crate::repository::Git;
+use crate::settings::{GUARD_REF, HookSettings};
+
+/// Nothing but the given refs changes, whatever the user's settings.
+const FETCH: &str = "fetch --quiet --prune --no-prune-tags --no-tags --refmap= --no-write-fetch-head \
+                     --no-recurse-submodules --no-auto-gc --no-write-commit-graph --";
+
+#[derive(Debug)]
+pub(super) struct GitRemote<'a> {
+    pub(super) git: &'a Git,
+    /// A name or URL, for `git push`.
+    pub(super) name: String,
+    /// The same server, for `git fetch`.
+    source: String,
+    /// The prefix of the local copies of its refs.
+    copies: String,
+    scope: Scope,
+}
+
+/// A remote's refs at one moment.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct RemoteFence {
+    pub(super) tip: FenceTip,
+    pub(super) notice: FenceTip,
+    /// Set if the server has the hook.
+    pub(super) hook: Option<HookSettings>,
+}
+
+/// A ref's commit, and what it says.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct FenceTip {
+    pub(super) commit: Option<String>,
+    pub(super) state: Option<FenceDocument>,
+}
+
+impl RemoteFence {
+    pub(super) fn commit(&self) -> Option<&str> {
+        self.tip.commit.as_deref()
+    }
+
+    pub(super) fn state(&self) -> Option<&FenceDocument> {
+        self.tip.state.as_ref()
+    }
+}
+
+impl<'a> GitRemote<'a> {
+    pub(super) fn new(git: &'a Git, given: Option<&str>, scope: &Scope) -> Result<Self, PlanError> {
+        let name = given
+            .or(git.branch_setting("pushremote"))
+            .or(git.value("remote.pushdefault"));
+        let name = name.unwrap_or(git.upstream_remote());
+        let urls = |kind| git.values(&format!("remote.{name}.{kind}"));
+        let (url, push_url) = match (&urls("pushurl")[..], &urls("url")[..]) {
+            (&[url], _) => (url, Some(url.to_owned())),
+            ([], &[url]) => (url, rewritten_for_push(git, url)),
+            ([], []) => (name, rewritten_for_push(git, name)),
+            _ => {
+                let remote = name.to_owned();
+                return Err(PlanError::SeveralUrls { remote });
+            }
+        };
+        let server = PayloadDigest::of(push_url.as_deref().unwrap_or(url).as_bytes());
+        Ok(Self {
+            git,
+            name: name.to_owned(),
+            source: push_url.unwrap_or(name.to_owned()),
+            copies: format!("refs/epoch-seen/{}/", hex::encode(&server.0[..6])),
+            scope: scope.clone(),
+        })
+    }
+
+    fn names(&self) -> [String; 3] {
+        [
+            fence_ref(&self.scope),
+            notice_ref(&self.scope),
+            GUARD_REF.to_owned(),
+        ]
+    }
+
+    fn copy_of(&self, name: &str) -> String {
+        name.replacen(FENCE_REFS, &self.copies, 1)
+    }
+
+    /// What this clone saw last.
+    pub(super) async fn last_seen(&self) -> Result<RemoteFence, PushError> {
+        let [fence, notice, guard] = self.names().map(|name| self.copy_of(&name));
+        let format = "--format=%(refname)%00%(objectname)%00%(contents)%00";
+        let found = self
+            .git
+            .text(&["for-each-ref", format, &fence, &notice, &guard], "")
+            .await?;
+        let mut seen = RemoteFence::default();
+        for [name, commit, message] in Vec::from_iter(found.split('\0')).as_chunks().0 {
+            self.add(&mut seen, name, commit, message)?;
+        }
+        Ok(seen)
+    }
+
+    /// A refspec with which `git push` updates the copies itself. Git uses only the first that matches.
+    pub(super) fn tracking(&self) -> Option<String> {
+        let own = self.git.values(&format!("remote.{}.fetch", self.name));
+        let is_ordinary = !own.is_empty()
+            && own
+                .iter()
+                .all(|refspec| refspec.starts_with("+refs/heads/"));
+        is_ordinary.then(|| format!("+{FENCE_REFS}*:{}*", self.copies))
+    }
+
+    /// Saves the next push a fetch.
+    pub(super) async fn remember(&self, commit: &str) {
+        if self.tracking().is_some() {
+            return;
+        }
+        let copy = self.copy_of(&fence_ref(&self.scope));
+        drop(self.git.text(&["update-ref", &copy, commit], "").await);
+    }
+
+    pub(super) async fn fetch(&self) -> Result<RemoteFence, PushError> {
+        let fence = fence_ref(&self.scope);
+        let mut command = self.git.command(&Vec::from_iter(FETCH.split(' ')));
+        // As patterns, because a missing ref is otherwise an error. The first covers the notice.
+        let refspecs = [&*fence, GUARD_REF].map(|name| format!("+{name}*:{}*", self.copy_of(name)));
+        command.arg(&self.source).args(refspecs);
+        let fetched = program::run(command, "", None).await?;
+        if fetched.succeeded {
+            return self.last_seen().await;
+        }
+        if !fetched.stderr.contains(&self.copies) && !fetched.stderr.contains("cannot lock") {
+            return Err(PushError::UnreadableFence {
+                stderr: fetched.message(),
+                is_final: fetched.is_final(),
+            });
+        }
+        // Another git in this clone has locked the copy, and may be paused or dead. Do without it.
+        let mut seen = RemoteFence::default();
+        for name in self.names() {
+            if let Some(commit) = self.fetch_one(&name).await? {
+                let message = self.git.text(&["cat-file", "commit", &commit], "").await?;
+                self.add(&mut seen, &name, &commit, &message)?;
+            }
+        }
+        Ok(seen)
+    }
+
+    /// Fetches a ref's commit without storing the ref.
+    pub(super) async fn fetch_one(&self, name: &str) -> Result<Option<String>, PushError> {
+        let listed = self
+            .git
+            .text(&["ls-remote", "--", &self.source, name], "")
+            .await?;
+        let commit = listed
+            .lines()
+            .find_map(|line| line.strip_suffix(name)?.strip_suffix('\t'));
+        if commit.is_some() {
+            let fetch = Vec::from_iter(FETCH.split(' ').chain([&*self.source, name]));
+            self.git.text(&fetch, "").await?;
+        }
+        Ok(commit.map(str::to_owned))
+    }
+
+    fn add(
+        &self,
+        seen: &mut RemoteFence,
+        name: &str,
+        commit: &str,
+        message: &str,
+    ) -> Result<(), PushError> {
+        let tip = match name.rsplit(['/', '-']).next() {
+            Some("guard") => {
+                seen.hook = Some(HookSettings::parse(message)?);
+                return Ok(());
+            }
+            Some("notice") => &mut seen.notice,
+            _ => &mut seen.tip,
+        };
+        tip.commit = Some(commit.to_owned());
+        tip.state = FenceCommit::state(&self.scope, message)?;
+        Ok(())
+    }
+
+    /// Whether this commit is `tip` or one of its ancestors.
+    pub(super) async fn contains(
+        &self,
+        tip: Option<&str>,
+        commit: &str,
+    ) -> Result<bool, PushError> {
+        let Some(tip) = tip else {
+            return Ok(false);
+        };
+        let asked = self
+            .git
+            .command(&["merge-base", "--is-ancestor", "--", commit, tip]);
+        Ok(program::run(asked, "", None).await?.succeeded)
+    }
+}
+
+/// Applies the longest `url.BASE.pushInsteadOf` that matches.
+fn rewritten_for_push(git: &Git, url: &str) -> Option<String> {
+    let matches = git.settings().filter_map(|(name, prefix)| {
+        Some((
+            name.strip_prefix("url.")?.strip_suffix(".pushinsteadof")?,
+            url.strip_prefix(prefix)?,
+        ))
+    });
+    matches
+        .min_by_key(|(_, rest)| rest.len())
+        .map(|(base, rest)| format!("{base}{rest}"))
+}

@@ -1,0 +1,116 @@
+//! The hook's settings and trust. They are a commit of [`GUARD_REF`], so git replaces them atomically,
+//! and a pusher learns that the server wants a certificate and which bundles it lacks.
+
+use std::collections::BTreeMap;
+
+use epoch_core::{Pin, Scope, Trust, Verifier};
+use serde::{Deserialize, Serialize};
+
+use crate::error::RepositoryError;
+use crate::fence::{commit_message, parse_message};
+use crate::repository::Git;
+
+pub(crate) const GUARD_REF: &str = "refs/x-epoch/guard";
+
+/// Which branches the hook protects, and whose certificates it accepts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HookSettings {
+    /// The trusted cluster and its root key, as the text of a [`Pin`].
+    pub pin: String,
+    /// Scopes by branch. A `*` at the branch's end matches any text, which replaces one in the scope.
+    pub branches: BTreeMap<String, String>,
+    /// The audience that certificates must name.
+    pub audience: Option<String>,
+    /// How many different nodes must have signed a certificate.
+    pub signatures: u8,
+    /// The stored form of [`Trust`].
+    pub(crate) trust: String,
+}
+
+impl HookSettings {
+    pub(crate) fn parse(message: &str) -> Result<Self, RepositoryError> {
+        parse_message(GUARD_REF, message)
+    }
+
+    /// Stores the settings, if the ref is still at `parent`.
+    pub(crate) async fn store(
+        &self,
+        git: &Git,
+        parent: Option<&str>,
+    ) -> Result<(), RepositoryError> {
+        let commit = git
+            .commit(parent, &commit_message("settings of the guard", self))
+            .await?;
+        git.text(
+            &["update-ref", GUARD_REF, &commit, parent.unwrap_or_default()],
+            "",
+        )
+        .await
+        .map(drop)
+    }
+
+    pub(crate) fn trust(&self) -> Result<Trust, RepositoryError> {
+        let name = GUARD_REF;
+        let pin = self
+            .pin
+            .parse::<Pin>()
+            .map_err(|source| RepositoryError::DamagedPin { name, source })?;
+        Trust::from_json(pin, self.trust.as_bytes())
+            .map_err(|source| RepositoryError::DamagedTrust { name, source })
+    }
+
+    pub(crate) fn verifier(&self, trust: Trust) -> Verifier {
+        let verifier = Verifier::pinned(trust).with_signatures(self.signatures.into());
+        self.audience.iter().fold(verifier, Verifier::with_audience)
+    }
+
+    /// The scope that protects a ref. An exact rule wins, and then the longest.
+    pub(crate) fn scope_of(&self, name: &str) -> Result<Option<Scope>, RepositoryError> {
+        let Some(branch) = name.strip_prefix("refs/heads/") else {
+            return Ok(None);
+        };
+        let patterns = self.branches.iter().filter_map(|(pattern, scope)| {
+            Some((branch.strip_prefix(pattern.strip_suffix('*')?)?, scope))
+        });
+        let longest = patterns
+            .min_by_key(|(rest, _)| rest.len())
+            .map(|(rest, scope)| scope.replacen('*', rest, 1));
+        let scope = self.branches.get(branch).cloned().or(longest);
+        scope
+            .map(Scope::try_from)
+            .transpose()
+            .map_err(|source| RepositoryError::InvalidScope {
+                name: name.to_owned(),
+                source,
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exact_rule_wins_and_then_the_longest() {
+        let rules = [("a/*", "any/*"), ("a/b*", "one"), ("a/b", "exact")];
+        let branches = rules
+            .map(|(branch, scope)| (branch.to_owned(), scope.to_owned()))
+            .into();
+        let settings = HookSettings {
+            branches,
+            ..HookSettings::default()
+        };
+        let scope = |name: &str| settings.scope_of(name).map(|scope| scope.map(String::from));
+        for (name, expected) in [
+            ("refs/heads/a/b", Some("exact")),
+            ("refs/heads/a/bc", Some("one")),
+            ("refs/heads/a/x/y", Some("any/x/y")),
+            ("refs/heads/ab", None),
+            ("refs/tags/a/b", None),
+        ] {
+            assert_eq!(scope(name).unwrap().as_deref(), expected, "{name}");
+        }
+        assert!(scope(&format!("refs/heads/a/{}", "x".repeat(512))).is_err());
+    }
+}

@@ -1,0 +1,69 @@
+//! How long a command has between TERM and KILL.
+
+use std::time::Duration;
+
+const DEFAULT: Duration = Duration::from_secs(10);
+/// A quarter of the TTL is reserved for the grace. Keepalives are sent every quarter, so the command
+/// is not stopped for a single late one.
+const TTL_DIVISOR: u32 = 4;
+/// The longest grace once another holder may have the scope: enough for a clean exit, and short
+/// because two workers run at once.
+const LOST_MAX: Duration = Duration::from_secs(1);
+
+/// The time between TERM and KILL, which depends on why the command must end.
+#[derive(Debug, Clone, Copy)]
+pub struct GracePeriod {
+    given: Option<Duration>,
+    ttl: Duration,
+}
+
+impl GracePeriod {
+    /// For a session with this TTL. The default for `given` is 10 s.
+    pub fn new(given: Option<Duration>, ttl: Duration) -> Self {
+        Self { given, ttl }
+    }
+
+    /// While its lease is renewed.
+    pub(crate) fn while_held(self) -> Duration {
+        self.given.unwrap_or(DEFAULT)
+    }
+
+    /// If the lease is not renewed, the command gets TERM this long before its end, and KILL at the
+    /// end.
+    pub fn before_expiry(self) -> Duration {
+        self.while_held().min(self.ttl / TTL_DIVISOR)
+    }
+
+    /// Once the scope is lost.
+    pub fn after_loss(self) -> Duration {
+        self.while_held().min(LOST_MAX)
+    }
+
+    /// The shortest TTL that has room for all of the grace before an expiry.
+    pub fn ttl_needed(self) -> Duration {
+        self.while_held().saturating_mul(TTL_DIVISOR)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn the_grace_fits_into_the_lease_and_is_short_once_that_is_lost() {
+        let periods_ms = |given, ttl| {
+            let grace = GracePeriod::new(given, ttl * SECOND);
+            [
+                grace.while_held(),
+                grace.before_expiry(),
+                grace.after_loss(),
+            ]
+            .map(|time| time.as_millis())
+        };
+        assert_eq!(periods_ms(None, 2), [10_000, 500, 1_000]);
+        assert_eq!(periods_ms(None, 3_600), [10_000, 10_000, 1_000]);
+        assert_eq!(periods_ms(Some(SECOND / 5), 2), [200; 3]);
+    }
+}

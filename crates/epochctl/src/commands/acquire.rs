@@ -1,0 +1,244 @@
+//! `acquire` and `cancel-wait`.
+
+mod settle;
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use epoch_client::{Client, Error, ErrorKind};
+use epoch_core::{Reason, RequestId, Scope};
+use epoch_proto::v1;
+use epoch_supervisor::signals::CaughtSignals;
+
+use self::settle::SentAcquire;
+use crate::args::{AcquireFlags, Globals, SessionFlag};
+use crate::commands::scope::position;
+use crate::escape::shell_word;
+use crate::exit::{CliError, CliResult};
+use crate::output::{joined, pairs, remark};
+use crate::{files, times};
+
+/// How long it may take to cancel an interrupted wait.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AcquireArgs {
+    /// Up to 64 scopes, such as reports/research-note. Several are acquired all or none, without
+    /// --wait, --reissue or --seen.
+    #[arg(required = true, num_args = 1.., value_name = "SCOPE")]
+    scopes: Vec<Scope>,
+    #[command(flatten)]
+    session: SessionFlag,
+    #[command(flatten)]
+    flags: AcquireFlags,
+    /// If the session already holds the scope, end that grant and take the next epoch.
+    #[arg(long)]
+    reissue: bool,
+    /// Repeating an id repeats the same acquire. Several scopes use consecutive ids from this one.
+    /// Default: generated from the time.
+    #[arg(long, value_name = "NUMBER")]
+    request_id: Option<RequestId>,
+    /// Your highest certificate for the scope, or @FILE. If the cluster does not know its epoch, the
+    /// cluster's disks were rolled back, and it alerts its operators.
+    #[arg(long, value_name = "CERTIFICATE")]
+    seen: Option<String>,
+}
+
+impl AcquireArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let id = self.request_id.map_or_else(request_id_now, Ok)?.get();
+        let client = cli.client()?;
+        let sent = SentAcquire {
+            client: &client,
+            cancel: v1::CancelWaitRequest {
+                scope: self.scopes[0].to_string(),
+                session_id: self.session.id()?,
+                request_id: id,
+            },
+            is_id_given: self.request_id.is_some(),
+            has_several_scopes: self.scopes.len() > 1,
+        };
+        let [scope] = &self.scopes[..] else {
+            let request = self.request_for_many(&sent.cancel.session_id, id)?;
+            let granted = client.acquire_many(request.clone()).await;
+            let repeat = Box::pin(client.acquire_many(request));
+            let granted = sent.settle(granted, repeat).await?;
+            let text = || joined(granted.grants.iter().map(grant_text), "\n\n");
+            return cli.printer.result(&granted, text);
+        };
+        let seen = self.seen.as_deref().map(files::read_certificate);
+        let request = v1::AcquireRequest {
+            scope: scope.to_string(),
+            session_id: sent.cancel.session_id.clone(),
+            request_id: id,
+            audience: self.flags.audience,
+            wait: self.flags.wait.map(times::to_api),
+            reissue: self.reissue,
+            lock_delay: self.flags.lock_delay.map(times::to_api),
+            metadata: self.flags.metadata,
+            signatures: self.flags.signed.signatures,
+            seen: seen.transpose()?,
+        };
+        if request.wait.is_some() && self.request_id.is_none() {
+            remark(format!(
+                "to cancel or resume this wait, use --request-id {id}"
+            ));
+        }
+        let granted = match request.wait {
+            Some(_) => wait_until_signal(&client, request.clone(), &sent.cancel).await?,
+            None => client.acquire(request.clone()).await,
+        };
+        let repeat = Box::pin(client.acquire(request));
+        let grant = sent.settle(granted, repeat).await?;
+        cli.printer.result(&grant, || grant_text(&grant))
+    }
+
+    fn request_for_many(
+        self,
+        session_id: &str,
+        request_id: u64,
+    ) -> CliResult<v1::AcquireManyRequest> {
+        let single_only = [
+            ("--reissue", self.reissue),
+            ("--seen", self.seen.is_some()),
+            ("--wait", self.flags.wait.is_some()),
+        ];
+        if let Some((flag, _)) = single_only.iter().find(|(_, is_given)| *is_given) {
+            let message =
+                format!("{flag} is for one scope: several are acquired at once or not at all");
+            return Err(CliError::usage(message, "leave it out, or name one scope"));
+        }
+        Ok(v1::AcquireManyRequest {
+            scopes: self.scopes.into_iter().map(String::from).collect(),
+            session_id: session_id.to_owned(),
+            request_id,
+            audience: self.flags.audience,
+            lock_delay: self.flags.lock_delay.map(times::to_api),
+            metadata: self.flags.metadata,
+            signatures: self.flags.signed.signatures,
+        })
+    }
+}
+
+/// Waits for a scope. A terminating signal cancels the wait, and gives the outer error.
+async fn wait_until_signal(
+    client: &Client,
+    request: v1::AcquireRequest,
+    cancel: &v1::CancelWaitRequest,
+) -> CliResult<Result<v1::Grant, Error>> {
+    // Catch signals before the wait exists, so that none can leave it behind.
+    let mut signals = CaughtSignals::terminating()?;
+    tokio::select! {
+        biased;
+        granted = client.acquire(request) => Ok(granted),
+        _signal = signals.next() => {
+            let cancelling = client.give_up_wait(cancel.clone());
+            Err(interrupted(signals.clean_up(CANCEL_TIMEOUT, cancelling).await, cancel))
+        }
+    }
+}
+
+/// The error for an interrupted wait. `cancelled` is `None` if the cancellation was abandoned.
+fn interrupted(cancelled: Option<Result<(), Error>>, wait: &v1::CancelWaitRequest) -> CliError {
+    let message = format!("the wait for {} was interrupted", wait.scope);
+    let why = match cancelled {
+        Some(Ok(())) => return CliError::refused(Reason::WaitCancelled, message),
+        Some(Err(error)) if matches!(error.kind(), ErrorKind::Refused(_)) => {
+            let message = format!("{message}; cancelling it was refused: {error}");
+            return CliError {
+                message,
+                ..error.into()
+            };
+        }
+        Some(Err(error)) => error.to_string(),
+        None => "no answer came in time".to_owned(),
+    };
+    let scope = shell_word(&wait.scope);
+    let id = wait.request_id;
+    CliError::unavailable(
+        format!(
+            "{message}, and is not known to be cancelled ({why}): it may stay queued for 10s more, \
+             and if it is granted, the session holds the scope until it ends"
+        ),
+        format!(
+            "cancel it with `epochctl cancel-wait {scope} --request-id {id}`, or close the session"
+        ),
+    )
+}
+
+fn grant_text(grant: &v1::Grant) -> String {
+    pairs(&[
+        ("scope", &grant.scope),
+        ("epoch", &grant.epoch),
+        ("granted", &times::granted(Some(grant.epoch))),
+        ("holder", &grant.holder),
+        ("incarnation", &grant.incarnation),
+        ("position", &position(grant.position.as_ref())),
+        ("certificate", &grant.certificate),
+    ])
+}
+
+/// The time in microseconds, so that the id rises from one invocation to the next.
+fn request_id_now() -> CliResult<RequestId> {
+    let us = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+    RequestId::new(u64::try_from(us).unwrap_or(u64::MAX)).map_err(|error| {
+        let message = format!("cannot derive a request id from this machine's clock: {error}");
+        CliError::local(message, "give one with --request-id")
+    })
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CancelWaitArgs {
+    /// The scope that the session waits for.
+    scope: Scope,
+    #[command(flatten)]
+    session: SessionFlag,
+    /// The request id of the waiting acquire.
+    #[arg(long, value_name = "NUMBER")]
+    request_id: RequestId,
+}
+
+impl CancelWaitArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let request = v1::CancelWaitRequest {
+            scope: self.scope.into(),
+            session_id: self.session.id()?,
+            request_id: self.request_id.get(),
+        };
+        let answer = cli.client()?.cancel_wait(request).await?;
+        let text = match (answer.cancelled, answer.epoch) {
+            (true, _) => "cancelled",
+            (false, Some(epoch)) => {
+                &format!("already granted at epoch {epoch}: release it if unwanted")
+            }
+            (false, None) => "there was no such wait; if its request arrives late, it is refused",
+        };
+        cli.printer.result(&answer, || text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_wait_counts_as_cancelled_only_when_it_is() {
+        let wait = v1::CancelWaitRequest {
+            scope: "a/b".to_owned(),
+            session_id: "secret".to_owned(),
+            request_id: 7,
+        };
+        let cancelled = interrupted(Some(Ok(())), &wait);
+        assert_eq!((cancelled.code, cancelled.reason), (3, "WAIT_CANCELLED"));
+        let unknown = interrupted(None, &wait);
+        assert_eq!((unknown.code, unknown.reason), (6, "UNAVAILABLE"));
+        let command = "cancel-wait 'a/b' --request-id 7";
+        assert!(unknown.next_step.contains(command), "{unknown:?}");
+    }
+
+    #[test]
+    fn generated_request_ids_are_microseconds_and_do_not_fall() {
+        let first = request_id_now().unwrap();
+        let second = request_id_now().unwrap();
+        assert!((1_000_000_000_000_000..=second.get()).contains(&first.get()));
+    }
+}

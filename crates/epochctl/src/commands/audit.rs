@@ -1,0 +1,53 @@
+//! `audit`: operator actions and denied calls.
+
+use epoch_proto::v1;
+
+use crate::args::Globals;
+use crate::exit::CliResult;
+use crate::output::{or_dash, table};
+use crate::paging::{PagingArgs, remark_on_next_page};
+use crate::times;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AuditArgs {
+    /// List denied calls instead, as far as the answering node remembers them.
+    #[arg(long)]
+    denials: bool,
+    #[command(flatten)]
+    paging: PagingArgs,
+}
+
+impl AuditArgs {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let client = cli.client()?;
+        let denials = self.denials;
+        let listed = self.paging.collect(async |limit, page| {
+            let request = v1::AuditRequest {
+                limit,
+                page,
+                denials,
+            };
+            let page = client.audit(request).await?;
+            Ok((page.records, page.next_page))
+        });
+        let (records, next_page) = listed.await?;
+        let all = v1::AuditResponse { records, next_page };
+        cli.printer.result(&all, || records_table(&all.records))?;
+        remark_on_next_page(all.next_page);
+        Ok(())
+    }
+}
+
+fn records_table(records: &[v1::AuditRecord]) -> String {
+    table(
+        records,
+        &[
+            ("NUMBER", &|record| record.number.to_string()),
+            ("TIME", &|record| times::rfc3339(record.time_ms)),
+            ("PRINCIPAL", &|record| or_dash(&record.principal)),
+            ("ACTION", &|record| record.action.clone()),
+            ("TARGET", &|record| record.target.clone()),
+            ("RESULT", &|record| record.result.clone()),
+        ],
+    )
+}

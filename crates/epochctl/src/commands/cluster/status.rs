@@ -1,0 +1,202 @@
+//! `status`: whether the cluster is healthy, and what to do, on one screen.
+
+use std::collections::BTreeMap;
+
+use epoch_core::Reason;
+use epoch_proto::health::{self, ClockSummary};
+use epoch_proto::v1;
+use indicatif::BinaryBytes;
+
+use super::removal::Removal;
+use super::view::best_view;
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::output::{aligned, joined, or_dash, table};
+use crate::times;
+
+const SCREEN_COLUMNS: usize = 80;
+
+/// Shows one node's view. Fails if nothing is granted through that node.
+pub(crate) async fn status(cli: &Globals) -> CliResult {
+    let mut status = best_view(cli).await?;
+    if let Some(removal) = Removal::of(cli, &status).await {
+        removal.correct(&mut status);
+    }
+    // Older nodes send no verdict.
+    let health = status.health.take();
+    let health = health.unwrap_or_else(|| health::assess(&status));
+    status.health = Some(health.clone());
+    cli.printer.result(&status, || text(&status, &health))?;
+    let outage = health.findings.first();
+    let Some(outage) = outage.filter(|_| health.verdict == health::UNAVAILABLE) else {
+        return Ok(());
+    };
+    let (reason, state) = match status.leader {
+        None => (Reason::NoLeader, "has no leader"),
+        Some(_) => (Reason::NotReady, "is not ready"),
+    };
+    let message = format!("node {} {state}: {}", status.node, outage.problem);
+    Err(CliError::refused(reason, message).with_next_step(&outage.action))
+}
+
+fn text(status: &v1::StatusResponse, health: &v1::Health) -> String {
+    let verdict = health.verdict.to_uppercase();
+    let mut lines = vec![format!("{verdict}: {}", health.summary)];
+    for finding in &health.findings {
+        lines.push(wrapped("  * ", &finding.problem));
+        lines.push(wrapped("    to do: ", &finding.action));
+    }
+    let findings = lines.join("\n");
+    let facts = facts(status);
+    format!("{findings}\n\n{facts}\n\n{}", nodes(&status.nodes))
+}
+
+/// Breaks a text between words, and indents further lines as far as `lead`. A command in backticks
+/// stays on one line, so that it can be copied.
+fn wrapped(lead: &str, text: &str) -> String {
+    let mut in_command = false;
+    let words = text.split(|letter| {
+        in_command ^= letter == '`';
+        letter == ' ' && !in_command
+    });
+    let mut lines: Vec<String> = Vec::new();
+    for word in words {
+        match lines.last_mut() {
+            Some(line) if lead.len() + line.len() + 1 + word.len() <= SCREEN_COLUMNS => {
+                *line += &format!(" {word}");
+            }
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lead.to_owned() + &lines.join(&format!("\n{}", " ".repeat(lead.len())))
+}
+
+fn facts(status: &v1::StatusResponse) -> String {
+    let leader = or_dash(&status.leader);
+    let term = status.term;
+    let node = status.node;
+    let applied = status.applied;
+    let mut rows = vec![
+        ("cluster", status.cluster_id.clone()),
+        ("incarnation", status.incarnation.clone()),
+        ("leader", format!("{leader} (term {term})")),
+        ("answered by", format!("{node} (applied {applied})")),
+    ];
+    if let Some((clock, summary)) = status.clock.as_ref().zip(ClockSummary::of(status)) {
+        let peers = clock.peers_ahead_ms.iter();
+        let peers = peers.map(|(node, ms)| format!("node {node} {ms:+} ms"));
+        let peers = Some(joined(peers, ", ")).filter(|peers| !peers.is_empty());
+        rows.extend([
+            ("clock", summary.agreement),
+            ("others' clocks", or_dash(&peers)),
+            ("clock guard", summary.guard),
+        ]);
+    }
+    let of_nodes = |time_us: fn(&v1::Node) -> Option<u64>| {
+        let known = status.nodes.iter().filter(|node| time_us(node).is_some());
+        let known = known.map(|node| format!("node {}: {}", node.id, health::pace(time_us(node))));
+        or_dash(&Some(joined(known, ", ")).filter(|text| !text.is_empty()))
+    };
+    rows.extend([
+        ("round trips", of_nodes(|node| node.round_trip_us)),
+        ("flushes", of_nodes(|node| node.flush_us)),
+    ]);
+    // Without a leader, the findings need the screen.
+    if status.leader.is_some() {
+        rows.push(("versions", versions(&status.nodes)));
+        rows.push(("history", history(status.history.as_ref())));
+    }
+    if let Some(history) = status.leader.and(status.history) {
+        rows.push((
+            "history since",
+            times::moment(history.since_ms, epoch_clock::unix_ms()),
+        ));
+    }
+    aligned(rows.into_iter().map(|(name, text)| [name.to_owned(), text]))
+}
+
+fn versions(nodes: &[v1::Node]) -> String {
+    let mut by_version = BTreeMap::<_, Vec<_>>::new();
+    for node in nodes {
+        let version = node.version.as_deref().unwrap_or("unknown");
+        by_version.entry(version).or_default().push(node.id);
+    }
+    let group = |(version, ids)| format!("node {}: {version}", joined(ids, ", "));
+    joined(by_version.into_iter().map(group), "; ")
+}
+
+fn history(history: Option<&v1::HistoryStatus>) -> String {
+    let Some(history) = history else {
+        return "none: upgrade all nodes, `epochctl version raise --to 3`".to_owned();
+    };
+    let entries = history.entries;
+    let size = BinaryBytes(history.bytes);
+    let max = BinaryBytes(history.bytes_max);
+    let full = if history.full { ", full" } else { "" };
+    let fetching = if history.fetching { ", fetching" } else { "" };
+    format!("{entries} entries, {size} of {max}{full}{fetching}")
+}
+
+/// If the table is too wide, a host that repeats the client address's is left out.
+fn nodes(nodes: &[v1::Node]) -> String {
+    let with = |address: fn(&v1::Node, &str) -> String| {
+        table(
+            nodes,
+            &[
+                ("NODE", &|node| node.id.to_string()),
+                ("ROLE", &|node| node.role.clone()),
+                ("STATE", &|node| health::state(node).to_owned()),
+                ("CLIENT", &|node| node.client.clone()),
+                ("PEER", &|node| address(node, &node.peer)),
+                ("ADMIN", &|node| address(node, &node.admin)),
+            ],
+        )
+    };
+    let whole = with(|_, address| address.to_owned());
+    if whole.lines().all(|line| line.len() <= SCREEN_COLUMNS) {
+        return whole;
+    }
+    with(
+        |node, address| match (node.client.rsplit_once(':'), address.rsplit_once(':')) {
+            (Some((own, _)), Some((host, port))) if own == host => format!(":{port}"),
+            _ => address.to_owned(),
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn three_nodes_with_long_names_and_two_findings_fit_on_one_screen() {
+        let node = |id| {
+            let address = |port| format!("epochd-{id}.epochd.default.svc:{port}");
+            v1::Node {
+                id,
+                client: address(7600),
+                peer: address(7610),
+                admin: address(7620),
+                role: "voter".to_owned(),
+                state: if id == 3 { "unheard" } else { "up" }.to_owned(),
+                ..v1::Node::default()
+            }
+        };
+        let status = v1::StatusResponse {
+            leader: Some(1),
+            nodes: [1, 2, 3].map(node).into(),
+            clock: Some(v1::Clock {
+                ahead_ms: 90_000,
+                ..v1::Clock::default()
+            }),
+            ..v1::StatusResponse::default()
+        };
+        let text = text(&status, &health::assess(&status));
+        assert!(text.starts_with("DEGRADED: "), "{text}");
+        assert_eq!(text.matches("to do: ").count(), 2, "{text}");
+        assert!(text.contains("`epochctl member replace --help`"), "{text}");
+        assert!(text.contains("svc:7600  :7610  :7620"), "{text}");
+        let fits = text.lines().count() < 24 && text.lines().all(|line| line.len() <= 80);
+        assert!(fits, "{text}");
+    }
+}

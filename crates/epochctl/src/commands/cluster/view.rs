@@ -1,0 +1,50 @@
+//! Which node's view of the cluster a command uses.
+
+use std::time::Duration;
+
+use epoch_client::{Client, Error};
+use epoch_proto::v1;
+
+use crate::args::Globals;
+use crate::exit::CliResult;
+
+/// How long the leader has to give its own view. Followers still name one that has just failed.
+pub(super) const LEADER_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+
+/// With one endpoint, that node's view. With several, the leader's, because only the leader learns
+/// of a rollback. Failing that, the view of a node that knows the leader, or of the first to answer.
+pub(super) async fn best_view(cli: &Globals) -> CliResult<v1::StatusResponse> {
+    let mut client = cli.connect(cli.endpoints())?;
+    let mut status = without_retries(&client).await?;
+    for endpoint in cli.endpoints() {
+        if status.leader.is_none()
+            && let Ok(other) = cli.connect([endpoint])
+            && let Ok(view) = without_retries(&other).await
+            && view.leader.is_some()
+            && view.cluster_id == status.cluster_id
+        {
+            client = other;
+            status = view;
+        }
+    }
+    let leaders_view = async {
+        client.find_leader().await;
+        client.status().await
+    };
+    if cli.endpoints().count() > 1
+        && status.leader.is_some_and(|leader| leader != status.node)
+        && let Ok(Ok(view)) = tokio::time::timeout(LEADER_ANSWERS_WITHIN, leaders_view).await
+        && view.leader.is_some()
+    {
+        status = view;
+    }
+    Ok(status)
+}
+
+pub(super) async fn without_retries(client: &Client) -> Result<v1::StatusResponse, Error> {
+    tokio::select! {
+        biased;
+        unreachable = client.unreachable() => Err(unreachable),
+        status = client.status() => status,
+    }
+}

@@ -1,0 +1,332 @@
+//! `drill run`: chooses the drills and their target, runs them in turn, and stores what they leave.
+
+use std::fs::{self, File};
+use std::io::BufWriter;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::value_parser;
+use epoch_core::{Holder, Pin, Reason, Scope};
+use epoch_drill::report::Section;
+use epoch_drill::{CredentialFile, DRILLS, Drill, NotRun, RunningCluster, Settings, Target};
+use epoch_lab::Recording;
+use epoch_supervisor::signals::CaughtSignals;
+use indicatif::ProgressBar;
+use tokio_util::sync::CancellationToken;
+
+use super::results::Results;
+use crate::args::Globals;
+use crate::escape;
+use crate::exit::{CliError, CliResult};
+use crate::local_run::{create_folder, find_program, unwritable};
+use crate::output::{progress_bar, remark};
+
+/// Leaves room for the names that drills add to it, within a scope's 512 bytes.
+const PREFIX_BYTES_MAX: usize = 400;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DrillRunArgs {
+    /// The drills' names, or `all`.
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    /// Repeat the random choices of an earlier run. Timing still varies. Default: random.
+    #[arg(long, value_parser = value_parser!(u64).range(..1 << 53))]
+    seed: Option<u64>,
+    /// The folder for the report and the histories. Default: drill-<time>.
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Clients that work during each drill. Each makes up to 200 calls a second.
+    #[arg(long, default_value_t = 8, value_parser = value_parser!(u16).range(1..=256))]
+    clients: u16,
+    /// How often each drill repeats its faults.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// The server to start. Default: the epochd beside this program, or on the PATH.
+    #[arg(long, value_name = "FILE", conflicts_with = "cluster")]
+    epochd: Option<PathBuf>,
+    #[command(flatten)]
+    running: RunningArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "On a running cluster")]
+struct RunningArgs {
+    /// Drill the cluster at --endpoints. Needs --accept-disruption and --pin.
+    #[arg(long)]
+    cluster: bool,
+    /// Agree that the cluster gets load, changes its leader, and pauses grants for moments.
+    #[arg(long, requires = "cluster")]
+    accept_disruption: bool,
+    /// The cluster and its root key, as `key pin` prints them. Certificates must verify under it.
+    #[arg(long, requires = "cluster")]
+    pin: Option<Pin>,
+    /// For node-restart: a shell command that restarts node $DRILL_NODE on $DRILL_HOST.
+    #[arg(long, requires = "cluster", value_name = "COMMAND")]
+    restart_command: Option<String>,
+    /// Each drill uses new scopes under this prefix. Default: drill/.
+    #[arg(long, requires = "cluster")]
+    prefix: Option<Scope>,
+    /// The holder of the drills' sessions. With permissions, use your principal. Default: drill.
+    #[arg(long, requires = "cluster")]
+    holder: Option<Holder>,
+}
+
+impl RunningArgs {
+    fn target(self, cli: &Globals) -> CliResult<Target> {
+        if !self.accept_disruption {
+            return Err(CliError::usage(
+                "drills add load to the cluster, move its leader and may restart its nodes",
+                "add --accept-disruption to agree, or leave out --cluster to drill a throwaway cluster",
+            ));
+        }
+        let pin = self.pin.ok_or_else(|| {
+            let next_step = "give --pin, as `epochctl key pin --root FILE` prints it";
+            CliError::usage(
+                "drills verify every certificate, so they need the cluster's pin",
+                next_step,
+            )
+        })?;
+        let prefix = self
+            .prefix
+            .map_or("drill/".to_owned(), |prefix| prefix.to_string());
+        if prefix.len() > PREFIX_BYTES_MAX {
+            let message = format!("--prefix has more than {PREFIX_BYTES_MAX} bytes");
+            return Err(CliError::usage(message, "shorten it"));
+        }
+        let holder = self.holder.map_or_else(|| "drill".parse(), Ok);
+        Ok(Target::Running(Box::new(RunningCluster {
+            endpoints: cli.endpoints().collect(),
+            options: cli.options()?,
+            pin,
+            holder: holder.map_err(|error| CliError::usage(error, "give --holder"))?,
+            prefix,
+            restart_command: self
+                .restart_command
+                .filter(|command| !command.trim().is_empty()),
+        })))
+    }
+}
+
+/// The drills that were named, once each, and whether each was named by itself.
+fn chosen(names: &[String], on_running: bool) -> CliResult<Vec<(&'static Drill, bool)>> {
+    let names = names
+        .iter()
+        .flat_map(|name| name.split(',').flat_map(str::split_whitespace));
+    let names: Vec<_> = names
+        .map(|name| name.to_lowercase().replace('_', "-"))
+        .collect();
+    let unknown = names
+        .iter()
+        .find(|name| *name != "all" && Drill::named(name).is_none());
+    if unknown.is_some() || names.is_empty() {
+        let message = format!("there is no drill {:?}", unknown.map_or("", String::as_str));
+        return Err(CliError::usage(
+            message,
+            "`epochctl drill list` has the names",
+        ));
+    }
+    let has = |name: &str| names.iter().any(|given| given == name);
+    let fits = |drill: &Drill| {
+        if on_running {
+            drill.runs_on_running()
+        } else {
+            drill.runs_on_own()
+        }
+    };
+    let mut drills = Vec::<(&Drill, bool)>::new();
+    for name in &names {
+        for drill in DRILLS
+            .iter()
+            .filter(|drill| drill.name == name || name == "all" && fits(drill))
+        {
+            if drills.iter().all(|(added, _)| added.name != drill.name) {
+                drills.push((drill, has(drill.name)));
+            }
+        }
+    }
+    Ok(drills)
+}
+
+fn store(recording: &Recording, path: &Path) -> CliResult {
+    let written = File::create(path).and_then(|file| recording.write(BufWriter::new(file)));
+    written.map_err(unwritable(path))
+}
+
+fn error_of(drill: &Drill, why: NotRun) -> CliError {
+    let prefix = format!("{} was not started", drill.name);
+    match why {
+        NotRun::Unfit(why) => CliError::usage(
+            format!("{prefix}: {why}"),
+            "see `epochctl drill run --help`",
+        ),
+        NotRun::Unhealthy(why) => CliError::unavailable(
+            format!("{prefix}, and changed nothing: {why}"),
+            "a drill needs every node up; `epochctl status` says what to do",
+        ),
+        NotRun::Busy(why) => CliError::refused(
+            Reason::ScopeHeld,
+            format!("{prefix}, and changed nothing: {why}"),
+        )
+        .with_next_step("run one drill at a time; if that one was killed, its lock expires in 10 s"),
+        NotRun::Abandoned(scope) => CliError::refused(
+            Reason::LockDelayed,
+            format!("{prefix}, and changed nothing: an earlier node-restart was cut short, and its restart command may still run"),
+        )
+        .with_next_step(format!(
+            "wait up to 11 minutes; or make sure that the command has ended, and run `epochctl revoke {scope}`"
+        )),
+        NotRun::Call(error) => {
+            let mut error = CliError::from(error);
+            error.message = format!("{prefix}: {}", error.message);
+            match error.reason {
+                "PERMISSION_DENIED" => error.with_next_step(
+                    "a drill needs operate, --holder PRINCIPAL, and: epochctl permission grant PRINCIPAL --prefix drill/ --verbs acquire,read",
+                ),
+                _ => error,
+            }
+        }
+        NotRun::Failed(error) => {
+            CliError::local(format!("{prefix}: {error:#}"), "then run it again")
+        }
+    }
+}
+
+impl DrillRunArgs {
+    pub(super) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
+        crate::local_run::require_linux("drill run")?;
+        let drills = chosen(&self.names, self.running.cluster)?;
+        let target = match self.running.cluster {
+            true => self.running.target(cli)?,
+            false => Target::Own(find_program("epochd", self.epochd)?),
+        };
+        for (drill, _) in drills.iter().filter(|(_, is_named)| *is_named) {
+            if let Some(why) = drill.unfit_for(&target) {
+                return Err(error_of(drill, NotRun::Unfit(why)));
+            }
+        }
+        let bar = progress_bar("{spinner} {bar:30} {pos}/{len} {elapsed} {prefix}\n  {wide_msg}");
+        let steps = bar.clone();
+        let settings = Settings {
+            target,
+            seed: self.seed.unwrap_or_else(|| fastrand::u32(..).into()),
+            clients: self.clients.into(),
+            rounds: self.rounds,
+            folder: create_folder("drill", self.out)?,
+            on_step: Arc::new(move |step| steps.set_message(escape::line(step))),
+            interrupt: CancellationToken::new(),
+        };
+        let mut signals = CaughtSignals::terminating()?;
+        let interrupt = settings.interrupt.clone();
+        let mut results = Results {
+            report: Some(settings.folder.join("report.html")),
+            ..Results::default()
+        };
+        let interrupted = async {
+            signals.next().await;
+            interrupt.cancel();
+            // `timeout` and others send a signal twice. A later one does not wait for the clean-up.
+            let echoes = async {
+                loop {
+                    signals.next().await;
+                }
+            };
+            let _over: Result<(), _> = tokio::time::timeout(Duration::from_secs(1), echoes).await;
+            signals.next().await;
+            Err(CliError::local(
+                "interrupted",
+                "its sessions expire by themselves; after --cluster, run `epochctl status`",
+            ))
+        };
+        let credentials = cli.credential_files();
+        let ran = tokio::select! {
+            ran = run_all(&drills, &settings, &credentials, &bar, &mut results) => ran,
+            error = interrupted => error,
+        };
+        bar.finish_and_clear();
+        if results.sections.is_empty() {
+            // This fails if the folder has files, as it should.
+            drop(fs::remove_dir(&settings.folder));
+            return ran.map(|()| ExitCode::FAILURE);
+        }
+        let code = results.print(cli)?;
+        ran.map(|()| code)
+    }
+}
+
+async fn run_all(
+    drills: &[(&Drill, bool)],
+    settings: &Settings,
+    credentials: &[CredentialFile],
+    bar: &ProgressBar,
+    results: &mut Results,
+) -> CliResult {
+    bar.set_length(drills.len() as u64);
+    bar.enable_steady_tick(Duration::from_millis(200));
+    let say = |line: String| match bar.is_hidden() {
+        true => remark(line),
+        false => bar.println(escape::line(&line)),
+    };
+    for (drill, is_named) in drills {
+        if settings.interrupt.is_cancelled() {
+            break;
+        }
+        bar.set_prefix(drill.name);
+        bar.set_message("starting");
+        let mut stopped = Ok(());
+        match drill.run_with_credentials(settings, credentials).await {
+            Ok(recording) => {
+                let section = Section::of(&recording);
+                let verdict = &section.verdict;
+                say(format!(
+                    "{} {} with seed {}",
+                    drill.name,
+                    verdict.outcome(),
+                    settings.seed
+                ));
+                if !verdict.passed
+                    && !verdict.incomplete
+                    && matches!(settings.target, Target::Running(_))
+                {
+                    let message = format!(
+                        "{} failed, so no further drill disturbs the cluster",
+                        drill.name
+                    );
+                    stopped = Err(CliError::local(
+                        message,
+                        "read the report, and run `epochctl status`",
+                    ));
+                }
+                results.sections.push(section);
+                store(
+                    &recording,
+                    &settings.folder.join(drill.name).with_extension("jsonl"),
+                )?;
+            }
+            Err(NotRun::Unfit(why)) if !is_named => {
+                results.not_run.push((drill.name.to_owned(), why))
+            }
+            Err(why) => {
+                let error = error_of(drill, why);
+                results
+                    .not_run
+                    .push((drill.name.to_owned(), error.message.clone()));
+                stopped = Err(error);
+            }
+        }
+        // After each drill, so that an interrupted run has a report too.
+        if !results.sections.is_empty() {
+            results.write_report()?;
+        }
+        stopped?;
+        bar.inc(1);
+    }
+    match settings.interrupt.is_cancelled() {
+        true => Err(CliError::local(
+            "interrupted",
+            "run the remaining drills by name",
+        )),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,130 @@
+//! `git`: pushes that move a branch and its scope's fence ref in one atomic step.
+//! [`epoch_git`] does the work. The server's side is `guard git`.
+
+mod push_args;
+
+use epoch_git::{FencedPush, Git, PushOutput, Pusher, Stream, needs_other_repository};
+
+use self::push_args::GitPushArgs;
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::output::{Printer, remark, revision_text};
+use crate::termination::before_termination;
+use crate::writer::{BarrierArgs, FencedWriteArgs, VerifiedWriter, WriterArgs};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum GitCommand {
+    /// Push as `git push` does, unless a later holder has reached the remote.
+    Push {
+        #[command(flatten)]
+        write: FencedWriteArgs,
+        /// How to print the result. Here, `-o` is git's option.
+        #[arg(
+            id = "output",
+            long,
+            env = "EPOCHCTL_OUTPUT",
+            value_enum,
+            value_name = "OUTPUT"
+        )]
+        printer: Option<Printer>,
+        #[command(flatten)]
+        push: GitPushArgs,
+    },
+    /// Raise the scope's fence without a push: the barrier. Run it before you fetch or clone.
+    Advance {
+        /// A remote's name or URL. Default: the one that `git push` takes.
+        remote: Option<String>,
+        #[command(flatten)]
+        barrier: BarrierArgs,
+    },
+}
+
+impl GitCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        before_termination(epoch_git::terminate_running_git)?;
+        match self {
+            Self::Push { write, push, .. } => fenced_push(cli, write, &push).await,
+            Self::Advance { remote, barrier } => advance(cli, remote.as_deref(), &barrier).await,
+        }
+    }
+}
+
+async fn fenced_push(cli: &Globals, write: FencedWriteArgs, args: &GitPushArgs) -> CliResult {
+    let opening = async { Ok(Git::open(None).await?) };
+    let (git, writer) = tokio::try_join!(opening, write.writer.verify(cli))?;
+    let push = FencedPush::write(
+        &git,
+        pusher(&writer),
+        &args.0,
+        write.intent,
+        write.expected_revision,
+        output(cli),
+    )
+    .await?;
+    let accepted = push.run(|| renewed(cli, &write.writer)).await?;
+    // Stdout is git's, for --porcelain.
+    match cli.printer {
+        Printer::Json => cli.printer.result(&accepted, String::new)?,
+        Printer::Table if accepted.replayed => remark(revision_text(accepted.revision, true)),
+        Printer::Table => {}
+    }
+    Ok(())
+}
+
+async fn advance(cli: &Globals, remote: Option<&str>, args: &BarrierArgs) -> CliResult {
+    let raise = async |git: Git| {
+        let writer = args.writer.verify(cli).await?;
+        let push = FencedPush::barrier(
+            &git,
+            pusher(&writer),
+            remote,
+            args.replace_cluster,
+            output(cli),
+        )?;
+        let accepted = push.run(|| renewed(cli, &args.writer)).await?;
+        writer.print_receipt(cli, !accepted.replayed)
+    };
+    let mut result = match Git::open(None).await {
+        Ok(git) => raise(git).await,
+        Err(error) => Err(error.into()),
+    };
+    // The barrier comes before the clone, so there may be no repository here, or one of another kind.
+    for hash in ["sha1", "sha256"] {
+        if remote.is_some()
+            && let Err(error) = &result
+            && needs_other_repository(&error.message)
+        {
+            let scratch =
+                tempfile::tempdir().map_err(|error| CliError::local(error, "check TMPDIR"))?;
+            result = raise(Git::create(scratch.path(), hash).await?).await;
+        }
+    }
+    result
+}
+
+fn pusher(writer: &VerifiedWriter) -> Pusher {
+    Pusher {
+        scope: writer.scope.clone(),
+        token: writer.token.clone(),
+        certificate: writer.certificate.clone(),
+        bundles: writer.chain.bundles.clone(),
+        statements: writer.chain.statements.clone(),
+    }
+}
+
+/// Reads the certificate again, which `run` may have replaced.
+async fn renewed(cli: &Globals, args: &WriterArgs) -> Option<Pusher> {
+    let writer = args.verify(cli).await.ok()?;
+    Some(pusher(&writer))
+}
+
+fn output(cli: &Globals) -> PushOutput {
+    let git_stdout = match cli.printer {
+        Printer::Table => Stream::Stdout,
+        Printer::Json => Stream::Stderr,
+    };
+    PushOutput {
+        git_stdout,
+        on_remark: remark,
+    }
+}

@@ -1,0 +1,189 @@
+//! `guard`: installs and operates the PostgreSQL guard. The SQL functions do the work.
+//! `guard git` is in [`git`], and the hook that it installs in [`git_hook`].
+
+mod database;
+mod git;
+pub(crate) mod git_hook;
+mod install;
+mod json;
+mod reseed;
+mod status;
+mod upgrade;
+
+use std::process::ExitCode;
+
+use epoch_core::Scope;
+use epoch_guard::postgres::{STEPS, Schema, VERSION};
+use serde_json::{Value, json};
+
+pub(crate) use self::database::DatabaseArgs;
+use self::json::{cell, items};
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::output::{or_dash, table};
+use crate::{files, times, writer};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum GuardCommand {
+    /// Print the guard's SQL, for psql or for your own migration tool.
+    Sql(SqlArgs),
+    /// Install or upgrade the guard, and import the cluster's trust bundles. Safe to run again.
+    Install(Box<install::InstallArgs>),
+    /// Show the guard, its tables and its problems. Exits with 1 if it refuses all writes, or
+    /// a table has lost its triggers. It does not ask the cluster.
+    Status(DatabaseArgs),
+    /// List the refusals that writers have recorded, newest first.
+    Refusals(RefusalsArgs),
+    /// List the transactions that wrote without a certificate, and why; newest first.
+    Overrides(OverridesArgs),
+    /// Raise a scope's fence without a write: the barrier.
+    Advance(AdvanceArgs),
+    /// Tell the guard which grants are current, so that none has to answer a challenge after a
+    /// restore or a failover. Every grant that has ended is refused.
+    Reseed(reseed::ReseedArgs),
+    /// On a git server: make a repository verify certificates, and refuse plain pushes to protected
+    /// branches. Safe to run again; prints the rules.
+    Git(Box<git::GitGuardArgs>),
+}
+
+impl GuardCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult<ExitCode> {
+        match self {
+            Self::Sql(args) => args.run(cli)?,
+            Self::Install(args) => return status::status(cli, args.run(cli).await?).await,
+            Self::Status(database) => return status::status(cli, database.open(cli).await?).await,
+            Self::Refusals(args) => args.run(cli).await?,
+            Self::Overrides(args) => args.run(cli).await?,
+            Self::Advance(args) => args.run(cli).await?,
+            Self::Git(args) => Box::pin(args.run(cli)).await?,
+            Self::Reseed(args) => args.run(cli).await?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SqlArgs {
+    /// The guard's schema.
+    #[arg(long, default_value_t, value_name = "NAME")]
+    schema: Schema,
+    /// The first step to print. To upgrade, give the installed version plus one.
+    #[arg(long, default_value_t = 1, value_parser = version(), value_name = "VERSION")]
+    from: i32,
+    /// The last step to print.
+    #[arg(long, default_value_t = VERSION, value_parser = version(), value_name = "VERSION")]
+    to: i32,
+    /// Leave out BEGIN and COMMIT, for a tool that runs each migration in its own transaction.
+    #[arg(long)]
+    no_transaction: bool,
+}
+
+fn version() -> clap::builder::RangedI64ValueParser<i32> {
+    clap::value_parser!(i32).range(1..=i64::from(VERSION))
+}
+
+impl SqlArgs {
+    fn run(self, cli: &Globals) -> CliResult {
+        let Self { from, to, .. } = self;
+        if from > to {
+            let message = format!("--from {from} is after --to {to}");
+            return Err(CliError::usage(message, "exchange them"));
+        }
+        let mut steps = Vec::new();
+        let mut all = String::new();
+        for step in STEPS.iter().filter(|s| (from..=to).contains(&s.version)) {
+            let sql = match self.no_transaction {
+                true => step.statements(&self.schema),
+                false => step.sql(&self.schema),
+            };
+            all += &sql;
+            steps.push(json!({"version": step.version, "name": step.name, "sql": sql}));
+        }
+        cli.printer.raw(&json!({ "steps": steps }), all.as_bytes())
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RefusalsArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// Only refusals of this scope.
+    #[arg(long)]
+    scope: Option<Scope>,
+    /// The most refusals to list.
+    #[arg(long, default_value_t = 50, value_name = "NUMBER")]
+    limit: u32,
+}
+
+impl RefusalsArgs {
+    async fn run(self, cli: &Globals) -> CliResult {
+        let mut connection = self.database.open(cli).await?;
+        let guard = connection.guard();
+        let scope = self.scope.as_ref();
+        let found = guard.refusals(&mut connection.driver, scope, self.limit.into());
+        let found = found.await?;
+        let text = table(
+            &found,
+            &[
+                ("AT", &|refusal| times::rfc3339(refusal.at_ms)),
+                ("SCOPE", &|refusal| or_dash(&refusal.scope)),
+                ("REASON", &|refusal| refusal.reason.clone()),
+                ("HOLDER", &|refusal| or_dash(&refusal.holder)),
+                ("MESSAGE", &|refusal| refusal.message.clone()),
+            ],
+        );
+        cli.printer.result(&json!({ "refusals": found }), || text)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct OverridesArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// The most overrides to list.
+    #[arg(long, default_value_t = 50, value_name = "NUMBER")]
+    limit: u32,
+}
+
+impl OverridesArgs {
+    async fn run(self, cli: &Globals) -> CliResult {
+        let mut connection = self.database.open(cli).await?;
+        connection.begin_as_owner().await?;
+        let sql = "SELECT jsonb_agg(latest) FROM (
+            SELECT epoch_guard.to_ms(at) AS at_ms, role, reason FROM epoch_guard.overrides
+            ORDER BY at DESC LIMIT $1::bigint) latest";
+        let found = connection.json(sql, &[&self.limit.to_string()]).await?;
+        let found = Vec::from_iter(items(&found).cloned());
+        let at = |row: &Value| times::rfc3339(row["at_ms"].as_u64().unwrap_or_default());
+        let text = table(
+            &found,
+            &[
+                ("AT", &at),
+                ("ROLE", &|row| cell(&row["role"])),
+                ("REASON", &|row| cell(&row["reason"])),
+            ],
+        );
+        cli.printer.result(&json!({ "overrides": found }), || text)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AdvanceArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// The certificate of a grant or a revoke. `-` reads it from stdin, `@FILE` from a file.
+    certificate: String,
+    /// The scope whose fence is raised.
+    #[arg(long)]
+    scope: Scope,
+}
+
+impl AdvanceArgs {
+    async fn run(self, cli: &Globals) -> CliResult {
+        let mut connection = self.database.open(cli).await?;
+        let certificate = files::read_certificate(&self.certificate)?;
+        let guard = connection.guard();
+        let receipt = guard.advance(&mut connection.driver, &self.scope, &certificate);
+        writer::print_receipt(cli, &receipt.await?)
+    }
+}

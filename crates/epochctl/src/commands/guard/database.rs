@@ -1,0 +1,252 @@
+//! The connection to a guarded database, and its errors as [`CliError`]s.
+
+use std::time::Duration;
+
+use epoch_core::{Reason, error_chain};
+use epoch_guard::postgres::{
+    GuardError, PostgresGuard, RefusalRecord, Schema, SqlRefusal, VERSION, connect_options,
+};
+use serde_json::Value;
+use sqlx::postgres::{PgConnectOptions, PgRow};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _};
+
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult, UNAVAILABLE};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DatabaseArgs {
+    /// postgresql://USER@HOST:PORT/DATABASE. As with psql, PGPASSWORD, ~/.pgpass and the other PG
+    /// variables supply what it leaves out. Of several hosts (HOST:PORT,HOST:PORT), the primary is used.
+    // Not parsed by clap, which would repeat a malformed URL with its password.
+    #[arg(long, value_name = "URL")]
+    #[arg(env = "EPOCHCTL_DATABASE", hide_env_values = true)]
+    database: String,
+    /// The guard's schema.
+    #[arg(long, default_value_t, value_name = "NAME")]
+    pub(super) schema: Schema,
+}
+
+/// Its queries are written for the schema `epoch_guard`, and rewritten for the configured one.
+pub(super) struct GuardConnection {
+    pub(super) driver: PgConnection,
+    is_standby: bool,
+    schema: Schema,
+    /// How long to wait for a lock.
+    pub(super) deadline: Duration,
+}
+
+impl DatabaseArgs {
+    pub(crate) fn new(url: &str, schema: &Schema) -> Self {
+        let database = url.to_owned();
+        let schema = schema.clone();
+        Self { database, schema }
+    }
+
+    /// The database's name and its latest refusals, newest first.
+    pub(crate) async fn refusals(
+        &self,
+        cli: &Globals,
+        limit: u64,
+    ) -> CliResult<(String, Vec<RefusalRecord>)> {
+        let mut connection = self.open(cli).await?;
+        let reading = async {
+            let guard = connection.guard();
+            let found = guard.refusals(&mut connection.driver, None, limit).await?;
+            let name = connection.json("SELECT to_jsonb(current_database())", &[]);
+            Ok((super::cell(&name.await?), found))
+        };
+        let read = tokio::time::timeout(cli.deadline, reading).await;
+        read.map_err(|_elapsed| {
+            let message = "PostgreSQL has not listed its refusals within --deadline";
+            CliError::unavailable(message, "look for a lock in pg_stat_activity")
+        })?
+    }
+
+    /// Of several hosts, it takes the first that accepts writes. They share the deadline.
+    pub(super) async fn open(&self, cli: &Globals) -> CliResult<GuardConnection> {
+        let hosts = connect_options(&self.database).map_err(|why| {
+            CliError::usage(
+                format!("--database {why}"),
+                "write postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with %40 for an @ in a password",
+            )
+        })?;
+        let limit = cli.deadline / u32::try_from(hosts.len()).unwrap_or(u32::MAX);
+        let mut failures = Vec::new();
+        for options in &hosts {
+            match connect(options, limit).await {
+                Ok((_, true)) if hosts.len() > 1 => failures.push(CliError::unavailable(
+                    format!("PostgreSQL at {} is a standby", address(options)),
+                    "add the primary to --database, or wait for the failover to end",
+                )),
+                Ok((driver, is_standby)) => {
+                    return Ok(GuardConnection {
+                        driver,
+                        is_standby,
+                        schema: self.schema.clone(),
+                        deadline: cli.deadline,
+                    });
+                }
+                Err(error) => failures.push(error),
+            }
+        }
+        let message =
+            Vec::from_iter(failures.iter().map(|failure| failure.message.as_str())).join("; ");
+        // A refusal says more than a host that is down.
+        let first = failures
+            .into_iter()
+            .min_by_key(|failure| failure.code == UNAVAILABLE);
+        let first = first.unwrap_or_else(|| CliError::usage("", "give a host in --database"));
+        Err(CliError { message, ..first })
+    }
+}
+
+fn address(options: &PgConnectOptions) -> String {
+    match options.get_socket() {
+        Some(folder) => folder.display().to_string(),
+        None => format!("{}:{}", options.get_host(), options.get_port()),
+    }
+}
+
+/// Also returns whether the server is a standby.
+async fn connect(options: &PgConnectOptions, limit: Duration) -> CliResult<(PgConnection, bool)> {
+    let address = address(options);
+    let unreachable = |why: &str| {
+        let message = format!("cannot connect to PostgreSQL at {address}: {why}");
+        CliError::unavailable(message, "check --database, and that the server runs")
+    };
+    let connecting = async {
+        let mut driver = PgConnection::connect_with(options).await?;
+        let asked = sqlx::raw_sql("SELECT 1 WHERE pg_is_in_recovery()");
+        let is_standby = !asked.fetch_all(&mut driver).await?.is_empty();
+        Ok((driver, is_standby))
+    };
+    let connected = tokio::time::timeout(limit, connecting).await;
+    match connected.map_err(|_elapsed| unreachable("no answer within --deadline"))? {
+        Ok(connected) => Ok(connected),
+        Err(sqlx::Error::Database(refused)) => Err(CliError::local(
+            format!("PostgreSQL at {address} refuses: {}", refused.message()),
+            "check the role, password and database in --database",
+        )),
+        Err(error) => Err(unreachable(&error.to_string())),
+    }
+}
+
+impl GuardConnection {
+    pub(super) fn guard(&self) -> PostgresGuard {
+        PostgresGuard::new(self.schema.clone())
+    }
+
+    /// READ COMMITTED whatever the default, so that a statement after a wait sees the commits
+    /// that it waited for.
+    pub(super) async fn begin(&mut self) -> CliResult {
+        if self.is_standby {
+            let next_step = "connect to the primary, or name all hosts in --database";
+            return Err(CliError::local("this server is a standby", next_step));
+        }
+        let ms = i32::try_from(self.deadline.as_millis()).map_or(i32::MAX, |ms| ms.max(1));
+        let begin = format!("BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {ms}");
+        self.script(begin).await
+    }
+
+    /// Begins a transaction as the owner of a guard of this version.
+    pub(super) async fn begin_as_owner(&mut self) -> CliResult {
+        self.begin().await?;
+        if !self.become_owner().await? {
+            let schema = self.schema.clone();
+            return Err(GuardError::NotInstalled { schema }.into());
+        }
+        self.require_version().await
+    }
+
+    /// Acts as the guard's owner until the transaction ends. False if no guard is installed.
+    pub(super) async fn become_owner(&mut self) -> CliResult<bool> {
+        let sql = "SELECT to_jsonb(relowner::regrole::text) FROM pg_class
+            WHERE oid = to_regclass('epoch_guard.migration')";
+        let Value::String(owner) = self.json(sql, &[]).await? else {
+            return Ok(false);
+        };
+        self.script(format!("SET LOCAL ROLE {owner}")).await?;
+        Ok(true)
+    }
+
+    pub(super) async fn require_version(&mut self) -> CliResult {
+        let sql = format!("SELECT epoch_guard.require_version({VERSION})");
+        self.call(&sql, &[]).await
+    }
+
+    pub(super) async fn commit(&mut self) -> CliResult {
+        self.script("COMMIT".to_owned()).await
+    }
+
+    /// Runs statements without rewriting the schema.
+    pub(super) async fn script(&mut self, sql: String) -> CliResult {
+        let ran = sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut self.driver);
+        ran.await.map(drop).map_err(sql_error)
+    }
+
+    pub(super) async fn call(&mut self, sql: &str, arguments: &[&str]) -> CliResult {
+        self.first_row(sql, arguments).await.map(drop)
+    }
+
+    /// The first row of a query for one JSON value; null without a row.
+    pub(super) async fn json(&mut self, sql: &str, arguments: &[&str]) -> CliResult<Value> {
+        let sql = format!("SELECT coalesce(value::text, 'null') FROM ({sql}) result (value)");
+        let Some(row) = self.first_row(&sql, arguments).await? else {
+            return Ok(Value::Null);
+        };
+        serde_json::from_str(row.try_get(0).map_err(sql_error)?)
+            .map_err(|error| CliError::local(format!("PostgreSQL's JSON: {error}"), "report it"))
+    }
+
+    async fn first_row(&mut self, sql: &str, arguments: &[&str]) -> CliResult<Option<PgRow>> {
+        // Not a named statement: behind PgBouncer, another client would find the name taken.
+        let mut query = sqlx::query(AssertSqlSafe(self.schema.apply(sql))).persistent(false);
+        for argument in arguments {
+            query = query.bind(*argument);
+        }
+        let rows = query.fetch_all(&mut self.driver).await;
+        Ok(rows.map_err(sql_error)?.into_iter().next())
+    }
+}
+
+fn sql_error(error: sqlx::Error) -> CliError {
+    if let Some(refusal) = SqlRefusal::find(&error) {
+        return refused(refusal);
+    }
+    let Some(reported) = error.as_database_error() else {
+        let message = format!("the call to PostgreSQL failed: {error}");
+        return CliError::local(message, "run the command again").with_code(UNAVAILABLE);
+    };
+    let hint = reported.try_downcast_ref::<sqlx::postgres::PgDatabaseError>();
+    let next_step = match reported.code().as_deref() {
+        Some("42501") => "connect as the guard's owner, or as a member of that role",
+        Some("55P03") => "end the open transaction that holds it (see pg_stat_activity), and retry",
+        Some("22P05") => "give a --prefix that leaves out scopes which this encoding cannot hold",
+        Some("25006") => "connect to a database that accepts writes",
+        _ => hint.and_then(|e| e.hint()).unwrap_or("nothing was changed"),
+    };
+    CliError::local(
+        format!("PostgreSQL says: {}", reported.message()),
+        next_step,
+    )
+}
+
+fn refused(refusal: SqlRefusal) -> CliError {
+    match refusal.reason {
+        Reason::InvalidArgument => CliError::usage(refusal.message, refusal.next_step),
+        reason => CliError::refused(reason, refusal.message).with_next_step(refusal.next_step),
+    }
+}
+
+impl From<GuardError> for CliError {
+    fn from(error: GuardError) -> Self {
+        match error {
+            GuardError::Refused { refusal, .. } => refused(*refusal),
+            // These messages end with their own next step.
+            error => Self {
+                reason: error.reason().as_str(),
+                ..Self::local(error_chain(&error), "")
+            },
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! `guard install`: missing steps, pin, bundles, writers and settings, in one transaction.
+
+use epoch_core::Pin;
+use epoch_guard::postgres::STEPS;
+
+use super::database::{DatabaseArgs, GuardConnection};
+use super::json::{cell, items};
+use super::upgrade;
+use crate::args::Globals;
+use crate::chain::SuppliedChain;
+use crate::exit::{CliError, CliResult};
+use crate::output::remark;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct InstallArgs {
+    #[command(flatten)]
+    database: DatabaseArgs,
+    /// The cluster to trust, as `key pin` prints it. Needed the first time only.
+    #[arg(long)]
+    pin: Option<Pin>,
+    /// Replace a different pin. The fences stay.
+    #[arg(long, requires = "pin")]
+    replace_pin: bool,
+    /// The trust bundles, as `key bundle` printed them: a file, or `-`. Default: fetched from the
+    /// endpoints.
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<String>,
+    /// The role that owns a new guard; preferably one without login. Default: the connecting role.
+    #[arg(long, value_name = "ROLE")]
+    owner: Option<String>,
+    /// Roles that may admit writes. They are added to those that already may.
+    #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
+    writer: Vec<String>,
+    /// Roles of `epoch-gateway`: writers that may also use the ledger, and resolve its doubts.
+    #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
+    gateway: Vec<String>,
+    /// Roles for people and migrations, which may write without a certificate after
+    /// `SELECT epoch_guard.override('REASON')`. They are added to those that already may.
+    #[arg(long, value_name = "ROLE,…", value_delimiter = ',')]
+    maintainer: Vec<String>,
+    /// Change a setting, as in signatures=2. `guard status` lists them.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
+    set: Vec<(String, String)>,
+}
+
+fn setting(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+impl InstallArgs {
+    /// Returns the connection, for showing the status.
+    pub(super) async fn run(self, cli: &Globals) -> CliResult<GuardConnection> {
+        let mut connection = self.database.open(cli).await?;
+        install(cli, &mut connection, &self).await?;
+        upgrade::finish(&mut connection).await?;
+        Ok(connection)
+    }
+}
+
+async fn install(cli: &Globals, connection: &mut GuardConnection, args: &InstallArgs) -> CliResult {
+    let chain = match &args.bundle {
+        Some(file) => SuppliedChain::read(file)?,
+        None => SuppliedChain::fetch(&cli.client()?, 0).await?,
+    };
+    connection.begin().await?;
+    let lock = "SELECT pg_advisory_xact_lock(hashtext('epoch_guard install'))";
+    connection.call(lock, &[]).await?;
+    let installed = match connection.become_owner().await? {
+        true => {
+            let version = "SELECT to_jsonb(max(version)) FROM epoch_guard.migration";
+            if connection.json(version, &[]).await?.is_null() {
+                connection.call("CALL epoch_guard.refill()", &[]).await?;
+            }
+            connection.json(version, &[]).await?.as_i64().unwrap_or(0)
+        }
+        false => {
+            prepare(connection, args).await?;
+            0
+        }
+    };
+    let revoked = match installed {
+        0 => Vec::new(),
+        _ => excess_privileges(connection).await?,
+    };
+    for step in STEPS.iter().filter(|s| i64::from(s.version) > installed) {
+        let statements = step.statements(&args.database.schema);
+        connection.script(statements).await?;
+    }
+    connection.require_version().await?;
+    let privileges = "CALL epoch_guard.set_privileges()";
+    connection.call(privileges, &[]).await?;
+
+    if let Some(pin) = &args.pin {
+        let pin = pin.to_string();
+        let replace = args.replace_pin.to_string();
+        let sql = "SELECT epoch_guard.pin($1, $2::boolean)";
+        connection.call(sql, &[&pin, &replace]).await?;
+    }
+    import(connection, &chain).await?;
+    let restored_tables = "SELECT epoch_guard.note_tables()";
+    connection.call(restored_tables, &[]).await?;
+    for (names, sql) in [
+        (&args.writer, "SELECT epoch_guard.allow($1::regrole)"),
+        (
+            &args.gateway,
+            "SELECT epoch_guard.allow_gateway($1::regrole)",
+        ),
+        (
+            &args.maintainer,
+            "SELECT epoch_guard.allow_override($1::regrole)",
+        ),
+    ] {
+        for name in names.iter().filter(|role| !role.trim().is_empty()) {
+            let role = role(connection, name, "LOGIN").await?;
+            connection.call(sql, &[&role]).await?;
+        }
+    }
+    for (name, value) in &args.set {
+        let sql = "SELECT epoch_guard.configure($1, $2)";
+        connection.call(sql, &[name, value]).await?;
+    }
+    connection.commit().await?;
+    for privileges in revoked {
+        remark(format!(
+            "revoked {privileges}: a role with that could change the guard's tables"
+        ));
+    }
+    Ok(())
+}
+
+/// What `set_privileges` is about to take away, one text for each role.
+async fn excess_privileges(connection: &mut GuardConnection) -> CliResult<Vec<String>> {
+    // Before step 7, the view also lists harmless privileges, which that step leaves alone.
+    let sql = "SELECT jsonb_agg(line) FROM (
+        SELECT string_agg(DISTINCT privilege, ', ') || ' from ' || grantee AS line
+        FROM epoch_guard.excess_privileges WHERE privilege NOT IN ('SELECT', 'EXECUTE')
+        GROUP BY grantee) lines";
+    Ok(items(&connection.json(sql, &[]).await?).map(cell).collect())
+}
+
+/// Before the first step, creates the schema for the owner, who may not be allowed to.
+async fn prepare(connection: &mut GuardConnection, args: &InstallArgs) -> CliResult {
+    if args.pin.is_none() {
+        return Err(CliError::usage(
+            "the guard is not installed yet, so it has no pin",
+            "give --pin, as `epochctl key pin` prints it",
+        ));
+    }
+    let Some(owner) = &args.owner else {
+        return Ok(());
+    };
+    let owner = role(connection, owner, "NOLOGIN").await?;
+    let schema = &args.database.schema;
+    let missing = "SELECT to_jsonb(to_regnamespace('epoch_guard') IS NULL)";
+    if connection.json(missing, &[]).await? == true {
+        let create = format!("CREATE SCHEMA {schema} AUTHORIZATION {owner}");
+        connection.script(create).await?;
+    }
+    connection.script(format!("SET LOCAL ROLE {owner}")).await
+}
+
+/// The role of this name, or else of the name in lower case; quoted for SQL.
+async fn role(connection: &mut GuardConnection, name: &str, login: &str) -> CliResult<String> {
+    let name = name.trim();
+    let sql = "SELECT to_jsonb(quote_ident(rolname)) FROM pg_roles
+        WHERE rolname IN ($1, lower($1)) ORDER BY rolname = $1 DESC";
+    let found = connection.json(sql, &[name]).await?;
+    found.as_str().map(str::to_owned).ok_or_else(|| {
+        let next_step = format!("check its name, or create it: CREATE ROLE NAME {login}");
+        CliError::usage(format!("there is no role {name:?}"), next_step)
+    })
+}
+
+pub(super) async fn import(connection: &mut GuardConnection, chain: &SuppliedChain) -> CliResult {
+    let document = serde_json::json!(chain.document(0)).to_string();
+    let sql = "SELECT epoch_guard.import_bundles($1::jsonb)";
+    connection.call(sql, &[&document]).await
+}

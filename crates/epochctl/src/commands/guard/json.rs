@@ -1,0 +1,17 @@
+//! Reads the JSON that the guard's SQL functions return.
+
+use serde_json::Value;
+
+/// The members of a JSON array; none for any other value.
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// A JSON value for a table.
+pub(super) fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,160 @@
+//! Reads the refusals of guards and gateways. A gateway's ledger has the tables of a guard.
+
+use std::error::Error;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use epoch_core::error_chain;
+use epoch_guard::postgres::Schema;
+use epoch_guard::sqlite::{GuardError, SqliteGuard};
+use reqwest::Url;
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, OpenFlags};
+use serde::Serialize;
+
+use crate::args::Globals;
+use crate::commands::guard::DatabaseArgs;
+use crate::exit::{CliError, CliResult};
+use crate::output::remark;
+use crate::times;
+
+/// Ten times what a guard keeps by default.
+const READ_MAX: u64 = 100_000;
+
+#[derive(Debug, Default, PartialEq, clap::Args)]
+pub(super) struct RefusalSources {
+    /// Also show the refusals in a guard's database or a gateway's ledger: a PostgreSQL URL or a
+    /// SQLite file. It is only read. Repeatable.
+    #[arg(long, visible_alias = "ledger", value_name = "URL|FILE")]
+    database: Vec<String>,
+    /// The guard's schema in PostgreSQL.
+    #[arg(long, default_value_t, value_name = "NAME")]
+    schema: Schema,
+}
+
+/// The names are stable.
+#[derive(Debug, Serialize)]
+pub(super) struct RecordedRefusal {
+    /// By the resource's clock.
+    pub(super) at_ms: u64,
+    /// The file, or the database's name.
+    pub(super) source: String,
+    pub(super) operation: String,
+    /// Empty if a gateway could not verify the certificate.
+    pub(super) scope: String,
+    pub(super) reason: String,
+    message: String,
+    pub(super) holder: Option<String>,
+    incarnation: Option<String>,
+    pub(super) epoch: Option<u64>,
+    intent: Option<String>,
+}
+
+/// Converts either guard's records, whose types differ, and puts the oldest first.
+macro_rules! recorded {
+    ($records:expr, $source:expr) => {
+        Vec::from_iter($records.into_iter().rev().map(|record| RecordedRefusal {
+            at_ms: record.at_ms,
+            source: $source.to_owned(),
+            operation: record.operation,
+            scope: Option::from(record.scope).unwrap_or_default(),
+            reason: record.reason,
+            message: record.message,
+            holder: record.holder,
+            incarnation: record.incarnation,
+            epoch: record.epoch,
+            intent: record.intent,
+        }))
+    };
+}
+
+impl RefusalSources {
+    /// The refusals of all sources, oldest first.
+    pub(super) async fn read(&self, cli: &Globals) -> CliResult<Vec<RecordedRefusal>> {
+        let mut all = Vec::new();
+        let mut seen = std::collections::BTreeSet::new();
+        let sources = self
+            .database
+            .iter()
+            .map(|source| epoch_core::trimmed(source));
+        for given in sources.filter(|source| seen.insert(*source)) {
+            let (found, name) = if given.contains("://") {
+                let database = DatabaseArgs::new(given, &self.schema);
+                let (name, records) = database.refusals(cli, READ_MAX).await?;
+                (recorded!(records, name), name)
+            } else {
+                (in_file(cli, given)?, given.to_owned())
+            };
+            remark(format!("{name} {}", reach(&found)));
+            all.extend(found);
+        }
+        all.sort_by_key(|refusal| refusal.at_ms);
+        Ok(all)
+    }
+}
+
+fn reach(found: &[RecordedRefusal]) -> String {
+    let Some(oldest) = found.first().map(|refusal| times::local(refusal.at_ms)) else {
+        return "has no refusals".to_owned();
+    };
+    match found
+        .iter()
+        .filter(|refusal| refusal.scope.is_empty())
+        .count()
+    {
+        0 => format!("has its oldest refusal at {oldest}"),
+        count => format!(
+            "has its oldest refusal at {oldest}, and {count} without a scope, as for an expired \
+             certificate; `epoch-gateway refusals` lists those"
+        ),
+    }
+}
+
+fn in_file(cli: &Globals, given: &str) -> CliResult<Vec<RecordedRefusal>> {
+    let path = Path::new(given);
+    // It may be a mistyped URL or a connection string, with a password.
+    let is_secret = given.contains([':', '=', '@']) && !path.exists();
+    let name = if is_secret { "--database" } else { given };
+    let unreadable = |why: &str| {
+        let next_step = "give the SQLite file or the postgresql:// URL of a guard or a ledger";
+        CliError::usage(
+            format!("cannot read refusals from {name}: {why}"),
+            next_step,
+        )
+    };
+    let connection = open(cli, path).map_err(|error| unreadable(&error.to_string()))?;
+    match SqliteGuard::refusals(&connection, READ_MAX) {
+        Ok(records) => Ok(recorded!(records, given)),
+        Err(GuardError::NotInstalled) => Err(unreadable("it has no tables of a guard")),
+        Err(error) => Err(unreadable(&error_chain(&error))),
+    }
+}
+
+/// In WAL mode even a reader creates the files `-wal` and `-shm`, which could lock the database's
+/// owner out. If one is missing, nobody shares the database, so it is read without them.
+fn open(cli: &Globals, path: &Path) -> Result<Connection, Box<dyn Error>> {
+    let path = path.canonicalize()?;
+    let mut header = [0; 20];
+    if !path.is_file()
+        || File::open(&path)?.read(&mut header)? == 0
+        || !header.starts_with(b"SQLite")
+    {
+        return Err("it is not a SQLite database".into());
+    }
+    let is_wal = header[19] == 2;
+    let lacks = |end| is_wal && !Path::new(&format!("{}{end}", path.display())).exists();
+    let (options, locking) = match (lacks("-wal"), lacks("-shm")) {
+        (true, _) => ("immutable=1", "NORMAL"),
+        // This keeps the log's index in memory, and takes no lock.
+        (false, true) => ("vfs=unix-none", "EXCLUSIVE"),
+        (false, false) => ("", "NORMAL"),
+    };
+    let url = Url::from_file_path(&path).map_err(|()| "its path is not absolute")?;
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
+    let connection = Connection::open_with_flags(format!("{url}?{options}"), flags)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    connection.busy_timeout(cli.deadline.min(crate::args::TTL_MAX))?;
+    connection.pragma_update(None, "locking_mode", locking)?;
+    Ok(connection)
+}

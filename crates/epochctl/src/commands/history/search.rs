@@ -1,0 +1,235 @@
+//! Finds grants in the cluster's history, across pages.
+
+use std::collections::BTreeMap;
+
+use epoch_client::Client;
+use epoch_core::Scope;
+use epoch_proto::v1::{HistoryGrant, ListHistoryRequest, ListHistoryResponse};
+use serde::Serialize;
+
+use crate::exit::CliResult;
+use crate::output::remark;
+use crate::paging::PAGE_ROWS_MAX;
+use crate::times;
+
+/// How many grants one step of the search for a neighbour reads.
+const NEIGHBOURS_MAX: usize = 32;
+
+/// All pages as one, with the grants oldest first.
+#[derive(Debug, Serialize)]
+pub(crate) struct FoundGrants {
+    #[serde(flatten)]
+    pub(crate) list: ListHistoryResponse,
+    /// Whether more grants match than the limit allows.
+    pub(crate) truncated: bool,
+}
+
+impl FoundGrants {
+    /// Whether the history has every grant that was held from this time on.
+    pub(crate) fn covers(&self, from_ms: u64) -> bool {
+        self.has_whole_log(from_ms) && !self.is_rolled_back(from_ms)
+    }
+
+    /// Whether the node has all of the cluster's log from this time on. A grant is stored at its end,
+    /// so any later gap may hide it.
+    pub(crate) fn has_whole_log(&self, from_ms: u64) -> bool {
+        let mut holes = self.list.gaps.iter().filter(|gap| !gap.rolled_back());
+        (self.list.since_ms..=self.list.now_ms).contains(&from_ms)
+            && holes.all(|gap| gap.until_ms < from_ms)
+    }
+
+    /// Whether a known rollback may have erased grants or their ends from this time on.
+    pub(crate) fn is_rolled_back(&self, from_ms: u64) -> bool {
+        let mut gaps = self.list.gaps.iter();
+        gaps.any(|gap| gap.rolled_back() && gap.until_ms >= from_ms)
+    }
+
+    /// Whether no later grant of its scope can be missing. A restore or a rollback brings back grants
+    /// that had ended, so their logged end is not where their successors begin.
+    pub(crate) fn has_successors_of(&self, grant: &HistoryGrant) -> bool {
+        self.has_whole_log(grant.end_ms.unwrap_or(self.list.now_ms))
+            && !self.is_rolled_back(grant.start_ms)
+            && grant.cause() != "restore"
+    }
+
+    /// Says what may be missing.
+    pub(crate) fn remark_on_limits(&self) {
+        let since = times::local_moment(self.list.since_ms, self.list.now_ms);
+        remark(format!("the history reaches back to {since}"));
+        for gap in &self.list.gaps {
+            let [since, until] = [gap.since_ms, gap.until_ms].map(times::local);
+            remark(match gap.rolled_back() {
+                true => format!(
+                    "a rollback of the disks erased history between {since} and {until}: grants may \
+                     be missing, or may have ended earlier; look in an archive from before it"
+                ),
+                false => format!(
+                    "it lacks the grants that ended from {since} to {until}; see `epochctl status`"
+                ),
+            });
+        }
+        if self.truncated {
+            remark(
+                "more grants match: the held ones and the latest to end were taken first; raise \
+                 --limit, or give --until",
+            );
+        }
+    }
+}
+
+/// At most `limit` grants: the held ones, and then the latest to end.
+pub(crate) async fn grants(
+    client: &Client,
+    request: ListHistoryRequest,
+    limit: usize,
+) -> CliResult<FoundGrants> {
+    merged(limit, async |limit, page| {
+        let request = ListHistoryRequest {
+            limit,
+            page,
+            ..request.clone()
+        };
+        Ok(client.history(request).await?)
+    })
+    .await
+}
+
+async fn merged(
+    limit: usize,
+    mut fetch: impl AsyncFnMut(u32, Option<String>) -> CliResult<ListHistoryResponse>,
+) -> CliResult<FoundGrants> {
+    let mut list = ListHistoryResponse::default();
+    let mut grants = BTreeMap::new();
+    loop {
+        // A page token does not prove that there is more, so ask for one grant too many.
+        let rows = u32::try_from(limit - grants.len()).unwrap_or(u32::MAX);
+        let mut page = fetch(rows.min(PAGE_ROWS_MAX - 1) + 1, list.next_page).await?;
+        let mut truncated = false;
+        for grant in page.grants.drain(..) {
+            let key = (grant.epoch, grant.scope.clone());
+            // A grant that ends between two pages comes again, with its end.
+            match grants.len() < limit || grants.contains_key(&key) {
+                true => drop(grants.insert(key, grant)),
+                false => truncated = true,
+            }
+        }
+        // Each page may be from another node.
+        page.since_ms = page.since_ms.max(list.since_ms);
+        list.gaps.retain(|gap| !page.gaps.contains(gap));
+        page.gaps.extend(list.gaps);
+        list = page;
+        if truncated || list.next_page.is_none() {
+            list.grants = grants.into_values().collect();
+            list.next_page = None;
+            return Ok(FoundGrants { list, truncated });
+        }
+    }
+}
+
+fn during(scope: &str, since_ms: u64, until_ms: u64) -> ListHistoryRequest {
+    ListHistoryRequest {
+        scope: scope.to_owned(),
+        since_ms: Some(since_ms),
+        until_ms: Some(until_ms),
+        ..ListHistoryRequest::default()
+    }
+}
+
+/// The last grant with a holder that began by this time.
+pub(super) async fn previous(
+    client: &Client,
+    scope: &Scope,
+    at_ms: u64,
+) -> CliResult<Option<HistoryGrant>> {
+    let found = grants(client, during(scope.as_str(), 0, at_ms), NEIGHBOURS_MAX).await?;
+    let last = found
+        .list
+        .grants
+        .iter()
+        .rfind(|grant| grant.holder.is_some());
+    Ok(last.filter(|grant| found.has_successors_of(grant)).cloned())
+}
+
+/// The first grant with a holder after this one. Nodes list the latest first, and millions may
+/// follow, so this bisects the period's end.
+pub(crate) async fn next(
+    client: &Client,
+    grant: &HistoryGrant,
+    now_ms: u64,
+) -> CliResult<Option<HistoryGrant>> {
+    let Some(end_ms) = grant.end_ms else {
+        return Ok(None);
+    };
+    let is_later = |other: &HistoryGrant| other.epoch > grant.epoch && other.holder.is_some();
+    let mut low_ms = end_ms;
+    let mut high_ms = now_ms.max(end_ms) + 1;
+    let mut until_ms = high_ms;
+    let mut limit = NEIGHBOURS_MAX;
+    loop {
+        let found = grants(client, during(&grant.scope, end_ms, until_ms), limit).await?;
+        match (
+            found.list.grants.into_iter().find(is_later),
+            found.truncated,
+        ) {
+            (Some(_), true) if until_ms - low_ms > 1 => high_ms = until_ms,
+            // Many in one millisecond, or many revokes in a row.
+            (_, true) => limit *= 2,
+            (None, false) if until_ms < high_ms => low_ms = until_ms,
+            (first, false) => return Ok(first),
+        }
+        until_ms = high_ms - (high_ms - low_ms) / 2;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use epoch_proto::v1::HistoryGap;
+
+    use super::*;
+
+    /// Epoch 3 ends between the pages. The second page is from a node with less history.
+    async fn four_pages(limit: usize) -> FoundGrants {
+        let grants: [&[_]; 4] = [&[(3, None)], &[], &[(3, Some(90)), (2, Some(80))], &[]];
+        let fetch = async |_, page: Option<String>| {
+            let number: usize = page.map_or(0, |token| token.parse().unwrap());
+            let grant = |&(epoch, end_ms)| HistoryGrant {
+                epoch,
+                end_ms,
+                ..HistoryGrant::default()
+            };
+            let gap = HistoryGap {
+                since_ms: 40,
+                until_ms: 50,
+                rolled_back: None,
+            };
+            Ok(ListHistoryResponse {
+                grants: grants[number].iter().map(grant).collect(),
+                next_page: (number < 3).then(|| (number + 1).to_string()),
+                since_ms: if number == 1 { 20 } else { 10 },
+                gaps: Vec::from_iter((number == 1).then_some(gap)),
+                now_ms: 100,
+                ..ListHistoryResponse::default()
+            })
+        };
+        merged(limit, fetch).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn empty_pages_are_followed_and_a_grant_that_ends_meanwhile_counts_once() {
+        for (limit, ends, truncated) in [(2, vec![80, 90], false), (1, vec![90], true)] {
+            let found = four_pages(limit).await;
+            let found_ends =
+                Vec::from_iter(found.list.grants.iter().map(|grant| grant.end_ms.unwrap()));
+            assert_eq!((found_ends, found.truncated), (ends, truncated));
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_past_after_every_nodes_start_and_gaps_is_covered() {
+        let mut found = four_pages(9).await;
+        let covered = |found: &FoundGrants| Vec::from_iter((0..200).filter(|ms| found.covers(*ms)));
+        assert_eq!(covered(&found), Vec::from_iter(51..=100));
+        found.list.gaps.clear();
+        assert_eq!(covered(&found), Vec::from_iter(20..=100));
+    }
+}

@@ -1,0 +1,150 @@
+//! `key sign`: signs the successor of a chain's newest bundle, offline.
+
+use epoch_core::{Bundle, BundleKey, KeyId};
+use serde_json::json;
+
+use crate::args::{Globals, RootKeyArg, read_root_key};
+use crate::chain::SuppliedChain;
+use crate::exit::{CliError, CliResult};
+use crate::output::remark;
+use crate::times;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct KeySignArgs {
+    /// The chain, as `key bundle` printed it: a file, or `-` for stdin.
+    chain: String,
+    #[command(flatten)]
+    root: RootKeyArg,
+    /// A key to add, as `key list` shows it. May be repeated. It signs once the bundle has been
+    /// published for its maximum age.
+    #[arg(long, value_name = "NODE=X", value_parser = node_key)]
+    add: Vec<BundleKey>,
+    /// The id of a key to remove. May be repeated.
+    // An id may begin with a dash.
+    #[arg(long, value_name = "KID", allow_hyphen_values = true)]
+    remove: Vec<KeyId>,
+}
+
+/// [`next_keys`] decides when the key begins to sign.
+fn node_key(text: &str) -> Result<BundleKey, String> {
+    let form = "write NODE=X, the node's id and the key's x from `key list -o json`";
+    let (node, key) = text.split_once('=').ok_or(form)?;
+    Ok(BundleKey {
+        node: node.parse().ok().ok_or(form)?,
+        key: key.parse().map_err(|error| format!("{error}; {form}"))?,
+        since_s: u64::MAX,
+    })
+}
+
+impl KeySignArgs {
+    pub(super) fn run(self, cli: &Globals) -> CliResult {
+        let root = read_root_key(&self.root.root)?;
+        let trust = SuppliedChain::read(&self.chain)?.trust(&root.pin())?;
+        let Some(newest) = trust.bundle() else {
+            return Err(CliError::usage("the chain has no bundle", "fetch it again"));
+        };
+        let issued_at_s = newest
+            .terms()
+            .issued_at_s
+            .max(epoch_clock::unix_ms() / 1_000);
+        let keys = next_keys(newest, &self.add, &self.remove, issued_at_s)?;
+        let signed = root.sign_next(newest, issued_at_s, keys).map_err(|error| {
+            CliError::usage(format!("not signed: {error}"), "check chain and keys")
+        })?;
+        let incarnation = signed.bundle().rank().incarnation;
+        let text = signed.to_text();
+        if incarnation > root.incarnation() {
+            remark(format!(
+                "this copy of the root key does not know incarnation {incarnation}: a later copy \
+                 was used for a restore; keep that one"
+            ));
+        }
+        remark_on_changes(newest, signed.bundle());
+        let json = json!({
+            "bundle": text,
+            "incarnation": incarnation.to_string(),
+            "sequence": signed.bundle().rank().sequence,
+            "expires_s": signed.bundle().terms().expires_at_s,
+        });
+        cli.printer.result(&json, || text)
+    }
+}
+
+fn next_keys(
+    newest: &Bundle,
+    add: &[BundleKey],
+    remove: &[KeyId],
+    now_s: u64,
+) -> CliResult<Vec<BundleKey>> {
+    if let Some(kid) = remove.iter().find(|kid| newest.find(**kid).is_none()) {
+        let message = format!("the newest bundle has no key {kid}");
+        let next_step = "leave out --remove, or check the chain";
+        return Err(CliError::usage(message, next_step));
+    }
+    let mut keys = newest.keys().to_vec();
+    keys.retain(|key| !remove.contains(&key.key.id()));
+    // A new key waits until every resource knows it, unless no other key could sign meanwhile.
+    let since_s = match keys.iter().any(|key| key.since_s <= now_s) {
+        true => now_s.saturating_add(newest.terms().max_age_s),
+        false => now_s,
+    };
+    keys.extend_from_slice(add);
+    for key in &mut keys {
+        key.since_s = key.since_s.min(since_s);
+    }
+    Ok(keys)
+}
+
+/// Shows what the new bundle changes, because only the root key can undo a mistake.
+fn remark_on_changes(before: &Bundle, after: &Bundle) {
+    remark(format!("bundle {}:", after.terms().sequence));
+    for BundleKey { node, key, since_s } in after.keys() {
+        let kid = key.id();
+        let since = times::rfc3339(since_s.saturating_mul(1_000));
+        if before.find(kid).is_none() {
+            remark(format!(
+                "  node {node} gets the key {kid}, which signs from {since}"
+            ));
+        }
+    }
+    for (node, kid) in before.keys().iter().map(|key| (key.node, key.key.id())) {
+        if after.find(kid).is_none() {
+            remark(format!(
+                "  node {node} loses the key {kid}: it is refused from now on"
+            ));
+        }
+    }
+    let needed = after.majority();
+    let nodes = after.nodes().len();
+    remark(format!(
+        "  the one after it needs the signatures of {needed} of {nodes} nodes"
+    ));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{NOW_S, bundle_key, first_bundle, key};
+
+    #[test]
+    fn new_and_young_keys_sign_at_once_only_if_no_other_key_can() {
+        let young = bundle_key(1, 7, NOW_S + 500);
+        let first = first_bundle();
+        let keys = [first.bundle().keys(), &[young]].concat();
+        let newest = first.bundle().next(NOW_S, keys).unwrap();
+        let added = [bundle_key(2, 8, u64::MAX)];
+        let after_removing = |secrets: &[u8]| {
+            let remove: Vec<_> = secrets.iter().map(|secret| key(*secret).id()).collect();
+            let mut keys = next_keys(&newest, &added, &remove, NOW_S)?;
+            keys.sort_by_key(|key| (key.since_s, key.node));
+            CliResult::Ok(keys)
+        };
+        let waiting = [(3, 3, 0), (1, 7, NOW_S + 500), (2, 8, NOW_S + 600)];
+        let waiting = waiting.map(|(node, secret, since_s)| bundle_key(node, secret, since_s));
+        assert_eq!(after_removing(&[1, 2]).unwrap(), waiting);
+        let at_once = [bundle_key(1, 7, NOW_S), bundle_key(2, 8, NOW_S)];
+        assert_eq!(after_removing(&[1, 2, 3]).unwrap(), at_once);
+        let unknown = after_removing(&[9]).unwrap_err();
+        assert!(unknown.message.contains(&key(9).id().to_string()));
+    }
+}

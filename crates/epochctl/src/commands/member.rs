@@ -1,0 +1,197 @@
+//! `member`: lists and changes the cluster's nodes.
+
+use std::time::Duration;
+
+use epoch_client::Client;
+use epoch_core::{NodeId, Reason};
+use epoch_proto::v1;
+use serde_json::json;
+
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::output::{or_dash, pairs, progress_bar, remark, table};
+use crate::{beforehand, escape};
+
+/// How often `replace` checks the new node's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum MemberCommand {
+    /// List the nodes, with their roles and how far behind the leader each is.
+    List,
+    /// Assign a new node its id, and print its token for `epochd join`. The node is a learner until it
+    /// is promoted.
+    Add {
+        /// The new node's addresses, each as host:port.
+        #[arg(value_name = "CLIENT,PEER,ADMIN", value_parser = addresses)]
+        addresses: v1::AddMemberRequest,
+    },
+    /// Make a learner that has caught up a voter.
+    Promote {
+        /// The node's id.
+        node: NodeId,
+    },
+    /// Remove a node permanently. What it has signed stays valid until it expires.
+    Remove {
+        /// The node's id.
+        node: NodeId,
+    },
+    /// Replace a node: add the new one, print its join token, wait until it has caught up, and give it the
+    /// old one's vote. If it is interrupted, run it again: it continues.
+    Replace {
+        /// The old node's id.
+        node: NodeId,
+        /// The new node's addresses, each as host:port.
+        #[arg(value_name = "CLIENT,PEER,ADMIN", value_parser = addresses)]
+        addresses: v1::AddMemberRequest,
+    },
+}
+
+fn addresses(text: &str) -> Result<v1::AddMemberRequest, &'static str> {
+    let parts: Vec<_> = text.split(',').map(|part| part.trim().to_owned()).collect();
+    let form = "write three addresses with commas between, for clients, nodes and metrics: \
+                a:7600,a:7610,a:7620";
+    let [client, peer, admin] = <[String; 3]>::try_from(parts).ok().ok_or(form)?;
+    Ok(v1::AddMemberRequest {
+        client,
+        peer,
+        admin,
+    })
+}
+
+impl MemberCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let client = &cli.client()?;
+        let needs_root = match self {
+            Self::List => {
+                let answer = client.members().await?;
+                return cli.printer.result(&answer, || members_table(&answer));
+            }
+            Self::Add { addresses } => return add(cli, client, addresses).await.map(drop),
+            Self::Promote { node } => {
+                let answer = promote(client, node, None).await?;
+                cli.printer
+                    .result(&answer, || format!("node {node} votes"))?;
+                answer.needs_root
+            }
+            Self::Remove { node } => {
+                let existed = beforehand::member(client, node).await;
+                let request = v1::RemoveMemberRequest { node };
+                let mut answer = client.remove_member(request).await?;
+                answer.removed = existed.is_removed(answer.removed);
+                cli.printer.result(&answer, || match answer.removed {
+                    true => format!("node {node} is removed: leave it off"),
+                    false => format!("node {node} was no member"),
+                })?;
+                answer.needs_root
+            }
+            Self::Replace {
+                node: old,
+                addresses,
+            } => {
+                let new = find_or_add(cli, client, old, addresses).await?;
+                let answer = promote_when_ready(client, new, old).await?;
+                cli.printer.result(&json!({ "node": new, "replaces": old }), || {
+                    format!("node {new} votes in the place of node {old}, which is removed: leave it off")
+                })?;
+                answer.needs_root
+            }
+        };
+        if needs_root {
+            remark(
+                "too few nodes are left to sign the next trust bundle: sign it with the root key \
+                 (epochctl key bundle, key sign, key submit) before the newest one expires; \
+                 `epochctl key list` shows when. Until it is signed, retired keys stay trusted",
+            );
+        }
+        Ok(())
+    }
+}
+
+fn members_table(answer: &v1::MembersResponse) -> String {
+    let behind = |matched: u64| answer.last.saturating_sub(matched);
+    table(
+        &answer.members,
+        &[
+            ("NODE", &|member| member.id.to_string()),
+            ("ROLE", &|member| member.role.clone()),
+            ("STATE", &|member| member.state.clone()),
+            ("BEHIND", &|member| or_dash(&member.matched.map(behind))),
+            ("CLIENT", &|member| member.client.clone()),
+            ("PEER", &|member| member.peer.clone()),
+            ("ADMIN", &|member| member.admin.clone()),
+        ],
+    )
+}
+
+async fn add(cli: &Globals, client: &Client, request: v1::AddMemberRequest) -> CliResult<NodeId> {
+    let added = client.add_member(request).await?;
+    let text = pairs(&[("node", &added.node), ("join token", &added.join_token)]);
+    cli.printer.result(&added, || text)?;
+    remark(
+        "unless its folder is already made, run where the peer CA's key is: epochd join TOKEN --data-dir DIR --peer-ca-cert \
+         FILE --peer-ca-key FILE. Then copy DIR to the new host, and run there: epochd serve --data-dir DIR",
+    );
+    Ok(added.node)
+}
+
+async fn promote(
+    client: &Client,
+    node: NodeId,
+    replaces: Option<NodeId>,
+) -> CliResult<v1::PromoteMemberResponse> {
+    let request = v1::PromoteMemberRequest { node, replaces };
+    Ok(client.promote_member(request).await?)
+}
+
+/// The replacement for `old`. An interrupted `replace` may have added it already. If that node runs
+/// or votes, its join token is not printed again.
+async fn find_or_add(
+    cli: &Globals,
+    client: &Client,
+    old: NodeId,
+    new: v1::AddMemberRequest,
+) -> CliResult<NodeId> {
+    let members = client.members().await?.members;
+    let has_old = members.iter().any(|member| member.id == old);
+    let started = members.iter().find(|member| {
+        let is_new =
+            [&member.client, &member.peer, &member.admin] == [&new.client, &new.peer, &new.admin];
+        let runs = !matches!(member.state.as_str(), "unheard" | "lost");
+        member.id != old && is_new && (member.role != "learner" || has_old && runs)
+    });
+    match started {
+        Some(member) => Ok(member.id),
+        None if has_old => add(cli, client, new).await,
+        None => {
+            let message = format!("there is no member {old}");
+            Err(CliError::usage(message, "see `epochctl member list`"))
+        }
+    }
+}
+
+/// Retries the promotion until the new node has caught up, and shows why it is refused meanwhile.
+async fn promote_when_ready(
+    client: &Client,
+    new: NodeId,
+    old: NodeId,
+) -> CliResult<v1::PromoteMemberResponse> {
+    let bar = progress_bar("{bar:30} {pos}/{len} {msg}");
+    let mut printed = String::new();
+    loop {
+        let why = match promote(client, new, Some(old)).await {
+            Err(error) if error.reason == Reason::NotReady.as_str() => error.message,
+            result => return result.inspect(|_| bar.finish_and_clear()),
+        };
+        let answer = client.members().await?;
+        let member = answer.members.iter().find(|member| member.id == new);
+        bar.set_length(answer.last);
+        bar.set_position(member.and_then(|member| member.matched).unwrap_or(0));
+        bar.set_message(escape::line(&why));
+        if bar.is_hidden() && printed != why {
+            remark(&why);
+            printed = why;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,340 @@
+//! `object`: a scope's objects in a bucket or a folder. `epoch_guard::object` does the work.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use epoch_core::Scope;
+use epoch_guard::document::Denied;
+use epoch_guard::object::{
+    Content, Download, GRACE_DEFAULT, Key, ObjectError, ObjectGuard, StoredObject, Write,
+};
+use serde_json::{Value, json};
+
+use crate::args::Globals;
+use crate::escape;
+use crate::exit::{CliError, CliResult};
+use crate::output::{self, remark, revision_text, table};
+use crate::writer::{BarrierArgs, FencedWriteArgs, VerifiedWriter, required_scope};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ObjectCommand {
+    /// Store an object, unless a later holder has reached the store.
+    Put {
+        #[command(flatten)]
+        store: StoreUrl,
+        /// The object's name within the scope.
+        #[arg(value_name = "KEY")]
+        name: Key,
+        /// The content. `-` reads it from stdin.
+        file: PathBuf,
+        #[command(flatten)]
+        write: FencedWriteArgs,
+    },
+    /// Read an object, and check its digest. It needs no grant; under `run`, it raises the barrier first.
+    Get {
+        #[command(flatten)]
+        read: ObjectReadArgs,
+        /// The object's name within the scope.
+        #[arg(value_name = "KEY")]
+        name: Key,
+        /// The file to create or replace. Default: stdout.
+        file: Option<PathBuf>,
+    },
+    /// List a scope's objects. It needs no grant; under `run`, it raises the barrier first.
+    List {
+        #[command(flatten)]
+        read: ObjectReadArgs,
+        /// Only keys that begin with this.
+        prefix: Option<String>,
+    },
+    /// Delete objects in one write. The fence stays.
+    Delete {
+        #[command(flatten)]
+        store: StoreUrl,
+        /// The objects' names. A missing one is no error.
+        #[arg(value_name = "KEY", required = true)]
+        names: Vec<Key>,
+        #[command(flatten)]
+        write: FencedWriteArgs,
+    },
+    /// Raise the scope's fence without a write: the barrier. Run it before you read.
+    Advance {
+        #[command(flatten)]
+        store: StoreUrl,
+        #[command(flatten)]
+        barrier: BarrierArgs,
+    },
+    /// Free the space of replaced, deleted and abandoned objects. Safe beside running writes.
+    Sweep {
+        #[command(flatten)]
+        store: StoreUrl,
+        /// Only this scope. Default: all, also under `run`.
+        #[arg(long, allow_hyphen_values = true)]
+        scope: Option<Scope>,
+        /// How long replaced and deleted objects stay, for readers that have begun. Default: 15m.
+        #[arg(long, value_name = "DURATION", value_parser = epoch_proto::duration::parse)]
+        grace: Option<Duration>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct StoreUrl {
+    /// `s3://BUCKET/PREFIX`, with the AWS_* variables, or `file:///FOLDER`.
+    url: String,
+}
+
+impl StoreUrl {
+    fn open(&self) -> CliResult<ObjectGuard> {
+        Ok(ObjectGuard::open(&self.url, [])?)
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ObjectReadArgs {
+    #[command(flatten)]
+    store: StoreUrl,
+    /// The scope. `run` sets the variable.
+    #[arg(long, env = "EPOCH_SCOPE", allow_hyphen_values = true)]
+    scope: Option<Scope>,
+}
+
+impl ObjectCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let accepted = match self {
+            Self::Put {
+                store,
+                name,
+                file,
+                write,
+            } => {
+                let guard = store.open()?;
+                let file = source(&file, &write)?;
+                let writer = write.writer.verify(cli).await?;
+                guard
+                    .put(&request(&write, &writer), &name, Content::from_file(file))
+                    .await?
+            }
+            Self::Delete {
+                store,
+                names,
+                write,
+            } => {
+                let guard = store.open()?;
+                let writer = write.writer.verify(cli).await?;
+                guard.delete(&request(&write, &writer), &names).await?
+            }
+            Self::Advance { store, barrier } => {
+                let guard = store.open()?;
+                let writer = barrier.writer.verify(cli).await?;
+                let raised = match barrier.replace_cluster {
+                    true => {
+                        guard
+                            .replace_cluster(&writer.scope, &writer.certificate)
+                            .await?
+                    }
+                    false => guard.advance(&writer.scope, &writer.certificate).await?,
+                };
+                return writer.print_receipt(cli, raised);
+            }
+            Self::Get { read, name, file } => return read.get(cli, &name, file).await,
+            Self::List { read, prefix } => {
+                return read.list(cli, &prefix.unwrap_or_default()).await;
+            }
+            Self::Sweep {
+                store,
+                scope,
+                grace,
+            } => {
+                let swept = store
+                    .open()?
+                    .sweep(scope.as_ref(), grace.unwrap_or(GRACE_DEFAULT))
+                    .await?;
+                let text = format!(
+                    "removed {} ({} bytes); kept {} that a reader or a running write may need",
+                    swept.removed, swept.removed_bytes, swept.kept
+                );
+                return cli.printer.result(&swept, || text);
+            }
+        };
+        cli.printer.result(&accepted, || {
+            revision_text(accepted.revision, accepted.replayed)
+        })
+    }
+}
+
+fn request<'a>(args: &'a FencedWriteArgs, writer: &'a VerifiedWriter) -> Write<'a> {
+    Write {
+        scope: &writer.scope,
+        certificate: &writer.certificate,
+        intent: args.intent.as_ref(),
+        expected_revision: args.expected_revision,
+    }
+}
+
+fn source(path: &Path, write: &FencedWriteArgs) -> CliResult<File> {
+    let others = [&write.writer.certificate, &write.writer.bundle];
+    let file = if path != "-" {
+        File::open(path)
+    } else if others
+        .iter()
+        .any(|given| matches!(given.as_deref(), Some("-" | "@-")))
+    {
+        return Err(CliError::usage(
+            "two arguments read stdin",
+            "give a file for one of them",
+        ));
+    } else {
+        io::stdin().as_fd().try_clone_to_owned().map(File::from)
+    };
+    file.map_err(|error| crate::files::unreadable("object", path.display(), &error))
+}
+
+/// Whether the caller's `put` would fail too, now and later. Such a reader can erase nothing, and
+/// needs no barrier. A failure that can pass, such as a full disk, must stop the read.
+fn bars_all_writes(error: &ObjectError) -> bool {
+    match error {
+        ObjectError::Unconditional { .. } | ObjectError::Denied(Denied::OtherCluster { .. }) => {
+            true
+        }
+        error => error.is_forbidden(),
+    }
+}
+
+impl ObjectReadArgs {
+    /// Raises the barrier if `run` holds the scope. Otherwise the previous holder could still change
+    /// what is read, and this holder's next write would erase that change.
+    async fn open(self, cli: &Globals) -> CliResult<(ObjectGuard, Scope)> {
+        let guard = self.store.open()?;
+        let scope = required_scope(self.scope)?;
+        let Some(writer) = VerifiedWriter::of_run(cli, &scope).await? else {
+            return Ok((guard, scope));
+        };
+        // Looking first spares a grant's later reads the probe.
+        let listing = guard.list(&scope).await?;
+        if listing.is_none_or(|listing| !listing.state.is_at(&writer.certificate)) {
+            match guard.advance(&scope, &writer.certificate).await {
+                Ok(_) => {}
+                Err(error) if bars_all_writes(&error) => remark(format!(
+                    "this read raises no barrier, so an earlier holder can still write; to read \
+                     without this note, unset EPOCH_CERT_FILE. This job cannot write here: {error}"
+                )),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok((guard, scope))
+    }
+
+    async fn get(self, cli: &Globals, key: &Key, file: Option<PathBuf>) -> CliResult {
+        let (guard, scope) = self.open(cli).await?;
+        let mut download = guard.get(&scope, key).await?;
+        if let Some(path) = file.filter(|path| path != "-" && path != "/dev/stdout") {
+            save(&mut download, &path).await?;
+            let json =
+                json!({"revision": download.revision, "object": described(key, &download.object)});
+            return cli
+                .printer
+                .result(&json, || revision_text(download.revision, false));
+        }
+        while let Some(mut chunk) = download.next().await? {
+            if io::stdout().is_terminal() {
+                chunk = escape::lines(&String::from_utf8_lossy(&chunk)).into();
+            }
+            if !output::print(&chunk)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn list(self, cli: &Globals, prefix: &str) -> CliResult {
+        let (guard, scope) = self.open(cli).await?;
+        let listing = guard.list(&scope).await?;
+        if listing.is_none() {
+            remark(format!("{scope} has no fence and no objects at this URL"));
+        }
+        let objects = listing.iter().flat_map(|listing| &listing.objects);
+        let objects = Vec::from_iter(objects.filter(|(key, _)| key.as_str().starts_with(prefix)));
+        let fence = listing
+            .as_ref()
+            .map(|listing| listing.state.fence())
+            .map(|fence| {
+                let holder = fence.grant.map(|grant| grant.holder);
+                json!({"incarnation": fence.incarnation, "epoch": fence.epoch, "holder": holder})
+            });
+        let json = json!({
+            "scope": scope,
+            "revision": listing.as_ref().map_or(0, |listing| listing.state.revision),
+            "fence": fence,
+            "objects": Vec::from_iter(objects.iter().map(|(key, object)| described(key, object))),
+        });
+        cli.printer.result(&json, || {
+            table(
+                &objects,
+                &[
+                    ("KEY", &|(key, _)| key.as_str().to_owned()),
+                    ("BYTES", &|(_, object)| object.size.to_string()),
+                    ("REVISION", &|(_, object)| object.revision.to_string()),
+                    ("EPOCH", &|(_, object)| object.epoch().to_string()),
+                ],
+            )
+        })
+    }
+}
+
+fn described(key: &Key, object: &StoredObject) -> Value {
+    json!({
+        "key": key,
+        "size": object.size,
+        "sha256": hex::encode(object.sha256),
+        "epoch": object.epoch(),
+        "revision": object.revision,
+    })
+}
+
+/// Replaces a file only with a whole object, and keeps its mode and owners. A device or pipe is written to.
+async fn save(download: &mut Download, path: &Path) -> CliResult {
+    let failed = |error| crate::files::unwritable(CliError::local, "object", path, &error);
+    let (mut file, draft) = match fs::metadata(path) {
+        Ok(old) if !old.is_file() => (File::create(path).map_err(failed)?, None),
+        old => {
+            let target = fs::canonicalize(path).unwrap_or(path.to_owned());
+            let mode = Permissions::from_mode(if old.is_ok() { 0o600 } else { 0o666 });
+            let draft = tempfile::Builder::new()
+                .permissions(mode)
+                .tempfile_in(target.with_file_name("."));
+            let (file, draft) = draft.map_err(failed)?.into_parts();
+            let partial = draft.to_path_buf();
+            crate::termination::before_termination(|| drop(fs::remove_file(partial)))?;
+            if let Ok(old) = old {
+                drop(fchown(&file, None, Some(old.gid())));
+                drop(file.set_permissions(Permissions::from_mode(old.mode() & 0o777)));
+                drop(fchown(&file, Some(old.uid()), None));
+            }
+            (file, Some((draft, target)))
+        }
+    };
+    while let Some(chunk) = download.next().await? {
+        file.write_all(&chunk).map_err(failed)?;
+    }
+    draft.map_or(Ok(()), |(draft, target)| {
+        draft
+            .persist(target)
+            .map_err(|refused| failed(refused.error))
+    })
+}
+
+impl From<ObjectError> for CliError {
+    /// The message ends with the next step.
+    fn from(error: ObjectError) -> Self {
+        match (&error, error.reason()) {
+            (ObjectError::Invalid(_) | ObjectError::Content(_), _) => Self::usage(error, ""),
+            (_, Some(reason)) => Self::refused(reason, error).with_next_step(""),
+            (_, None) if error.retryable() => Self::unavailable(error, ""),
+            (_, None) => Self::local(error, ""),
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! `permission`: who may do what, and within which limits.
+
+mod principal;
+mod token;
+
+use epoch_core::Reason;
+use epoch_proto::v1;
+
+use self::principal::PrincipalArg;
+use crate::args::Globals;
+use crate::exit::{CliError, CliResult};
+use crate::output::{aligned, joined};
+use crate::paging::all_principals;
+use crate::{beforehand, times};
+
+const VERBS: [&str; 5] = ["acquire", "read", "revoke", "operate", "metrics"];
+/// These apply to the whole cluster.
+const CLUSTER_WIDE: [&str; 2] = ["operate", "metrics"];
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum PermissionCommand {
+    /// Set a principal's verbs for the scopes under a prefix. Once any permission exists, every call
+    /// needs one.
+    Grant {
+        #[command(flatten)]
+        target: PermissionTarget,
+        /// acquire (includes records), read, revoke; with --all also operate and metrics.
+        #[arg(long, required = true, value_parser = verb, value_delimiter = ',', value_name = "VERB,…")]
+        verbs: Vec<String>,
+    },
+    /// Remove a principal's verbs at a prefix. Its grants stay; its waits end.
+    Revoke(PermissionTarget),
+    /// List the principals with their permissions, tokens and limits.
+    List,
+    /// Replace all of a principal's limits.
+    Limits(LimitsArgs),
+    /// Add and remove bearer tokens.
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+}
+
+/// A principal and its scopes. There is no default, because it would mean all scopes.
+#[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("scopes").required(true)))]
+pub(crate) struct PermissionTarget {
+    #[command(flatten)]
+    of: PrincipalArg,
+    /// Scopes that begin with this text, byte by byte. End it with a slash, or `a` also covers `ab`.
+    #[arg(long, group = "scopes", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    prefix: Option<String>,
+    /// Every scope: the empty prefix.
+    #[arg(long, group = "scopes")]
+    all: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("limit").required(true).multiple(true)))]
+pub(crate) struct LimitsArgs {
+    #[command(flatten)]
+    of: PrincipalArg,
+    /// Sessions at once.
+    #[arg(long, value_name = "NUMBER", group = "limit")]
+    sessions: Option<u32>,
+    /// Grants at once.
+    #[arg(long, value_name = "NUMBER", group = "limit")]
+    grants: Option<u32>,
+    /// Waits at once.
+    #[arg(long, value_name = "NUMBER", group = "limit")]
+    waits: Option<u32>,
+    /// Requests a second, at each node.
+    #[arg(long, value_name = "NUMBER", group = "limit")]
+    rate: Option<u32>,
+    /// Remove all limits.
+    #[arg(long, group = "limit", conflicts_with_all = ["sessions", "grants", "waits", "rate"])]
+    none: bool,
+}
+
+fn verb(text: &str) -> Result<String, &'static str> {
+    let verb = Some(text.trim().to_lowercase()).filter(|verb| VERBS.contains(&verb.as_str()));
+    verb.ok_or("the verbs are acquire, read, revoke, operate and metrics")
+}
+
+impl PermissionCommand {
+    pub(crate) async fn run(self, cli: &Globals) -> CliResult {
+        let client = cli.client()?;
+        match self {
+            Self::Grant { target, verbs } => {
+                let wide = verbs
+                    .iter()
+                    .find(|verb| CLUSTER_WIDE.contains(&verb.as_str()));
+                if let Some(verb) = wide.filter(|_| !target.all) {
+                    let message = format!("{verb} is about the cluster, not about some scopes");
+                    return Err(CliError::usage(message, "give it with --all"));
+                }
+                let request = v1::GrantPermissionRequest {
+                    principal: target.of.principal.into(),
+                    prefix: Some(target.prefix.unwrap_or_default()),
+                    verbs,
+                };
+                let answer = client.grant_permission(request).await?;
+                cli.printer.result(&answer, || "granted")
+            }
+            Self::Revoke(target) => {
+                let principal = String::from(target.of.principal);
+                let prefix = target.prefix.unwrap_or_default();
+                let existed = beforehand::permission(&client, &principal, &prefix).await;
+                let request = v1::RevokePermissionRequest {
+                    principal,
+                    prefix: Some(prefix),
+                };
+                let mut answer = client.revoke_permission(request).await?;
+                answer.revoked = existed.is_removed(answer.revoked);
+                if !answer.revoked {
+                    return Err(not_found("it has no permission at exactly this prefix"));
+                }
+                cli.printer.result(&answer, || "revoked")
+            }
+            Self::List => {
+                let all = v1::ListPermissionsResponse {
+                    principals: all_principals(&client).await?,
+                    next_page: None,
+                };
+                cli.printer
+                    .result(&all, || principals_table(&all.principals))
+            }
+            Self::Limits(args) => {
+                let limits = v1::Limits {
+                    sessions: args.sessions,
+                    grants: args.grants,
+                    waits: args.waits,
+                    requests_per_second: args.rate,
+                };
+                let request = v1::SetLimitsRequest {
+                    principal: args.of.principal.into(),
+                    limits: (!args.none).then_some(limits),
+                };
+                let answer = client.set_limits(request).await?;
+                cli.printer.result(&answer, || "set")
+            }
+            Self::Token(command) => command.run(cli, &client).await,
+        }
+    }
+}
+
+/// Removing nothing is an error, so that a misspelt name does not look like success.
+fn not_found(message: &str) -> CliError {
+    CliError::refused(Reason::NotFound, message)
+        .with_next_step("see `epochctl permission list` for what there is")
+}
+
+pub(crate) fn covered_scopes(permission: &v1::Permission) -> String {
+    match permission.prefix.as_str() {
+        "" => "every scope".to_owned(),
+        prefix => format!("{prefix}…"),
+    }
+}
+
+/// One row for each permission, token and set of limits.
+fn principals_table(principals: &[v1::Principal]) -> String {
+    if principals.is_empty() {
+        return "no permissions: everyone may do everything".to_owned();
+    }
+    let mut rows = vec![["PRINCIPAL", "HAS", "OF", "WHAT"].map(str::to_owned)];
+    for principal in principals {
+        let name = &principal.principal;
+        let mut add = |kind: &str, of, what| rows.push([name.clone(), kind.to_owned(), of, what]);
+        for permission in &principal.permissions {
+            let prefix = covered_scopes(permission);
+            add("permission", prefix, permission.verbs.join(","));
+        }
+        for token in &principal.tokens {
+            let until = token.expires_ms.map(times::rfc3339);
+            let until = until.map_or("for ever".to_owned(), |time| format!("until {time}"));
+            add("token", token.label.clone(), until);
+        }
+        if let Some(limits) = &principal.limits {
+            let each = [
+                ("sessions", limits.sessions),
+                ("grants", limits.grants),
+                ("waits", limits.waits),
+                ("requests a second", limits.requests_per_second),
+            ];
+            let each = each.map(|(unit, limit)| Some(format!("{} {unit}", limit?)));
+            add("limits", joined(each.iter().flatten(), ", "), String::new());
+        }
+    }
+    aligned(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_permission_token_and_limit_is_a_row() {
+        let principal = v1::Principal {
+            principal: "app".to_owned(),
+            permissions: vec![
+                v1::Permission {
+                    prefix: String::new(),
+                    verbs: vec!["read".to_owned()],
+                },
+                v1::Permission {
+                    prefix: "a/".to_owned(),
+                    verbs: vec!["acquire".to_owned(), "read".to_owned()],
+                },
+            ],
+            tokens: vec![v1::Token {
+                label: "t1".to_owned(),
+                created_ms: 1,
+                expires_ms: Some(1_700_000_000_000),
+            }],
+            limits: Some(v1::Limits {
+                sessions: Some(2),
+                requests_per_second: Some(50),
+                ..v1::Limits::default()
+            }),
+        };
+        assert_eq!(
+            principals_table(&[principal]),
+            "PRINCIPAL  HAS         OF                                WHAT\n\
+             app        permission  every scope                       read\n\
+             app        permission  a/…                               acquire,read\n\
+             app        token       t1                                until 2023-11-14T22:13:20.000Z\n\
+             app        limits      2 sessions, 50 requests a second"
+        );
+        assert!(principals_table(&[]).starts_with("no permissions"));
+    }
+}

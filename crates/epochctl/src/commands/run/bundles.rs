@@ -1,0 +1,41 @@
+//! Keeps the trust bundles in the run folder, as `key bundle` prints them.
+
+use std::convert::Infallible;
+
+use epoch_client::{Client, Grant};
+use epoch_supervisor::RunFolder;
+use tokio::time::sleep;
+
+use crate::chain::SuppliedChain;
+
+/// Looks for newer trust bundles whenever the certificate has changed.
+pub(super) async fn keep_current(folder: &RunFolder, client: &Client, grant: &Grant) -> Infallible {
+    let mut checked_for = None;
+    let mut written = None;
+    loop {
+        let certificate = Some(grant.certificate());
+        if checked_for != certificate && update(folder, client, &mut written).await.is_some() {
+            checked_for = certificate;
+        }
+        sleep(RunFolder::POLL_INTERVAL).await;
+    }
+}
+
+/// Returns `None` if a call or the write has failed.
+async fn update(
+    folder: &RunFolder,
+    client: &Client,
+    written: &mut Option<SuppliedChain>,
+) -> Option<()> {
+    if let Some(known) = written {
+        let newer = SuppliedChain::fetch(client, known.newest()).await.ok()?;
+        if newer.bundles.is_empty() && newer.statements == known.statements {
+            return Some(());
+        }
+    }
+    let chain = SuppliedChain::fetch(client, 0).await.ok()?;
+    let text = serde_json::to_string(&chain.document(0)).ok()?;
+    folder.write_bundles(text).await.ok()?;
+    *written = Some(chain);
+    Some(())
+}

@@ -1,0 +1,78 @@
+//! The errors of `run`. Their exit codes begin at 124, to stand apart from the command's own.
+
+use epoch_client::{Error, ErrorKind, Grant, GrantLoss};
+use epoch_core::Reason;
+use epoch_supervisor::StartError;
+
+use crate::exit::{CliError, RUN_CANNOT_EXECUTE, RUN_FAILED, RUN_LOST, RUN_NOT_FOUND};
+
+pub(super) fn run_failed(error: impl Into<CliError>) -> CliError {
+    error.into().with_code(RUN_FAILED)
+}
+
+pub(super) fn not_acquired(error: Error) -> CliError {
+    let is_unanswered = error.outcome_unknown() && !matches!(error.kind(), ErrorKind::Refused(_));
+    let next_step = match error.reason() {
+        Some(Reason::WrongCluster) => return run_failed(error),
+        // The session's end undoes an unanswered call, and the user has no ids to retry with.
+        Some(reason) if is_unanswered || reason == Reason::SessionExpired => {
+            "check that a majority of the nodes runs, then run it again"
+        }
+        Some(Reason::WaitExpired) => "run it again, with a longer --wait",
+        Some(Reason::RequestIdReused) => {
+            "give the --holder, --ttl and --stall-limit that the session of this --open-id was \
+             opened with, or wait until it has expired"
+        }
+        Some(_) | None => return run_failed(error),
+    };
+    run_failed(error).with_next_step(next_step)
+}
+
+pub(super) fn not_started(error: StartError) -> CliError {
+    let (code, next_step) = match error {
+        StartError::NoCommand => return CliError::usage(error, "name one after --"),
+        StartError::Watchdog(_) => (RUN_FAILED, "try again"),
+        StartError::NotStarted { is_missing, .. } => match is_missing {
+            true => (RUN_NOT_FOUND, "check its name and PATH"),
+            false => (RUN_CANNOT_EXECUTE, "check that it is executable"),
+        },
+        StartError::Expired => (RUN_FAILED, "run it again"),
+    };
+    CliError::local(error, next_step).with_code(code)
+}
+
+pub(super) fn watchdog_died() -> CliError {
+    let message = "the command was killed, because its parent process epoch-watchdog has died";
+    let next_step = "check what killed that process, and the limits on memory and processes";
+    run_failed(CliError::local(message, next_step))
+}
+
+pub(super) fn lost(grant: &Grant, loss: GrantLoss, has_open_id: bool) -> CliError {
+    let reason = match loss {
+        GrantLoss::Session(_) => Reason::SessionExpired,
+        GrantLoss::Superseded | GrantLoss::Transferred | GrantLoss::Released => {
+            Reason::EpochSuperseded
+        }
+    };
+    let scope = grant.scope();
+    let message = format!("{scope} was lost while the command ran: {loss}");
+    let error = CliError::refused(reason, message).with_code(RUN_LOST);
+    if !has_open_id || loss != GrantLoss::Superseded {
+        return error;
+    }
+    error.with_next_step(
+        "if no operator revoked it, another `run` with the same open id has taken it: give each \
+         worker its own",
+    )
+}
+
+/// The command was stopped before its lease ended.
+pub(super) fn ran_out(grant: &Grant) -> CliError {
+    let why = match grant.session().is_stalled() {
+        true => "it did not touch its progress file within the stall limit",
+        false => "no keepalive was acknowledged for most of its TTL",
+    };
+    let scope = grant.scope();
+    let message = format!("{scope} was given up while the command ran: {why}");
+    CliError::refused(Reason::SessionExpired, message).with_code(RUN_LOST)
+}

@@ -1,0 +1,17 @@
+//! Cleaning up when a signal ends a command that does not wait for signals itself.
+
+use epoch_supervisor::signals::CaughtSignals;
+
+use crate::exit::CliResult;
+
+/// From now on, a terminating signal runs `cleanup` and ends the process, even if it is blocked.
+#[expect(clippy::exit, reason = "stands in for the signal's own action")]
+pub(crate) fn before_termination(cleanup: impl FnOnce() + Send + 'static) -> CliResult {
+    let mut signals = CaughtSignals::terminating()?;
+    tokio::spawn(async move {
+        let number = signals.next_number().await;
+        cleanup();
+        std::process::exit(128 + number)
+    });
+    Ok(())
+}
