@@ -14,7 +14,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::json;
 
-use super::{failed, open, text_of};
+use super::file::{failed, open, text_of};
 use crate::args::Globals;
 use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};

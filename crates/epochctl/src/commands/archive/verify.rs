@@ -9,7 +9,7 @@ use epoch_history::{AuditedLog, BackupEnd, NoteKey, audit};
 use serde::Serialize;
 use serde_json::json;
 
-use super::{failed, open, text_of};
+use super::file::{failed, open, text_of};
 use crate::args::Globals;
 use crate::chain::SuppliedChain;
 use crate::exit::{CliError, CliResult};
