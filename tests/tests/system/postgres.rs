@@ -7,6 +7,7 @@ mod patience;
 mod protect;
 mod restore;
 mod situations;
+mod source;
 mod trust;
 mod verify;
 
