@@ -4,10 +4,13 @@
 //! A writer reads the document, decides here, and stores the next one on that condition. If the
 //! condition fails, it reads and decides again.
 //!
+//! Invariant: a document is replaced only if it is unchanged, and no two of its versions are equal.
+//! Stores compare contents, so a version that came back would let a stalled writer's condition hold.
+//!
 //! A replaced worker that keeps writing could win that race forever. So a successor that keeps losing
 //! raises a second document, the *notice*, which writers only read. They stop when it is above them.
 
-mod older;
+mod intents;
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ use epoch_core::{
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use self::older::OlderIntents;
+use self::intents::{OlderIntents, StoredIntent};
 
 /// The first format that has these documents. One without older intents keeps it, byte for byte.
 const FORMAT: u32 = 3;
@@ -83,15 +86,6 @@ struct StoredFence {
     position: Position,
     holder: Option<Holder>,
     grant: Option<GrantHash>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct StoredIntent {
-    id: IntentId,
-    #[serde(with = "hex")]
-    payload: [u8; 32],
-    revision: u64,
 }
 
 fn known_format<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
@@ -263,7 +257,7 @@ impl Action {
                 },
                 None,
             ) => {
-                let recorded = intent.as_ref().and_then(|it| next.recorded(&it.id));
+                let recorded = intent.as_ref().and_then(|intent| next.recorded(&intent.id));
                 let decision = decide(&Attempt {
                     scope,
                     fence: fence.as_ref(),
@@ -306,8 +300,10 @@ impl FenceDocument {
                 holder: certificate.claims().holder().cloned(),
                 grant: certificate.grant().map(|grant| grant.hash),
             },
-            revision: current.map_or(0, |it| it.revision),
-            intents: current.map(|it| it.intents.clone()).unwrap_or_default(),
+            revision: current.map_or(0, |document| document.revision),
+            intents: current
+                .map(|document| document.intents.clone())
+                .unwrap_or_default(),
             older_intents: current
                 .map(|current| current.older_intents.clone())
                 .unwrap_or_default(),
@@ -411,7 +407,7 @@ impl FenceDocument {
         let latest = self
             .intents
             .last()
-            .filter(|it| it.revision == self.revision)?;
+            .filter(|intent| intent.revision == self.revision)?;
         Some(Intent {
             id: latest.id.clone(),
             payload: PayloadDigest(latest.payload),

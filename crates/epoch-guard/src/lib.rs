@@ -21,10 +21,13 @@
 //!
 //! # let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden");
 //! # let file = |name| std::fs::read_to_string(format!("{golden}/{name}"));
-//! # let (jwks, vectors) = (file("jwks.json")?, file("certificates.json")?);
-//! # let tokens: Vec<_> = vectors.split("\"valid\"").skip(1).flat_map(|it| it.split('"')).filter(|it| it.starts_with("eyJ")).collect();
-//! # let (cluster_id, now_ms) = ("018f4d1c-0000-7000-8000-00000000000a", 1_767_225_600_000);
-//! # let (token, newer_token) = (tokens[0], tokens[1]);
+//! # let jwks = file("jwks.json")?;
+//! # let vectors = file("certificates.json")?;
+//! # let tokens: Vec<_> = vectors.split("\"valid\"").skip(1).flat_map(|text| text.split('"')).filter(|text| text.starts_with("eyJ")).collect();
+//! # let cluster_id = "018f4d1c-0000-7000-8000-00000000000a";
+//! # let now_ms = 1_767_225_600_000;
+//! # let token = tokens[0];
+//! # let newer_token = tokens[1];
 //! # let keys = epoch_core::KeySet::from_jwks(jwks.as_bytes())?;
 //! # let verifier = epoch_core::Verifier::new(cluster_id.parse()?, keys);
 //! # let verifier = std::sync::Arc::new(epoch_core::CachedVerifier::new(verifier, &[7; 16]));
@@ -52,10 +55,34 @@
 //! // After a barrier at a higher epoch, the same worker is refused.
 //! guard.advance(&mut db, &scope, newer_token, now_ms)?;
 //! let late = guard.write(&mut db, &write, insert);
-//! assert!(matches!(late, Err(WriteError::Guard(it)) if it.reason() == Reason::EpochSuperseded));
+//! assert!(matches!(late, Err(WriteError::Guard(error)) if error.reason() == Reason::EpochSuperseded));
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Files
+//!
+//! | Subject | Files | What is there |
+//! | --- | --- | --- |
+//! | SQLite | `sqlite/` | `sqlite/guard.rs` has the one transaction, and `sqlite/business.rs` runs the caller's closure in it. `sqlite/fence.rs`, `sqlite/intents.rs` and `sqlite/refusals.rs` each keep a table. `sqlite/protect.rs` adds the triggers. |
+//! | | `sqlite_format.rs` | The stored format: tables, statements and default bounds. |
+//! | PostgreSQL | `../sql/postgres-source/` | The guard itself, in SQL, by subject. Its README says how to review it, and how to change it. |
+//! | | `../sql/postgres/` | The numbered steps that install and upgrade it. `postgres/schema.rs` lists them. |
+//! | | `postgres/` | Calling that SQL: writes in `postgres/guard.rs` and `postgres/batch.rs`, barriers and bundles in `postgres/operate.rs`. A new driver implements `postgres/driver.rs`, as `postgres/with_sqlx.rs` does, and adds its error to `postgres/server_error.rs`. |
+//! | The gateway's ledger of effects | `ledger.rs` | The types that `sqlite/ledger.rs` and `postgres/ledger.rs` share. |
+//! | A fence as one document | `document.rs`, `document/` | The decision and the stored form, for objects and git. |
+//! | Buckets and folders | `object/` | `object/guard.rs` has the operations, `object/commit.rs` their one write loop, and `object/pointer.rs` what is stored. `object/location.rs` opens `object/bucket.rs` or `object/folder.rs` from a URL. `object/probe.rs` and `object/race.rs` test a store, and `object/sweep.rs` removes unused contents. |
+//! | Git | `proc_receive.rs` | The protocol of git's hook. |
+//! | Conformance | `conformance/` | The cases that every guard must pass, listed in `conformance/mod.rs`. A new guard implements `conformance/resource.rs`. |
+//!
+//! # Invariants
+//!
+//! - The scope comes from the resource, never from the certificate. Otherwise any valid certificate
+//!   would pass.
+//! - All guards decide alike. A change of the decision goes into [`epoch_core::decide()`], the SQL,
+//!   and the cases in `../vectors/decisions.txt`.
+//! - A released SQL step never changes, because installed guards do not run it again.
+//! - A fence document is replaced only if it is unchanged, and no two of its versions are equal.
 
 #[cfg(feature = "conformance")]
 pub mod conformance;

@@ -36,7 +36,7 @@ impl Push {
         let greeting = read_section(input)?.concat();
         let is_atomic = greeting
             .split(|byte| b"\0 \n".contains(byte))
-            .any(|it| it == b"atomic");
+            .any(|capability| capability == b"atomic");
         write_section(output, [b"version=1\0push-options".to_vec()])?;
         let updates = read_section(input)?
             .iter()
@@ -54,15 +54,15 @@ impl Push {
     pub fn option<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
         self.options
             .iter()
-            .filter_map(move |it| str::from_utf8(it).ok()?.strip_prefix(prefix))
+            .filter_map(move |option| str::from_utf8(option).ok()?.strip_prefix(prefix))
     }
 
     /// Refuses every ref, or hands every ref back to git.
     pub fn answer(&self, output: &mut impl Write, refusal: Option<&str>) -> io::Result<()> {
-        let lines = self.updates.iter().flat_map(|it| match refusal {
-            Some(reason) => vec![[b"ng ", &*it.exact, b" ", reason.as_bytes()].concat()],
+        let lines = self.updates.iter().flat_map(|update| match refusal {
+            Some(reason) => vec![[b"ng ", &*update.exact, b" ", reason.as_bytes()].concat()],
             None => vec![
-                [b"ok ", &*it.exact].concat(),
+                [b"ok ", &*update.exact].concat(),
                 b"option fall-through".to_vec(),
             ],
         });
@@ -81,7 +81,9 @@ fn update(line: &[u8]) -> Option<RefUpdate> {
                 .then(|| hex::encode(bytes)),
         )
     };
-    let (old, new, exact) = (id()?, id()?, words.next()?.to_vec());
+    let old = id()?;
+    let new = id()?;
+    let exact = words.next()?.to_vec();
     // Git checks names only later. With a space, this ref's answer would count for another one.
     let name = String::from_utf8_lossy(&exact).into_owned();
     exact.iter().all(|byte| *byte > b' ').then_some(RefUpdate {
@@ -96,7 +98,8 @@ fn update(line: &[u8]) -> Option<RefUpdate> {
 fn read_section(input: &mut impl Read) -> io::Result<Vec<Vec<u8>>> {
     let mut lines = Vec::new();
     loop {
-        let (mut digits, mut length) = ([0; 4], [0; 2]);
+        let mut digits = [0; 4];
+        let mut length = [0; 2];
         input.read_exact(&mut digits)?;
         hex::decode_to_slice(digits, &mut length).map_err(io::Error::other)?;
         let mut line = match u16::from_be_bytes(length) {

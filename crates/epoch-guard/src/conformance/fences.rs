@@ -1,6 +1,6 @@
 //! Cases about certificates and fences, one request at a time.
 
-use epoch_core::{Reason, Scope};
+use epoch_core::{Reason, Scope, epoch_time};
 
 use super::harness::{ScopeWriter, SuiteRun, admitted, refused, same, superseded, within};
 use super::issuer::SuiteIssuer;
@@ -38,7 +38,8 @@ fn invalid(
 ) -> Result<Vec<(&'static str, Option<String>)>, Failure> {
     let fence = |epoch| issuer.fence(epoch, Some("worker"));
     let dated = |issued_at_s| issuer.sign(&issuer.claims(scope, fence(42)?, issued_at_s)?);
-    let (valid, higher) = (dated(issuer.now_s)?, issuer.certificate(scope, fence(43)?)?);
+    let valid = dated(issuer.now_s)?;
+    let higher = issuer.certificate(scope, fence(43)?)?;
     let (signed, signature) = valid.rsplit_once('.').ok_or("no signature")?;
     let (higher, _) = higher.rsplit_once('.').ok_or("no signature")?;
     let (first, rest) = signature.split_at(1);
@@ -47,7 +48,8 @@ fn invalid(
     let foreign = SuiteIssuer::new()?.sign(&claims)?;
     let elsewhere = issuer.sign(&claims.with_audiences(vec!["another-resource".to_owned()])?)?;
     // An epoch is a time in milliseconds, shifted by 10 bits.
-    let far = issuer.certificate(scope, fence(((issuer.now_s + 7 * DAY_S) * 1_000) << 10)?)?;
+    let next_week = epoch_time::floor_at((issuer.now_s + 7 * DAY_S) * 1_000);
+    let far = issuer.certificate(scope, fence(next_week)?)?;
     let texts = [
         ("an empty certificate", String::new()),
         (
@@ -104,7 +106,8 @@ pub(super) fn both_arrival_orders(suite: &mut SuiteRun<'_>) -> Result<String, Fa
     suite.append(&new, "new", 1)?;
     suite.expect("the late write", &old.append("late"), &superseded(false))?;
     // A guard may cache what it verified, and then compare epochs only for a new certificate.
-    let (issuer, fence) = (&suite.issuer, suite.issuer.fence(42, Some("worker-42"))?);
+    let issuer = &suite.issuer;
+    let fence = suite.issuer.fence(42, Some("worker-42"))?;
     let renewed = issuer.sign(&issuer.claims(&scope, fence, issuer.now_s + 1)?)?;
     suite.append(&ScopeWriter::new(&scope, renewed), "renewed", 2)?;
     suite.expect_entries(&scope, 42, &["new", "renewed"])?;
@@ -156,7 +159,8 @@ pub(super) fn forked_epoch(suite: &mut SuiteRun<'_>) -> Result<String, Failure> 
 /// its certificate.
 pub(super) fn void_incarnation(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     let scope = suite.scope()?;
-    let (old, unseen) = (suite.writer(&scope, 900)?, suite.writer(&scope, 901)?);
+    let old = suite.writer(&scope, 900)?;
+    let unseen = suite.writer(&scope, 901)?;
     suite.append(&old, "before", 1)?;
     suite.issuer.replace_key()?;
     suite.restore()?;

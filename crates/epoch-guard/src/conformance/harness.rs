@@ -50,7 +50,8 @@ impl SuiteRun<'_> {
     /// The holders of the epochs 41 and 42 of a new scope.
     pub(super) fn old_and_new(&mut self) -> Result<(Scope, ScopeWriter, ScopeWriter), Failure> {
         let scope = self.scope()?;
-        let (old, new) = (self.writer(&scope, 41)?, self.writer(&scope, 42)?);
+        let old = self.writer(&scope, 41)?;
+        let new = self.writer(&scope, 42)?;
         Ok((scope, old, new))
     }
 
@@ -81,15 +82,15 @@ impl SuiteRun<'_> {
         same(what, &self.send(request).map_err(within(what))?, expected)
     }
 
-    /// Appends an entry, which must be admitted as this revision.
+    /// Appends a payload, which must be admitted as this revision.
     pub(super) fn append(
         &self,
         by: &ScopeWriter,
-        entry: &str,
+        payload: &str,
         revision: u64,
     ) -> Result<(), Failure> {
-        let what = format!("the write of {entry:?}");
-        self.expect(&what, &by.append(entry), &admitted(entry, revision))
+        let what = format!("the write of {payload:?}");
+        self.expect(&what, &by.append(payload), &admitted(payload, revision))
     }
 
     /// A state whose fence is in the current incarnation.
@@ -102,7 +103,7 @@ impl SuiteRun<'_> {
         Ok(State {
             fence: Some((self.issuer.incarnation(), Epoch::new(epoch)?)),
             revision,
-            entries: entries.iter().map(|&entry| entry.to_owned()).collect(),
+            entries: entries.iter().map(|&payload| payload.to_owned()).collect(),
         })
     }
 
@@ -134,19 +135,19 @@ impl ScopeWriter {
         }
     }
 
-    /// Appends `entry`, which is also the intent id.
-    pub(super) fn append(&self, entry: &str) -> Request {
-        self.write(entry, |_| ())
+    /// Appends `payload`, which is also the intent id.
+    pub(super) fn append(&self, payload: &str) -> Request {
+        self.write(payload, |_| ())
     }
 
     /// Like [`append`](Self::append), with some fields changed.
-    pub(super) fn write(&self, entry: &str, adjust: impl FnOnce(&mut Write)) -> Request {
+    pub(super) fn write(&self, payload: &str, adjust: impl FnOnce(&mut Write)) -> Request {
         let mut write = Write {
-            intent_id: Some(entry.to_owned()),
-            payload: entry.to_owned(),
+            intent_id: Some(payload.to_owned()),
+            payload: payload.to_owned(),
             expected_revision: None,
             change: Change::Append,
-            outcome: outcome(entry),
+            outcome: outcome(payload),
         };
         adjust(&mut write);
         Request {
@@ -155,29 +156,29 @@ impl ScopeWriter {
         }
     }
 
-    /// Sends `entry` again with another outcome, which a replay must not return.
-    pub(super) fn retry(&self, entry: &str) -> Request {
-        self.write(entry, |write| write.outcome = b"second effect".to_vec())
+    /// Sends `payload` again with another outcome, which a replay must not return.
+    pub(super) fn retry(&self, payload: &str) -> Request {
+        self.write(payload, |write| write.outcome = b"second effect".to_vec())
     }
 }
 
 /// Not UTF-8, and with a NUL: outcomes are bytes.
-fn outcome(entry: &str) -> Vec<u8> {
-    [b"\0\xff", entry.as_bytes()].concat()
+fn outcome(payload: &str) -> Vec<u8> {
+    [b"\0\xff", payload.as_bytes()].concat()
 }
 
-pub(super) fn admitted(entry: &str, revision: u64) -> Answer {
+pub(super) fn admitted(payload: &str, revision: u64) -> Answer {
     Answer::Admitted {
         revision,
-        outcome: outcome(entry),
+        outcome: outcome(payload),
         replayed: false,
     }
 }
 
-pub(super) fn replayed(entry: &str, revision: u64) -> Answer {
+pub(super) fn replayed(payload: &str, revision: u64) -> Answer {
     Answer::Admitted {
         revision,
-        outcome: outcome(entry),
+        outcome: outcome(payload),
         replayed: true,
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct SuiteIssuer {
     pub(super) now_s: u64,
 }
 
-fn random_seed() -> [u8; 32] {
+fn random_secret() -> [u8; 32] {
     let random = [Uuid::new_v4().into_bytes(), Uuid::new_v4().into_bytes()];
     PayloadDigest::of(random.as_flattened()).0
 }
@@ -32,8 +32,8 @@ impl SuiteIssuer {
     pub(super) fn new() -> Result<Self, Failure> {
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
         let cluster = ClusterId(Uuid::now_v7());
-        let root = RootKey::from_seed(cluster, Incarnation(Uuid::now_v7()), &random_seed())?;
-        let key = SigningKey::from_seed(&random_seed())?;
+        let root = RootKey::from_seed(cluster, Incarnation(Uuid::now_v7()), &random_secret())?;
+        let key = SigningKey::from_seed(&random_secret())?;
         let bundle = first_bundle(&root, &key, now_s)?;
         Ok(Self {
             cluster,
@@ -63,7 +63,7 @@ impl SuiteIssuer {
 
     /// Replaces the node's key. The next bundle is the first to name it.
     pub(super) fn replace_key(&mut self) -> Result<(), Failure> {
-        self.key = SigningKey::from_seed(&random_seed())?;
+        self.key = SigningKey::from_seed(&random_secret())?;
         Ok(())
     }
 

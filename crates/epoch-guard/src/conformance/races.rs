@@ -166,9 +166,9 @@ impl Race {
         answers: [Option<&Answer>; 2],
     ) -> Result<(), Failure> {
         let mut entries = Vec::from_iter(self.fenced.then_some("before"));
-        let mut append = |entry| {
-            entries.push(entry);
-            u64::try_from(entries.len()).map(|revision| admitted(entry, revision))
+        let mut append = |payload| {
+            entries.push(payload);
+            u64::try_from(entries.len()).map(|revision| admitted(payload, revision))
         };
         let old_first = matches!(answers[OLD], Some(Answer::Admitted { .. }));
         let old = if old_first {
@@ -195,7 +195,8 @@ pub(super) fn one_intent(suite: &mut SuiteRun<'_>) -> Result<String, Failure> {
     // The barrier lets the guard verify the certificate once, instead of in every copy.
     let raised = Answer::Advanced { raised: true };
     suite.expect("the barrier", &new.barrier(), &raised)?;
-    let (suite, request) = (&*suite, new.append("once"));
+    let suite = &*suite;
+    let request = new.append("once");
     let start = std::sync::Barrier::new(PARALLEL_WRITES);
     let answers = thread::scope(|threads| {
         let send = || {

@@ -45,7 +45,8 @@ impl fmt::Display for Report {
                 Ok(counted) => ("ok", counted),
                 Err(why) => ("FAILED", why),
             };
-            let (name, seconds) = (&case.name, case.duration.as_secs_f64());
+            let name = &case.name;
+            let seconds = case.duration.as_secs_f64();
             let line = format!("{verdict:<6} {name:<30} {seconds:>6.2} s  {words}");
             writeln!(f, "{}", line.trim_end())?;
         }

@@ -142,7 +142,7 @@ pub struct State {
     pub fence: Option<(Incarnation, Epoch)>,
     /// How many writes were admitted.
     pub revision: u64,
-    /// The data, the oldest entry first.
+    /// The data, the oldest entry first. An entry here is a write's payload, not one of Raft's log.
     pub entries: Vec<String>,
 }
 

@@ -4,9 +4,11 @@
 //! waits for the other's lock. So the order does not depend on timing.
 
 use std::panic::{self, AssertUnwindSafe};
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
+
+use parking_lot::Mutex;
 
 use super::harness::{POLL_INTERVAL, WAIT_MAX, now, panicked};
 use super::resource::{Answer, Failure, Pause, Request, Resource};
@@ -123,9 +125,10 @@ fn run_request(
     events: Sender<(usize, StepEvent)>,
     permits: Receiver<()>,
 ) {
-    let (reports, permits) = (events.clone(), Mutex::new(permits));
+    let reports = events.clone();
+    let permits = Mutex::new(permits);
     let stop = Arc::new(move |event| {
-        let permits = permits.lock().unwrap_or_else(PoisonError::into_inner);
+        let permits = permits.lock();
         reports.send((index, event)).is_ok() && permits.recv().is_ok()
     });
     let pause: Pause = {

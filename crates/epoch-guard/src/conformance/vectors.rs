@@ -11,7 +11,7 @@ use super::resource::{Answer, Failure, Request, State};
 /// The decision vectors: a table of text whose header explains its columns.
 pub const VECTORS: &str = include_str!("../../vectors/decisions.txt");
 
-/// The entry, and the intent id, of the one write that a fenced scope has seen.
+/// The payload, and the intent id, of the one write that a fenced scope has seen.
 const RECORDED: &str = "recorded";
 
 /// One line of the table, with the fences of its first two columns.
@@ -227,7 +227,8 @@ mod tests {
             outcome: Vec::new(),
             revision: 1,
         };
-        let (intent, revision) = (write.intent()?, u64::from(fence.is_some()));
+        let intent = write.intent()?;
+        let revision = u64::from(fence.is_some());
         let decision = decide(&Attempt {
             scope,
             fence,

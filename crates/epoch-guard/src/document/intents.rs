@@ -1,12 +1,20 @@
-//! The intents that a document keeps beyond its latest ones, until their lifetime is over.
+//! The intents that a document keeps: its latest ones, and older ones until their lifetime is over.
 
 use epoch_core::{IntentId, IntentRecord, PayloadDigest};
 use serde::{Deserialize, Serialize};
 
-use super::StoredIntent;
-
 /// Callers are promised 7 days. The eighth covers the age of the certificate that dated an intent.
 const KEPT_S: u64 = 8 * 86_400;
+
+/// One of the latest intents, with its whole id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StoredIntent {
+    pub(super) id: IntentId,
+    #[serde(with = "hex")]
+    pub(super) payload: [u8; 32],
+    pub(super) revision: u64,
+}
 
 /// The hash of its id, its payload's digest, its revision, and its date in seconds since 1970.
 ///

@@ -17,7 +17,6 @@ use object_store::{
 use super::content::Content;
 use super::error::{ALLOW_IN_BUCKET, ObjectError, ObjectResult};
 use super::pointer::POINTER_BYTES_MAX;
-use super::probe;
 use super::store::{Children, ListedFile, Store, Versioned};
 
 /// S3 needs 5 MiB at least. R2 needs all parts but the last to be equal.
@@ -79,7 +78,7 @@ impl Bucket {
         let causes = std::iter::successors(error.source(), |&cause| cause.source());
         if let Some(cause) = causes
             .last()
-            .filter(|it| !message.contains(&it.to_string()))
+            .filter(|cause| !message.contains(&cause.to_string()))
         {
             message = format!("{message}: {cause}");
         }
@@ -158,10 +157,6 @@ impl Bucket {
 
 #[async_trait]
 impl Store for Bucket {
-    async fn probe(&self, folder: &str) -> ObjectResult<()> {
-        probe::run(self, folder).await
-    }
-
     async fn read(&self, path: &str) -> ObjectResult<Option<Versioned>> {
         let Some(found) = self.get(path).await? else {
             return Ok(None);
@@ -185,7 +180,8 @@ impl Store for Bucket {
     }
 
     async fn upload(&self, path: &str, content: &mut Content) -> ObjectResult<()> {
-        let (path, failed) = (self.path(path), |error| self.failed(error));
+        let path = self.path(path);
+        let failed = |error| self.failed(error);
         let mut first = PutPayloadMut::new();
         while first.content_length() < PART_BYTES_MIN {
             match content.next().await? {
@@ -227,7 +223,7 @@ impl Store for Bucket {
     async fn download(&self, path: &str) -> ObjectResult<Option<Content>> {
         let bucket = self.clone();
         let chunks = self.get(path).await?.map(GetResult::into_stream);
-        Ok(chunks.map(|it| Content::new(it.map_err(move |error| bucket.failed(error)))))
+        Ok(chunks.map(|chunks| Content::new(chunks.map_err(move |error| bucket.failed(error)))))
     }
 
     async fn list(&self, path: &str) -> ObjectResult<Children> {
@@ -236,10 +232,10 @@ impl Store for Bucket {
         let name = |path: &Path| path.filename().unwrap_or_default().to_owned();
         Ok(Children {
             folders: found.common_prefixes.iter().map(name).collect(),
-            files: Vec::from_iter(found.objects.iter().map(|it| ListedFile {
-                name: name(&it.location),
-                size: it.size,
-                modified: it.last_modified.into(),
+            files: Vec::from_iter(found.objects.iter().map(|object| ListedFile {
+                name: name(&object.location),
+                size: object.size,
+                modified: object.last_modified.into(),
             })),
         })
     }

@@ -1,4 +1,8 @@
 //! The loop that reads a pointer, decides, and replaces it if it is unchanged.
+//!
+//! Invariant: the fence and the list of objects change together, in one conditional write of the
+//! pointer that the decision was made on. Without the condition, a write that was decided before a
+//! takeover could land after it, and lower the fence.
 
 use std::time::UNIX_EPOCH;
 
@@ -9,7 +13,8 @@ use uuid::Uuid;
 use super::content::Content;
 use super::error::{ObjectError, ObjectResult};
 use super::pointer::{
-    DATA, DataName, Key, LISTING_BYTES_MAX, Listing, NOTICE, POINTER, REPLACED, SEED, StoredObject,
+    DATA, DataName, EMPTY_POINTER, Key, LISTING_BYTES_MAX, Listing, NOTICE, POINTER, REPLACED,
+    StoredObject,
 };
 use super::store::{Store, Versioned};
 use crate::document::{Accepted, Action, FenceDocument, NOTICE_ATTEMPT, backoff, stored_name};
@@ -45,9 +50,11 @@ impl ReadPointer {
             let lost = || ObjectError::damaged(&path, "it is missing, but the scope has contents");
             stored = Some(store.read(&path).await?.ok_or_else(lost)?);
         }
-        let listing = stored.as_ref().filter(|it| it.bytes != SEED);
+        let listing = stored
+            .as_ref()
+            .filter(|stored| stored.bytes != EMPTY_POINTER);
         let listing = listing
-            .map(|it| Listing::parse(folder, &it.bytes))
+            .map(|stored| Listing::parse(folder, &stored.bytes))
             .transpose()?;
         Ok(Self { stored, listing })
     }
@@ -58,16 +65,21 @@ impl ReadPointer {
         let stored = twice(|| store.read(&path)).await?;
         let listing = stored
             .as_ref()
-            .and_then(|it| Listing::parse(folder, &it.bytes).ok());
+            .and_then(|stored| Listing::parse(folder, &stored.bytes).ok());
         Ok(Self { stored, listing })
     }
 
     /// Makes sure that there is a pointer.
-    pub(super) async fn seed(&self, store: &dyn Store, folder: &str) -> ObjectResult<()> {
-        let (path, mut exists) = (format!("{folder}/{POINTER}"), self.stored.is_some());
+    pub(super) async fn create_if_missing(
+        &self,
+        store: &dyn Store,
+        folder: &str,
+    ) -> ObjectResult<()> {
+        let path = format!("{folder}/{POINTER}");
+        let mut exists = self.stored.is_some();
         for _ in 0..FAILURES_MAX {
             exists = exists
-                || twice(|| store.swap(&path, None, SEED.into())).await?
+                || twice(|| store.swap(&path, None, EMPTY_POINTER.into())).await?
                 || store.read(&path).await?.is_some();
         }
         exists
@@ -76,7 +88,7 @@ impl ReadPointer {
     }
 
     pub(super) fn state(&self) -> Option<&FenceDocument> {
-        self.listing.as_ref().map(|it| &it.state)
+        self.listing.as_ref().map(|listing| &listing.state)
     }
 }
 
@@ -111,10 +123,12 @@ pub(super) struct Commit<'a> {
 
 impl Commit<'_> {
     pub(super) async fn run(&self, mut read: ReadPointer) -> ObjectResult<Accepted> {
-        let (folder, id) = (stored_name(self.scope), Uuid::new_v4());
+        let folder = stored_name(self.scope);
+        let id = Uuid::new_v4();
         let path = format!("{folder}/{POINTER}");
         let unknown = |why: &dyn std::fmt::Display| ObjectError::Unknown(why.to_string());
-        let (mut failures, mut may_have_landed) = (0, false);
+        let mut failures = 0;
+        let mut may_have_landed = false;
         for attempt in 1..=ATTEMPTS_MAX {
             let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
             let decided = self
@@ -140,7 +154,9 @@ impl Commit<'_> {
                 self.next_pointer(&read, &next, decided.writes.then_some(id))?;
             self.mark(replaced).await;
             if attempt >= NOTICE_ATTEMPT
-                && read.state().is_some_and(|it| !it.is_at(self.certificate))
+                && read
+                    .state()
+                    .is_some_and(|state| !state.is_at(self.certificate))
             {
                 drop(self.raise_notice(&folder).await);
             }
@@ -161,7 +177,7 @@ impl Commit<'_> {
                 let before = read.state().cloned();
                 read = ReadPointer::of(self.store, &folder)
                     .await
-                    .map_err(|it| unknown(&it))?;
+                    .map_err(|error| unknown(&error))?;
                 if read.state() == before.as_ref() {
                     failures += 1;
                     match swapped {
@@ -211,11 +227,15 @@ impl Commit<'_> {
         state: &FenceDocument,
         write: Option<Uuid>,
     ) -> ObjectResult<(Vec<u8>, Vec<DataName>)> {
-        let kept = read.listing.clone().map(|it| (it.writes, it.objects));
+        let kept = read
+            .listing
+            .clone()
+            .map(|listing| (listing.writes, listing.objects));
         let (mut writes, mut objects) = kept.unwrap_or_default();
         writes.extend(write);
         writes.drain(..writes.len().saturating_sub(WRITES_KEPT));
-        let (edit, revision) = (write.map(|_| &self.edit), state.revision);
+        let edit = write.map(|_| &self.edit);
+        let revision = state.revision;
         let replaced = match edit {
             Some(Edit::Put(key, object)) => Vec::from_iter(objects.insert(
                 (*key).clone(),
@@ -235,7 +255,7 @@ impl Commit<'_> {
         if matches!(edit, Some(Edit::Put(..))) && !has_room {
             return Err(ObjectError::Full);
         }
-        Ok((bytes, replaced.iter().map(|it| it.data).collect()))
+        Ok((bytes, replaced.iter().map(|object| object.data).collect()))
     }
 
     /// Before the swap, so that no sweep takes them for uploads that were abandoned long ago.
@@ -253,7 +273,10 @@ impl Commit<'_> {
         let Edit::Put(key, object) = &self.edit else {
             return;
         };
-        let named = read.listing.as_ref().and_then(|it| it.objects.get(key));
+        let named = read
+            .listing
+            .as_ref()
+            .and_then(|listing| listing.objects.get(key));
         if named.is_none_or(|named| named.data != object.data) {
             drop(self.store.remove(&object.data.path(self.scope, DATA)).await);
         }

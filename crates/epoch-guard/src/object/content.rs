@@ -50,7 +50,7 @@ impl Content {
     /// A file or pipe, from its current position to its end. A thread reads it.
     #[must_use]
     pub fn from_file(file: File) -> Self {
-        let size_hint = file.metadata().map_or(0, |it| it.len());
+        let size_hint = file.metadata().map_or(0, |metadata| metadata.len());
         let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
         let reader = std::thread::Builder::new().spawn(move || {
             loop {

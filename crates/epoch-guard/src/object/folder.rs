@@ -40,7 +40,8 @@ impl Folder {
         path: &str,
         work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
     ) -> impl Future<Output = ObjectResult<T>> {
-        let (root, full) = (self.0.clone(), self.0.join(path));
+        let root = self.0.clone();
+        let full = self.0.join(path);
         let task = tokio::task::spawn_blocking(move || work(&root, &full));
         async move {
             let result = task.await.unwrap_or_else(|error| Err(error.into()));
@@ -60,11 +61,6 @@ impl Folder {
 
 #[async_trait]
 impl Store for Folder {
-    /// A file system without locks fails in `swap` itself.
-    async fn probe(&self, _: &str) -> ObjectResult<()> {
-        Ok(())
-    }
-
     async fn read(&self, path: &str) -> ObjectResult<Option<Versioned>> {
         let reading = self.spawn(path, |root, path| {
             fs::metadata(root)?;
@@ -108,9 +104,12 @@ impl Store for Folder {
 
     async fn upload(&self, path: &str, content: &mut Content) -> ObjectResult<()> {
         let file = Arc::new(self.spawn(path, create).await?);
-        let (mut next, mut count, mut flushing) = (content.next().await?, 0, None);
+        let mut next = content.next().await?;
+        let mut count = 0;
+        let mut flushing = None;
         while let Some(chunk) = next {
-            let (written, flushed) = (Arc::clone(&file), Arc::clone(&file));
+            let written = Arc::clone(&file);
+            let flushed = Arc::clone(&file);
             let writing = self.spawn(path, move |_, _| (&*written).write_all(&chunk));
             next = content.next().await?;
             writing.await?;
@@ -146,11 +145,11 @@ impl Store for Folder {
                 let entry = entry?;
                 let name = entry.file_name().to_string_lossy().into_owned();
                 match existing(entry.metadata())? {
-                    Some(it) if it.is_dir() => children.folders.push(name),
-                    Some(it) => children.files.push(ListedFile {
+                    Some(metadata) if metadata.is_dir() => children.folders.push(name),
+                    Some(metadata) => children.files.push(ListedFile {
                         name,
-                        size: it.len(),
-                        modified: it.modified()?,
+                        size: metadata.len(),
+                        modified: metadata.modified()?,
                     }),
                     None => {}
                 }
@@ -217,14 +216,19 @@ fn read(path: &Path) -> io::Result<Option<Bytes>> {
 }
 
 fn create(root: &Path, path: &Path) -> io::Result<File> {
-    let folders = Vec::from_iter(path.ancestors().skip(1).take_while(|it| *it != root));
+    let folders = Vec::from_iter(
+        path.ancestors()
+            .skip(1)
+            .take_while(|folder| *folder != root),
+    );
     for folder in folders.into_iter().rev() {
         match fs::create_dir(folder) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
             created => created?,
         }
         // Unless another user has put a link in its place.
-        let (opened, created) = (File::open(folder)?, fs::symlink_metadata(folder)?);
+        let opened = File::open(folder)?;
+        let created = fs::symlink_metadata(folder)?;
         if created.is_dir() && opened.metadata()?.ino() == created.ino() {
             inherit(root, opened, FOLDER_MODES)?;
         }
@@ -257,7 +261,7 @@ fn inherit(root: &Path, file: File, modes: u32) -> io::Result<File> {
 /// Flushes every folder on the way, because the writer that created one may not have done so yet.
 fn sync_parents(root: &Path, path: &Path) -> io::Result<()> {
     path.ancestors()
-        .take_while(|it| *it != root)
+        .take_while(|folder| *folder != root)
         .try_for_each(sync_parent)
 }
 

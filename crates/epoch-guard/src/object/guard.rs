@@ -14,9 +14,8 @@ use super::bucket::Bucket;
 use super::commit::{Commit, Edit, ReadPointer, twice};
 use super::content::Content;
 use super::error::ObjectError;
-use super::location;
+use super::location::Location;
 use super::pointer::{DATA, DataName, Key, Listing, StoredObject};
-use super::store::Store;
 use super::sweep::{self, Swept};
 use crate::document::{Accepted, Action, stored_name};
 
@@ -31,7 +30,7 @@ const PROBE_LIFETIME: Duration = Duration::from_secs(600);
 /// or end [unknown](ObjectError::Unknown).
 #[derive(Debug)]
 pub struct ObjectGuard {
-    store: Arc<dyn Store>,
+    location: Location,
     probed_at: Mutex<Option<Instant>>,
     /// By the hash of the scope. Puts of one process queue here, which is cheaper than racing.
     turns: Vec<Mutex<()>>,
@@ -68,7 +67,8 @@ impl ObjectGuard {
         url: &str,
         options: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ObjectError> {
-        location::open(url, options.into_iter().collect()).map(Self::over)
+        let location = Location::open(url, options.into_iter().collect())?;
+        Ok(Self::over(location))
     }
 
     /// Guards a prefix in any store that has conditional writes.
@@ -78,7 +78,7 @@ impl ObjectGuard {
     #[must_use]
     pub fn new(store: Arc<dyn ObjectStore>, prefix: Path) -> Self {
         let name = format!("{store}/{prefix}");
-        Self::over(Arc::new(Bucket {
+        Self::over(Location::Bucket(Bucket {
             store,
             prefix,
             name,
@@ -87,10 +87,10 @@ impl ObjectGuard {
         }))
     }
 
-    fn over(store: Arc<dyn Store>) -> Self {
+    fn over(location: Location) -> Self {
         let turns = (0..=u8::MAX).map(|_| Mutex::default()).collect();
         Self {
-            store,
+            location,
             probed_at: Mutex::default(),
             turns,
         }
@@ -106,12 +106,13 @@ impl ObjectGuard {
         let Write {
             scope, certificate, ..
         } = *write;
-        let (store, read) = (&*self.store, self.read_for_write(scope).await?);
+        let store = self.location.store();
+        let read = self.read_for_write(scope).await?;
         let mut edit = Edit::Nothing;
-        if write
-            .intent
-            .is_some_and(|id| read.state().is_some_and(|it| it.recorded(id).is_some()))
-        {
+        if write.intent.is_some_and(|id| {
+            read.state()
+                .is_some_and(|state| state.recorded(id).is_some())
+        }) {
             // Only the digest tells a replay from a reused id.
             while content.next().await?.is_some() {}
         } else {
@@ -119,7 +120,7 @@ impl ObjectGuard {
             if let (None, Err(denied)) = (decided.next, decided.answer) {
                 return Err(denied.into());
             }
-            read.seed(store, &stored_name(scope)).await?;
+            read.create_if_missing(store, &stored_name(scope)).await?;
             let data = DataName::new(certificate);
             let path = data.path(scope, DATA);
             if let Err(error) = store.upload(&path, &mut content).await {
@@ -195,7 +196,7 @@ impl ObjectGuard {
 
     /// The scope's fence, revision and objects. `None` before its first certificate.
     pub async fn list(&self, scope: &Scope) -> Result<Option<Listing>, ObjectError> {
-        Ok(ReadPointer::of(&*self.store, &stored_name(scope))
+        Ok(ReadPointer::of(self.location.store(), &stored_name(scope))
             .await?
             .listing)
     }
@@ -206,8 +207,9 @@ impl ObjectGuard {
         // Repeats only if the object was replaced and swept between the two reads.
         loop {
             let listing = self.list(scope).await?;
-            let found =
-                listing.and_then(|mut it| Some((it.objects.remove(key)?, it.state.revision)));
+            let found = listing.and_then(|mut listing| {
+                Some((listing.objects.remove(key)?, listing.state.revision))
+            });
             let Some((object, revision)) = found else {
                 return Err(ObjectError::NotFound {
                     scope: scope.clone(),
@@ -218,7 +220,7 @@ impl ObjectGuard {
             if missing.replace(object.data) == Some(object.data) {
                 return Err(ObjectError::damaged(&path, "it is missing"));
             }
-            if let Some(content) = self.store.download(&path).await? {
+            if let Some(content) = self.location.store().download(&path).await? {
                 return Ok(Download {
                     object,
                     revision,
@@ -236,7 +238,7 @@ impl ObjectGuard {
         scope: Option<&Scope>,
         grace: Duration,
     ) -> Result<Swept, ObjectError> {
-        sweep::run(&*self.store, scope, grace).await
+        sweep::run(self.location.store(), scope, grace).await
     }
 
     async fn commit(
@@ -246,7 +248,8 @@ impl ObjectGuard {
         action: Action,
         edit: Edit<'_>,
     ) -> Result<Accepted, ObjectError> {
-        let (store, read) = (&*self.store, self.read_for_write(scope).await?);
+        let store = self.location.store();
+        let read = self.read_for_write(scope).await?;
         Commit {
             store,
             scope,
@@ -261,10 +264,10 @@ impl ObjectGuard {
     async fn read_for_write(&self, scope: &Scope) -> Result<ReadPointer, ObjectError> {
         // First, because some stores create a misspelled bucket for a write.
         let folder = stored_name(scope);
-        let read = ReadPointer::of(&*self.store, &folder).await?;
+        let read = ReadPointer::of(self.location.store(), &folder).await?;
         let mut probed_at = self.probed_at.lock().await;
         if probed_at.is_none_or(|time| time.elapsed() >= PROBE_LIFETIME) {
-            twice(|| self.store.probe(&folder)).await?;
+            twice(|| self.location.probe(&folder)).await?;
             *probed_at = Some(Instant::now());
         }
         Ok(read)

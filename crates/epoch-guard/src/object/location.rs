@@ -1,10 +1,12 @@
 //! From a URL and AWS's variables to a store.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use epoch_core::trimmed;
+use futures::FutureExt as _;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting};
 use object_store::path::Path;
 use object_store::{BackoffConfig, Certificate, ClientOptions, RetryConfig};
@@ -13,6 +15,7 @@ use percent_encoding::percent_decode_str;
 use super::bucket::Bucket;
 use super::error::{ObjectError, ObjectResult};
 use super::folder::Folder;
+use super::probe;
 use super::store::Store;
 use super::transport::S3Connector;
 
@@ -27,17 +30,84 @@ const RETRY_WINDOW: Duration = Duration::from_secs(540);
 /// Settings of AWS's tools that the library does not know.
 const OWN_SETTINGS: [&str; 2] = ["ca_bundle", "ec2_metadata_disabled"];
 
-pub(super) fn open(url: &str, options: Vec<(String, String)>) -> ObjectResult<Arc<dyn Store>> {
-    let url = trimmed(url);
-    let store = match url.split_once("://") {
-        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => bucket(rest, options),
-        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("file") => folder(rest),
-        _ => Err("the URL must be s3://BUCKET/PREFIX or file:///FOLDER".to_owned()),
-    };
-    store.map_err(ObjectError::Invalid)
+/// Why a URL and the settings name no store. Callers get it as [`ObjectError::Invalid`].
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LocationError {
+    #[error("the URL must be s3://BUCKET/PREFIX or file:///FOLDER")]
+    Scheme,
+    #[error("{path:?} is no absolute path; write file:///FOLDER")]
+    RelativePath { path: String },
+    #[error("cannot use the folder {path:?}: {source}; create or mount it")]
+    Folder { path: String, source: io::Error },
+    #[error(
+        "the URL names no valid bucket; write s3://BUCKET/PREFIX, and set the server in AWS_ENDPOINT_URL"
+    )]
+    BucketName,
+    #[error("{0}; correct the URL")]
+    Prefix(#[source] object_store::path::Error),
+    #[error("there is no option {name:?}; use the name of an AWS_* variable")]
+    UnknownOption { name: String },
+    #[error("the setting {name} has a control character; remove it")]
+    ControlCharacter { name: String },
+    #[error(
+        "there are no credentials for S3; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; for a \
+         profile, run: eval \"$(aws configure export-credentials --format env)\""
+    )]
+    NoCredentials,
+    #[error("the endpoint has a user name; move it to AWS_ACCESS_KEY_ID")]
+    UserInEndpoint,
+    #[error("the endpoint {endpoint:?} is no URL; write it as https://HOST:PORT")]
+    Endpoint { endpoint: String },
+    #[error("cannot read {file}: {source}; check AWS_CA_BUNDLE")]
+    CaBundle { file: String, source: io::Error },
+    #[error("{0}; check the AWS_* variables")]
+    Client(#[source] object_store::Error),
 }
 
-fn folder(rest: &str) -> Result<Arc<dyn Store>, String> {
+impl From<LocationError> for ObjectError {
+    fn from(error: LocationError) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
+/// Where a guard keeps its scopes.
+#[derive(Debug)]
+pub(super) enum Location {
+    Bucket(Bucket),
+    Folder(Folder),
+}
+
+impl Location {
+    pub(super) fn open(url: &str, options: Vec<(String, String)>) -> Result<Self, LocationError> {
+        let (scheme, rest) = trimmed(url)
+            .split_once("://")
+            .ok_or(LocationError::Scheme)?;
+        match scheme.to_ascii_lowercase().as_str() {
+            "s3" => bucket(rest, options).map(Self::Bucket),
+            "file" => folder(rest).map(Self::Folder),
+            _ => Err(LocationError::Scheme),
+        }
+    }
+
+    pub(super) fn store(&self) -> &dyn Store {
+        match self {
+            Self::Bucket(bucket) => bucket,
+            Self::Folder(folder) => folder,
+        }
+    }
+
+    /// Checks that [`Store::swap`] is conditional, within a scope's folder.
+    pub(super) async fn probe(&self, folder: &str) -> ObjectResult<()> {
+        match self {
+            // Boxed, so that this rare step does not enlarge the future of every write.
+            Self::Bucket(bucket) => probe::run(bucket, folder).boxed().await,
+            // A file system without locks fails in `swap` itself.
+            Self::Folder(_) => Ok(()),
+        }
+    }
+}
+
+fn folder(rest: &str) -> Result<Folder, LocationError> {
     let rest = rest.strip_prefix("localhost").unwrap_or(rest);
     let mut path = percent_decode_str(rest).decode_utf8_lossy();
     // `file://$PWD` is not encoded.
@@ -45,54 +115,60 @@ fn folder(rest: &str) -> Result<Arc<dyn Store>, String> {
         path = rest.into();
     }
     if !path.starts_with('/') {
-        return Err(format!(
-            "{rest:?} is no absolute path; write file:///FOLDER"
-        ));
+        return Err(LocationError::RelativePath {
+            path: rest.to_owned(),
+        });
     }
     match std::fs::metadata(format!("{path}/.")) {
-        Ok(_) => Ok(Arc::new(Folder(path.into_owned().into()))),
-        Err(error) => Err(format!(
-            "cannot use the folder {path:?}: {error}; create or mount it"
-        )),
+        Ok(_) => Ok(Folder(path.into_owned().into())),
+        Err(source) => Err(LocationError::Folder {
+            path: path.into_owned(),
+            source,
+        }),
     }
 }
 
-fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Arc<dyn Store>, String> {
+fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Bucket, LocationError> {
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let is_legal = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     if bucket.trim_matches('.').is_empty() || !bucket.chars().all(is_legal) {
-        let advice = "write s3://BUCKET/PREFIX, and set the server in AWS_ENDPOINT_URL";
-        return Err(format!("the URL names no valid bucket; {advice}"));
+        return Err(LocationError::BucketName);
     }
     // As with `aws s3`, the prefix is literal text.
     let prefix = Vec::from_iter(prefix.split('/').filter(|part| !part.is_empty())).join("/");
-    let prefix = Path::parse(prefix).map_err(|error| format!("{error}; correct the URL"))?;
+    let prefix = Path::parse(prefix).map_err(LocationError::Prefix)?;
     let settings = settings(options)?;
     require_credentials(&settings)?;
     let endpoint = settings.get("endpoint_url_s3").or(settings.get("endpoint"));
-    if endpoint.is_some_and(|it| it.contains('@')) {
-        return Err("the endpoint has a user name; move it to AWS_ACCESS_KEY_ID".to_owned());
+    if endpoint.is_some_and(|endpoint| endpoint.contains('@')) {
+        return Err(LocationError::UserInEndpoint);
     }
-    let is_url = |it: &&String| {
-        it.parse::<http::Uri>()
-            .is_ok_and(|it| matches!(it.scheme_str(), Some("http" | "https")))
+    let is_url = |endpoint: &&String| {
+        endpoint
+            .parse::<http::Uri>()
+            .is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
     };
-    if let Some(endpoint) = endpoint.filter(|it| !is_url(it)) {
-        return Err(format!(
-            "the endpoint {endpoint:?} is no URL; write it as https://HOST:PORT"
-        ));
+    if let Some(endpoint) = endpoint.filter(|endpoint| !is_url(endpoint)) {
+        return Err(LocationError::Endpoint {
+            endpoint: endpoint.clone(),
+        });
     }
     let mut client = ClientOptions::new()
-        .with_allow_http(endpoint.is_some_and(|it| it.to_ascii_lowercase().starts_with("http://")))
+        .with_allow_http(
+            endpoint.is_some_and(|endpoint| endpoint.to_ascii_lowercase().starts_with("http://")),
+        )
         .with_timeout_disabled()
         .with_read_timeout(SILENCE_MAX);
     let mut connector = S3Connector::default();
     if let Some(file) = settings.get("ca_bundle") {
-        let unreadable = |why: String| format!("cannot read {file}: {why}; check AWS_CA_BUNDLE");
-        let pem = std::fs::read(file).map_err(|error| unreadable(error.to_string()))?;
+        let unreadable = |source| LocationError::CaBundle {
+            file: file.clone(),
+            source,
+        };
+        let pem = std::fs::read(file).map_err(unreadable)?;
         connector.roots_pem = epoch_core::without_bom(&pem).to_vec();
         let roots = Certificate::from_pem_bundle(&connector.roots_pem);
-        let roots = roots.map_err(|error| unreadable(error.to_string()))?;
+        let roots = roots.map_err(|error| unreadable(io::Error::other(error)))?;
         client = roots
             .into_iter()
             .fold(client, ClientOptions::with_root_certificate);
@@ -115,16 +191,18 @@ fn bucket(rest: &str, options: Vec<(String, String)>) -> Result<Arc<dyn Store>, 
         }
     }
     let store = builder.with_bucket_name(bucket).build();
-    let store = Arc::new(store.map_err(|error| format!("{error}; check the AWS_* variables"))?);
-    let at = endpoint.map(|it| format!(" at {it}")).unwrap_or_default();
+    let store = Arc::new(store.map_err(LocationError::Client)?);
+    let at = endpoint
+        .map(|endpoint| format!(" at {endpoint}"))
+        .unwrap_or_default();
     let name = format!("s3://{bucket}/{prefix}{at}");
-    Ok(Arc::new(Bucket {
+    Ok(Bucket {
         store,
         prefix,
         name,
         can_stall: true,
         unquotes_etags: Arc::default(),
-    }))
+    })
 }
 
 fn known(name: &str) -> Option<Setting> {
@@ -132,26 +210,26 @@ fn known(name: &str) -> Option<Setting> {
 }
 
 /// The variables, and over them the options, by their shortest names. An empty value is unset.
-fn settings(options: Vec<(String, String)>) -> Result<BTreeMap<String, String>, String> {
-    let entry = |(name, value): (String, String)| {
+fn settings(options: Vec<(String, String)>) -> Result<BTreeMap<String, String>, LocationError> {
+    let normalized = |(name, value): (String, String)| {
         let name = name.to_ascii_lowercase();
         let name = name.trim_start_matches("aws_");
-        let name = known(name).map_or(name.to_owned(), |it| it.as_ref().replace("aws_", ""));
+        let name = known(name).map_or(name.to_owned(), |setting| {
+            setting.as_ref().replace("aws_", "")
+        });
         Some((name, trimmed(&value).to_owned())).filter(|(_, value)| !value.is_empty())
     };
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
         .filter(|(name, _)| name.starts_with("AWS_"));
-    let mut settings = BTreeMap::from_iter(variables.filter_map(entry));
-    for (name, value) in BTreeMap::from_iter(options.into_iter().filter_map(entry)) {
+    let mut settings = BTreeMap::from_iter(variables.filter_map(normalized));
+    for (name, value) in BTreeMap::from_iter(options.into_iter().filter_map(normalized)) {
         match name.as_str() {
             "endpoint" => drop(settings.remove("endpoint_url_s3")),
             "access_key_id" => drop(settings.remove("session_token")),
             name if known(name).is_some() || OWN_SETTINGS.contains(&name) => {}
-            name => {
-                return Err(format!(
-                    "there is no option {name:?}; use the name of an AWS_* variable"
-                ));
+            _ => {
+                return Err(LocationError::UnknownOption { name });
             }
         }
         settings.insert(name, value);
@@ -162,20 +240,18 @@ fn settings(options: Vec<(String, String)>) -> Result<BTreeMap<String, String>, 
             && known(name).is_some()
             && value.contains(char::is_control)
     }) {
-        Some((name, _)) => Err(format!(
-            "the setting {name} has a control character; remove it"
-        )),
+        Some((name, _)) => Err(LocationError::ControlCharacter { name: name.clone() }),
         None => Ok(settings),
     }
 }
 
 /// Without other credentials, the library asks EC2's metadata service. It reads no profiles, and does
 /// not know the variable that forbids this, so it could act under a role that the user did not mean.
-fn require_credentials(settings: &BTreeMap<String, String>) -> Result<(), String> {
+fn require_credentials(settings: &BTreeMap<String, String>) -> Result<(), LocationError> {
     let is_true = |name| {
         settings
             .get(name)
-            .is_some_and(|it| it.eq_ignore_ascii_case("true"))
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     };
     let has = |names: &[&str]| names.iter().all(|&name| settings.contains_key(name));
     let has_source = is_true("skip_signature")
@@ -192,9 +268,5 @@ fn require_credentials(settings: &BTreeMap<String, String>) -> Result<(), String
     if has_source || !(has_profile || is_true("ec2_metadata_disabled")) {
         return Ok(());
     }
-    Err(
-        "there are no credentials for S3; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; for a \
-         profile, run: eval \"$(aws configure export-credentials --format env)\""
-            .to_owned(),
-    )
+    Err(LocationError::NoCredentials)
 }

@@ -9,7 +9,8 @@
 //!
 //! # async fn run(certificate: &epoch_core::Certificate) -> Result<(), Box<dyn std::error::Error>> {
 //! let guard = ObjectGuard::open("s3://reports/epochd", [])?;
-//! let (scope, key) = ("reports/note".parse()?, "note.md".parse()?);
+//! let scope = "reports/note".parse()?;
+//! let key = "note.md".parse()?;
 //! guard.advance(&scope, certificate).await?; // before any read
 //! let write = Write { scope: &scope, certificate, intent: None, expected_revision: None };
 //! guard.put(&write, &key, Content::from_bytes("done")).await?;

@@ -14,7 +14,7 @@ use crate::document::{self, FenceDocument, stored_name};
 /// The pointer, within a scope's folder.
 pub(super) const POINTER: &str = "pointer.json";
 /// The pointer while a scope's first content is uploaded, so that a missing one means a lost one.
-pub(super) const SEED: &str = "{}";
+pub(super) const EMPTY_POINTER: &str = "{}";
 /// The scope's [notice](crate::document), as a pointer without objects.
 pub(super) const NOTICE: &str = "notice/fence.json";
 /// Contents, which never change.

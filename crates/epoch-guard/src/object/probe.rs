@@ -51,7 +51,8 @@ async fn fault(bucket: &Bucket, folder: &str, path: &str) -> ObjectResult<Option
     if first.version.e_tag.is_none() {
         return Ok(Some("returns no ETag"));
     }
-    let (mut is_replaced, mut is_current) = (false, false);
+    let mut is_replaced = false;
+    let mut is_current = false;
     for unquotes in [false, true] {
         bucket.unquotes_etags.store(unquotes, Relaxed);
         is_replaced = bucket.swap(path, Some(&first), "second".into()).await?;

@@ -27,7 +27,8 @@ const ROUNDS_MAX: u32 = 5;
 #[derive(Debug, Default)]
 pub(super) struct Racer {
     pub(super) stall: Option<Arc<Stall>>,
-    /// The status of its first attempt, or why that failed.
+    /// The status of its first attempt, or why that failed. The error itself goes on to the S3
+    /// library and cannot be cloned, so this is its message.
     pub(super) first_answer: OnceLock<Result<StatusCode, String>>,
 }
 

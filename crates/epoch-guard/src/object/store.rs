@@ -34,9 +34,6 @@ pub(super) struct ListedFile {
 
 #[async_trait]
 pub(super) trait Store: Debug + Send + Sync {
-    /// Checks that [`swap`](Self::swap) is conditional, within a scope's folder.
-    async fn probe(&self, folder: &str) -> ObjectResult<()>;
-
     async fn read(&self, path: &str) -> ObjectResult<Option<Versioned>>;
 
     /// Durably replaces an object if it is still `old`. False does not prove that nothing was stored:

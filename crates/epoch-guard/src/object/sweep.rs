@@ -42,7 +42,8 @@ pub(super) async fn run(
     };
     // The root may have other folders, such as `lost+found`.
     folders.retain(|name| name.rsplit('-').next().is_some_and(|hash| hash.len() == 32));
-    let (mut swept, mut failure) = (Swept::default(), None);
+    let mut swept = Swept::default();
+    let mut failure = None;
     for folder in folders {
         match one_scope(store, &folder, grace, &mut swept).await {
             Err(error) if error.retryable() => return Err(error),
@@ -63,26 +64,29 @@ async fn one_scope(
         store
             .list(&format!("{folder}/{kind}"))
             .await
-            .map(|it| it.files)
+            .map(|children| children.files)
     };
     let path = |kind, file: &ListedFile| format!("{folder}/{kind}/{}", file.name);
     let age = |file: &ListedFile| file.modified.elapsed().unwrap_or_default();
     // Both before the pointer is read. A content is marked only after a pointer has named it, so if
     // this later pointer does not, none will again.
     let contents = files(DATA).await?;
-    let once_named = BTreeSet::from_iter(files(REPLACED).await?.into_iter().map(|it| it.name));
+    let once_named =
+        BTreeSet::from_iter(files(REPLACED).await?.into_iter().map(|marker| marker.name));
     let Some(pointer) = ReadPointer::of(store, folder).await?.listing else {
         swept.kept += contents.len() as u64;
         return Ok(());
     };
     // Again, for the dates of all that this pointer has replaced.
     let markers = files(REPLACED).await?.into_iter();
-    let mut markers =
-        BTreeMap::from_iter(markers.filter_map(|it| Some((DataName::parse(&it.name)?, it))));
-    let named = BTreeSet::from_iter(pointer.objects.values().map(|it| it.data));
-    let (fence, mut dead) = (pointer.state.fence(), Vec::new());
+    let mut markers = BTreeMap::from_iter(
+        markers.filter_map(|marker| Some((DataName::parse(&marker.name)?, marker))),
+    );
+    let named = BTreeSet::from_iter(pointer.objects.values().map(|object| object.data));
+    let fence = pointer.state.fence();
+    let mut dead = Vec::new();
     for file in &contents {
-        let Some(data) = DataName::parse(&file.name).filter(|it| !named.contains(it)) else {
+        let Some(data) = DataName::parse(&file.name).filter(|data| !named.contains(data)) else {
             continue;
         };
         let is_dead = match markers.get(&data) {
@@ -106,10 +110,10 @@ async fn one_scope(
     for file in files(DATA).await? {
         DataName::parse(&file.name).and_then(|data| markers.remove(&data));
     }
-    let mut spent = Vec::from_iter(markers.values().map(|it| path(REPLACED, it)));
+    let mut spent = Vec::from_iter(markers.values().map(|marker| path(REPLACED, marker)));
     let mut probes = files(PROBE).await?;
-    probes.retain(|it| Uuid::parse_str(&it.name).is_ok() && age(it) >= PROBE_AGE);
-    spent.extend(probes.iter().map(|it| path(PROBE, it)));
+    probes.retain(|probe| Uuid::parse_str(&probe.name).is_ok() && age(probe) >= PROBE_AGE);
+    spent.extend(probes.iter().map(|probe| path(PROBE, probe)));
     remove(store, spent).await
 }
 

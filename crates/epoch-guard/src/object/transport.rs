@@ -106,7 +106,8 @@ impl S3Transport {
             .body(reqwest::Body::wrap_stream(chunks.map(Ok::<_, Infallible>)))
             .send()
             .await?;
-        let (status, headers) = (answer.status(), answer.headers().clone());
+        let status = answer.status();
+        let headers = answer.headers().clone();
         let mut response = HttpResponse::new(answer.bytes().await?.into());
         *response.status_mut() = status;
         *response.headers_mut() = headers;

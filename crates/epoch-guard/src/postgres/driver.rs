@@ -70,31 +70,3 @@ pub trait Transaction: Send {
     /// Rolls back.
     fn rollback(self) -> impl Future<Output = Result<(), Self::Error>> + Send;
 }
-
-/// The fields of an error that the server sent.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct ServerError<'a> {
-    pub(super) code: &'a str,
-    pub(super) message: &'a str,
-    pub(super) detail: Option<&'a str>,
-}
-
-impl<'a> ServerError<'a> {
-    /// Looks through `error` and its sources.
-    pub(super) fn find(error: &'a (dyn Error + 'static)) -> Option<Self> {
-        #[cfg(feature = "sqlx")]
-        if let Some(found) = super::with_sqlx::server_error(error) {
-            return Some(found);
-        }
-        #[cfg(feature = "tokio-postgres")]
-        if let Some(found) = super::with_tokio_postgres::server_error(error) {
-            return Some(found);
-        }
-        Self::find(error.source()?)
-    }
-
-    /// Whether it is a serialization failure or a deadlock.
-    pub(super) fn is_conflict(self) -> bool {
-        matches!(self.code, "40001" | "40P01")
-    }
-}

@@ -4,9 +4,9 @@ use std::error::Error;
 
 use epoch_core::{Reason, Scope};
 
-use super::driver::ServerError;
 use super::refusal::SqlRefusal;
 use super::schema::Schema;
+use super::server_error::ServerError;
 
 /// Why a guard operation failed.
 #[derive(Debug, thiserror::Error)]

@@ -97,7 +97,10 @@ impl PostgresGuard {
             let (Err(WriteError::Guard(error)), Some(_)) = (&result, &business) else {
                 break;
             };
-            let Some(challenge) = error.refusal().and_then(|it| it.challenge.clone()) else {
+            let Some(challenge) = error
+                .refusal()
+                .and_then(|refusal| refusal.challenge.clone())
+            else {
                 break;
             };
             let certificate = answer(&challenge).await.map_err(|error| {

@@ -14,7 +14,9 @@ pub fn split_hosts(url: &str, pghost: &str, pgport: &str) -> Result<Vec<String>,
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
     let (user, in_authority) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
 
-    let (mut hosts, mut ports, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    let mut hosts = Vec::new();
+    let mut ports = Vec::new();
+    let mut others = Vec::new();
     for parameter in query.split('&').filter(|text| !text.is_empty()) {
         match parameter.split_once('=') {
             Some(("host", value)) => hosts.extend(list(value)),
@@ -35,7 +37,7 @@ pub fn split_hosts(url: &str, pghost: &str, pgport: &str) -> Result<Vec<String>,
         0 | 1 => return Ok(vec![url.to_owned()]),
         // The hosts are then pieces of the password.
         _ if database.contains('@') => return Err("has a / in its password, which must be %2F"),
-        _ if (hosts.iter().chain(&ports)).any(|it| it.contains(['&', '#'])) => {
+        _ if (hosts.iter().chain(&ports)).any(|item| item.contains(['&', '#'])) => {
             return Err("has a & or a # among its hosts; parameters begin with ?");
         }
         count if count > HOSTS_MAX => return Err("has more than 32 hosts"),
@@ -58,13 +60,16 @@ pub fn split_hosts(url: &str, pghost: &str, pgport: &str) -> Result<Vec<String>,
 fn list(text: &str) -> Vec<String> {
     let text = text.replace("%2C", ",").replace("%2c", ",");
     let text = text.replace("%3A", ":").replace("%3a", ":");
-    let items = text.split(',').map(str::trim).filter(|it| !it.is_empty());
+    let items = text
+        .split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty());
     items.map(str::to_owned).collect()
 }
 
 /// An IPv6 address has a port only if it is in brackets.
 fn host_and_port(text: &str) -> (&str, Option<&str>) {
-    if let Some((host, rest)) = text.strip_prefix('[').and_then(|it| it.split_once(']')) {
+    if let Some((host, rest)) = text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return (host, rest.strip_prefix(':'));
     }
     match text.split_once(':') {

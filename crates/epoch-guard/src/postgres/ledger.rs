@@ -164,8 +164,18 @@ impl PostgresGuard {
             .text(&*finish.call.to_string())
             .bytes(outcome)
             .text(cause)
-            .text(finish.resolution.as_ref().map(|it| it.by.as_str()))
-            .text(finish.resolution.as_ref().map(|it| it.note.as_str()));
+            .text(
+                finish
+                    .resolution
+                    .as_ref()
+                    .map(|resolution| resolution.by.as_str()),
+            )
+            .text(
+                finish
+                    .resolution
+                    .as_ref()
+                    .map(|resolution| resolution.note.as_str()),
+            );
         Ok(call.run(connection).await?.pop())
     }
 

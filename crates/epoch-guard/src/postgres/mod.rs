@@ -19,6 +19,7 @@ mod operate;
 mod refusal;
 mod request;
 mod schema;
+mod server_error;
 #[cfg(feature = "sqlx")]
 mod with_sqlx;
 #[cfg(feature = "tokio-postgres")]

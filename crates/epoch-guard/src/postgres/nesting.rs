@@ -80,7 +80,7 @@ impl<F: Future> Future for Enclosed<F> {
     }
 }
 
-/// Removes the innermost entry, also after a panic.
+/// Removes the innermost write from [`ENCLOSING`], also after a panic.
 struct Leave;
 
 impl Drop for Leave {

@@ -6,7 +6,7 @@ use epoch_core::{Epoch, Incarnation, Reason};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
-use super::driver::ServerError;
+use super::server_error::ServerError;
 
 /// An error of the SQLSTATE class `ZE`: the guard, or a protected table, refused.
 ///

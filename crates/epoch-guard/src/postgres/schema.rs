@@ -1,4 +1,7 @@
 //! The guard's SQL, as numbered steps, and the schema that it is installed in.
+//!
+//! Read and change the guard in `sql/postgres-source/`. `scripts/guard-step` makes the next step from
+//! that, and enters it here.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,12 +1,9 @@
 //! The driver `sqlx`.
 
-use std::error::Error;
-
-use sqlx::error::DatabaseError;
-use sqlx::postgres::{PgConnectOptions, PgDatabaseError};
+use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _};
 
-use super::driver::{Connection, Isolation, ServerError, Transaction};
+use super::driver::{Connection, Isolation, Transaction};
 use super::hosts::split_hosts;
 
 /// The options for each host of a URL. Also takes SQLAlchemy's `postgresql+driver://`.
@@ -74,15 +71,4 @@ impl Transaction for sqlx::Transaction<'_, Postgres> {
     async fn rollback(self) -> Result<(), sqlx::Error> {
         sqlx::Transaction::rollback(self).await
     }
-}
-
-pub(super) fn server_error<'a>(error: &'a (dyn Error + 'static)) -> Option<ServerError<'a>> {
-    // This is the source of `sqlx::Error::Database`, so it is found behind a transparent wrapper too.
-    let error = error.downcast_ref::<Box<dyn DatabaseError>>()?;
-    let error = error.try_downcast_ref::<PgDatabaseError>()?;
-    Some(ServerError {
-        code: error.code(),
-        message: error.message(),
-        detail: error.detail(),
-    })
 }

@@ -1,12 +1,9 @@
 //! The driver `tokio-postgres`.
 
-use std::error::Error;
-
-use tokio_postgres::error::DbError;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, IsolationLevel};
 
-use super::driver::{Connection, Isolation, ServerError, Transaction};
+use super::driver::{Connection, Isolation, Transaction};
 
 /// No setting has this name, so reading it fails with the name in the message.
 const ENDED: &str = "epochd: the admitted transaction has ended";
@@ -68,13 +65,4 @@ impl Transaction for tokio_postgres::Transaction<'_> {
     async fn rollback(self) -> Result<(), Self::Error> {
         tokio_postgres::Transaction::rollback(self).await
     }
-}
-
-pub(super) fn server_error<'a>(error: &'a (dyn Error + 'static)) -> Option<ServerError<'a>> {
-    let error = error.downcast_ref::<DbError>()?;
-    Some(ServerError {
-        code: error.code().code(),
-        message: error.message(),
-        detail: error.detail(),
-    })
 }

@@ -12,6 +12,7 @@ use super::guard::SqliteGuard;
 /// Raises the fence of one scope of a database before the first write.
 pub struct SqliteBarrier {
     guard: Arc<SqliteGuard>,
+    /// With `parking_lot`'s lock, this public type would no longer be `RefUnwindSafe`.
     connection: Mutex<Connection>,
     scope: Scope,
     resource: String,

@@ -1,44 +1,14 @@
-//! Runs the caller's closure, and notices if it leaves the guard's transaction or nests another.
+//! Runs the caller's closure, and notices if it leaves the guard's transaction.
 
-use std::cell::RefCell;
 use std::error::Error;
 
 use epoch_core::Scope;
-use rusqlite::{Connection, Transaction};
+use rusqlite::Transaction;
 
 use super::error::{GuardError, WriteError};
+use super::nesting::LockedFile;
 use super::protect;
 use super::statement::execute;
-
-thread_local! {
-    /// The files of the writes whose closures this thread is in. A database in memory has none.
-    static LOCKED_FILES: RefCell<Vec<Option<String>>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Whether a write on this connection would wait for a lock that its own caller holds.
-pub(super) fn is_nested(connection: &Connection) -> bool {
-    LOCKED_FILES.with_borrow(|files| {
-        let mut files = files.iter().flatten();
-        files.any(|file| connection.path() == Some(file))
-    })
-}
-
-/// An entry of [`LOCKED_FILES`], which a panic removes too.
-struct LockedFile;
-
-impl LockedFile {
-    fn of(connection: &Connection) -> Self {
-        let file = connection.path().filter(|path| !path.is_empty());
-        LOCKED_FILES.with_borrow_mut(|files| files.push(file.map(str::to_owned)));
-        Self
-    }
-}
-
-impl Drop for LockedFile {
-    fn drop(&mut self) {
-        LOCKED_FILES.with_borrow_mut(Vec::pop);
-    }
-}
 
 /// Runs the business write, and allows it to change protected tables.
 pub(super) fn run<E: Error + 'static>(

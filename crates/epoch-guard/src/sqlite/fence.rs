@@ -23,7 +23,8 @@ pub(super) fn read(
     connection: &Connection,
     scope: &Scope,
 ) -> Result<Option<FenceTableRow>, GuardError> {
-    let (step, key) = ("read the fence", [scope.as_str()]);
+    let step = "read the fence";
+    let key = [scope.as_str()];
     let raw = query_row(
         connection,
         step,

@@ -179,7 +179,8 @@ impl SqliteGuard {
                     intents::record(&transaction, write, intent, certificate.epoch(), &admitted)?;
                     intent_count = intent_count.saturating_add(1);
                 }
-                let (now_ms, settings) = (write.now_ms, &self.settings);
+                let now_ms = write.now_ms;
+                let settings = &self.settings;
                 intent_count = intents::prune(&transaction, scope, now_ms, intent_count, settings)?;
                 fence::update_counts(&transaction, scope, admitted.revision, intent_count)?;
                 Ok(admitted)
@@ -206,7 +207,8 @@ impl SqliteGuard {
         business: impl FnOnce(&Transaction<'_>) -> Result<Vec<u8>, E>,
     ) -> Result<Vec<u8>, WriteError<E>> {
         let outcome = business::run(transaction, scope, business)?;
-        let (len, max) = (outcome.len(), self.settings.outcome_bytes_max);
+        let len = outcome.len();
+        let max = self.settings.outcome_bytes_max;
         if len > max {
             return Err(GuardError::OutcomeTooLarge { len, max }.into());
         }

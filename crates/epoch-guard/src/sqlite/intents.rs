@@ -14,7 +14,8 @@ pub(super) fn read(
     scope: &Scope,
     id: &IntentId,
 ) -> Result<Option<IntentRecord>, GuardError> {
-    let (step, key) = ("read the intent", (scope.as_str(), id.as_str()));
+    let step = "read the intent";
+    let key = (scope.as_str(), id.as_str());
     query_row(connection, step, sql::READ_INTENT, key, |row| {
         Ok(IntentRecord {
             payload: PayloadDigest(row.get(0)?),

@@ -15,6 +15,7 @@ mod guard;
 mod intents;
 #[cfg(feature = "ledger")]
 mod ledger;
+mod nesting;
 mod protect;
 mod refusals;
 mod request;

@@ -2,14 +2,14 @@
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-use super::business;
 use super::error::GuardError;
+use super::nesting;
 use super::statement::query_row;
 use crate::sqlite_format::{self as sql, VERSION};
 
 /// Begins a transaction with the write lock already taken, so that nothing it reads can change.
 pub(super) fn begin(connection: &Connection) -> Result<Transaction<'_>, GuardError> {
-    if !connection.is_autocommit() || business::is_nested(connection) {
+    if !connection.is_autocommit() || nesting::is_nested(connection) {
         return Err(GuardError::InTransaction);
     }
     Transaction::new_unchecked(connection, TransactionBehavior::Immediate)

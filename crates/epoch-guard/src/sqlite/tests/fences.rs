@@ -18,7 +18,8 @@ fn without_a_barrier_the_old_holder_writes_until_the_new_one_has() {
 fn a_barrier_stores_the_whole_fence_and_shuts_out_the_old_holder() {
     let mut db = TestDatabase::new();
     db.write(41, "a").unwrap();
-    let (mut holderless, mut restored) = (fence(43), fence(7));
+    let mut holderless = fence(43);
+    let mut restored = fence(7);
     holderless.grant = None;
     restored.incarnation = "018f4d1c-0000-7000-8000-000000000002".parse().unwrap();
     for (next, reason) in [

@@ -49,17 +49,18 @@ fn each_scope_has_its_own_fence_intents_and_revision() {
 fn an_error_a_panic_and_an_oversized_outcome_roll_back_everything() {
     let mut db = TestDatabase::with(|settings| settings.outcome_bytes_max = 8);
     db.write(41, "a").unwrap();
-    let (before, write) = (contents(&db), TestWrite::new(42, "b"));
-    let mut note_then = |end: fn() -> rusqlite::Result<Vec<u8>>| {
+    let before = contents(&db);
+    let write = TestWrite::new(42, "b");
+    let mut insert_then = |end: fn() -> rusqlite::Result<Vec<u8>>| {
         let business = |tx: &Transaction<'_>| write.add_note(tx).and_then(|_| end());
         let result = catch_unwind(AssertUnwindSafe(|| db.run(&write, business)));
         assert_eq!(contents(&db), before);
         result.ok()
     };
-    let failed = note_then(|| Err(rusqlite::Error::InvalidQuery));
+    let failed = insert_then(|| Err(rusqlite::Error::InvalidQuery));
     assert!(matches!(failed, Some(Err(WriteError::Business(_)))));
-    assert!(note_then(|| panic!("the business write panics")).is_none());
-    let long = guard_error(note_then(|| Ok(vec![0; 9])).unwrap());
+    assert!(insert_then(|| panic!("the business write panics")).is_none());
+    let long = guard_error(insert_then(|| Ok(vec![0; 9])).unwrap());
     assert!(matches!(long, GuardError::OutcomeTooLarge { len: 9, .. }));
     assert!(!db.send(&write).unwrap().replayed);
 }
@@ -72,8 +73,10 @@ fn a_crash_during_the_write_leaves_nothing() {
         let mut db = TestDatabase::new();
         db.sql(&format!("PRAGMA journal_mode={mode}; PRAGMA cache_size=1"));
         db.write(41, "a").unwrap();
-        let (before, write) = (contents(&db), TestWrite::new(42, "b"));
-        let (folder, crashed) = (Arc::clone(&db.folder), tempfile::tempdir().unwrap());
+        let before = contents(&db);
+        let write = TestWrite::new(42, "b");
+        let folder = Arc::clone(&db.folder);
+        let crashed = tempfile::tempdir().unwrap();
         let mut copied_bytes = 0;
         let admitted = db.run(&write, |transaction| {
             for _ in 0..1000 {

@@ -201,8 +201,8 @@ fn fence(epoch: u64) -> Fence {
     }
 }
 
-fn key_set(seed: u8) -> KeySet {
-    let key = SigningKey::from_seed(&[seed; 32]).unwrap();
+fn key_set(secret: u8) -> KeySet {
+    let key = SigningKey::from_seed(&[secret; 32]).unwrap();
     KeySet::from_iter([key.verifying_key().clone()])
 }
 

@@ -21,7 +21,8 @@ fn late_writes(db: &TestDatabase) -> u64 {
 
 #[test]
 fn fifty_parallel_writes_of_one_intent_have_one_effect() {
-    let (db, start) = (concurrent_database(), &Barrier::new(50));
+    let db = concurrent_database();
+    let start = &Barrier::new(50);
     let results = thread::scope(|threads| {
         let writers = [(); 50].map(|()| {
             let mut db = db.connect();
@@ -42,7 +43,8 @@ fn fifty_parallel_writes_of_one_intent_have_one_effect() {
 #[test]
 fn racing_holders_never_leave_a_late_write() {
     const SCOPES: usize = 1000;
-    let (db, start) = (concurrent_database(), Barrier::new(2));
+    let db = concurrent_database();
+    let start = Barrier::new(2);
     // It returns errors: a panic would leave the other thread waiting at `start`.
     let holder = |mut db: TestDatabase, epoch, times| {
         let mut errors = Vec::new();
@@ -53,7 +55,8 @@ fn racing_holders_never_leave_a_late_write() {
         }
         errors
     };
-    let (old, new) = (db.connect(), db.connect());
+    let old = db.connect();
+    let new = db.connect();
     let (new_errors, old_errors) = thread::scope(|threads| {
         let old = threads.spawn(|| holder(old, 41, 3));
         (holder(new, 42, 1), old.join().unwrap())
