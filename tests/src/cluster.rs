@@ -11,7 +11,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use epoch_drill::local::LocalCluster;
+use epoch_launcher::LocalCluster;
 use serde_json::Value;
 
 pub use self::process::LeaderChange;

@@ -29,8 +29,8 @@ pub mod shell;
 pub mod tls;
 pub mod waiter;
 
-pub use epoch_drill::local::{folder, ports, procfs, proxy};
-pub use epoch_drill::{clock, eventually, wait};
+pub use epoch_clock as clock;
+pub use epoch_launcher::{eventually, folder, ports, procfs, proxy, wait};
 
 /// The hash under which a cluster stores a bearer token.
 pub fn token_hash(token: &str) -> String {

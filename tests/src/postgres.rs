@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use epoch_drill::local::postgres::Daemon;
-pub use epoch_drill::local::postgres::program;
 use epoch_guard::postgres::{STEPS, Schema};
+use epoch_launcher::postgres::Daemon;
+pub use epoch_launcher::postgres::program;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 use tokio::process::Command;

@@ -26,7 +26,7 @@ impl Shell {
         Self::start(Cluster::init_nodes(count, &[])?).await
     }
 
-    /// Starts all nodes of a seeded cluster.
+    /// Starts all nodes of a bootstrapped cluster.
     ///
     /// # Errors
     /// A node does not become ready.

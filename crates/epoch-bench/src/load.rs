@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use epoch_drill::local::procfs;
-use epoch_drill::{clock, wait};
+use epoch_launcher::{procfs, wait};
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
@@ -146,7 +145,7 @@ impl Load {
     pub(crate) async fn window(&mut self, gauges: &Gauges, duration: Duration) -> Result<Window> {
         let before = gauges.read()?;
         self.meter.latencies_us().reset();
-        let began = clock::boot();
+        let began = epoch_clock::boot();
         let passed = async {
             tokio::time::sleep(duration).await;
             wait::until("an operation has succeeded", async || {
@@ -165,7 +164,7 @@ impl Load {
             bail!("a stream has ended");
         }
         let latencies_us = self.meter.latencies_us().clone();
-        let (elapsed, after) = (clock::since(began), gauges.read()?);
+        let (elapsed, after) = (epoch_clock::since(began), gauges.read()?);
         let operations = latencies_us.len() as f64;
         let quantile_ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1e3;
         let cost = |((figure, after), (_, before))| (figure, (after - before) / operations);

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_drill::clock;
 use rustix::fs::{major, minor, stat, statfs};
 
 /// The block layer counts in these, whatever the device's own sectors are.
@@ -88,10 +87,10 @@ impl FlushProbe {
 
     /// The time to overwrite 4 KiB and `fdatasync` it.
     pub(crate) fn time(&self) -> Result<Duration> {
-        let began = clock::boot();
+        let began = epoch_clock::boot();
         self.0.write_all_at(&Self::BLOCK, 0)?;
         self.0.sync_data()?;
-        Ok(clock::since(began))
+        Ok(epoch_clock::since(began))
     }
 }
 

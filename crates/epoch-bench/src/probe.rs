@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_drill::{clock, wait};
+use epoch_launcher::wait;
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -23,7 +23,7 @@ pub(crate) struct Probe<S: System> {
     pace: Interval,
     /// Each yields when it began and when it was granted.
     calls: JoinSet<Result<[Duration; 2]>>,
-    /// When each grant arrived, by [`clock::boot`].
+    /// When each grant arrived, by [`epoch_clock::boot`].
     grants: Vec<Duration>,
 }
 
@@ -62,9 +62,9 @@ impl<S: System> Probe<S> {
     fn call(&mut self) {
         let (client, session) = (self.client.clone(), self.session.clone());
         self.calls.spawn(async move {
-            let began = clock::boot();
+            let began = epoch_clock::boot();
             client.acquire(&session, scopes::fresh()).await?;
-            Ok([began, clock::boot()])
+            Ok([began, epoch_clock::boot()])
         });
     }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result};
-use epoch_drill::clock;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
@@ -61,12 +60,12 @@ fn generator(threads: usize) -> Result<Runtime> {
 }
 
 async fn run_all(settings: &Settings, report: &mut Report) {
-    let began = clock::boot();
+    let began = epoch_clock::boot();
     for shape in settings.chosen_shapes() {
         if let Err(error) = run_shape(shape, settings, began, report).await {
             fail(shape, "epochd", &error, settings, report);
         }
-        report.elapsed_s = clock::since(began).as_secs();
+        report.elapsed_s = epoch_clock::since(began).as_secs();
     }
 }
 
@@ -112,7 +111,7 @@ async fn run_shape(
     };
     for number in 1..=repetitions {
         let announce = |system: &str| {
-            let (name, elapsed_s) = (shape.name(), clock::since(began).as_secs());
+            let (name, elapsed_s) = (shape.name(), epoch_clock::since(began).as_secs());
             let time = format!("{}:{:02}", elapsed_s / 60, elapsed_s % 60);
             (settings.on_step)(&format!(
                 "{time} {name} on {system}, {number} of {repetitions}"

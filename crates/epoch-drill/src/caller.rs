@@ -11,7 +11,6 @@ use epoch_lab::{Answer, Call, Event, Request};
 use epoch_proto::duration;
 use tokio_util::task::TaskTracker;
 
-use crate::clock;
 use crate::recorder::Recorder;
 
 /// How often a call without an answer is made again, before the client gives up.
@@ -281,7 +280,7 @@ impl RecordedSession {
         let verified = self
             .caller
             .trust
-            .verify(&grant.certificate, clock::unix_ms())
+            .verify(&grant.certificate, epoch_clock::unix_ms())
             .await;
         let answered = position(grant.position)?;
         let position = verified

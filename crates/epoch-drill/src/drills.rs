@@ -16,9 +16,9 @@ mod stuck_leader;
 use std::time::Duration;
 
 use anyhow::Result;
+use epoch_launcher::postgres;
 use futures::future::LocalBoxFuture;
 
-use crate::local::postgres;
 use crate::own::{OwnCluster, Setup};
 use crate::resource::gateway;
 use crate::run::Run;

@@ -5,22 +5,18 @@
 #![cfg_attr(test, allow(clippy::indexing_slicing, reason = "tests may panic"))]
 
 mod caller;
-pub mod clock;
 mod drills;
 mod listings;
 mod load;
-pub mod local;
 mod lock;
 mod log_watch;
 mod own;
-mod platform;
 mod recorder;
 pub mod report;
 mod resource;
 mod run;
 mod runner;
 mod running;
-pub mod wait;
 
 pub use drills::{DRILLS, Drill};
 pub use runner::{CredentialFile, NotRun, Settings, Target};

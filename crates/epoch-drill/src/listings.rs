@@ -6,11 +6,11 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, DEADLINE_DEFAULT, Endpoint, Options, v1};
 use epoch_core::{Epoch, NodeId};
 use epoch_lab::{Event, ListedGrant};
+use epoch_launcher::wait;
 
 use crate::caller::position;
 use crate::load::held;
 use crate::run::Run;
-use crate::wait;
 
 /// The first format that has a history.
 const FORMAT: u32 = 3;

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use epoch_client::v1;
 use epoch_core::{Epoch, Reason, Scope};
 use epoch_lab::Event;
+use epoch_launcher::wait;
 use fastrand::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -16,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::caller::{Caller, HeldGrant, RecordedSession, is_outcome_unknown, refusal};
 use crate::log_watch::LogWatch;
-use crate::wait;
 
 /// Short, so that the drills' pauses outlast it, and long enough to find the next leader.
 pub(crate) const TTL: Duration = Duration::from_secs(5);

@@ -8,15 +8,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_client::{Endpoint, v1};
 use epoch_lab::{Event, NodeState};
+use epoch_launcher::proxy::Proxies;
+use epoch_launcher::{LocalCluster, wait};
 use epoch_proto::v1::cluster_service_client::ClusterServiceClient;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::local::LocalCluster;
-use crate::local::proxy::Proxies;
+use crate::listings;
 use crate::recorder::Recorder;
 use crate::run::Run;
-use crate::{listings, wait};
 
 /// The resolution of the nodes' states in the timeline.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(50);

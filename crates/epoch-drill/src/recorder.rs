@@ -9,8 +9,6 @@ use epoch_core::Epoch;
 use epoch_lab::{Event, Observation, Recording};
 use tokio::sync::watch;
 
-use crate::clock;
-
 /// Is told each step of a drill, as text.
 pub(crate) type OnStep = Arc<dyn Fn(&str) + Send + Sync>;
 
@@ -37,7 +35,7 @@ impl fmt::Display for Unexpected {
 impl Recorder {
     pub(crate) fn new(on_step: OnStep) -> Self {
         Self {
-            begun: clock::boot(),
+            begun: epoch_clock::boot(),
             history: Arc::default(),
             on_step,
             failure: watch::Sender::new(None),
@@ -45,7 +43,7 @@ impl Recorder {
     }
 
     pub(crate) fn now_us(&self) -> u64 {
-        u64::try_from(clock::since(self.begun).as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(epoch_clock::since(self.begun).as_micros()).unwrap_or(u64::MAX)
     }
 
     pub(crate) fn record(&self, event: Event) {

@@ -9,12 +9,12 @@ use anyhow::{Result, anyhow};
 use epoch_client::{Client, Options};
 use epoch_core::Scope;
 use epoch_lab::{Event, Recording, Start, Verdict};
+use epoch_launcher::stdout_of;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::drills::{Drill, Needs};
 use crate::listings;
-use crate::local::stdout_of;
 use crate::lock::{self, Lock};
 use crate::own::OwnCluster;
 use crate::recorder::{OnStep, Recorder};

@@ -28,7 +28,7 @@ export async function until<T>(probe: () => Promise<T>): Promise<T> {
 }
 
 /**
- * Claims a block of 20 ports until the process ends, as `Ports` of epoch-drill does. They are below those
+ * Claims a block of 20 ports until the process ends, as `Ports` of epoch-launcher does. They are below those
  * that the kernel hands out, so no other socket takes one before its server listens.
  */
 async function freeAddresses(count: number): Promise<string[]> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use epoch_drill::local::{LocalCluster, stdout_of};
+use epoch_launcher::{LocalCluster, stdout_of};
 use serde_json::Value;
 
 use super::{Cluster, ClusterNode, number, text};
@@ -15,7 +15,7 @@ use crate::json_client::JsonClient;
 const NODES_DEFAULT: u16 = 3;
 
 impl Cluster {
-    /// Seeds and starts three nodes, and waits until all are ready.
+    /// Bootstraps and starts three nodes, and waits until all are ready.
     pub async fn start() -> Result<Self> {
         Self::start_with(&[]).await
     }
@@ -25,7 +25,7 @@ impl Cluster {
         Self::init_nodes(NODES_DEFAULT, arguments)?.started().await
     }
 
-    /// Seeds three nodes with `epochd init`, and starts none.
+    /// Bootstraps three nodes with `epochd init`, and starts none.
     pub fn init() -> Result<Self> {
         Self::init_as(&[])
     }
@@ -72,14 +72,14 @@ impl Cluster {
     /// Unpacks an archive of three nodes from `tests/samples`, and starts none. The nodes keep
     /// their stored addresses.
     pub fn stored(name: &str) -> Result<Self> {
-        let mut local = LocalCluster::unseeded(&binary("epochd")?, 0)?;
+        let mut local = LocalCluster::empty(&binary("epochd")?, 0)?;
         let archive = format!("{}/samples/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         let mut tar = Command::new("tar");
         tar.args(["-xzf", &archive, "--strip-components=1", "-C"]);
         stdout_of(tar.arg(local.path()))?;
         for id in 1..=u64::from(NODES_DEFAULT) {
-            let seed = fs::read(local.folder(id).join("seed.json"))?;
-            let addresses = &serde_json::from_slice::<Value>(&seed)?["nodes"][id.to_string()];
+            let bootstrap = fs::read(local.folder(id).join("seed.json"))?;
+            let addresses = &serde_json::from_slice::<Value>(&bootstrap)?["nodes"][id.to_string()];
             let address = |listener| text(addresses, listener).map(str::to_owned);
             local.add_node(
                 id,
@@ -111,7 +111,7 @@ impl Cluster {
         self.local.forget(id).await
     }
 
-    /// The tests' view of a cluster that is seeded.
+    /// The tests' view of a cluster that is bootstrapped.
     pub fn of(local: LocalCluster) -> Result<Self> {
         let nodes = local
             .ids()

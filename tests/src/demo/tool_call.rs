@@ -1,7 +1,7 @@
 //! The scene with a resource that cannot fence: an MCP tool behind `epoch-gateway`.
 
 use anyhow::{Result, ensure};
-use epoch_drill::local::gateway::LocalGateway;
+use epoch_launcher::gateway::LocalGateway;
 
 use super::{agent_command, mail_tool, narrate};
 use crate::agent::{Agent, EXIT_SUPERSEDED};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use epoch_client::{Client, Options};
-use epoch_drill::local::proxy::{Pass, Proxies};
+use epoch_launcher::proxy::{Pass, Proxies};
 use epoch_proto::v1::{self, BatchedCall};
 use epoch_tests::cluster::{Cluster, number, text};
 use epoch_tests::{eventually, raw_batch, scale, wait, waiter};

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_drill::local::folder;
+use epoch_launcher::folder;
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::Cluster;
 use epoch_tests::grants::{JsonGrant, take};

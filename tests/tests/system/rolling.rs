@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_drill::local::LocalCluster;
+use epoch_launcher::LocalCluster;
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::Cluster;
 use epoch_tests::load::Load;

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_drill::local::{launched, postgres, stdout_of};
+use epoch_launcher::{launched, postgres, stdout_of};
 use serde::Serialize;
 
 use crate::Settings;

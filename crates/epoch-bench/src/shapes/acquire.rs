@@ -1,7 +1,6 @@
 //! Clients acquire new scopes, and keep or release them.
 
 use anyhow::Result;
-use epoch_drill::clock;
 
 use crate::figure::Findings;
 use crate::load::Load;
@@ -76,9 +75,9 @@ pub(super) fn start(callers: Vec<impl Caller>, then: Then) -> Result<Load> {
         let meter = load.meter();
         load.spawn(async move {
             while meter.is_running() {
-                let (scope, began) = (scopes::fresh(), clock::boot());
+                let (scope, began) = (scopes::fresh(), epoch_clock::boot());
                 let held = caller.acquire(scope).await?;
-                let latency = clock::since(began);
+                let latency = epoch_clock::since(began);
                 if then == Then::Release {
                     caller.release(held).await?;
                 }

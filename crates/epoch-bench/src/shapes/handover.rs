@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Result, ensure};
-use epoch_drill::clock;
 
 use crate::figure::Findings;
 use crate::load::Load;
@@ -22,11 +21,11 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
             let (meter, scope, last_epoch) = (load.meter(), scope.clone(), Arc::clone(&last_epoch));
             load.spawn(async move {
                 while meter.is_running() {
-                    let began = clock::boot();
+                    let began = epoch_clock::boot();
                     let held = connection.lock(&session, scope.clone()).await?;
                     let (epoch, last) = (held.epoch, last_epoch.swap(held.epoch, Ordering::SeqCst));
                     ensure!(epoch > last, "epoch {epoch} was granted after {last}");
-                    meter.record(clock::since(began));
+                    meter.record(epoch_clock::since(began));
                     connection.unlock(&session, held).await?;
                 }
                 Ok(())

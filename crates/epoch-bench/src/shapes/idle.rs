@@ -1,7 +1,6 @@
 //! The CPU time of nodes that have no client: their timers and heartbeats.
 
 use anyhow::Result;
-use epoch_drill::clock;
 use tokio::time::sleep;
 
 use crate::Settings;
@@ -14,9 +13,9 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let cluster = Cluster::<S>::start(settings).await?;
     let gauges = cluster.gauges()?;
     sleep(settings.rest()).await;
-    let (before, began) = (gauges.cpu_times()?, clock::boot());
+    let (before, began) = (gauges.cpu_times()?, epoch_clock::boot());
     sleep(settings.duration_or(2, 4)).await;
-    let (after, elapsed) = (gauges.cpu_times()?, clock::since(began));
+    let (after, elapsed) = (gauges.cpu_times()?, epoch_clock::since(began));
     let used = after.into_iter().zip(before).map(|it| it.0 - it.1);
     let percents = used.map(|time| 100.0 * time.div_duration_f64(elapsed));
     let figures = [

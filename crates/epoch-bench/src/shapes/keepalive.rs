@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_drill::clock;
 use futures::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -86,7 +85,7 @@ async fn renew<C: Connection>(
     let send = |session: C::Session| {
         let sent = requests.send(session.clone()).ok();
         sent.context("a keepalive stream has closed")?;
-        anyhow::Ok((session, clock::boot()))
+        anyhow::Ok((session, epoch_clock::boot()))
     };
     let mut in_flight: VecDeque<_> = sessions.into_iter().map(send).collect::<Result<_>>()?;
     let unsent = UnboundedReceiverStream::new(unsent);
@@ -94,7 +93,7 @@ async fn renew<C: Connection>(
     while let Some((session, began)) = in_flight.pop_front() {
         let answer = answers.next().await;
         answer.context("a keepalive stream has ended")??;
-        meter.record(clock::since(began));
+        meter.record(epoch_clock::since(began));
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
         }

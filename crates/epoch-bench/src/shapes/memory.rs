@@ -1,7 +1,7 @@
 //! How much a node's resident memory grows for each held scope: the mean of the three nodes.
 
 use anyhow::{Result, ensure};
-use epoch_drill::local::procfs;
+use epoch_launcher::procfs;
 
 use crate::figure::{Figure, Findings};
 use crate::statistics::counted;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_drill::{clock, wait};
+use epoch_launcher::wait;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use tokio::time::sleep;
@@ -44,7 +44,7 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let mut keeping = Load::new()?;
     let connections = cluster.connect(cluster.leader, STREAMS).await?;
     let opening = connections.into_iter().map(async |connection| {
-        let (sent, open) = (clock::boot(), async |_| {
+        let (sent, open) = (epoch_clock::boot(), async |_| {
             connection.clone().open_for(TTL).await
         });
         // etcd refuses some on a very slow disk.
@@ -71,9 +71,9 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
         let (meter, failed) = (load.meter(), Arc::clone(&failed));
         load.spawn(async move {
             while meter.is_running() {
-                let began = clock::boot();
+                let began = epoch_clock::boot();
                 if connection.acquire(&session, scopes::fresh()).await.is_ok() {
-                    meter.record(clock::since(began));
+                    meter.record(epoch_clock::since(began));
                 } else {
                     failed.fetch_add(1, Ordering::Relaxed);
                     sleep(RETRY_AFTER).await;
@@ -114,21 +114,21 @@ async fn keep<C: Connection>(
 ) -> Result<()> {
     let mut renewed = vec![opened; sessions.len()];
     while meter.is_running() {
-        let sent = clock::boot();
+        let sent = epoch_clock::boot();
         // Some servers end the answers with the requests.
         let requests = stream::iter(sessions.clone()).chain(stream::pending());
         let mut pause = RETRY_AFTER;
         if let Ok(answers) = connection.keep_alive(requests).await {
             let answers: Vec<_> = answers.take(sessions.len()).collect().await;
             for (renewed, answer) in renewed.iter_mut().zip(answers) {
-                if answer.is_ok() && clock::since(*renewed) < TTL {
+                if answer.is_ok() && epoch_clock::since(*renewed) < TTL {
                     (*renewed, pause) = (sent, KEEPALIVE_INTERVAL);
                 }
             }
         }
-        sleep(pause.saturating_sub(clock::since(sent))).await;
+        sleep(pause.saturating_sub(epoch_clock::since(sent))).await;
     }
-    let lapsed = renewed.iter().filter(|at| clock::since(**at) >= TTL);
+    let lapsed = renewed.iter().filter(|at| epoch_clock::since(**at) >= TTL);
     lost.fetch_add(lapsed.count() as u64, Ordering::Relaxed);
     Ok(())
 }

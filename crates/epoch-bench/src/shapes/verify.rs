@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::Result;
 use epoch_client::{Client, TrustFollower, TrustSettings};
 use epoch_core::{CachedVerifier, Pin, Scope, SignedBundle};
-use epoch_drill::clock;
 
 use crate::figure::{Figure, Findings};
 use crate::system::Cluster;
@@ -58,14 +57,14 @@ pub(super) async fn time_us(
     mut operation: impl AsyncFnMut() -> Result<()>,
 ) -> Result<f64> {
     let mut mean_us = async |duration: Duration| {
-        let (began, mut count) = (clock::boot(), 0_u64);
-        while count == 0 || clock::since(began) < duration {
+        let (began, mut count) = (epoch_clock::boot(), 0_u64);
+        while count == 0 || epoch_clock::since(began) < duration {
             operation().await?;
             count += 1;
             // Notices Ctrl-C even if the operation never waits.
             tokio::task::consume_budget().await;
         }
-        anyhow::Ok(clock::since(began).as_secs_f64() * 1e6 / count as f64)
+        anyhow::Ok(epoch_clock::since(began).as_secs_f64() * 1e6 / count as f64)
     };
     let duration = settings.duration_or(1, 1);
     mean_us(duration / 5).await?;
@@ -75,7 +74,7 @@ pub(super) async fn time_us(
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let issued = Issued::new(settings, 0).await?;
     let (cached, uncached) = (&issued.verifier, issued.verifier.verifier());
-    let (certificate, now_ms) = (issued.certificate.as_str(), clock::unix_ms());
+    let (certificate, now_ms) = (issued.certificate.as_str(), epoch_clock::unix_ms());
     let first_use = time_us(settings, async || {
         black_box(uncached.verify(black_box(certificate), now_ms)?);
         Ok(())

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_drill::{clock, wait};
+use epoch_launcher::wait;
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 use tokio::sync::Semaphore;
@@ -63,7 +63,7 @@ async fn start<S: System>(cluster: &Cluster<S>, watchers: usize) -> Result<Load>
                 let all = grants.began();
                 let began = all.get(seen..seen + count);
                 for began in began.context("a watch had more events than there were grants")? {
-                    meter.record(clock::since(*began));
+                    meter.record(epoch_clock::since(*began));
                 }
                 seen += count;
                 grants.deliveries.add_permits(count);
@@ -78,7 +78,7 @@ async fn start<S: System>(cluster: &Cluster<S>, watchers: usize) -> Result<Load>
         while meter.is_running() {
             pace.tick().await;
             let scope = scopes::fresh_under(&prefix);
-            grants.began().push(clock::boot());
+            grants.began().push(epoch_clock::boot());
             connection.acquire(&session, scope).await?;
         }
         // The load ends only when every watcher has had every grant.

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_client::Client;
-use epoch_drill::local::LocalCluster;
-use epoch_drill::local::proxy::{Pass, Proxies};
-use epoch_drill::wait;
+use epoch_launcher::proxy::{Pass, Proxies};
+use epoch_launcher::{LocalCluster, wait};
 use epoch_proto::v1;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result};
-use epoch_drill::local::ports::Ports;
-use epoch_drill::local::proxy::{Pass, Proxies};
-use epoch_drill::local::{launched, stdout_of};
+use epoch_launcher::ports::Ports;
+use epoch_launcher::proxy::{Pass, Proxies};
+use epoch_launcher::{launched, stdout_of};
 use tempfile::TempDir;
 
 use super::{Cluster, NODES, System};

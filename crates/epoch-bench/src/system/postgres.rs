@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_drill::local::postgres::Daemon;
-use epoch_drill::wait;
+use epoch_launcher::postgres::Daemon;
+use epoch_launcher::wait;
 use sqlx::postgres::PgArguments;
 use sqlx::query::QueryScalar;
 use sqlx::{Connection as _, PgConnection, Postgres};

@@ -2,10 +2,10 @@
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::v1::Clock;
+use epoch_launcher::wait;
 
 use crate::own::OwnCluster;
 use crate::run::Run;
-use crate::{clock, wait};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -23,7 +23,10 @@ pub(super) async fn jump(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     let slight = run.random.i64(2_000..=HOUR_MS) * if run.random.bool() { 1 } else { -1 };
     for (skew_ms, whither) in [
         (10 * 365 * 24 * HOUR_MS, "ten years ahead".to_owned()),
-        (-i64::try_from(clock::unix_ms())?, "back to 1970".to_owned()),
+        (
+            -i64::try_from(epoch_clock::unix_ms())?,
+            "back to 1970".to_owned(),
+        ),
         (slight, format!("by {} s", slight / 1_000)),
     ] {
         let [wrong, ..] = own.roles(&mut run.random).await?;

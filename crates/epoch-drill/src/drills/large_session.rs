@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use epoch_client::{Client, v1};
+use epoch_launcher::wait;
 use epoch_proto::duration;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
@@ -11,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 use crate::load::{TTL, renew};
 use crate::own::OwnCluster;
 use crate::run::Run;
-use crate::wait;
 
 const SCOPES: u64 = 300_000;
 const SCOPES_PER_CALL: u64 = 60;

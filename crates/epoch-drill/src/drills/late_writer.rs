@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use epoch_core::Reason;
+use epoch_launcher::wait;
 use tokio_util::sync::CancellationToken;
 
 use crate::load::renew;
 use crate::resource::Resource;
 use crate::run::Run;
-use crate::wait;
 
 const STALLED_TTL: Duration = Duration::from_secs(3);
 const LATE: Option<Reason> = Some(Reason::EpochSuperseded);

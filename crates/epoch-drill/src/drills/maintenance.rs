@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_lab::{Event, NodeState};
+use epoch_launcher::{eventually, wait};
 
 use crate::load::TTL;
 use crate::own::OwnCluster;
 use crate::run::Run;
 use crate::running::check_all_up;
-use crate::{clock, eventually, wait};
 
 /// Makes `node` the leader. The cluster refuses that until the node has caught up.
 pub(super) async fn transfer_to(client: &Client, node: u64) -> Result<()> {
@@ -184,7 +184,7 @@ pub(super) async fn key_rotated(run: &mut Run, own: &mut OwnCluster) -> Result<(
     own.expect_leader_besides(leader).await?;
     let verified = async {
         let after = session.acquire(&scope, 1, None).await?;
-        let verify = |token| run.caller.trust.verify(token, clock::unix_ms());
+        let verify = |token| run.caller.trust.verify(token, epoch_clock::unix_ms());
         verify(&before.certificate)
             .await
             .context("the old certificate")?;

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use epoch_lab::NodeState;
+use epoch_launcher::proxy::Pass;
+use epoch_launcher::wait;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient;
 use epoch_proto::v1::{self, GetRequest};
 use tokio::time::timeout;
 
-use crate::local::proxy::Pass;
 use crate::own::OwnCluster;
 use crate::run::Run;
-use crate::wait;
 
 /// Sets what passes on the connections that `node` opens to `peers`, and on those that it accepts.
 fn disturb(

@@ -5,13 +5,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_core::{Epoch, Reason, Scope};
+use epoch_launcher::{eventually, wait};
 use tokio::task::JoinSet;
 
 use super::maintenance::transfer_to;
 use crate::caller::{Caller, RecordedSession, refusal};
 use crate::own::OwnCluster;
 use crate::run::Run;
-use crate::{eventually, wait};
 
 const WAITERS: usize = 200;
 /// One in this many waiters sends no keepalive, and has a short TTL.

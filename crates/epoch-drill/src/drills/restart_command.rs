@@ -15,7 +15,6 @@ use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 
 use super::maintenance::voters;
-use crate::clock;
 use crate::run::Run;
 use crate::running::{RunningCluster, check_all_up};
 
@@ -66,7 +65,7 @@ async fn steady(client: &Client) -> Result<Processes> {
 
 /// Waits until `node` has a new process. Fails if another node has one.
 async fn restarted(client: &Client, node: u64, before: &Processes) -> Result<()> {
-    let begun = clock::boot();
+    let begun = epoch_clock::boot();
     loop {
         let members = client
             .members()
@@ -83,11 +82,11 @@ async fn restarted(client: &Client, node: u64, before: &Processes) -> Result<()>
         ensure!(new.is_empty(), "the nodes {new:?} have restarted: {advice}");
         let is_up = members.iter().any(|it| it.id == node && it.state == "up");
         ensure!(
-            !is_up || clock::since(begun) < STOP_WITHIN,
+            !is_up || epoch_clock::since(begun) < STOP_WITHIN,
             "its old process still runs: {advice}"
         );
         ensure!(
-            clock::since(begun) < RESTART_WITHIN,
+            epoch_clock::since(begun) < RESTART_WITHIN,
             "it is still down: start it"
         );
         sleep(POLL_INTERVAL).await;

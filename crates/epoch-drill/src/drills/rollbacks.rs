@@ -8,16 +8,16 @@ use anyhow::{Context as _, Result, ensure};
 use epoch_client::{Client, v1};
 use epoch_core::{Cursor, Reason};
 use epoch_lab::{Event, NodeState, RestoredBackup};
+use epoch_launcher::{eventually, folder, wait};
 
 use super::maintenance::replace;
 use crate::caller::{HeldGrant, RecordedSession, refusal};
+use crate::listings;
 use crate::load::TTL;
-use crate::local::folder;
 use crate::log_watch::cursor_now;
 use crate::own::OwnCluster;
 use crate::resource::Resource;
 use crate::run::Run;
-use crate::{clock, eventually, listings, wait};
 
 /// Longer than any election takes. That none happens cannot be awaited.
 const NO_ELECTION_FOR: Duration = Duration::from_secs(2);
@@ -171,7 +171,7 @@ pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Res
         sent_us,
         returned_us: run.log.now_us(),
     };
-    let saved_ms = clock::unix_ms();
+    let saved_ms = epoch_clock::unix_ms();
     let mut holders: Vec<(RecordedSession, HeldGrant)> = Vec::new();
     // The second restore has clocks that are behind the first, so only the root key orders them.
     for skew_ms in [None, Some(0), Some(-2_000)] {
@@ -181,7 +181,7 @@ pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Res
             listings::record(run, true).await?;
             // A restore refuses a clock that is behind the backup.
             wait::until("the backup is old", async || {
-                ensure!(clock::unix_ms().saturating_add_signed(skew_ms) > saved_ms);
+                ensure!(epoch_clock::unix_ms().saturating_add_signed(skew_ms) > saved_ms);
                 Ok(())
             })
             .await?;

@@ -2,13 +2,13 @@
 
 use anyhow::{Result, ensure};
 use epoch_client::v1;
+use epoch_launcher::proxy::Pass;
+use epoch_launcher::wait;
 use futures::future::try_join_all;
 
 use crate::caller::{HeldGrant, RecordedSession};
-use crate::local::proxy::Pass;
 use crate::own::OwnCluster;
 use crate::run::Run;
-use crate::wait;
 
 /// Their records fill an entry that is too large for the heartbeats' connection.
 const WRITERS: u64 = 48;

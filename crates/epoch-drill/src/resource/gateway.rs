@@ -10,11 +10,11 @@ use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
 use epoch_core::Reason;
+use epoch_launcher::gateway::LocalGateway;
 use tokio::sync::Mutex;
 
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
 use crate::caller::HeldGrant;
-use crate::local::gateway::LocalGateway;
 use crate::run::Run;
 use crate::runner::Target;
 

@@ -3,11 +3,11 @@
 use anyhow::Result;
 use epoch_core::{Reason, SignedBundle};
 use epoch_guard::postgres::{PostgresGuard, STEPS, Schema, Write, WriteError};
+use epoch_launcher::postgres::Daemon;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
 use crate::caller::HeldGrant;
-use crate::local::postgres::Daemon;
 use crate::run::Run;
 
 const USER: &str = "drill";

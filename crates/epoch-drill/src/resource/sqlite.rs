@@ -10,7 +10,6 @@ use tempfile::TempDir;
 
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
 use crate::caller::HeldGrant;
-use crate::clock;
 use crate::run::Run;
 
 pub(super) struct SqliteResource {
@@ -54,7 +53,7 @@ impl SqliteResource {
                 certificate: grant.certificate.as_str().into(),
                 intent: None,
                 expected_revision: None,
-                now_ms: clock::unix_ms(),
+                now_ms: epoch_clock::unix_ms(),
             };
             guard.write(&mut connection, &write, |transaction| {
                 if inside.is_some_and(|inside| inside.send(()).is_ok()) {
@@ -74,8 +73,12 @@ impl SqliteResource {
 
     pub(super) fn barrier(&self, grant: &HeldGrant) -> Result<()> {
         let token = grant.certificate.as_str();
-        self.guard
-            .advance(&mut self.connect()?, &grant.scope, token, clock::unix_ms())?;
+        self.guard.advance(
+            &mut self.connect()?,
+            &grant.scope,
+            token,
+            epoch_clock::unix_ms(),
+        )?;
         Ok(())
     }
 

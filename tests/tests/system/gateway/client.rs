@@ -11,7 +11,7 @@ use axum::Router;
 use axum::response::Redirect;
 use axum::routing::{any, post};
 use epoch_client::{Error, GatewayLayer, GatewayService, Grant, HolderKey, OpenOptions, Reason};
-use epoch_drill::local::gateway::LocalGateway;
+use epoch_launcher::gateway::LocalGateway;
 use epoch_tests::binaries::binary;
 use epoch_tests::cluster::Cluster;
 use epoch_tests::demo::mail_tool::{self, TOOL};

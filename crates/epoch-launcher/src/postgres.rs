@@ -13,8 +13,8 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
-use super::ports::Ports;
-use super::stdout_of;
+use crate::ports::Ports;
+use crate::stdout_of;
 use crate::wait;
 
 /// The user `nobody`: PostgreSQL and PgBouncer refuse to run as root.

@@ -1,18 +1,8 @@
-//! A cluster of real processes on this machine, for drills and for the system tests.
-//!
-//! `setup` creates the nodes' folders, `process` starts and harms the nodes, `proxy` stands between
-//! them, and `checks` reads their logs and folders. `postgres` and `gateway` run beside them.
+//! A cluster of real processes on this machine.
 
 mod checks;
-pub mod folder;
-pub mod gateway;
-pub mod ports;
-pub mod postgres;
 mod process;
-pub mod procfs;
-pub mod proxy;
 mod setup;
-mod sockets;
 
 use std::ffi::OsString;
 use std::fs;
@@ -23,8 +13,7 @@ use anyhow::{Context as _, Result};
 use epoch_core::{Pin, RootKey};
 use tempfile::TempDir;
 
-use self::ports::Ports;
-pub use self::setup::{launched, stdout_of};
+use crate::ports::Ports;
 
 const ROOT_KEY: &str = "root-key.json";
 

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{LocalCluster, stdout_of};
+use super::LocalCluster;
+use crate::command::stdout_of;
 
 impl LocalCluster {
     /// Checks that no running node has exited or panicked.

@@ -1,5 +1,7 @@
 //! TCP proxies in front of the nodes, which hold back, delay or throttle traffic and cut connections.
 
+mod sockets;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{LocalCluster, sockets};
+use crate::cluster::LocalCluster;
 
 /// Reads that a proxy has delayed, in one direction of a connection.
 const DELAYED_MAX: usize = 256;
@@ -102,8 +104,11 @@ impl Proxies {
             let address = all.add(id, &node)?;
             cluster.set_environment(id, setting, &node)?;
             for other in cluster.ids() {
-                let seed = cluster.folder(other).join("seed.json");
-                fs::write(&seed, fs::read_to_string(&seed)?.replace(&node, &address))?;
+                let bootstrap = cluster.folder(other).join("seed.json");
+                fs::write(
+                    &bootstrap,
+                    fs::read_to_string(&bootstrap)?.replace(&node, &address),
+                )?;
             }
         }
         Ok(all)

@@ -1,15 +1,15 @@
 //! Creating the nodes' folders: by `init`, `restore` or `join`.
 
-use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 
-use super::ports::Ports;
 use super::{LocalCluster, LocalNode, ROOT_KEY};
+use crate::command::{launched, stdout_of};
+use crate::ports::Ports;
 
 /// One more than a cluster accepts.
 const NODES_MAX: u16 = 10;
@@ -17,39 +17,15 @@ const NODES_MAX: u16 = 10;
 const NODES_PER_HOST: u16 = 5;
 const FOLDER_PREFIX: &str = "epochd-local-";
 
-/// Runs a command, which must succeed. Returns its stdout.
-pub fn stdout_of(command: &mut Command) -> Result<Vec<u8>> {
-    let output = command.stdin(Stdio::null()).output();
-    let output =
-        output.with_context(|| format!("cannot run {}", command.get_program().display()))?;
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    ensure!(
-        output.status.success(),
-        "{}: {stdout}{stderr}",
-        output.status
-    );
-    Ok(output.stdout)
-}
-
-/// A command that runs `program` under `launcher`, which may be empty.
-pub fn launched(launcher: &[OsString], program: &Path) -> Command {
-    let Some((first, arguments)) = launcher.split_first() else {
-        return Command::new(program);
-    };
-    let mut command = Command::new(first);
-    command.args(arguments).arg(program);
-    command
-}
-
 impl LocalCluster {
     /// An empty folder, and ports for `count` nodes of the program `epochd`.
-    pub fn unseeded(epochd: &Path, count: u16) -> Result<Self> {
+    pub fn empty(epochd: &Path, count: u16) -> Result<Self> {
         let folder = TempDir::with_prefix(FOLDER_PREFIX);
         let folder = folder.context("no temporary folder: check TMPDIR")?;
-        Self::unseeded_in(folder, epochd, count)
+        Self::empty_in(folder, epochd, count)
     }
 
-    fn unseeded_in(folder: TempDir, epochd: &Path, count: u16) -> Result<Self> {
+    fn empty_in(folder: TempDir, epochd: &Path, count: u16) -> Result<Self> {
         let mut cluster = Self {
             epochd: epochd.to_owned(),
             folder,
@@ -64,18 +40,18 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Seeds up to five nodes with `epochd init` and these extra arguments, and starts none.
+    /// Bootstraps up to five nodes with `epochd init` and these extra arguments, and starts none.
     pub fn init(epochd: &Path, count: u16, arguments: &[&str]) -> Result<Self> {
-        Self::unseeded(epochd, count)?.seeded(arguments)
+        Self::empty(epochd, count)?.bootstrapped(arguments)
     }
 
     /// As [`init`](Self::init) without extra arguments, in a new folder under `parent`.
     pub fn init_in(parent: &Path, epochd: &Path, count: u16) -> Result<Self> {
         let folder = TempDir::with_prefix_in(FOLDER_PREFIX, parent)?;
-        Self::unseeded_in(folder, epochd, count)?.seeded(&[])
+        Self::empty_in(folder, epochd, count)?.bootstrapped(&[])
     }
 
-    fn seeded(self, arguments: &[&str]) -> Result<Self> {
+    fn bootstrapped(self, arguments: &[&str]) -> Result<Self> {
         let mut init = self.epochd();
         init.args(["init", "--nodes", &self.nodes.len().to_string(), "--out"]);
         init.arg(self.path()).args(self.ports.arguments());
@@ -86,7 +62,7 @@ impl LocalCluster {
     /// Restores a backup of this cluster into a second cluster, and starts no node. The clocks of
     /// the restore and of the new nodes are off by `skew_ms`.
     pub fn restored(&self, backup: &Path, skew_ms: i64) -> Result<Self> {
-        let mut restored = Self::unseeded(&self.epochd, u16::try_from(self.nodes.len())?)?;
+        let mut restored = Self::empty(&self.epochd, u16::try_from(self.nodes.len())?)?;
         restored.make_bendable()?;
         let root = self.path().join(ROOT_KEY);
         let mut restore = self.epochd();

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::ports::Ports;
+use crate::ports::Ports;
 use crate::wait;
 
 /// A gateway process on loopback, with a SQLite ledger in a temporary folder. Dropping it stops the

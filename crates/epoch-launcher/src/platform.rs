@@ -1,14 +1,7 @@
-//! What differs between Linux and macOS, where histories can be checked but no drill runs.
+//! What differs between Linux and macOS, where recordings can be checked but no drill runs.
 
 use anyhow::Result;
 use rustix::process::Pid;
-use rustix::time::ClockId;
-
-/// The monotonic clock that keeps running while the machine sleeps.
-#[cfg(target_os = "linux")]
-pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
-#[cfg(target_os = "macos")]
-pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 /// Limits the size of the files that another process writes.
 #[cfg(target_os = "linux")]
