@@ -1,12 +1,13 @@
 //! Clients that run in a loop, and what they and the servers did during a window of time.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_launcher::{procfs, wait};
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::Settings;
@@ -31,12 +32,7 @@ impl Meter {
     /// Counts one operation that has succeeded.
     pub(crate) fn record(&self, latency: Duration) {
         let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-        self.latencies_us().saturating_record(latency_us);
-    }
-
-    fn latencies_us(&self) -> MutexGuard<'_, Histogram<u64>> {
-        let locked = self.latencies_us.lock();
-        locked.unwrap_or_else(PoisonError::into_inner)
+        self.latencies_us.lock().saturating_record(latency_us);
     }
 }
 
@@ -144,12 +140,15 @@ impl Load {
     /// a client does.
     pub(crate) async fn window(&mut self, gauges: &Gauges, duration: Duration) -> Result<Window> {
         let before = gauges.read()?;
-        self.meter.latencies_us().reset();
+        self.meter.latencies_us.lock().reset();
         let began = epoch_clock::boot();
         let passed = async {
             tokio::time::sleep(duration).await;
             wait::until("an operation has succeeded", async || {
-                ensure!(!self.meter.latencies_us().is_empty(), "no call returns");
+                ensure!(
+                    !self.meter.latencies_us.lock().is_empty(),
+                    "no call returns"
+                );
                 Ok(())
             })
             .await
@@ -163,7 +162,7 @@ impl Load {
             ended?.context("a call failed")?;
             bail!("a stream has ended");
         }
-        let latencies_us = self.meter.latencies_us().clone();
+        let latencies_us = self.meter.latencies_us.lock().clone();
         let (elapsed, after) = (epoch_clock::since(began), gauges.read()?);
         let operations = latencies_us.len() as f64;
         let quantile_ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1e3;

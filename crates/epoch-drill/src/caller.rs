@@ -1,7 +1,7 @@
 //! A well-behaved client: the client library with its default deadline. Every call is recorded.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -9,6 +9,7 @@ use epoch_client::{Client, Error, ErrorKind, TrustFollower, v1};
 use epoch_core::{Certificate, Epoch, GrantHash, Incarnation, Reason, RequestId, Scope, SessionId};
 use epoch_lab::{Answer, Call, Event, Request};
 use epoch_proto::duration;
+use parking_lot::Mutex;
 use tokio_util::task::TaskTracker;
 
 use crate::recorder::Recorder;
@@ -84,10 +85,6 @@ fn answer_of(error: &Error) -> Answer {
 }
 
 impl Caller {
-    fn sessions(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Closes the sessions that are still open, with their grants and waits.
     pub(crate) async fn close_all(&self) -> Result<()> {
         self.opening.close();
@@ -97,7 +94,7 @@ impl Caller {
             id: *id,
             ttl_ms: 0,
         };
-        let open: Vec<_> = self.sessions().iter().map(session).collect();
+        let open: Vec<_> = self.open.lock().iter().map(session).collect();
         futures::future::try_join_all(open.iter().map(RecordedSession::close)).await?;
         Ok(())
     }
@@ -132,7 +129,7 @@ impl Caller {
             .session_id
             .parse()?;
         record(Some(&id), Answer::Ok);
-        self.sessions().insert(id);
+        self.open.lock().insert(id);
         Ok(RecordedSession {
             caller: self.clone(),
             id,
@@ -204,7 +201,7 @@ impl RecordedSession {
             })
         };
         self.call_plainly(Request::Close, call).await?;
-        self.caller.sessions().remove(&self.id);
+        self.caller.open.lock().remove(&self.id);
         Ok(())
     }
 

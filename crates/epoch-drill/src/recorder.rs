@@ -1,12 +1,13 @@
 //! The history of a drill while it runs.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use epoch_core::Epoch;
 use epoch_lab::{Event, Observation, Recording};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// Is told each step of a drill, as text.
@@ -54,7 +55,7 @@ impl Recorder {
             (self.on_step)(&event.to_string());
         }
         // The time is read under the lock, so that the entries are in order.
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.history.lock();
         let at_us = self.now_us();
         history.observations.push(Observation { at_us, event });
     }
@@ -113,12 +114,12 @@ impl Recorder {
     }
 
     pub(crate) fn first_epoch(&self) -> Option<Epoch> {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.history.lock();
         history.grants().next().map(|(_, epoch)| epoch)
     }
 
     /// The entries so far. Later ones are lost.
     pub(crate) fn take(&self) -> Recording {
-        std::mem::take(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.history.lock())
     }
 }

@@ -3,13 +3,14 @@
 //!
 //! The pace gives both systems the same events.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use epoch_launcher::wait;
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
 
@@ -27,12 +28,6 @@ struct Grants {
     /// When each acquire was sent. They are made in turn, so every watch has this order.
     began: Mutex<Vec<Duration>>,
     deliveries: Semaphore,
-}
-
-impl Grants {
-    fn began(&self) -> MutexGuard<'_, Vec<Duration>> {
-        self.began.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
@@ -60,7 +55,7 @@ async fn start<S: System>(cluster: &Cluster<S>, watchers: usize) -> Result<Load>
         load.listen(async move {
             let mut seen = 0;
             while let Some(count) = watch.try_next().await? {
-                let all = grants.began();
+                let all = grants.began.lock();
                 let began = all.get(seen..seen + count);
                 for began in began.context("a watch had more events than there were grants")? {
                     meter.record(epoch_clock::since(*began));
@@ -78,11 +73,11 @@ async fn start<S: System>(cluster: &Cluster<S>, watchers: usize) -> Result<Load>
         while meter.is_running() {
             pace.tick().await;
             let scope = scopes::fresh_under(&prefix);
-            grants.began().push(epoch_clock::boot());
+            grants.began.lock().push(epoch_clock::boot());
             connection.acquire(&session, scope).await?;
         }
         // The load ends only when every watcher has had every grant.
-        let due = u32::try_from(grants.began().len() * watchers)?;
+        let due = u32::try_from(grants.began.lock().len() * watchers)?;
         grants.deliveries.acquire_many(due).await?.forget();
         Ok(())
     });

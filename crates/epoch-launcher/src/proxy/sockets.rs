@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
 
 /// The calling end of one connection.
 #[derive(Debug)]
@@ -38,7 +40,7 @@ impl Caller {
         let Some(inode) = self.inode.get().or_else(look_up) else {
             return false;
         };
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         *known.entry(pid).or_insert_with(|| {
             let files = fs::read_dir(format!("/proc/{pid}/fd"))
                 .into_iter()

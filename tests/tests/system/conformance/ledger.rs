@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use epoch_core::{CachedVerifier, PayloadDigest, Reason, Scope, SignedBundle, Trust, Verifier};
@@ -13,6 +12,7 @@ use epoch_guard::conformance::{
 use epoch_guard::ledger::{Begun, Call, Entry, Finish, Finished, Outcome};
 use epoch_guard::postgres::PostgresGuard;
 use epoch_guard::sqlite::{SqliteGuard, SqliteLedger};
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio_postgres::Client;
 use uuid::Uuid;
@@ -43,10 +43,6 @@ struct Effects {
     verifier: CachedVerifier,
     ledger: Mutex<Ledger>,
     upstream: Mutex<BTreeMap<Scope, Vec<String>>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn now_ms() -> u64 {
@@ -80,7 +76,7 @@ impl Ledger {
 impl Resource for Effects {
     fn adopt(&self, bundle: &SignedBundle) -> Result<(), Failure> {
         let chain = std::slice::from_ref(bundle);
-        if let Ledger::Postgres(guard, db, runtime) = &mut *lock(&self.ledger) {
+        if let Ledger::Postgres(guard, db, runtime) = &mut *self.ledger.lock() {
             runtime.block_on(guard.import_bundles(db, chain, &[]))?;
         }
         Ok(self.verifier.adopt(chain).map(drop)?)
@@ -124,7 +120,7 @@ impl Resource for Effects {
             confirmed: None,
             call,
         };
-        let mut ledger = lock(&self.ledger);
+        let mut ledger = self.ledger.lock();
         let mut begun = ledger.begin(&entry)?;
         if let Begun::Unconfirmed { challenge, .. } = begun {
             entry.confirmed = Some(challenge);
@@ -142,7 +138,8 @@ impl Resource for Effects {
                 _,
             ) => refused(reason, intent_recorded),
             (Begun::InFlight, Some(write)) => {
-                lock(&self.upstream)
+                self.upstream
+                    .lock()
                     .entry(entry.scope)
                     .or_default()
                     .push(write.payload);
@@ -163,7 +160,7 @@ impl Resource for Effects {
     }
 
     fn read(&self, scope: &Scope) -> Result<State, Failure> {
-        let (fence, revision) = match &mut *lock(&self.ledger) {
+        let (fence, revision) = match &mut *self.ledger.lock() {
             Ledger::Postgres(guard, db, runtime) => {
                 let fence = runtime.block_on(guard.fence(db, scope))?;
                 fence.map_or((None, 0), |it| {
@@ -176,7 +173,7 @@ impl Resource for Effects {
                 (fence, SqliteGuard::revision(&db, scope)?)
             }
         };
-        let entries = lock(&self.upstream).get(scope).cloned().unwrap_or_default();
+        let entries = self.upstream.lock().get(scope).cloned().unwrap_or_default();
         Ok(State {
             fence,
             revision,

@@ -2,8 +2,8 @@
 
 use std::error::Error;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 
 use epoch_core::{Scope, SignedBundle};
@@ -14,6 +14,7 @@ use epoch_guard::postgres::{
     Admitted, Connection, GuardError, Isolation, PostgresGuard, Transaction, Write, WriteError,
 };
 use epoch_tests::wait::BOUND;
+use parking_lot::Mutex;
 use sqlx::PgConnection;
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls};
@@ -143,11 +144,7 @@ impl<D: Driver> PostgresNotes<D> {
     }
 
     fn session(&self, gate: PausePoint) -> Result<OwnedConnection<D>, Failure> {
-        let idle = self
-            .idle
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .pop();
+        let idle = self.idle.lock().pop();
         let (inner, runtime) = match idle {
             Some(session) => (session.connection.inner, session.runtime),
             None => {
@@ -174,7 +171,7 @@ impl<D: Driver> PostgresNotes<D> {
         }))?;
         let bounded = async { tokio::time::timeout(BOUND, work(&mut session.connection)).await };
         let result = session.runtime.block_on(bounded)??;
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.push(session);
         Ok(result)
     }

@@ -4,8 +4,8 @@ use std::env;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
@@ -14,6 +14,7 @@ use epoch_guard::conformance::{
     Answer, Change, Failure, KeptRefusal, Pause, Request, Resource, State, Suite,
 };
 use epoch_guard::sqlite::{GuardError, SqliteGuard, SqliteSettings, Write, WriteError};
+use parking_lot::Mutex;
 use rusqlite::trace::{TraceEvent, TraceEventCodes};
 use rusqlite::{Connection, ErrorCode, Transaction};
 use rustix::process::{Signal, getpid, kill_process};
@@ -74,7 +75,7 @@ impl SqliteNotes {
         &self,
         work: impl FnOnce(&mut Connection) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = || self.idle.lock();
         let connection = idle().pop();
         let mut connection = match connection {
             Some(connection) => connection,

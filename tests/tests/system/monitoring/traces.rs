@@ -1,6 +1,6 @@
 //! OTLP traces, as a collector receives them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::cluster::{Cluster, text};
@@ -12,6 +12,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
 };
 use opentelemetry_proto::tonic::trace::v1::Span;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tonic::transport::server::TcpIncoming;
@@ -30,7 +31,7 @@ impl TraceService for Collector {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> tonic::Result<Response<ExportTraceServiceResponse>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.resource_spans
             .extend(request.into_inner().resource_spans);
         Ok(Response::new(ExportTraceServiceResponse::default()))
@@ -47,7 +48,7 @@ impl Collector {
     }
 
     fn received(&self) -> ExportTraceServiceRequest {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.clone()
     }
 

@@ -1,12 +1,13 @@
 //! Watches that never reconnect, so that they fail if a proxy ends them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use epoch_proto::v1::epoch_service_client::EpochServiceClient;
 use epoch_proto::v1::{Event, WatchRequest, WatchResponse};
 use epoch_tests::{clock, wait};
 use futures::stream::{self, Stream, TryStreamExt as _};
+use parking_lot::Mutex;
 use reqwest::header::HeaderMap;
 use tokio::task::JoinHandle;
 
@@ -56,7 +57,7 @@ impl Watcher {
         let events = Arc::new(Mutex::new(Vec::new()));
         let shared = Arc::clone(&events);
         let reader = tokio::spawn(answers.try_for_each(move |answer| {
-            let mut events = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut events = shared.lock();
             for event in answer.events {
                 let delay_ms = clock::unix_ms().saturating_sub(event.time_ms);
                 events.push((event, delay_ms));
@@ -77,7 +78,7 @@ impl Watcher {
             "the {} watch has ended",
             self.name
         );
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let events = self.events.lock();
         let events = events.iter().map(|(event, _)| event);
         let granted = events.filter(|it| it.scope == scope && it.kind == "granted");
         Ok(granted.map(|it| it.holder().to_owned()).collect())
@@ -85,7 +86,7 @@ impl Watcher {
 
     /// The number of events, and the longest delay in milliseconds.
     pub(super) fn delays(&self) -> (usize, u64) {
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let events = self.events.lock();
         let delays = events.iter().map(|(_, delay_ms)| *delay_ms);
         (events.len(), delays.max().unwrap_or(0))
     }
