@@ -5,7 +5,6 @@ source "$(dirname "$0")/../../scripts/lib/common.sh"
 source "$checkout/scripts/lib/tools.sh"
 
 bin=$tools/runtimes/node_modules/.bin
-export EPOCHD_TEST_POSTGRES_BIN=$EPOCHD_POSTGRES_BIN
 tests=crates/epoch-typescript/scripts/test.js
 export DO_NOT_TRACK=1 DENO_NO_UPDATE_CHECK=1
 

@@ -2,34 +2,31 @@
 
 use std::env;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use epoch_guard::postgres::{STEPS, Schema};
-use epoch_launcher::postgres::Daemon;
 pub use epoch_launcher::postgres::program;
-use rustix::process::Signal;
+use epoch_launcher::postgres::{Data, LOOPBACK, LocalPgBouncer, LocalPostgres, PostgresOptions};
 use tempfile::NamedTempFile;
 use tokio::process::Command;
 
 use crate::command_line::{ProcessOutput, run};
 
-const HOST: &str = "127.0.0.1";
-
-fn url(server: &Daemon, user: &str, database: &str) -> String {
-    format!("postgresql://{user}@{HOST}:{}/{database}", server.port())
+fn url(port: u16, user: &str, database: &str) -> String {
+    format!("postgresql://{user}@{LOOPBACK}:{port}/{database}")
 }
 
 /// A PostgreSQL server with the superuser `test`, and without passwords or `fsync`.
 #[derive(Debug)]
 pub struct Postgres {
-    server: Daemon,
+    server: LocalPostgres,
 }
 
 /// PgBouncer in transaction mode, for the users `test` and `app`.
 #[derive(Debug)]
 pub struct PgBouncer {
-    server: Daemon,
+    server: LocalPgBouncer,
 }
 
 impl Postgres {
@@ -39,10 +36,13 @@ impl Postgres {
     /// # Errors
     /// PostgreSQL is not installed, or does not start.
     pub async fn start() -> Result<Self> {
-        let server = match env::var_os("EPOCHD_TEST_POSTGRES_TEMPLATE") {
-            Some(template) => Daemon::postgres_like(Path::new(&template), "test", HOST).await,
-            None => Daemon::postgres("test", Some(HOST)).await,
+        let template = env::var_os("EPOCHD_TEST_POSTGRES_TEMPLATE").map(PathBuf::from);
+        let options = PostgresOptions {
+            data: template.map_or(Data::Empty, Data::Template),
+            tcp: true,
+            ..PostgresOptions::new("test")
         };
+        let server = LocalPostgres::launch(options).await;
         let server = server.context("PostgreSQL is needed: run this with scripts/test")?;
         Ok(Self { server })
     }
@@ -52,16 +52,14 @@ impl Postgres {
     /// # Errors
     /// The copy fails.
     pub async fn standby(&self) -> Result<Self> {
-        let url = self.url("test", "postgres");
-        let copy = ["-d", &url, "--checkpoint=fast", "--write-recovery-conf"];
-        let server = Daemon::postgres_from("pg_basebackup", &copy, Some(HOST)).await?;
+        let server = self.server.standby().await?;
         Ok(Self { server })
     }
 
     /// The connection URL.
     #[must_use]
     pub fn url(&self, user: &str, database: &str) -> String {
-        url(&self.server, user, database)
+        url(self.server.port(), user, database)
     }
 
     /// The server's log.
@@ -123,30 +121,13 @@ impl Postgres {
     /// # Errors
     /// PgBouncer is not installed, or does not start.
     pub async fn pgbouncer(&self) -> Result<PgBouncer> {
-        let mut server = Daemon::new()?;
-        let settings = format!(
-            "[databases]
-* = host=127.0.0.1 port={}
-[pgbouncer]
-listen_addr = 127.0.0.1
-listen_port = {}
-unix_socket_dir =
-auth_type = trust
-auth_file = users
-pool_mode = transaction
-server_round_robin = 1
-default_pool_size = 60
-max_client_conn = 200
-ignore_startup_parameters = extra_float_digits
-",
-            self.port(),
-            server.port()
-        );
-        fs::write(server.path().join("pgbouncer.ini"), settings)?;
-        fs::write(server.path().join("users"), "\"test\" \"\"\n\"app\" \"\"\n")?;
-        let mut command = server.command(Path::new("pgbouncer"));
-        command.arg("pgbouncer.ini");
-        server.start(command, Signal::KILL, Some(HOST)).await?;
+        let settings = [
+            "default_pool_size=60",
+            "max_client_conn=200",
+            "ignore_startup_parameters=extra_float_digits",
+        ];
+        let users = ["test", "app"];
+        let server = LocalPgBouncer::start(self.server.address(), &users, &settings).await?;
         Ok(PgBouncer { server })
     }
 }
@@ -155,6 +136,6 @@ impl PgBouncer {
     /// The connection URL.
     #[must_use]
     pub fn url(&self, user: &str, database: &str) -> String {
-        url(&self.server, user, database)
+        url(self.server.port(), user, database)
     }
 }

@@ -10,7 +10,7 @@
 //! | A cluster of `epochd` processes | `cluster.rs`. `cluster/setup.rs` creates the nodes' folders, `cluster/process.rs` starts and harms the nodes, and `cluster/checks.rs` reads their logs and states. |
 //! | Partitions and slow links | `proxy.rs`. `proxy/sockets.rs` finds the node that opened a connection. |
 //! | A gateway | `gateway.rs` |
-//! | PostgreSQL | `postgres.rs` |
+//! | PostgreSQL | `postgres.rs`, with its data (`postgres/data.rs`), process (`postgres/daemon.rs`), installation (`postgres/programs.rs`) and pooler (`postgres/pgbouncer.rs`). `bin/launch-postgres.rs` offers it to Python, TypeScript and shell scripts. |
 //! | Waiting for a condition | `wait.rs` |
 //! | The host | Running a program (`command.rs`), free ports (`ports.rs`), data folders (`folder.rs`), a process's state and memory (`procfs.rs`), and what macOS lacks (`platform.rs`). |
 

@@ -1,7 +1,11 @@
-"""PostgreSQL servers of a test's own, which it can stop, copy and promote."""
+"""PostgreSQL servers of a test's own, which it can stop, copy and promote.
+
+The program `launch-postgres` of epoch-launcher runs each. Its `--help` has the commands.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -11,9 +15,6 @@ from typing import Any
 
 import psycopg
 from support import PATIENCE, epochctl, until
-
-#: PostgreSQL refuses to run as root.
-_USER = 65534 if os.geteuid() == 0 else None
 
 #: As on a managed service: the administrator is no superuser, and may not call two functions.
 MANAGED = """REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn, pg_control_system FROM PUBLIC;
@@ -26,27 +27,58 @@ TABLE = """CREATE TABLE entry (
 PROTECT = "SELECT epoch_guard.protect('entry', 'reports/{id}')"
 
 
-def url_of(folder: Path, user: str) -> str:
-    return f"postgresql://{user}@{str(folder).replace('/', '%2F')}:5432/postgres"
+def url_of(folder: Path, port: int, user: str) -> str:
+    return f"postgresql://{user}@{str(folder).replace('/', '%2F')}:{port}/postgres"
 
 
 class Server:
     """It listens only on a socket in its folder. Its superuser is `test`."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.data = folder / "data"
-        self.name = folder.name
+    def __init__(self, name: str, *flags: str) -> None:
+        settings = [f"--set=cluster_name={name}", "--set=wal_level=logical"]
+        self._launcher = subprocess.Popen(
+            [os.environ["LAUNCH_POSTGRES_BIN"], "--superuser=test", *settings, *flags],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        ready = self._answer()
+        self.name = name
+        self.folder = Path(ready["folder"])
+        self.port: int = ready["port"]
+        self.programs = Path(ready["programs"])
+
+    def _answer(self) -> Any:
+        assert self._launcher.stdout is not None
+        line = self._launcher.stdout.readline()
+        assert line, "launch-postgres has failed: see its stderr"
+        return json.loads(line)
+
+    def _command(self, command: str) -> Server:
+        print(command, file=self._launcher.stdin, flush=True)
+        self._answer()
+        return self
+
+    def start(self) -> Server:
+        return self._command("start")
+
+    def stop(self) -> Server:
+        return self._command("stop")
+
+    def crash(self) -> Server:
+        return self._command("crash")
+
+    def close(self) -> None:
+        self._launcher.terminate()
+        self._launcher.communicate(timeout=PATIENCE)
 
     def url(self, user: str = "admin") -> str:
-        return url_of(self.folder, user)
+        return url_of(self.folder, self.port, user)
 
     def run(self, program: str, *arguments: str) -> None:
-        command = [os.path.join(os.environ["EPOCHD_TEST_POSTGRES_BIN"], program), *arguments]
+        """Runs one of PostgreSQL's client programs in the server's folder."""
         ran = subprocess.run(
-            command,
-            user=_USER,
-            group=_USER,
+            [str(self.programs / program), *arguments],
             cwd=self.folder,
             env={"PATH": os.environ["PATH"], "LC_ALL": "C"},
             capture_output=True,
@@ -55,16 +87,6 @@ class Server:
             check=False,
         )
         assert ran.returncode == 0, ran.stderr
-
-    def start(self) -> Server:
-        options = f"-h '' -k {self.folder} -F -c cluster_name={self.name} -c wal_level=logical"
-        self.run("pg_ctl", "start", "-D", "data", "-l", "log", "-o", options)
-        return self
-
-    def stop(self, mode: str = "fast") -> Server:
-        if (self.data / "postmaster.pid").exists():
-            self.run("pg_ctl", "stop", "-D", "data", "-m", mode)
-        return self
 
     def sql(self, sql: str, user: str = "admin") -> list[Any]:
         with psycopg.connect(self.url(user), autocommit=True) as db:
@@ -85,26 +107,21 @@ class Server:
 class Servers:
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="epochd-pg-"))
-        self.folder.chmod(0o711)
         self._servers: list[Server] = []
 
     def close(self) -> None:
         for server in self._servers:
-            server.stop("immediate")
+            server.close()
         shutil.rmtree(self.folder)
 
-    def _folder(self) -> Server:
-        server = Server(self.folder / f"server{len(self._servers)}")
-        server.folder.mkdir(mode=0o700)
-        if _USER is not None:
-            os.chown(server.folder, _USER, _USER)
+    def _launch(self, *flags: str) -> Server:
+        server = Server(f"server{len(self._servers)}", *flags)
         self._servers.append(server)
         return server
 
     def empty(self, managed: bool = True) -> Server:
-        server = self._folder()
-        server.run("initdb", "-D", "data", "-U", "test", "-A", "trust", "-E", "UTF8", "--no-sync")
-        server.start().sql(MANAGED if managed else MANAGED.partition(";")[2], "test")
+        server = self._launch()
+        server.sql(MANAGED if managed else MANAGED.partition(";")[2], "test")
         return server
 
     def guarded(self, *arguments: str, managed: bool = True) -> Server:
@@ -115,13 +132,11 @@ class Servers:
 
     # Each of these copies a server as it is now. The copy accepts writes after `take_over`.
 
-    def base_backup(self, source: Server, *arguments: str) -> Server:
-        copy = self._folder()
-        copy.run("pg_basebackup", "-D", "data", "-d", source.url("test"), "-Ncfast", *arguments)
-        return copy.start()
+    def base_backup(self, source: Server) -> Server:
+        return self._launch(f"--backup-of={source.folder}:{source.port}")
 
     def standby(self, source: Server) -> Server:
-        copy = self.base_backup(source, "--write-recovery-conf")
+        copy = self._launch(f"--standby-of={source.folder}:{source.port}")
         # From here on it lags.
         copy.sql("ALTER SYSTEM SET primary_conninfo = ''", "test")
         copy.sql("SELECT pg_reload_conf()", "test")
@@ -155,8 +170,8 @@ class Servers:
     def take_over(self, old: Server | None, new: Server) -> str:
         """Moves an address to the new server, as a name service would. Returns its URL."""
         if old is not None:
-            old.stop("immediate")
+            old.crash()
         new.sql("SELECT pg_promote() WHERE pg_is_in_recovery()", "test")
-        (self.folder / "next").symlink_to(new.folder)
-        (self.folder / "next").replace(self.folder / "primary")
-        return url_of(self.folder / "primary", "app")
+        (self.folder / "next").symlink_to(new.folder / f".s.PGSQL.{new.port}")
+        (self.folder / "next").replace(self.folder / ".s.PGSQL.5432")
+        return url_of(self.folder, 5432, "app")

@@ -100,7 +100,7 @@ def test_plain_sql_goes_on_after_a_restart_and_is_told_how_after_a_crash(
         assert write(server.stop().start(), grant["certificate"], scope) is None
     assert server.problems() == ""
 
-    refusal = write(server.stop("immediate").start(), grant["certificate"], scope)
+    refusal = write(server.crash().start(), grant["certificate"], scope)
     assert refusal.sqlstate == "ZE008"
     (audience,) = re.findall("(--audience) ([^`]+)", refusal.message_hint)
     assert write(server, certify(grant, *audience), scope) is None
@@ -112,7 +112,7 @@ def test_a_certificate_issued_after_the_event_needs_no_answer(servers: Servers, 
     # Here the timeline is known, so the guard can tell that the crash came before the start.
     server = servers.guarded("--set=skew=0", managed=False)
     grant = acquire(scope)
-    server.stop("immediate").start()
+    server.crash().start()
     fresh = certify(grant)
     # This is what makes the clients of step 6 fetch one.
     needs = "SELECT epoch_guard.needs_bundles('{}')"
@@ -125,7 +125,7 @@ def test_a_certificate_issued_after_the_event_needs_no_answer(servers: Servers, 
 def test_a_command_under_run_goes_on_after_a_failover(servers: Servers, scope: str) -> None:
     primary = servers.guarded("--set=skew=0")
     url = servers.take_over(None, primary)
-    psql = os.path.join(os.environ["EPOCHD_TEST_POSTGRES_BIN"], "psql")
+    psql = primary.programs / "psql"
     admit = f"SELECT epoch_guard.admit('$(cat $EPOCH_CERT_FILE)', '{scope}')"
     script = f'echo; read _; until "{psql}" {url} -qc "{admit}"; do sleep 0.5; done'
     command = [os.environ["EPOCHCTL_BIN"], "run", scope, "--holder=job", "--ttl=1m", "--"]

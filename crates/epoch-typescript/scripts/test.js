@@ -25,7 +25,7 @@ if (files.length === 0) throw new Error(`no test's path begins with ${prefixes.j
 
 const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith('EPOCHCTL_'));
 const env = { ...Object.fromEntries(inherited), EPOCHD_TEST_PACKAGE: PACKAGE };
-for (const program of ['epochd', 'epochctl', 'epoch-gateway']) {
+for (const program of ['epochd', 'epochctl', 'epoch-gateway', 'launch-postgres']) {
   const name = `${program.toUpperCase().replace('-', '_')}_BIN`;
   env[name] = resolve(process.env[name] ?? join(target, 'debug', program));
 }

@@ -6,16 +6,21 @@ set -euo pipefail
 fences=${1:-0} rounds=${2:-7} seconds=${3:-3}
 
 PATH=$EPOCHD_POSTGRES_BIN:$PATH
+if [[ -z ${LAUNCH_POSTGRES_BIN:-} ]]; then
+    cargo build --locked --package epoch-launcher --bin launch-postgres
+    LAUNCH_POSTGRES_BIN=$CARGO_TARGET_DIR/debug/launch-postgres
+fi
 work=$(mktemp -d)
-chmod 777 "$work"
 cd "$work"
-as_server=()
-[[ $(id -u) != 0 ]] || as_server=(setpriv --reuid 65534 --regid 65534 --clear-groups)
-trap '"${as_server[@]}" pg_ctl -s -D data -m immediate stop; jobs -p | xargs -r kill; wait; rm -r "$work"' EXIT
+trap 'jobs -p | xargs -r kill; wait; rm -r "$work"' EXIT
 
-"${as_server[@]}" initdb -D data -U bench -A trust -E UTF8 >/dev/null
-"${as_server[@]}" pg_ctl -s -D data -l log -o "-h '' -k $work -p 5432" start
-export PGHOST=$work PGPORT=5432 PGUSER=bench PGDATABASE=postgres EPOCHCTL_ENDPOINTS=127.0.0.1:7700
+coproc launcher { exec "$LAUNCH_POSTGRES_BIN" --superuser bench --fsync; }
+read -r server <&"${launcher[0]}"
+PGHOST=$(jq -r .folder <<<"$server")
+PGPORT=$(jq -r .port <<<"$server")
+# The new server's files must not be written back during a measurement.
+sync --file-system "$PGHOST"
+export PGHOST PGPORT PGUSER=bench PGDATABASE=postgres EPOCHCTL_ENDPOINTS=127.0.0.1:7700
 epochd dev --client-port 7700 --peer-port 7710 --admin-port 7720 2>dev.log &
 until grep -qs 'the cluster is ready' dev.log; do kill -0 $!; sleep 0.1; done
 
@@ -35,7 +40,7 @@ for client in {0..15}; do
     printf '%s\t%s\n' "$client" "$(epochctl acquire "bench/$client" -o json | jq -r .certificate)"
 done >certificates
 kill $!
-wait
+wait $!
 
 psql -XAtq -v ON_ERROR_STOP=1 -v fences="$fences" <<'SQL'
 CREATE TABLE certificate (id integer, certificate text);

@@ -18,7 +18,7 @@ use epoch_guard::sqlite::{SqliteGuard, SqliteSettings, Write, WriteError};
 use epoch_tests::binaries::{binary, installed};
 use epoch_tests::cluster::Cluster;
 use epoch_tests::command_line::{run, run_epochctl};
-use epoch_tests::postgres::{Postgres, program};
+use epoch_tests::postgres::Postgres;
 use rusqlite::Connection;
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -60,7 +60,7 @@ impl Python {
         command
             .env("PYTHONPATH", folder.path())
             .env("EPOCHCTL_BIN", binary("epochctl")?)
-            .env("EPOCHD_TEST_POSTGRES_BIN", program(""))
+            .env("LAUNCH_POSTGRES_BIN", binary("launch-postgres")?)
             // The environment's other plugins are slow to load.
             .env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
             .stdin(Stdio::null())

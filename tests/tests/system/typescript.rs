@@ -6,7 +6,6 @@ use std::process::Stdio;
 use anyhow::{Context as _, Result, ensure};
 use epoch_tests::binaries::{binary, installed};
 use epoch_tests::folder;
-use epoch_tests::postgres::program;
 use tokio::process::Command;
 
 pub(crate) const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/epoch-typescript");
@@ -20,7 +19,7 @@ async fn suite(prefix: &str) -> Result<()> {
         .env("EPOCHCTL_BIN", binary("epochctl")?)
         .env("EPOCH_GATEWAY_BIN", binary("epoch-gateway")?)
         .env("EPOCHD_TEST_NODE_MODULES", installed("node/node_modules")?)
-        .env("EPOCHD_TEST_POSTGRES_BIN", program(""))
+        .env("LAUNCH_POSTGRES_BIN", binary("launch-postgres")?)
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .status();

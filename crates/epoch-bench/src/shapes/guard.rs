@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use epoch_guard::postgres::{self, PostgresGuard, STEPS, Schema};
 use epoch_guard::sqlite::{self, SqliteGuard, SqliteSettings};
-use epoch_launcher::postgres::{Daemon, is_installed};
+use epoch_launcher::postgres::{LocalPostgres, PostgresOptions, is_installed};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::verify::{Issued, time_us};
@@ -95,7 +95,8 @@ async fn on_sqlite(settings: &Settings, issued: &Issued) -> Result<[f64; 2]> {
 }
 
 async fn on_postgres(settings: &Settings, issued: &Issued, findings: &mut Findings) -> Result<()> {
-    let server = Daemon::durable_postgres(&settings.data, USER).await.context(
+    let options = PostgresOptions::durable(USER, &settings.data);
+    let server = LocalPostgres::launch(options).await.context(
         "cannot start PostgreSQL, which needs a --data-dir with a short path that, under root, the \
          user nobody can enter",
     )?;
@@ -176,7 +177,7 @@ async fn batch(connection: &mut PgConnection, issued: &Issued) -> Result<[(Figur
 }
 
 /// Installs the guard and the tables, and returns the connection.
-async fn install(server: &Daemon, issued: &Issued) -> Result<PgConnection> {
+async fn install(server: &LocalPostgres, issued: &Issued) -> Result<PgConnection> {
     let mut connection = PgConnection::connect_with(&server.socket_options(USER)).await?;
     let steps = STEPS.iter().map(|step| step.sql(&Schema::default()));
     for script in steps.chain([TABLES.to_owned()]) {

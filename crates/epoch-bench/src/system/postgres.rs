@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use epoch_launcher::postgres::Daemon;
+use epoch_launcher::postgres::{LocalPostgres, PostgresOptions};
 use epoch_launcher::wait;
 use sqlx::postgres::PgArguments;
 use sqlx::query::QueryScalar;
@@ -41,11 +41,11 @@ const RELEASE: &str = "
 
 pub(crate) struct LeaseTable {
     admin: PgConnection,
-    standby: Daemon,
-    primary: Daemon,
+    standby: LocalPostgres,
+    primary: LocalPostgres,
 }
 
-async fn connect(server: &Daemon) -> Result<PgConnection> {
+async fn connect(server: &LocalPostgres) -> Result<PgConnection> {
     Ok(PgConnection::connect_with(&server.socket_options(USER)).await?)
 }
 
@@ -63,13 +63,14 @@ impl LeaseStore for LeaseTable {
     type BatchingCaller = Arc<Pool>;
 
     async fn start(settings: &Settings) -> Result<Self> {
-        let primary = Daemon::durable_postgres(&settings.data, USER).await.context(
+        let options = PostgresOptions::durable(USER, &settings.data);
+        let primary = LocalPostgres::launch(options).await.context(
             "cannot start PostgreSQL, which needs a --data-dir with a short path that, under root, \
              the user nobody can enter",
         )?;
         let mut table = Self {
             admin: connect(&primary).await?,
-            standby: primary.durable_standby(&settings.data, USER).await?,
+            standby: primary.standby().await?,
             primary,
         };
         for statement in SETUP {

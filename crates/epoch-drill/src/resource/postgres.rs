@@ -3,7 +3,7 @@
 use anyhow::Result;
 use epoch_core::{Reason, SignedBundle};
 use epoch_guard::postgres::{PostgresGuard, STEPS, Schema, Write, WriteError};
-use epoch_launcher::postgres::Daemon;
+use epoch_launcher::postgres::{LocalPostgres, PostgresOptions};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
@@ -16,13 +16,13 @@ const TABLE: &str = "
     SELECT epoch_guard.protect('written', '{scope}');";
 
 pub(super) struct PostgresResource {
-    server: Daemon,
+    server: LocalPostgres,
     guard: PostgresGuard,
 }
 
 impl PostgresResource {
     pub(super) async fn create(run: &Run) -> Result<Self> {
-        let server = Daemon::postgres(USER, None).await?;
+        let server = LocalPostgres::launch(PostgresOptions::new(USER)).await?;
         let resource = Self {
             server,
             guard: PostgresGuard::default(),

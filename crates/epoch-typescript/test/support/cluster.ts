@@ -40,7 +40,7 @@ export async function until<T>(probe: () => T | Promise<T>): Promise<NonNullable
  * Claims a block of 20 ports until the process ends, as `Ports` of epoch-launcher does. They are below those
  * that the kernel hands out, so no other socket takes one before its server listens.
  */
-export async function freeAddresses(count: number): Promise<string[]> {
+async function freeAddresses(count: number): Promise<string[]> {
   for (let attempt = 1; ; attempt++) {
     const first = 10_000 + 20 * randomInt(1095);
     const ports = Array.from({ length: count }, (_, index) => first + index);
