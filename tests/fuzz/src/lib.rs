@@ -6,6 +6,15 @@
 //!
 //! A fuzzer cannot guess a signature, so an input that starts with `!` is signed first: see
 //! [`world::text`].
+//!
+//! | subject | files |
+//! | --- | --- |
+//! | The targets | Certificates, bundles and proofs (`signed.rs`), files and names (`stored.rs`), the history's formats (`history.rs`), and calls of a running node (`requests.rs`). |
+//! | The keys, names and times that they share | `world.rs` |
+//! | The program for libFuzzer | `bin/fuzz.rs`, with the mutations of JSON in `mutate.rs`. |
+//!
+//! A new target needs a function, a row in [`TARGETS`], and a valid sample in the corpus test. With
+//! `EPOCHD_GOLDEN=rewrite`, that test creates the target's folder in the corpus.
 
 #![allow(
     clippy::expect_used,
@@ -56,33 +65,8 @@ pub const TARGETS: [(&str, FuzzTarget); 25] = [
     ("text_file", stored::text_file),
 ];
 
-/// Runs the input through one target.
-///
-/// # Panics
-/// An invariant is broken, or there is no such target.
-pub fn run(name: &str, input: &[u8]) -> bool {
-    let found = TARGETS.iter().find(|(target, _)| *target == name);
-    let (_, target) = found.expect("one of the targets");
-    target(input)
-}
-
-/// Defines a target's libFuzzer program. Half of its mutations are JSON-aware.
-#[macro_export]
-macro_rules! program {
-    ($name:literal) => {
-        libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-            $crate::run($name, input);
-        });
-
-        libfuzzer_sys::fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
-            let input = data.get(..size).unwrap_or_default();
-            match $crate::mutate(input, max_size, seed).filter(|_| seed % 2 == 0) {
-                Some(changed) => {
-                    data[..changed.len()].copy_from_slice(&changed);
-                    changed.len()
-                }
-                None => libfuzzer_sys::fuzzer_mutate(data, size, max_size),
-            }
-        });
-    };
+/// The target of this name.
+pub fn target(name: &str) -> Option<FuzzTarget> {
+    let found = TARGETS.iter().find(|(known, _)| *known == name);
+    found.map(|(_, target)| *target)
 }

@@ -1,4 +1,4 @@
-//! The keys, names and times that all targets share. A key's seed is its number, repeated 32 times.
+//! The keys, names and times that all targets share. A key's secret is its number, repeated 32 times.
 //! Nodes 1 to 3 have the keys 1 to 3, the root has [`ROOT`] and the holder [`HOLDER`].
 
 use std::sync::LazyLock;

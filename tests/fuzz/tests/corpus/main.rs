@@ -7,18 +7,22 @@
     reason = "tests may panic"
 )]
 
-mod seeds;
+mod samples;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use epoch_fuzz::{TARGETS, mutate, run};
+use epoch_fuzz::{TARGETS, mutate};
 
 /// The name prefix of the files that their own target must accept.
 const VALID: &str = "valid-";
 /// The whole corpus is in every clone of the repository.
 const CORPUS_BYTES_MAX: usize = 48 << 10;
+
+fn run(target: &str, input: &[u8]) -> bool {
+    epoch_fuzz::target(target).unwrap()(input)
+}
 
 fn folder() -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/corpus"))
@@ -40,10 +44,10 @@ fn corpus() -> BTreeMap<(String, String), Vec<u8>> {
 }
 
 #[test]
-fn the_stored_seeds_are_current_and_every_target_has_a_valid_one() {
+fn the_stored_samples_are_current_and_every_target_has_a_valid_one() {
     let rewrite = std::env::var("EPOCHD_GOLDEN").as_deref() == Ok("rewrite");
-    let seeds = seeds::all();
-    for (target, name, bytes) in &seeds {
+    let samples = samples::all();
+    for (target, name, bytes) in &samples {
         let folder = folder().join(target);
         if rewrite {
             fs::create_dir_all(&folder).unwrap();
@@ -59,7 +63,10 @@ fn the_stored_seeds_are_current_and_every_target_has_a_valid_one() {
         let valid = |(target, file, _): &&(&str, String, Vec<u8>)| {
             *target == name && file.starts_with(VALID)
         };
-        assert!(seeds.iter().any(|seed| valid(&seed)), "{name} has none");
+        assert!(
+            samples.iter().any(|sample| valid(&sample)),
+            "{name} has none"
+        );
     }
 }
 

@@ -5,9 +5,9 @@ use epoch_fuzz::world::key;
 use epoch_history::{Appender, NoteKey};
 use serde_json::json;
 
-use super::{Seed, seed};
+use super::{Sample, sample};
 
-pub(super) fn all() -> Vec<Seed> {
+pub(super) fn all() -> Vec<Sample> {
     let grant = json!({
         "scope": "a/b", "epoch": 2_049, "holder": "h", "principal": "p", "metadata": "m",
         "position": {"group": 0, "term": 1, "leader": 2, "index": 3, "offset": 0}
@@ -34,24 +34,24 @@ pub(super) fn all() -> Vec<Seed> {
     let note = |nodes| head(entries.as_bytes(), nodes).checkpoint;
     let witness = NoteKey::of_node("w", key(5).verifying_key());
     vec![
-        seed(
+        sample(
             "history_archive",
             "valid-text",
             signed_archive(entries.as_bytes()),
         ),
-        seed("history_archive", "valid-entries", format!("!{entries}")),
-        seed(
+        sample("history_archive", "valid-entries", format!("!{entries}")),
+        sample(
             "history_archive",
             "refused-holders",
             format!("!{}{1}{1}", lines[0], lines[1]),
         ),
-        seed("history_note", "valid-majority", note(&[1, 3])),
-        seed("history_note", "valid-key", witness.to_string()),
-        seed("history_note", "refused-twice", note(&[1, 1])),
-        seed("history_block", "valid-part", &block),
-        seed("history_block", "refused-cut", &block[..50]),
-        seed("history_segment", "valid-file", &segment),
-        seed(
+        sample("history_note", "valid-majority", note(&[1, 3])),
+        sample("history_note", "valid-key", witness.to_string()),
+        sample("history_note", "refused-twice", note(&[1, 1])),
+        sample("history_block", "valid-part", &block),
+        sample("history_block", "refused-cut", &block[..50]),
+        sample("history_segment", "valid-file", &segment),
+        sample(
             "history_segment",
             "refused-cut",
             &segment[..segment.len() - 1],

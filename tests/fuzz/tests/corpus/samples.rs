@@ -25,13 +25,13 @@ use serde_json::json;
 use uuid::Uuid;
 
 /// A target, the name of the file, and its content.
-type Seed = (&'static str, String, Vec<u8>);
+type Sample = (&'static str, String, Vec<u8>);
 
-fn seed(target: &'static str, name: &str, content: impl AsRef<[u8]>) -> Seed {
+fn sample(target: &'static str, name: &str, content: impl AsRef<[u8]>) -> Sample {
     (target, name.to_owned(), content.as_ref().to_vec())
 }
 
-pub(crate) fn all() -> Vec<Seed> {
+pub(crate) fn all() -> Vec<Sample> {
     let mut all = certificates();
     all.extend(bundles());
     all.extend(statements());
@@ -45,53 +45,53 @@ pub(crate) fn all() -> Vec<Seed> {
     };
     let backup = |time| format!("epochd-{time}-{}.backup", world::incarnation());
     all.extend([
-        seed("backup_name", "valid-noon", backup("20260131T120000Z")),
-        seed("backup_name", "refused-leap", backup("20261231T235960Z")),
-        seed("cluster_name", "valid-header", name.to_string()),
-        seed("cluster_name", "refused-half", cluster.to_string()),
-        seed(
+        sample("backup_name", "valid-noon", backup("20260131T120000Z")),
+        sample("backup_name", "refused-leap", backup("20261231T235960Z")),
+        sample("cluster_name", "valid-header", name.to_string()),
+        sample("cluster_name", "refused-half", cluster.to_string()),
+        sample(
             "peer_message",
             "valid-append",
             b"\x07\x02\x01\0\x01\x07\x02\x09\x01\x03EPB\0",
         ),
-        seed(
+        sample(
             "peer_message",
             "refused-cut",
             b"\x07\x02\x01\0\x01\x07\x02\x09\x01\x03EP",
         ),
-        seed("text_file", "valid-utf16", b"\xff\xfeo\0k\0\r\0\n\0"),
-        seed("text_file", "refused-surrogate", b"\xfe\xff\xd8\0\0k"),
-        seed(
+        sample("text_file", "valid-utf16", b"\xff\xfeo\0k\0\r\0\n\0"),
+        sample("text_file", "refused-surrogate", b"\xfe\xff\xd8\0\0k"),
+        sample(
             "database_url",
             "valid-hosts",
             "postgresql://u:p@a:1,[::1]:2/db?sslmode=require",
         ),
-        seed(
+        sample(
             "database_url",
             "refused-ports",
             "postgresql:///db?host=a,b,c&port=1,2",
         ),
-        seed(
+        sample(
             "identity",
             "valid-jwt",
             "eyJhbGciOiJSUzI1NiJ9.eyJleHAiOjF9.AA",
         ),
-        seed(
+        sample(
             "identity",
             "refused-none",
             "eyJhbGciOiJub25lIn0.eyJleHAiOjF9.",
         ),
-        seed(
+        sample(
             "identity",
             "valid-keys",
             r#"{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"Ag"},{"kty":"RSA","n":"AQ"}]}"#,
         ),
-        seed(
+        sample(
             "identity",
             "refused-rule",
             "r:{a}/{/b/0}*\n{\"a\":1,\"b\":[\"c\"]}",
         ),
-        seed("gateway", "valid-answer", "http1 201\nlocation:/a\n\nbody"),
+        sample("gateway", "valid-answer", "http1 201\nlocation:/a\n\nbody"),
     ]);
     all.extend(batches());
     all.extend(history::all());
@@ -109,29 +109,29 @@ fn header(typ: &str, number: u8) -> String {
     format!(r#"{{"kid":"{kid}","typ":"{typ}","alg":"EdDSA"}}"#)
 }
 
-fn certificates() -> Vec<Seed> {
+fn certificates() -> Vec<Sample> {
     let plain = world::claims(false).to_json();
     let bound = world::claims(true).to_json();
     let named = plain.replacen('{', r#"{"aud":["reports","files"],"#, 1);
     let by = |numbers: &[u8]| signed_by(TextKind::Certificate, numbers, &plain).unwrap();
     let of = |own: u8| unsigned(&format!("{own}{}", header("epoch+jwt", own)), &plain);
     vec![
-        seed("certificate", "valid-text", by(&[1])),
-        seed("certificate", "valid-claims", unsigned("2", &plain)),
-        seed("certificate", "valid-bound", unsigned("3", &bound)),
-        seed("certificate", "valid-audiences", unsigned("1", &named)),
-        seed("certificate", "valid-header", of(1)),
-        seed("certificate", "refused-root", unsigned("9", &plain)),
-        seed("certificate", "refused-header", unsigned("1{}", &plain)),
-        seed("quorum_certificate", "valid-text", by(&[1, 3])),
-        seed(
+        sample("certificate", "valid-text", by(&[1])),
+        sample("certificate", "valid-claims", unsigned("2", &plain)),
+        sample("certificate", "valid-bound", unsigned("3", &bound)),
+        sample("certificate", "valid-audiences", unsigned("1", &named)),
+        sample("certificate", "valid-header", of(1)),
+        sample("certificate", "refused-root", unsigned("9", &plain)),
+        sample("certificate", "refused-header", unsigned("1{}", &plain)),
+        sample("quorum_certificate", "valid-text", by(&[1, 3])),
+        sample(
             "quorum_certificate",
             "valid-claims",
             unsigned("321", &bound),
         ),
-        seed("quorum_certificate", "refused-one", by(&[2])),
-        seed("quorum_certificate", "refused-root", unsigned("19", &plain)),
-        seed(
+        sample("quorum_certificate", "refused-one", by(&[2])),
+        sample("quorum_certificate", "refused-root", unsigned("19", &plain)),
+        sample(
             "quorum_certificate",
             "refused-twice",
             [by(&[1]), by(&[1])].join(","),
@@ -139,7 +139,7 @@ fn certificates() -> Vec<Seed> {
     ]
 }
 
-fn bundles() -> Vec<Seed> {
+fn bundles() -> Vec<Sample> {
     let first = world::bundle();
     let more = BundleKey {
         node: 2,
@@ -160,15 +160,15 @@ fn bundles() -> Vec<Seed> {
     let payload =
         epoch_core::KeyOffer::payload(cluster(), incarnation(), 2, key(4).verifying_key());
     vec![
-        seed("bundle", "valid-first", text(&[ROOT], &first)),
-        seed("bundle", "valid-chain", chain),
-        seed("bundle", "valid-payloads", payloads),
-        seed("bundle", "refused-minority", few),
-        seed("bundle", "refused-nodes", unsigned("123", &first)),
-        seed("key_offer", "valid-text", offer(4, Some(&key(2)))),
-        seed("key_offer", "valid-payload", unsigned("42", &payload)),
-        seed("key_offer", "refused-unendorsed", offer(4, None)),
-        seed("key_offer", "refused-another", unsigned("43", &payload)),
+        sample("bundle", "valid-first", text(&[ROOT], &first)),
+        sample("bundle", "valid-chain", chain),
+        sample("bundle", "valid-payloads", payloads),
+        sample("bundle", "refused-minority", few),
+        sample("bundle", "refused-nodes", unsigned("123", &first)),
+        sample("key_offer", "valid-text", offer(4, Some(&key(2)))),
+        sample("key_offer", "valid-payload", unsigned("42", &payload)),
+        sample("key_offer", "refused-unendorsed", offer(4, None)),
+        sample("key_offer", "refused-another", unsigned("43", &payload)),
     ]
 }
 
@@ -180,7 +180,7 @@ fn validity() -> Validity {
     }
 }
 
-fn statements() -> Vec<Seed> {
+fn statements() -> Vec<Sample> {
     let payload = |kind| {
         let statement = Statement::new(cluster(), validity(), kind).unwrap();
         statement.to_json()
@@ -189,14 +189,14 @@ fn statements() -> Vec<Seed> {
     let future = payload(StatementKind::MaxFuture { seconds: 172_800 });
     let text = signed_by(TextKind::Statement, &[ROOT], &future).unwrap();
     vec![
-        seed("statement", "valid-text", text),
-        seed("statement", "valid-clock", unsigned("9", &clock)),
-        seed("statement", "valid-future", unsigned("9", &future)),
-        seed("statement", "refused-node", unsigned("1", &clock)),
+        sample("statement", "valid-text", text),
+        sample("statement", "valid-clock", unsigned("9", &clock)),
+        sample("statement", "valid-future", unsigned("9", &future)),
+        sample("statement", "refused-node", unsigned("1", &clock)),
     ]
 }
 
-fn proofs() -> Vec<Seed> {
+fn proofs() -> Vec<Sample> {
     let (certificate, _) = world::bound();
     let proof = |at_s| holder().proof(METHOD, URL, certificate, at_s, "jti-1");
     let jwk = holder().public_jwk();
@@ -208,16 +208,16 @@ fn proofs() -> Vec<Seed> {
     let elsewhere = payload.replace(URL, &another);
     let of = |payload: &str| unsigned(&format!("{HOLDER}{header}"), payload);
     vec![
-        seed("proof", "valid-text", &made),
-        seed("proof", "valid-payload", of(&payload)),
-        seed("proof", "valid-key", jwk.to_string()),
-        seed("proof", "refused-late", proof(NOW_S - 61)),
-        seed("proof", "refused-elsewhere", of(&elsewhere)),
-        seed("proof", "refused-text", forged(1, b"{}", b"{}")),
+        sample("proof", "valid-text", &made),
+        sample("proof", "valid-payload", of(&payload)),
+        sample("proof", "valid-key", jwk.to_string()),
+        sample("proof", "refused-late", proof(NOW_S - 61)),
+        sample("proof", "refused-elsewhere", of(&elsewhere)),
+        sample("proof", "refused-text", forged(1, b"{}", b"{}")),
     ]
 }
 
-fn files() -> Vec<Seed> {
+fn files() -> Vec<Sample> {
     let root = RootKey::from_seed(cluster(), incarnation(), &[ROOT; 32]).unwrap();
     let mut with_statement = trust();
     let kind = StatementKind::MaxFuture { seconds: 172_800 };
@@ -233,23 +233,23 @@ fn files() -> Vec<Seed> {
     let nothing = epoch_core::Trust::new(pin()).to_json();
     let root = root.to_json().unwrap();
     vec![
-        seed("stored_trust", "valid-first", trust().to_json()),
-        seed("stored_trust", "valid-statement", with_statement.to_json()),
-        seed("stored_trust", "valid-later", later.to_json()),
-        seed("stored_trust", "valid-pin", &nothing),
-        seed(
+        sample("stored_trust", "valid-first", trust().to_json()),
+        sample("stored_trust", "valid-statement", with_statement.to_json()),
+        sample("stored_trust", "valid-later", later.to_json()),
+        sample("stored_trust", "valid-pin", &nothing),
+        sample(
             "stored_trust",
             "refused-format",
             nothing.replace("trust-1", "trust-2"),
         ),
-        seed("root_key", "valid-file", &root),
-        seed(
+        sample("root_key", "valid-file", &root),
+        sample(
             "root_key",
             "refused-format",
             root.replace(r#""format":1"#, r#""format":2"#),
         ),
-        seed("key_set", "valid-jwks", key_set().to_jwks().to_string()),
-        seed("key_set", "refused-empty", "{}"),
+        sample("key_set", "valid-jwks", key_set().to_jwks().to_string()),
+        sample("key_set", "refused-empty", "{}"),
     ]
 }
 
@@ -261,7 +261,7 @@ fn session() -> SessionId {
     }
 }
 
-fn batches() -> Vec<Seed> {
+fn batches() -> Vec<Sample> {
     let encoded = |commands| {
         let batch = Batch {
             leadership: Leadership { term: 4, node: 2 },
@@ -272,11 +272,11 @@ fn batches() -> Vec<Seed> {
     };
     let calls = encoded(commands_of_sessions());
     vec![
-        seed("batch", "valid-empty", encoded(Vec::new())),
-        seed("batch", "valid-calls", &calls),
-        seed("batch", "valid-operators", encoded(commands_of_operators())),
-        seed("batch", "refused-cut", &calls[..calls.len() - 1]),
-        seed(
+        sample("batch", "valid-empty", encoded(Vec::new())),
+        sample("batch", "valid-calls", &calls),
+        sample("batch", "valid-operators", encoded(commands_of_operators())),
+        sample("batch", "refused-cut", &calls[..calls.len() - 1]),
+        sample(
             "batch",
             "refused-newer-format",
             [&calls[..3], &[9], &calls[4..]].concat(),
@@ -384,7 +384,7 @@ fn commands_of_operators() -> Vec<Command> {
     ]
 }
 
-fn fences() -> [Seed; 5] {
+fn fences() -> [Sample; 5] {
     let (id, digest) = (incarnation(), "ab".repeat(32));
     let position = json!({"group": 0, "index": 1, "leader": 1, "offset": 0, "term": 1});
     let data = json!({"epoch": 7, "id": id, "incarnation": id});
@@ -406,14 +406,14 @@ fn fences() -> [Seed; 5] {
     let older = pointer.replace(r#"mat":3"#, &format!(r#"mat":4,"older_intents":{older}"#));
     let push = "0014version=1\0atomic0000001000 ab refs/x00000005o0000";
     [
-        seed("pointer", "valid-object", &pointer),
-        seed("pointer", "valid-older-intents", older),
-        seed(
+        sample("pointer", "valid-object", &pointer),
+        sample("pointer", "valid-older-intents", older),
+        sample(
             "pointer",
             "refused-format",
             pointer.replace(r#"mat":3"#, r#"mat":5"#),
         ),
-        seed("proc_receive", "valid-push", push),
-        seed("proc_receive", "refused-space", push.replace('/', " ")),
+        sample("proc_receive", "valid-push", push),
+        sample("proc_receive", "refused-space", push.replace('/', " ")),
     ]
 }

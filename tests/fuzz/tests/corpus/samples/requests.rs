@@ -8,12 +8,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{Seed, seed, session};
+use super::{Sample, sample, session};
 
 const SCOPE: &str = "reports/research-note";
 
-/// The HTTP and the gRPC seed of one request. With `GET`, the route must hold the whole request.
-fn both<R>(rpc: &str, route: &str, fields: Value) -> [Seed; 2]
+/// The HTTP and the gRPC sample of one request. With `GET`, the route must hold the whole request.
+fn both<R>(rpc: &str, route: &str, fields: Value) -> [Sample; 2]
 where
     R: Message + Serialize + DeserializeOwned,
 {
@@ -26,7 +26,7 @@ where
     let mut grpc = format!("/epochd.v1.{rpc}\n").into_bytes();
     request.encode(&mut grpc).unwrap();
     let name = format!("valid-{}", rpc.replace('/', "-"));
-    [seed("http", &name, http), seed("grpc", &name, grpc)]
+    [sample("http", &name, http), sample("grpc", &name, grpc)]
 }
 
 /// Each row is `"Service/Method" "METHOD route" Request {fields as JSON};`. A route can capture
@@ -37,7 +37,7 @@ macro_rules! requests {
     };
 }
 
-pub(super) fn all() -> Vec<Seed> {
+pub(super) fn all() -> Vec<Sample> {
     let refused = [
         (
             "http",
@@ -52,11 +52,11 @@ pub(super) fn all() -> Vec<Seed> {
             "/epochd.v1.EpochService/Acquire\n\n",
         ),
     ];
-    let refused = refused.map(|(target, name, content)| seed(target, name, content));
+    let refused = refused.map(|(target, name, content)| sample(target, name, content));
     [of_sessions(), of_grants(), of_operators(), refused.to_vec()].concat()
 }
 
-fn of_sessions() -> Vec<Seed> {
+fn of_sessions() -> Vec<Sample> {
     let (id, thumbprint) = (session().to_string(), holder().thumbprint().to_string());
     let mut all = requests! {
         "SessionService/Open" "POST sessions" OpenRequest {
@@ -77,7 +77,7 @@ fn of_sessions() -> Vec<Seed> {
     all
 }
 
-fn of_grants() -> Vec<Seed> {
+fn of_grants() -> Vec<Sample> {
     let id = session().to_string();
     requests! {
         "EpochService/Acquire" "POST acquire" AcquireRequest {
@@ -115,7 +115,7 @@ fn of_grants() -> Vec<Seed> {
     }
 }
 
-fn of_operators() -> Vec<Seed> {
+fn of_operators() -> Vec<Sample> {
     let bundle = signed_by(TextKind::Bundle, &[ROOT], &world::bundle().to_json());
     let statement = signed_by(TextKind::Statement, &[ROOT], "{}");
     let hash = holder().thumbprint().to_string();

@@ -1,4 +1,0 @@
-//! See `epoch_fuzz`.
-#![no_main]
-
-epoch_fuzz::program!("text_file");
