@@ -9,6 +9,7 @@ use epoch_lab::CallSpan;
 use epoch_proto::reason_of;
 use epoch_proto::v1::epoch_service_client::EpochServiceClient;
 use epoch_proto::v1::{AcquireRequest, ReleaseRequest};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
@@ -45,7 +46,7 @@ pub(crate) type Definite<T> = Result<T, String>;
 #[derive(Debug)]
 pub(crate) struct FailoverCaller {
     /// The first one is called next.
-    nodes: Vec<(JsonClient, Channel)>,
+    nodes: Mutex<Vec<(JsonClient, Channel)>>,
     /// Whether acquires and releases use gRPC.
     grpc: bool,
 }
@@ -56,17 +57,17 @@ impl FailoverCaller {
             .clients()
             .into_iter()
             .map(|node| node.without_retries());
-        let nodes = json.zip(channels(cluster)?).collect();
+        let nodes = Mutex::new(json.zip(channels(cluster)?).collect());
         Ok(Self { nodes, grpc })
     }
 
     /// Sends the next call to another node.
-    pub(crate) fn switch_node(&mut self) {
-        self.nodes.rotate_left(1);
+    pub(crate) fn switch_node(&self) {
+        self.nodes.lock().rotate_left(1);
     }
 
     /// A JSON call that must not be refused.
-    pub(crate) async fn post(&mut self, path: &str, body: &Value) -> Result<Value> {
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> Result<Value> {
         match self
             .retry(|node, _| json_attempt(node, path, body))
             .await?
@@ -79,7 +80,7 @@ impl FailoverCaller {
 
     /// Acquires without waiting. Returns the certificate, and the span of the answered attempt.
     pub(crate) async fn acquire(
-        &mut self,
+        &self,
         scope: &str,
         session: &str,
         request_id: u64,
@@ -105,7 +106,7 @@ impl FailoverCaller {
     }
 
     /// Releases a grant. Returns the reason of a refusal.
-    pub(crate) async fn release(&mut self, request: &ReleaseRequest) -> Result<Option<String>> {
+    pub(crate) async fn release(&self, request: &ReleaseRequest) -> Result<Option<String>> {
         if !self.grpc {
             let (scope, session) = (&request.scope, &request.session_id);
             let body = &json!({ "scope": scope, "session_id": session, "epoch": request.epoch });
@@ -119,12 +120,13 @@ impl FailoverCaller {
 
     /// Repeats an attempt until it has a definite answer.
     async fn retry<T, F: Future<Output = Option<Definite<T>>>>(
-        &mut self,
+        &self,
         attempt: impl Fn(JsonClient, EpochServiceClient<Channel>) -> F,
     ) -> Result<(Definite<T>, CallSpan)> {
         let attempts = async {
             loop {
-                let ((json, channel), sent_ns) = (self.nodes[0].clone(), boot_ns());
+                let (json, channel) = self.nodes.lock()[0].clone();
+                let sent_ns = boot_ns();
                 if let Some(answer) = attempt(json, EpochServiceClient::new(channel)).await {
                     let returned_ns = boot_ns();
                     return (

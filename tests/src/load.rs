@@ -1,88 +1,84 @@
-//! Background load: clients that acquire and release through failovers, and record a history.
-//!
-//! The drills' load uses the client library. This one makes plain JSON and gRPC calls at any node,
-//! so it also covers the JSON routes and forwarding.
+//! Runs the drills' workers at full speed, over plain JSON and gRPC calls at any node. Unlike the
+//! client library, those also reach the JSON routes and forwarding.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use epoch_core::{GrantHash, KeySet, RequestId, Verifier};
+use epoch_core::{Certificate, GrantHash, KeySet, RequestId, Scope, SessionId, Verifier};
+use epoch_drill::workers::{Purpose, Worker, WorkerSession, Workers, Workload};
 use epoch_lab::Recording;
 use epoch_proto::v1::ReleaseRequest;
+use parking_lot::Mutex;
 use rand::RngExt as _;
-use rand::rngs::StdRng;
 use serde_json::json;
-use tokio::task::JoinSet;
+use tokio::sync::mpsc;
+use uuid::Uuid;
 
 use crate::caller::FailoverCaller;
 use crate::cluster::{Cluster, text};
-use crate::{clock, eventually, grants, seed, wait};
+use crate::{clock, grants, seed, wait};
 
 const TTL: &str = "60s";
 /// Far below [`TTL`], so that only a fault of the cluster can expire a session.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// Half of all picks go to one in this many scopes, so that those are contended.
-const HOT_SHARE: u32 = 50;
-/// One in this many requests acquires a new scope and keeps it.
-const KEEP_EVERY: u64 = 16;
-/// The prefix of those scopes.
+/// One in this many scopes is hot.
+const HOT_SHARE: usize = 50;
+/// The prefix of the scopes that the clients keep.
 const KEPT: &str = "keep/";
 
 /// Running clients, half over JSON and half over gRPC. A client fails if its session expires, or on
 /// any answer that no failover explains.
 #[derive(Debug)]
 pub struct Load {
-    state: Arc<LoadState>,
-    clients: JoinSet<Result<LoadClient>>,
+    workers: Workers<Certificate>,
+    /// Has room for the first one.
+    failures: mpsc::Receiver<anyhow::Error>,
+    shared: Arc<Shared>,
 }
 
 #[derive(Debug)]
-struct LoadState {
-    scopes: u32,
+struct Shared {
     /// Built once, so certificates must verify with the same keys across restarts.
     verifier: Verifier,
-    grants: AtomicU64,
-    stopped: AtomicBool,
+    recording: Mutex<Recording>,
 }
 
 impl Load {
     /// Starts `clients` clients that compete for `scopes` scopes on a ready cluster.
-    pub async fn start(cluster: &Cluster, clients: u64, scopes: u32) -> Result<Self> {
-        let state = Arc::new(LoadState {
-            scopes,
+    pub async fn start(cluster: &Cluster, clients: u64, scopes: usize) -> Result<Self> {
+        let shared = Arc::new(Shared {
             verifier: verifier(cluster).await?,
-            grants: AtomicU64::new(0),
-            stopped: AtomicBool::new(false),
+            recording: Mutex::default(),
         });
-        let mut tasks = JoinSet::new();
+        let mut workers = Vec::new();
         for number in 0..clients {
-            let mut caller = FailoverCaller::new(cluster, number % 2 == 1)?;
-            let open_id = uuid::Uuid::new_v4();
-            let open =
-                json!({ "holder": format!("load-{number}"), "ttl": TTL, "open_id": open_id });
-            let opened = caller.post("/v1/sessions", &open).await?;
-            let client = LoadClient {
-                state: Arc::clone(&state),
-                caller,
-                session: text(&opened, "session_id")?.to_owned(),
-                random: seed::rng(number)?,
-                history: Recording::default(),
-                kept: BTreeMap::new(),
-            };
-            tasks.spawn(client.run());
+            workers.push(Worker {
+                session: PlainSession::open(cluster, number, Arc::clone(&shared)).await?,
+                kept_prefix: format!("{KEPT}{}/", Uuid::new_v4()),
+                random: fastrand::Rng::with_seed(seed::rng(number)?.random()),
+            });
         }
+        let workload = Workload {
+            shared_prefix: "load/".to_owned(),
+            shared_scopes: scopes,
+            hot_scopes: Some(scopes.div_ceil(HOT_SHARE)),
+            kept_at_once: 1,
+            pause_ms_max: None,
+        };
+        let (failed, failures) = mpsc::channel(1);
+        let workers = Workers::start(&workload, workers, move |error| {
+            drop(failed.try_send(error))
+        });
         Ok(Self {
-            state,
-            clients: tasks,
+            workers,
+            failures,
+            shared,
         })
     }
 
     /// Runs four clients over `scopes` scopes for 50 grants.
-    pub async fn burst(cluster: &Cluster, scopes: u32) -> Result<Recording> {
+    pub async fn burst(cluster: &Cluster, scopes: usize) -> Result<Recording> {
         let mut load = Self::start(cluster, 4, scopes).await?;
         load.wait_for_grants(50).await?;
         load.finish(cluster).await
@@ -90,30 +86,31 @@ impl Load {
 
     /// Waits until the clients have received `count` more grants, and checks that none has failed.
     pub async fn wait_for_grants(&mut self, count: u64) -> Result<()> {
-        let target = self.state.grants.load(Relaxed) + count;
-        let mut ended = None;
-        eventually!({
-            ended = self.clients.try_join_next();
-            ended.is_some() || self.state.grants.load(Relaxed) >= target
-        });
-        ended.map_or(Ok(()), |client| client?.map(drop))
+        tokio::select! {
+            biased;
+            Some(error) = self.failures.recv() => Err(error),
+            result = self.workers.wait_for_grants(count) => result,
+        }
     }
 
-    /// Lets every client finish its request. Checks the promises over their history, and that the
+    /// Lets every client finish its request. Checks the promises over their recording, and that the
     /// cluster still has every grant that they kept.
-    pub async fn finish(self, cluster: &Cluster) -> Result<Recording> {
-        self.state.stopped.store(true, Relaxed);
-        let clients = wait::all(self.clients).await?;
+    pub async fn finish(mut self, cluster: &Cluster) -> Result<Recording> {
+        let Some(kept) = self.workers.finish().await else {
+            return Err(self.failures.try_recv().context("a client has failed")?);
+        };
         let held = grants::held(&cluster.leader_client().await?, KEPT).await?;
-        let mut history = Recording::default();
-        for client in clients {
-            history.append(client.history);
-            for (scope, epoch) in &client.kept {
-                ensure!(held.get(scope) == Some(epoch), "{scope} lost epoch {epoch}");
-            }
+        for grant in kept {
+            let scope = grant.scope().as_str();
+            let epoch = grant.epoch().get();
+            ensure!(
+                held.get(scope) == Some(&epoch),
+                "{scope} lost epoch {epoch}"
+            );
         }
-        history.check()?;
-        Ok(history)
+        let recording = std::mem::take(&mut *self.shared.recording.lock());
+        recording.check()?;
+        Ok(recording)
     }
 }
 
@@ -130,88 +127,102 @@ pub async fn verifier(cluster: &Cluster) -> Result<Verifier> {
     .await
 }
 
-#[derive(Debug)]
-struct LoadClient {
-    state: Arc<LoadState>,
+struct PlainSession {
+    id: SessionId,
     caller: FailoverCaller,
-    session: String,
-    random: StdRng,
-    history: Recording,
-    /// The epochs of the scopes that this client never releases.
-    kept: BTreeMap<String, u64>,
+    /// When the last keepalive was sent, on the boot clock.
+    renewed: Mutex<Duration>,
+    shared: Arc<Shared>,
 }
 
-impl LoadClient {
-    async fn run(mut self) -> Result<Self> {
-        let keepalive = format!("/v1/sessions/{}/keepalive", self.session);
-        let mut renewed = clock::boot();
-        let mut request_id = 0;
-        while !self.state.stopped.load(Relaxed) {
-            if clock::boot() > renewed + KEEPALIVE_INTERVAL {
-                renewed = clock::boot();
-                self.caller.post(&keepalive, &json!({})).await?;
-            }
-            request_id += 1;
-            if request_id % KEEP_EVERY == 1 {
-                let scope = format!("{KEPT}{}", uuid::Uuid::new_v4());
-                let epoch = self.acquire(&scope, request_id).await?;
-                self.kept
-                    .insert(scope, epoch.context("a new scope was refused")?);
-            } else {
-                let share = if self.random.random() { HOT_SHARE } else { 1 };
-                let number = self
-                    .random
-                    .random_range(0..self.state.scopes.div_ceil(share));
-                self.cycle(&format!("load/{number}"), request_id).await?;
-            }
-        }
-        Ok(self)
+impl PlainSession {
+    async fn open(cluster: &Cluster, number: u64, shared: Arc<Shared>) -> Result<Self> {
+        let caller = FailoverCaller::new(cluster, number % 2 == 1)?;
+        let holder = format!("load-{number}");
+        let open = json!({ "holder": holder, "ttl": TTL, "open_id": Uuid::new_v4() });
+        let opened = caller.post("/v1/sessions", &open).await?;
+        Ok(Self {
+            id: text(&opened, "session_id")?.parse()?,
+            caller,
+            renewed: Mutex::new(clock::boot()),
+            shared,
+        })
     }
 
-    /// Acquires and releases a scope. Sometimes repeats the acquire, as after a lost answer.
-    async fn cycle(&mut self, scope: &str, request_id: u64) -> Result<()> {
-        let Some(epoch) = self.acquire(scope, request_id).await? else {
-            return Ok(());
-        };
-        if self.random.random_ratio(1, 8) {
-            self.caller.switch_node();
-            let again = self.acquire(scope, request_id).await?;
-            ensure!(again == Some(epoch), "{scope}: {epoch}, then {again:?}");
+    async fn renew_if_due(&self) -> Result<()> {
+        if clock::since(*self.renewed.lock()) > KEEPALIVE_INTERVAL {
+            *self.renewed.lock() = clock::boot();
+            let keepalive = format!("/v1/sessions/{}/keepalive", self.id);
+            self.caller.post(&keepalive, &json!({})).await?;
         }
+        Ok(())
+    }
+
+    /// Acquires a scope, verifies the certificate and records it.
+    async fn acquire_verified(
+        &self,
+        scope: &Scope,
+        request_id: u64,
+    ) -> Result<Option<Certificate>> {
+        let session = self.id.to_string();
+        let call = self.caller.acquire(scope.as_str(), &session, request_id);
+        let (answer, span) = call.await?;
+        let certificate = match answer.as_deref().map_err(String::as_str) {
+            Ok(token) => self.shared.verifier.verify(token, clock::unix_ms())?,
+            Err("SCOPE_HELD" | "EPOCH_SUPERSEDED") => return Ok(None),
+            Err(reason) => bail!("acquire of {scope}: {reason}"),
+        };
+        let request_id = RequestId::new(request_id)?;
+        let hash = certificate.grant().map(|grant| grant.hash);
+        ensure!(certificate.scope() == scope);
+        ensure!(hash == Some(GrantHash::of(&self.id, Some(request_id))));
+        let mut recording = self.shared.recording.lock();
+        recording.acquired(&certificate, self.id, request_id, span);
+        Ok(Some(certificate))
+    }
+}
+
+impl WorkerSession for PlainSession {
+    type Grant = Certificate;
+
+    async fn acquire(
+        &self,
+        scope: &Scope,
+        request_id: u64,
+        purpose: Purpose<'_, Certificate>,
+    ) -> Result<Option<Certificate>> {
+        match purpose {
+            Purpose::Keep | Purpose::Compete(_) => {
+                self.renew_if_due().await?;
+                self.acquire_verified(scope, request_id).await
+            }
+            Purpose::RepeatWhileHeld(held) => {
+                self.caller.switch_node();
+                let grant = self.acquire_verified(scope, request_id).await?;
+                let epoch = held.epoch();
+                let again = grant.as_ref().map(Certificate::epoch);
+                ensure!(again == Some(epoch), "{scope}: {epoch}, then {again:?}");
+                Ok(grant)
+            }
+            Purpose::RepeatAfterRelease => {
+                let again = self.acquire_verified(scope, request_id).await?;
+                ensure!(again.is_none(), "{scope}: {again:?} after the release");
+                Ok(None)
+            }
+        }
+    }
+
+    async fn release(&self, grant: &Certificate) -> Result<()> {
+        let scope = grant.scope();
         let release = ReleaseRequest {
-            scope: scope.to_owned(),
-            session_id: self.session.clone(),
-            epoch,
+            scope: scope.to_string(),
+            session_id: self.id.to_string(),
+            epoch: grant.epoch().get(),
         };
         if let Some(reason) = self.caller.release(&release).await? {
             // An earlier attempt released the scope, and another client has acquired it since.
             ensure!(reason == "EPOCH_SUPERSEDED", "release of {scope}: {reason}");
         }
-        if self.random.random_ratio(1, 8) {
-            let again = self.acquire(scope, request_id).await?;
-            ensure!(again.is_none(), "{scope}: {again:?} after the release");
-        }
         Ok(())
-    }
-
-    /// Acquires a scope, verifies the certificate and records it. Returns the epoch, if granted.
-    async fn acquire(&mut self, scope: &str, request_id: u64) -> Result<Option<u64>> {
-        let (answer, span) = self
-            .caller
-            .acquire(scope, &self.session, request_id)
-            .await?;
-        let certificate = match answer.as_deref().map_err(String::as_str) {
-            Ok(token) => self.state.verifier.verify(token, clock::unix_ms())?,
-            Err("SCOPE_HELD" | "EPOCH_SUPERSEDED") => return Ok(None),
-            Err(reason) => bail!("acquire of {scope}: {reason}"),
-        };
-        let (session, request_id) = (self.session.parse()?, RequestId::new(request_id)?);
-        let hash = certificate.grant().map(|grant| grant.hash);
-        ensure!(certificate.scope().as_str() == scope);
-        ensure!(hash == Some(GrantHash::of(&session, Some(request_id))));
-        self.history
-            .acquired(&certificate, session, request_id, span);
-        self.state.grants.fetch_add(1, Relaxed);
-        Ok(Some(certificate.epoch().get()))
     }
 }

@@ -17,6 +17,7 @@ mod resource;
 mod run;
 mod runner;
 mod running;
+pub mod workers;
 
 pub use drills::{DRILLS, Drill};
 pub use runner::{CredentialFile, NotRun, Settings, Target};

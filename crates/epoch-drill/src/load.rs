@@ -1,22 +1,22 @@
-//! The clients that work throughout a drill. They compete for a few scopes, repeat some acquires as
-//! after a lost answer, and keep some grants to the end.
+//! The clients of a drill: workers on the client library, their keepalives, a client that has died,
+//! and a watch of the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use epoch_client::v1;
 use epoch_core::{Epoch, Reason, Scope};
 use epoch_lab::Event;
 use epoch_launcher::wait;
 use fastrand::Rng;
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::caller::{Caller, HeldGrant, RecordedSession, is_outcome_unknown, refusal};
 use crate::log_watch::LogWatch;
+use crate::workers::{Purpose, Worker, WorkerSession, Workers, Workload};
 
 /// Short, so that the drills' pauses outlast it, and long enough to find the next leader.
 pub(crate) const TTL: Duration = Duration::from_secs(5);
@@ -25,19 +25,15 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE_MS_MAX: u64 = 20;
 /// Few, so that clients collide and each scope has many handovers.
 const SCOPES_PER_CLIENT: usize = 2;
-/// Once in this many requests, a client acquires new scopes and keeps them.
-const KEEP_EVERY: u64 = 16;
-/// Those calls are concurrent, so that they travel in one message.
+/// More than one, so that the client library sends them in one message.
 const KEPT_AT_ONCE: usize = 3;
 
 pub(crate) struct Load {
     caller: Caller,
     prefix: String,
     sessions: Vec<RecordedSession>,
-    grants: watch::Receiver<u64>,
-    stop_working: CancellationToken,
+    workers: Workers<HeldGrant>,
     stop_renewing: CancellationToken,
-    workers: JoinSet<Option<Vec<HeldGrant>>>,
     renewers: JoinSet<Option<()>>,
     watch: LogWatch,
 }
@@ -53,70 +49,63 @@ impl Load {
         random: &mut Rng,
     ) -> Result<Self> {
         let log = caller.log.clone();
-        let (counter, grants) = watch::channel(0);
-        let mut load = Self {
-            watch: LogWatch::start(caller.client.clone(), prefix.to_owned(), log.clone()).await?,
-            caller,
-            prefix: own.to_owned(),
-            sessions: Vec::new(),
-            grants,
-            stop_working: CancellationToken::new(),
-            stop_renewing: CancellationToken::new(),
-            workers: JoinSet::new(),
-            renewers: JoinSet::new(),
-        };
+        let watch = LogWatch::start(caller.client.clone(), prefix.to_owned(), log.clone()).await?;
         // A dead client: its session must expire, but not early.
-        let dead = load.caller.open(TTL).await?;
+        let dead = caller.open(TTL).await?;
         dead.acquire(&format!("{own}dead").parse()?, 1, None)
             .await?;
-        load.sessions.push(dead);
-        let scopes = callers.len() * SCOPES_PER_CLIENT;
+
+        let mut sessions = vec![dead];
+        let stop_renewing = CancellationToken::new();
+        let mut renewers = JoinSet::new();
+        let mut workers = Vec::new();
         for (number, caller) in callers.into_iter().enumerate() {
             let session = caller.open(TTL).await?;
-            let renewing = renew(session.clone(), load.stop_renewing.clone());
-            let worker = Worker {
-                session: session.clone(),
-                shared: format!("{prefix}shared/"),
-                own: format!("{own}kept/{number}/"),
-                scopes,
+            let renewing = renew(session.clone(), stop_renewing.clone());
+            let log = log.clone();
+            renewers.spawn(async move { log.watch_over(renewing.await) });
+            workers.push(Worker {
+                session: LibrarySession(session.clone()),
+                kept_prefix: format!("{own}kept/{number}/"),
                 random: random.fork(),
-                grants: counter.clone(),
-            };
-            let working = worker.run(load.stop_working.clone());
-            let (of_renewer, of_worker) = (log.clone(), log.clone());
-            load.renewers
-                .spawn(async move { of_renewer.watch_over(renewing.await) });
-            load.workers
-                .spawn(async move { of_worker.watch_over(working.await) });
-            load.sessions.push(session);
+            });
+            sessions.push(session);
         }
-        Ok(load)
+        let workload = Workload {
+            shared_prefix: format!("{prefix}shared/"),
+            shared_scopes: workers.len() * SCOPES_PER_CLIENT,
+            hot_scopes: None,
+            kept_at_once: KEPT_AT_ONCE,
+            pause_ms_max: Some(PAUSE_MS_MAX),
+        };
+        let on_failure = move |error| log.failed_in_background(&error);
+        Ok(Self {
+            caller,
+            prefix: own.to_owned(),
+            sessions,
+            workers: Workers::start(&workload, workers, on_failure),
+            stop_renewing,
+            renewers,
+            watch,
+        })
     }
 
     /// Waits until the clients have received `count` more grants.
     pub(crate) async fn wait_for_grants(&self, count: u64) -> Result<()> {
-        let mut grants = self.grants.clone();
-        let target = *grants.borrow() + count;
-        let waiting = grants.wait_for(|grants| *grants >= target);
-        wait::bounded("the clients get grants", waiting)
-            .await?
-            .context("all clients have failed")?;
-        Ok(())
+        self.workers.wait_for_grants(count).await
     }
 
     /// Lets every client finish its request, records what became of the grants that they kept, and
     /// closes their sessions.
     pub(crate) async fn finish(self) -> Result<()> {
-        self.stop_working.cancel();
-        let kept = self.workers.join_all().await;
+        let kept = self.workers.finish().await;
         let held = held(&self.caller, &self.prefix).await?;
         self.stop_renewing.cancel();
         // If a session has expired, its grants are rightly gone.
         let are_alive = self.renewers.join_all().await.iter().all(Option::is_some);
-        let is_whole = are_alive && kept.iter().all(Option::is_some);
-        for HeldGrant { scope, epoch, .. } in
-            kept.into_iter().flatten().flatten().filter(|_| is_whole)
-        {
+        let kept = kept.filter(|_| are_alive);
+        let is_whole = kept.is_some();
+        for HeldGrant { scope, epoch, .. } in kept.unwrap_or_default() {
             let found = held.get(scope.as_str()).copied();
             self.caller.log.record(Event::Kept {
                 scope,
@@ -167,66 +156,34 @@ pub(crate) async fn renew(session: RecordedSession, stop: CancellationToken) -> 
     }
 }
 
-struct Worker {
-    session: RecordedSession,
-    /// The prefix of the scopes that all workers compete for.
-    shared: String,
-    /// The prefix of the scopes that this worker keeps.
-    own: String,
-    scopes: usize,
-    random: Rng,
-    grants: watch::Sender<u64>,
-}
+/// It leaves the answers to repeats unchecked, so that the verdict names the promise that broke.
+struct LibrarySession(RecordedSession);
 
-impl Worker {
-    /// Returns the grants that it has kept.
-    async fn run(mut self, stop: CancellationToken) -> Result<Vec<HeldGrant>> {
-        let mut kept = Vec::new();
-        let mut request_ids = 1..;
-        while let Some(request_id) = request_ids.next().filter(|_| !stop.is_cancelled()) {
-            if request_id % KEEP_EVERY == 1 {
-                let ids = request_ids
-                    .by_ref()
-                    .take(KEPT_AT_ONCE - 1)
-                    .chain([request_id]);
-                kept.extend(
-                    futures::future::try_join_all(ids.map(|id| self.acquire_new(id))).await?,
-                );
-            } else {
-                let scope = format!("{}{}", self.shared, self.random.usize(..self.scopes));
-                self.cycle(&scope.parse()?, request_id, &stop).await?;
-            }
-            sleep(Duration::from_millis(self.random.u64(..=PAUSE_MS_MAX))).await;
-        }
-        Ok(kept)
-    }
+impl WorkerSession for LibrarySession {
+    type Grant = HeldGrant;
 
-    async fn acquire_new(&self, request_id: u64) -> Result<HeldGrant> {
-        let scope = format!("{}{request_id}", self.own).parse()?;
-        let grant = self.acquire(&scope, request_id).await?;
-        grant.with_context(|| format!("the new scope {scope} was refused"))
-    }
-
-    /// Acquires and releases. One time in eight, repeats the acquire before or after the release.
-    async fn cycle(
-        &mut self,
+    async fn acquire(
+        &self,
         scope: &Scope,
         request_id: u64,
-        stop: &CancellationToken,
-    ) -> Result<()> {
-        let Some(mut grant) = self.compete(scope, request_id, stop).await? else {
-            return Ok(());
+        purpose: Purpose<'_, HeldGrant>,
+    ) -> Result<Option<HeldGrant>> {
+        let result = match purpose {
+            Purpose::Compete(stop) => self.compete(scope, request_id, stop).await,
+            _ => self.0.acquire(scope, request_id, None).await,
         };
-        if self.random.u8(..8) == 0 {
-            grant = self.acquire(scope, request_id).await?.unwrap_or(grant);
+        match result.as_ref().err().and_then(refusal) {
+            Some(Reason::ScopeHeld | Reason::EpochSuperseded) => Ok(None),
+            _ => result.map(Some),
         }
-        self.session.release(&grant).await?;
-        if self.random.u8(..8) == 0 {
-            self.acquire(scope, request_id).await?;
-        }
-        Ok(())
     }
 
+    async fn release(&self, grant: &HeldGrant) -> Result<()> {
+        self.0.release(grant).await
+    }
+}
+
+impl LibrarySession {
     /// Acquires a shared scope. If a retry is refused, the unanswered attempt before it may still be
     /// granted. The request is then repeated until it has its grant, so that none is held unawares.
     async fn compete(
@@ -234,35 +191,17 @@ impl Worker {
         scope: &Scope,
         request_id: u64,
         stop: &CancellationToken,
-    ) -> Result<Option<HeldGrant>> {
+    ) -> Result<HeldGrant> {
         let mut is_in_doubt = false;
         loop {
-            let result = self.session.acquire(scope, request_id, None).await;
+            let result = self.0.acquire(scope, request_id, None).await;
             let error = result.as_ref().err();
             is_in_doubt |= error.is_some_and(is_outcome_unknown);
             let is_held = error.and_then(refusal) == Some(Reason::ScopeHeld);
             if !is_held || !is_in_doubt || stop.is_cancelled() {
-                return self.count(result);
+                return result;
             }
             sleep(Duration::from_millis(PAUSE_MS_MAX)).await;
-        }
-    }
-
-    async fn acquire(&self, scope: &Scope, request_id: u64) -> Result<Option<HeldGrant>> {
-        self.count(self.session.acquire(scope, request_id, None).await)
-    }
-
-    /// Counts a grant. `None` for the refusals that competition explains.
-    fn count(&self, result: Result<HeldGrant>) -> Result<Option<HeldGrant>> {
-        match result {
-            Ok(grant) => {
-                self.grants.send_modify(|grants| *grants += 1);
-                Ok(Some(grant))
-            }
-            Err(error) => match refusal(&error) {
-                Some(Reason::ScopeHeld | Reason::EpochSuperseded) => Ok(None),
-                _ => Err(error),
-            },
         }
     }
 }

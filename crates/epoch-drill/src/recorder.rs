@@ -93,12 +93,16 @@ impl Recorder {
 
     /// Passes a background task's result on. Its error also resolves [`Self::background_failure`].
     pub(crate) fn watch_over<T>(&self, result: Result<T>) -> Option<T> {
-        let note = |error: anyhow::Error| {
-            self.failure.send_modify(|first| {
-                first.get_or_insert(format!("{error:#}"));
-            });
-        };
-        result.map_err(note).ok()
+        result
+            .map_err(|error| self.failed_in_background(&error))
+            .ok()
+    }
+
+    /// Resolves [`Self::background_failure`], unless an earlier error has.
+    pub(crate) fn failed_in_background(&self, error: &anyhow::Error) {
+        self.failure.send_modify(|first| {
+            first.get_or_insert(format!("{error:#}"));
+        });
     }
 
     /// Resolves when a background task has failed.
