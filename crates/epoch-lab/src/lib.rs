@@ -22,6 +22,7 @@ pub mod planted;
 mod promise;
 mod record;
 mod recording;
+mod sample_grant;
 mod seeds;
 mod verdict;
 
@@ -39,5 +40,6 @@ pub use record::{
     LoggedGrant, ObservedExpiry,
 };
 pub use recording::{CallSpan, Recording, RecordingError};
+pub use sample_grant::SampleGrant;
 pub use seeds::seeds;
 pub use verdict::{Check, Verdict};

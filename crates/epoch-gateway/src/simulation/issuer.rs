@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use epoch_core::{
-    Certificate, Claims, ClusterId, Epoch, Fence, Grant, GrantHash, Incarnation, KeySet, Position,
-    Scope, SignedBundle, SigningKey, Validity, Verifier, VerifyError,
+    Certificate, ClusterId, Epoch, Incarnation, KeySet, Scope, SignedBundle, SigningKey, Verifier,
+    VerifyError,
 };
+use epoch_lab::SampleGrant;
 use futures::future::BoxFuture;
 use uuid::Uuid;
 
@@ -21,29 +22,16 @@ fn key() -> SigningKey {
 }
 
 pub(super) fn certificate(scope: &str, epoch: u64) -> String {
-    let fence = Fence {
+    let grant = SampleGrant {
+        cluster: ClusterId(ID),
         incarnation: Incarnation(ID),
+        scope: scope.parse().unwrap(),
         epoch: Epoch::new(epoch).unwrap(),
-        position: Position {
-            group: 0,
-            term: 1,
-            leader: 1,
-            index: epoch,
-            offset: 0,
-        },
-        grant: Some(Grant {
-            holder: "worker".parse().unwrap(),
-            hash: GrantHash([1; 32]),
-        }),
+        holder: "worker".parse().unwrap(),
+        // Issued long before the ledger's start, so that every grant needs its confirmation.
+        valid_s: START_S - 3_600..START_S + 3_600,
     };
-    // Long before the ledger's start, so that every grant needs its confirmation.
-    let validity = Validity {
-        issued_at_s: START_S - 3_600,
-        expires_at_s: START_S + 3_600,
-        jti: "simulated".into(),
-    };
-    let claims = Claims::new(ClusterId(ID), scope.parse().unwrap(), fence, validity);
-    key().sign(&claims.unwrap()).unwrap()
+    key().sign(&grant.claims().unwrap()).unwrap()
 }
 
 pub(super) struct Issuer(Verifier);

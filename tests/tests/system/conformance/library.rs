@@ -4,13 +4,14 @@ use std::convert::Infallible;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use epoch_core::{
-    BundleKey, Claims, ClusterId, Epoch, Fence, FirstTerms, Grant, GrantHash, Incarnation, Intent,
-    PayloadDigest, Position, Reason, RootKey, Scope, SigningKey, Validity,
+    BundleKey, ClusterId, Epoch, FirstTerms, Incarnation, Intent, PayloadDigest, Reason, RootKey,
+    Scope, SigningKey,
 };
 use epoch_guard::postgres::{
     Admitted, GuardError, Isolation, PostgresGuard, STEPS, Schema, SqlRefusal, Transaction as _,
     Write, WriteError,
 };
+use epoch_lab::SampleGrant;
 use sqlx::PgConnection;
 use tokio_postgres::Client;
 use uuid::Uuid;
@@ -60,28 +61,15 @@ impl TrustedDatabase {
     fn signed_by(&self, key: &SigningKey, scope: &str) -> Result<(Scope, String, String)> {
         let scope = Scope::parse(scope)?;
         let sign = |epoch| -> Result<String> {
-            let fence = Fence {
+            let grant = SampleGrant {
+                cluster: self.root.pin().cluster,
                 incarnation: self.root.incarnation(),
+                scope: scope.clone(),
                 epoch: Epoch::new(epoch)?,
-                position: Position {
-                    group: 0,
-                    term: 1,
-                    leader: 1,
-                    index: epoch,
-                    offset: 0,
-                },
-                grant: Some(Grant {
-                    holder: format!("worker-{epoch}").parse()?,
-                    hash: GrantHash([3; 32]),
-                }),
+                holder: format!("worker-{epoch}").parse()?,
+                valid_s: self.now_s..self.now_s + 3_600,
             };
-            let validity = Validity {
-                issued_at_s: self.now_s,
-                expires_at_s: self.now_s + 3_600,
-                jti: "test".to_owned(),
-            };
-            let claims = Claims::new(self.root.pin().cluster, scope.clone(), fence, validity)?;
-            Ok(key.sign(&claims)?)
+            Ok(key.sign(&grant.claims()?)?)
         };
         Ok((scope.clone(), sign(41)?, sign(42)?))
     }
