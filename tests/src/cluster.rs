@@ -1,4 +1,4 @@
-//! The drills' cluster of real processes, with JSON clients of its nodes.
+//! The launcher's cluster of real processes, with JSON clients of its nodes.
 //!
 //! `setup` creates it, `process` starts it and changes its leader, and `status` reads what the nodes
 //! report.
@@ -12,10 +12,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use epoch_launcher::LocalCluster;
-use serde_json::Value;
 
 pub use self::process::LeaderChange;
 use crate::command_line::{ProcessOutput, run_epochctl};
+pub use crate::json::{array, number, text};
 use crate::json_client::JsonClient;
 use crate::scale;
 
@@ -130,22 +130,4 @@ impl Drop for Cluster {
             eprintln!("data and logs are kept in {}", self.path().display());
         }
     }
-}
-
-/// The text in a field of a JSON object.
-pub fn text<'a>(document: &'a Value, field: &str) -> Result<&'a str> {
-    let text = document[field].as_str();
-    text.with_context(|| format!("no text {field:?} in {document}"))
-}
-
-/// The whole number in a field of a JSON object.
-pub fn number(document: &Value, field: &str) -> Result<u64> {
-    let number = document[field].as_u64();
-    number.with_context(|| format!("no number {field:?} in {document}"))
-}
-
-/// The array in a field of a JSON object.
-pub fn array<'a>(document: &'a Value, field: &str) -> Result<&'a Vec<Value>> {
-    let array = document[field].as_array();
-    array.with_context(|| format!("no array {field:?} in {document}"))
 }

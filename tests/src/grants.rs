@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use serde_json::json;
 
-use crate::cluster::{number, text};
+use crate::json::{number, text};
 use crate::json_client::JsonClient;
 
 /// A grant in a session of its own, which outlives the test.

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 
-use crate::cluster::text;
+use crate::json::text;
 use crate::wait;
 
 /// The longest a single call may take.

@@ -6,7 +6,7 @@ use tokio::process::Command;
 
 use crate::agent::Agent;
 use crate::binaries::binary;
-use crate::cluster::text;
+use crate::json::text;
 use crate::json_client::JsonClient;
 
 /// Starts a process that opens a session and waits for a scope.

@@ -3,6 +3,18 @@
 //!
 //! A [`Shape`] is one kind of load. Each is written once, against the traits in `system`.
 //! [`Bench::run`] repeats the shapes and returns a [`Report`]. `epochctl bench` is the caller.
+//!
+//! | subject | files |
+//! | --- | --- |
+//! | A run | Its settings (`settings.rs`), and the order of its measurements (`runner.rs`). |
+//! | The shapes | `shape.rs` lists them. `shapes.rs` calls the file in `shapes/` that measures each. |
+//! | The systems | `system.rs` has the traits that epochd and etcd implement in `system/`. PostgreSQL's lease table implements only those of `system/store.rs`. `rival.rs` names the two rivals. |
+//! | Preparing a load | Unused scope names (`scopes.rs`), and many held scopes (`fill.rs`). |
+//! | Measuring | `load.rs` measures a load, `probe.rs` times faults, and `saves.rs` counts the snapshots and state caches that nodes write. `machine.rs` and `platform.rs` read the kernel's counters. |
+//! | The results | Kinds of figures (`figure.rs`), medians (`statistics.rs`), the JSON output (`report.rs`), and its tables, plots and page (`report/`). |
+//!
+//! A new shape needs a file in `shapes/`, its variant in `shape.rs`, its call in `shapes.rs`, a figure
+//! in the system tests' module `bench`, and a row on the manual's page "Bench".
 
 mod figure;
 mod fill;
@@ -16,6 +28,7 @@ mod runner;
 mod saves;
 mod scopes;
 mod settings;
+mod shape;
 mod shapes;
 mod statistics;
 mod system;
@@ -23,4 +36,4 @@ mod system;
 pub use report::{Report, Setup, Table};
 pub use runner::Bench;
 pub use settings::{Calls, Settings};
-pub use shapes::Shape;
+pub use shape::Shape;

@@ -20,10 +20,9 @@ use epoch_launcher::postgres;
 use futures::future::LocalBoxFuture;
 
 use crate::own::{OwnCluster, Setup};
-use crate::resource::gateway;
 use crate::run::Run;
-use crate::runner::Target;
 use crate::running::RunningCluster;
+use crate::settings::Target;
 
 type OnOwn = for<'a> fn(&'a mut Run, &'a mut OwnCluster) -> LocalBoxFuture<'a, Result<()>>;
 type OnRunning = for<'a> fn(&'a mut Run, &'a RunningCluster) -> LocalBoxFuture<'a, Result<()>>;
@@ -177,14 +176,16 @@ impl Drill {
             (Target::Running(_), _) if !self.runs_on_running() => {
                 "it would harm a cluster that is in use, so it runs only without --cluster"
             }
-            (Target::Running(it), Needs::RestartCommand) if it.restart_command.is_none() => {
+            (Target::Running(cluster), Needs::RestartCommand)
+                if cluster.restart_command.is_none() =>
+            {
                 "it needs --restart-command"
             }
             (_, Needs::Postgres) if !postgres::is_installed() => {
                 "it starts a PostgreSQL of its own, and initdb was not found: install the \
                  postgresql package, or set EPOCHD_POSTGRES_BIN to the folder of its programs"
             }
-            (_, Needs::Gateway) if gateway::program(target).is_none() => {
+            (_, Needs::Gateway) if target.gateway_program().is_none() => {
                 "it starts a gateway of its own, and epoch-gateway was not found: install it \
                  beside epochctl, or set EPOCH_GATEWAY_BIN to its path"
             }

@@ -1,15 +1,31 @@
-//! Drills: faults on real processes, while clients work and record a history. `epoch-lab` judges it.
+//! Drills: faults on real processes, while clients work and record what they see. `epoch-lab` judges
+//! the recording. The command line, its messages and the report call a recording a "history".
 //!
 //! [`DRILLS`] lists them, [`Drill::run`] runs one, and [`report::html`] draws the results.
-//! `epochctl drill` and the system tests are the callers.
+//! `epochctl drill` and the system tests are the callers. `epoch-launcher` starts the processes.
+//!
+//! | subject | files |
+//! | --- | --- |
+//! | The drills | Their list (`drills.rs`) and their faults (`drills/`). |
+//! | Their common frame | The steps of a run (`runner.rs`), its state (`run.rs`), its settings (`settings.rs`), and why it did not begin (`not_run.rs`). |
+//! | The cluster | One that the drill starts and may harm (`own.rs`), or one in use (`running.rs`), which `lock.rs` gives to one drill at a time. `access.rs` connects to either. |
+//! | The clients | `workers.rs` is the load generator, for the system tests too. `load.rs` runs it in a drill, and `caller.rs` makes and records each call. |
+//! | Guarded resources | `resource.rs`, with SQLite, PostgreSQL and a gateway in `resource/`. |
+//! | The evidence | `recorder.rs` collects it. `log_watch.rs` adds what was committed, and `listings.rs` each node's history of grants. |
+//! | The report | `report.rs` and `report/timeline.rs` |
+//!
+//! A new drill needs a function in `drills/`, its row in `drills.rs`, its name in the system tests'
+//! module `drills`, and a row on the manual's page "Drills".
 #![cfg_attr(test, allow(clippy::indexing_slicing, reason = "tests may panic"))]
 
+mod access;
 mod caller;
 mod drills;
 mod listings;
 mod load;
 mod lock;
 mod log_watch;
+mod not_run;
 mod own;
 mod recorder;
 pub mod report;
@@ -17,8 +33,10 @@ mod resource;
 mod run;
 mod runner;
 mod running;
+mod settings;
 pub mod workers;
 
 pub use drills::{DRILLS, Drill};
-pub use runner::{CredentialFile, NotRun, Settings, Target};
+pub use not_run::NotRun;
 pub use running::RunningCluster;
+pub use settings::{CredentialFile, Settings, Target};

@@ -10,7 +10,7 @@ use anyhow::Result;
 use epoch_client::{Client, Grant, Session, v1};
 use epoch_core::{HOLDER_BYTES_MAX, Holder, Reason, Scope, SessionHash};
 
-use crate::runner::NotRun;
+use crate::not_run::NotRun;
 use crate::running::RunningCluster;
 
 const SCOPE: &str = "drill/lock";

@@ -5,50 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use epoch_client::{
-    ATTEMPT_TIMEOUT_DEFAULT, Client, DEADLINE_DEFAULT, Endpoint, Grant, Options, TrustFollower,
-    TrustSettings,
-};
-use epoch_core::{Pin, Scope};
+use epoch_client::{Client, Endpoint, Grant, TrustFollower, TrustSettings};
+use epoch_core::Scope;
 use fastrand::Rng;
 use tokio_util::task::TaskTracker;
 
+use crate::access::Access;
 use crate::caller::Caller;
 use crate::load::Load;
 use crate::recorder::Recorder;
-use crate::resource::gateway;
-use crate::runner::{CredentialFile, Settings};
+use crate::settings::{CredentialFile, Settings};
 
 /// Grants that show that a cluster serves.
 const GRANTS_ENOUGH: u64 = 50;
 /// How long the clients work undisturbed, so that the report has a latency to compare with.
 const CALM: Duration = Duration::from_secs(1);
 pub(crate) const KEEPS_LOCK: &str = "the drill keeps its lock, so that no other drill runs";
-
-/// How to reach a cluster, and whom to trust.
-#[derive(Debug, Clone)]
-pub(crate) struct Access {
-    pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) options: Options,
-    pub(crate) pin: Pin,
-    pub(crate) holder: String,
-}
-
-impl Access {
-    /// A client with the default deadline, which tries the endpoint number `first` first.
-    pub(crate) fn client(&self, first: usize) -> Result<Client> {
-        let endpoints = self.endpoints.iter().cycle().skip(first);
-        let options = Options {
-            deadline: DEADLINE_DEFAULT,
-            attempt_timeout: ATTEMPT_TIMEOUT_DEFAULT,
-            ..self.options.clone()
-        };
-        Ok(Client::connect(
-            endpoints.take(self.endpoints.len()).cloned(),
-            options,
-        )?)
-    }
-}
 
 pub(crate) struct Run {
     pub(crate) log: Recorder,
@@ -101,7 +73,7 @@ impl Run {
             access,
             lock: None,
             is_restart_pending: false,
-            gateway: gateway::program(&settings.target),
+            gateway: settings.target.gateway_program(),
             credentials: Vec::new(),
             prefix,
             names: 0,

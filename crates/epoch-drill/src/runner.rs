@@ -1,96 +1,28 @@
 //! The frame of every drill: set up, start the clients, run the rounds, check, and return the history.
 
-use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, anyhow};
 use epoch_client::{Client, Options};
-use epoch_core::Scope;
 use epoch_lab::{Event, Recording, Start, Verdict};
 use epoch_launcher::stdout_of;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::access::Access;
 use crate::drills::{Drill, Needs};
 use crate::listings;
 use crate::lock::{self, Lock};
+use crate::not_run::NotRun;
 use crate::own::OwnCluster;
-use crate::recorder::{OnStep, Recorder};
-use crate::run::{Access, KEEPS_LOCK, Run};
+use crate::recorder::Recorder;
+use crate::run::{KEEPS_LOCK, Run};
 use crate::running::{self, RunningCluster};
+use crate::settings::{CredentialFile, Settings, Target};
 
 /// How long the clients may take to finish after a failure or an interruption.
 const CLEAN_UP_WITHIN: Duration = Duration::from_secs(15);
-
-/// Where drills run.
-#[derive(Debug, Clone)]
-pub enum Target {
-    /// Each on a new cluster of this `epochd` program.
-    Own(PathBuf),
-    /// On a cluster that is in use.
-    Running(Box<RunningCluster>),
-}
-
-/// A flag of `epochctl`, such as `--ca` or `--token-file`, and its file.
-pub type CredentialFile = (&'static str, PathBuf);
-
-/// How drills run.
-#[derive(Clone)]
-pub struct Settings {
-    /// Where.
-    pub target: Target,
-    /// Decides which nodes are harmed, for how long, and what the clients ask.
-    pub seed: u64,
-    /// The number of clients.
-    pub clients: usize,
-    /// How often a drill repeats its faults.
-    pub rounds: u32,
-    /// A failed drill leaves its nodes' logs here.
-    pub folder: PathBuf,
-    /// Is told each step.
-    pub on_step: OnStep,
-    /// Ends the drill early. Its history then has no end.
-    pub interrupt: CancellationToken,
-}
-
-impl fmt::Debug for Settings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Settings")
-            .field("seed", &self.seed)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Why a drill did not begin. It has injected no fault.
-#[derive(Debug)]
-pub enum NotRun {
-    /// It lacks a program or a setting, or does not fit the target. Other drills may still run.
-    Unfit(String),
-    /// A node of the running cluster is not up.
-    Unhealthy(String),
-    /// Another drill runs on the cluster.
-    Busy(String),
-    /// A drill ended during a restart, and this scope is still in its lock delay.
-    Abandoned(Scope),
-    /// The running cluster refused a call, or did not answer.
-    Call(epoch_client::Error),
-    /// Anything else.
-    Failed(anyhow::Error),
-}
-
-impl From<epoch_client::Error> for NotRun {
-    fn from(error: epoch_client::Error) -> Self {
-        Self::Call(error)
-    }
-}
-
-impl From<anyhow::Error> for NotRun {
-    fn from(error: anyhow::Error) -> Self {
-        error.downcast().map_or_else(Self::Failed, Self::Call)
-    }
-}
 
 impl Drill {
     /// Runs the drill. Whatever happens after its setup is in the history: see [`Verdict::of`].

@@ -8,9 +8,9 @@ use epoch_client::{Client, Endpoint, Options, v1};
 use epoch_core::{Holder, Pin, Trust};
 use epoch_lab::{Event, NodeState};
 
+use crate::access::Access;
+use crate::not_run::NotRun;
 use crate::recorder::Recorder;
-use crate::run::Access;
-use crate::runner::NotRun;
 
 /// The resolution of the nodes' states in the timeline. Coarse, because others use the cluster too.
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(200);

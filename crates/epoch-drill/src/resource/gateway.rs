@@ -1,8 +1,6 @@
 //! The resource as a mail API behind `epoch-gateway`. The API knows no fence: it sends every mail
 //! that reaches it. Its outbox takes the place of the table.
 
-use std::env;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
@@ -16,27 +14,6 @@ use tokio::sync::Mutex;
 use super::{Inside, RACE_OVERLAP, WrittenRow, row_of};
 use crate::caller::HeldGrant;
 use crate::run::Run;
-use crate::runner::Target;
-
-const PROGRAM: &str = "epoch-gateway";
-
-/// The gateway's program: `EPOCH_GATEWAY_BIN`, or else beside the drill's `epochd`, beside this
-/// program, or on the `PATH`.
-pub(crate) fn program(target: &Target) -> Option<PathBuf> {
-    if let Some(file) = env::var_os("EPOCH_GATEWAY_BIN") {
-        return std::path::absolute(file).ok().filter(|file| file.is_file());
-    }
-    let epochd = match target {
-        Target::Own(epochd) => Some(epochd.clone()),
-        Target::Running(_) => None,
-    };
-    let siblings = epochd.into_iter().chain(env::current_exe());
-    let path = env::var_os("PATH").unwrap_or_default();
-    siblings
-        .map(|sibling| sibling.with_file_name(PROGRAM))
-        .chain(env::split_paths(&path).map(|folder| folder.join(PROGRAM)))
-        .find(|file| file.is_file())
-}
 
 #[derive(Default)]
 struct MailApi {

@@ -1,0 +1,70 @@
+//! Where and how drills run.
+
+use std::path::PathBuf;
+use std::{env, fmt};
+
+use tokio_util::sync::CancellationToken;
+
+use crate::recorder::OnStep;
+use crate::running::RunningCluster;
+
+const GATEWAY: &str = "epoch-gateway";
+
+/// Where drills run.
+#[derive(Debug, Clone)]
+pub enum Target {
+    /// Each on a new cluster of this `epochd` program.
+    Own(PathBuf),
+    /// On a cluster that is in use.
+    Running(Box<RunningCluster>),
+}
+
+impl Target {
+    /// The gateway's program: `EPOCH_GATEWAY_BIN`, or else beside the drill's `epochd`, beside this
+    /// program, or on the `PATH`.
+    pub(crate) fn gateway_program(&self) -> Option<PathBuf> {
+        if let Some(file) = env::var_os("EPOCH_GATEWAY_BIN") {
+            return std::path::absolute(file).ok().filter(|file| file.is_file());
+        }
+        let epochd = match self {
+            Self::Own(epochd) => Some(epochd.clone()),
+            Self::Running(_) => None,
+        };
+        let siblings = epochd.into_iter().chain(env::current_exe());
+        let path = env::var_os("PATH").unwrap_or_default();
+        siblings
+            .map(|sibling| sibling.with_file_name(GATEWAY))
+            .chain(env::split_paths(&path).map(|folder| folder.join(GATEWAY)))
+            .find(|file| file.is_file())
+    }
+}
+
+/// A flag of `epochctl`, such as `--ca` or `--token-file`, and its file.
+pub type CredentialFile = (&'static str, PathBuf);
+
+/// How drills run.
+#[derive(Clone)]
+pub struct Settings {
+    /// Where.
+    pub target: Target,
+    /// Decides which nodes are harmed, for how long, and what the clients ask.
+    pub seed: u64,
+    /// The number of clients.
+    pub clients: usize,
+    /// How often a drill repeats its faults.
+    pub rounds: u32,
+    /// A failed drill leaves its nodes' logs here.
+    pub folder: PathBuf,
+    /// Is told each step.
+    pub on_step: OnStep,
+    /// Ends the drill early. Its history then has no end.
+    pub interrupt: CancellationToken,
+}
+
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Settings")
+            .field("seed", &self.seed)
+            .finish_non_exhaustive()
+    }
+}
