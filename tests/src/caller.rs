@@ -108,7 +108,8 @@ impl FailoverCaller {
     /// Releases a grant. Returns the reason of a refusal.
     pub(crate) async fn release(&self, request: &ReleaseRequest) -> Result<Option<String>> {
         if !self.grpc {
-            let (scope, session) = (&request.scope, &request.session_id);
+            let scope = &request.scope;
+            let session = &request.session_id;
             let body = &json!({ "scope": scope, "session_id": session, "epoch": request.epoch });
             let call = self.retry(|node, _| json_attempt(node, "/v1/release", body));
             return Ok(call.await?.0.err());

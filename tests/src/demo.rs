@@ -126,7 +126,7 @@ struct Scene {
     database: PathBuf,
     reports: Reports,
     guard: SqliteGuard,
-    history: Recording,
+    recording: Recording,
     last_epoch: Option<u64>,
 }
 
@@ -148,7 +148,7 @@ impl Scene {
             guard: pinned_guard(cluster.library_client()?, cluster.pin()?)
                 .await?
                 .1,
-            history: Recording::default(),
+            recording: Recording::default(),
             last_epoch: None,
         })
     }
@@ -160,7 +160,8 @@ impl Scene {
         name: &str,
         barrier: bool,
     ) -> Result<ReportAgent> {
-        let (scope, sent_ns) = (&self.scope, boot_ns());
+        let scope = &self.scope;
+        let sent_ns = boot_ns();
         let mut command = agent_command(cluster, name, scope.as_str())?;
         command.arg("--database").arg(&self.database);
         command.args(barrier.then_some("--barrier"));
@@ -176,8 +177,9 @@ impl Scene {
         let holder = certificate.grant().map(|grant| grant.holder.as_str());
         ensure!(holder == Some(name) && certificate.scope() == scope);
         // The acquire is the session's first request.
-        let (session, request_id) = (text(&step, "session_id")?.parse()?, RequestId::new(1)?);
-        self.history
+        let session = text(&step, "session_id")?.parse()?;
+        let request_id = RequestId::new(1)?;
+        self.recording
             .acquired(&certificate, session, request_id, span);
         let epoch = certificate.epoch().get();
         let earlier = self.last_epoch.replace(epoch);
@@ -186,7 +188,8 @@ impl Scene {
         narrate(format!("{name} holds {scope} at epoch {epoch}{remark}"));
         if barrier {
             ensure!(agent.step("barrier").await?["raised"] == true);
-            self.history.admitted(&certificate, AdmissionKind::Barrier);
+            self.recording
+                .admitted(&certificate, AdmissionKind::Barrier);
             narrate(format!("{name} raised the fence before any write"));
         }
         agent.step("ready").await?;
@@ -229,7 +232,7 @@ impl Scene {
     async fn writes(&mut self, holder: &mut ReportAgent) -> Result<()> {
         holder.agent.tell("write").await?;
         holder.agent.step("written").await?;
-        self.history
+        self.recording
             .admitted(&holder.certificate, AdmissionKind::Write);
         let name = holder.agent.holder();
         narrate(format!("{name} writes the report to a SQLite database"));
@@ -245,7 +248,7 @@ impl Scene {
 
     /// Checks the promises, and that the fence and the report are those of the `last` holder.
     fn check(&self, last: &ReportAgent) -> Result<()> {
-        self.history.check()?;
+        self.recording.check()?;
         let fence = SqliteGuard::fence(&self.reports.connection, &self.scope)?;
         ensure!(fence.map(|fence| fence.epoch.get()) == Some(last.epoch));
         let byline = (last.agent.holder().to_owned(), last.epoch);

@@ -103,7 +103,8 @@ impl GitServer {
         let bare = Repository(folder.path().join(NAME));
         // A collection in the background would outlive the test.
         bare.git("config receive.autogc false").await?;
-        let (mut url, mut _http) = (bare.0.display().to_string(), JoinSet::new());
+        let mut url = bare.0.display().to_string();
+        let mut _http = JoinSet::new();
         let busy = Arc::new(RwLock::new(()));
         if transport == Transport::Http {
             let busy = Arc::clone(&busy);

@@ -28,7 +28,8 @@ pub async fn send(url: &str, token: Option<&str>, calls: &[BatchedCall]) -> Resu
         request.metadata_mut().insert("authorization", bearer);
     }
     let mut client = BatchServiceClient::connect(url.to_owned()).await?;
-    let (mut stream, mut answers) = (client.call(request).await?.into_inner(), Vec::new());
+    let mut stream = client.call(request).await?.into_inner();
+    let mut answers = Vec::new();
     while let Some(batch) = stream.message().await? {
         answers.extend(batch.answers);
     }
@@ -41,5 +42,8 @@ fn outcome(answer: BatchedAnswer) -> String {
         return "Ok".to_owned();
     };
     let reason = epoch_proto::reason_of(&status);
-    reason.map_or_else(|| format!("{:?}", status.code()), |it| it.to_string())
+    reason.map_or_else(
+        || format!("{:?}", status.code()),
+        |reason| reason.to_string(),
+    )
 }

@@ -70,7 +70,8 @@ impl S3Server {
 
     /// Starts rclone, which ignores conditions.
     pub async fn rclone() -> Result<Self> {
-        let (ports, folder) = (Ports::claim()?, TempDir::new()?);
+        let ports = Ports::claim()?;
+        let folder = TempDir::new()?;
         fs::create_dir_all(folder.path().join("data").join(BUCKET))?;
         let args = format!(
             "serve s3 --config /dev/null --addr {HOST}:{} --auth-key {KEY},{SECRET} data",
@@ -131,7 +132,8 @@ impl S3Server {
         mut hold: impl FnMut(&Exchange) -> bool + Send + 'static,
     ) -> Result<S3Proxy> {
         let listener = TcpListener::bind((HOST, 0)).await?;
-        let (port, upstream) = (listener.local_addr()?.port(), self.ports.client());
+        let port = listener.local_addr()?.port();
+        let upstream = self.ports.client();
         let (sender, held) = mpsc::unbounded_channel();
         let mut _task = JoinSet::new();
         _task.spawn(async move {
@@ -245,7 +247,8 @@ async fn read_message(
     from: &mut BufReader<TcpStream>,
     has_body: bool,
 ) -> Result<(String, Vec<u8>)> {
-    let (mut head, mut body) = (String::new(), Vec::new());
+    let mut head = String::new();
+    let mut body = Vec::new();
     while !head.ends_with("\r\n\r\n") {
         ensure!(from.read_line(&mut head).await? > 0, "half a head");
     }

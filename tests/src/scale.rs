@@ -92,7 +92,8 @@ pub async fn hold(client: &Client, plan: HoldPlan) -> Result<()> {
     }
     let shared = Arc::new((plan, sessions, AtomicU64::new(0)));
     let tasks = (0..shared.0.clients).map(|_| {
-        let (client, shared) = (client.clone(), Arc::clone(&shared));
+        let client = client.clone();
+        let shared = Arc::clone(&shared);
         async move {
             let (plan, sessions, next) = &*shared;
             loop {

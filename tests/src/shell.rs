@@ -152,7 +152,8 @@ impl Shell {
     /// # Errors
     /// That takes longer than [`wait::BOUND`].
     pub async fn until(&self, scope: &str, field: &str, value: impl Into<Value>) -> Result<Value> {
-        let (client, value) = (self.http()?, value.into());
+        let client = self.http()?;
+        let value = value.into();
         wait::until(&format!("{field} of {scope} is {value}"), async || {
             let state = client.scope(scope).await?;
             let found = (state[field] == value).then(|| state.clone());

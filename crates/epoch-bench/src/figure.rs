@@ -65,13 +65,13 @@ pub(crate) struct Sample {
 pub(crate) struct Findings {
     pub(crate) samples: Vec<Sample>,
     /// What was left out or changed, and why.
-    pub(crate) notes: Vec<String>,
+    pub(crate) remarks: Vec<String>,
 }
 
 impl Findings {
     pub(crate) fn append(&mut self, other: Self) {
         self.samples.extend(other.samples);
-        self.notes.extend(other.notes);
+        self.remarks.extend(other.remarks);
     }
 
     pub(crate) fn add(&mut self, case: &str, values: impl IntoIterator<Item = (Figure, f64)>) {

@@ -28,7 +28,8 @@ pub(crate) async fn shared_session<S: System>(
     let counters = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
     let mut tasks = JoinSet::new();
     for mut connection in cluster.connect(cluster.leader, CALLS_IN_FLIGHT).await? {
-        let (session, counters) = (session.clone(), Arc::clone(&counters));
+        let session = session.clone();
+        let counters = Arc::clone(&counters);
         tasks.spawn(async move {
             let [asked, granted] = &*counters;
             loop {

@@ -163,7 +163,8 @@ impl Load {
             bail!("a stream has ended");
         }
         let latencies_us = self.meter.latencies_us.lock().clone();
-        let (elapsed, after) = (epoch_clock::since(began), gauges.read()?);
+        let elapsed = epoch_clock::since(began);
+        let after = gauges.read()?;
         let operations = latencies_us.len() as f64;
         let quantile_ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1e3;
         let cost = |((figure, after), (_, before))| (figure, (after - before) / operations);

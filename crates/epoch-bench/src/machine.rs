@@ -41,7 +41,7 @@ fn field<'a>(table: &'a str, name: &str) -> Option<&'a str> {
 }
 
 pub(crate) fn is_in_memory(folder: &Path) -> bool {
-    statfs(folder).is_ok_and(|it| i128::from(it.f_type) == TMPFS)
+    statfs(folder).is_ok_and(|file_system| i128::from(file_system.f_type) == TMPFS)
 }
 
 /// The time of all processors since the machine started, in clock ticks.
@@ -62,7 +62,9 @@ impl Ticks {
     /// The columns are described in proc(5). Those after the eighth repeat parts of the first two.
     fn parse(stat: &str) -> Option<Self> {
         let columns = stat.strip_prefix("cpu ")?.split_whitespace().take(8);
-        let ticks: Vec<u64> = columns.map(|it| it.parse().ok()).collect::<Option<_>>()?;
+        let ticks: Vec<u64> = columns
+            .map(|column| column.parse().ok())
+            .collect::<Option<_>>()?;
         Some(Self {
             all: ticks.iter().sum(),
             idle: ticks.get(3)? + ticks.get(4)?,

@@ -60,7 +60,8 @@ impl<S: System> Probe<S> {
     }
 
     fn call(&mut self) {
-        let (client, session) = (self.client.clone(), self.session.clone());
+        let client = self.client.clone();
+        let session = self.session.clone();
         self.calls.spawn(async move {
             let began = epoch_clock::boot();
             client.acquire(&session, scopes::fresh()).await?;

@@ -21,7 +21,7 @@ pub struct Report {
     results: Vec<Row>,
     /// The programs and the machine.
     pub setup: Setup,
-    /// What a reader should know about the figures.
+    /// What a reader should know about the figures: the remarks, under their name in the JSON output.
     pub notes: Vec<String>,
     /// One error for each shape and system that failed.
     pub failures: Vec<String>,
@@ -62,7 +62,7 @@ impl Row {
 
     /// Each system that has this figure, by name.
     fn systems(&self) -> impl Iterator<Item = (&'static str, &Summary)> {
-        let rivals = Rival::ALL.map(|it| Some((it.name(), self.of(it)?)));
+        let rivals = Rival::ALL.map(|rival| Some((rival.name(), self.of(rival)?)));
         std::iter::once(("epochd", &self.epochd)).chain(rivals.into_iter().flatten())
     }
 
@@ -78,7 +78,7 @@ impl Row {
     /// The system whose worst repetition is better than the other's best. One repetition
     /// shows no spread, so it has no winner.
     fn winner(&self, rival: Rival) -> Option<&'static str> {
-        let other = self.of(rival).filter(|it| it.values.len() > 1)?;
+        let other = self.of(rival).filter(|summary| summary.values.len() > 1)?;
         let overlap = self.epochd.min <= other.max && other.min <= self.epochd.max;
         let winner = if self.advantage(rival)? > 1.0 {
             "epochd"
@@ -90,7 +90,8 @@ impl Row {
 }
 
 fn ratio(epochd: &Summary, rival: Option<&Summary>) -> Option<f64> {
-    let (epochd, rival) = (epochd.median, rival?.median);
+    let epochd = epochd.median;
+    let rival = rival?.median;
     (epochd > 0.0 && rival > 0.0).then(|| epochd / rival)
 }
 
@@ -113,11 +114,16 @@ impl Report {
 
     /// Adds all repetitions of a shape. `rivals` has the order of [`Rival::ALL`].
     pub(crate) fn add(&mut self, shape: Shape, epochd: Findings, rivals: [Findings; 2]) {
-        for (case, figure) in distinct(epochd.samples.iter().map(|it| (&it.case, it.figure))) {
+        for (case, figure) in distinct(
+            epochd
+                .samples
+                .iter()
+                .map(|sample| (&sample.case, sample.figure)),
+        ) {
             let summary = |findings: &Findings| {
                 let samples = findings.samples.iter();
-                let same = samples.filter(|it| it.case == *case && it.figure == figure);
-                Summary::of(same.map(|it| it.value).collect())
+                let same = samples.filter(|sample| sample.case == *case && sample.figure == figure);
+                Summary::of(same.map(|sample| sample.value).collect())
             };
             let Some(epochd) = summary(&epochd) else {
                 continue;
@@ -134,7 +140,10 @@ impl Report {
                 postgres,
             });
         }
-        let notes = [epochd].into_iter().chain(rivals).flat_map(|it| it.notes);
+        let notes = [epochd]
+            .into_iter()
+            .chain(rivals)
+            .flat_map(|findings| findings.remarks);
         self.notes.extend(distinct(notes));
     }
 

@@ -38,8 +38,8 @@ impl Bench {
     pub fn run(self, interrupt: &CancellationToken) -> Report {
         let runtime = generator(self.setup.generator_threads);
         let mut report = Report::new(self.setup);
-        for note in &report.notes {
-            (self.settings.on_step)(note);
+        for remark in &report.notes {
+            (self.settings.on_step)(remark);
         }
         match runtime {
             Ok(runtime) => {
@@ -80,12 +80,13 @@ fn fail(shape: Shape, system: &str, error: &Error, settings: &Settings, report: 
 async fn check_history(settings: &Settings, report: &mut Report) -> Result<()> {
     let cluster = Cluster::<Epochd>::start(settings).await?;
     let status = cluster.client().await?.0.status().await?;
-    let (format, kept) = (status.format, status.history.is_some());
+    let format = status.format;
+    let kept = status.history.is_some();
     if !kept {
-        let note =
+        let remark =
             "this epochd keeps no history of grants, so it does less work than one at format 3";
-        (settings.on_step)(note);
-        report.notes.push(note.to_owned());
+        (settings.on_step)(remark);
+        report.notes.push(remark.to_owned());
     }
     report.setup.history = Some(HistorySetup { format, kept });
     Ok(())
@@ -104,14 +105,16 @@ async fn run_shape(
         check_history(settings, report).await?;
     }
     let mut epochd = Findings::default();
-    let mut rivals = Rival::ALL.map(|it| settings.compares(shape, it).then(Findings::default));
+    let mut rivals =
+        Rival::ALL.map(|rival| settings.compares(shape, rival).then(Findings::default));
     let repetitions = match shape.is_repeated() {
         true => settings.repetitions,
         false => 1,
     };
     for number in 1..=repetitions {
         let announce = |system: &str| {
-            let (name, elapsed_s) = (shape.name(), epoch_clock::since(began).as_secs());
+            let name = shape.name();
+            let elapsed_s = epoch_clock::since(began).as_secs();
             let time = format!("{}:{:02}", elapsed_s / 60, elapsed_s % 60);
             (settings.on_step)(&format!(
                 "{time} {name} on {system}, {number} of {repetitions}"

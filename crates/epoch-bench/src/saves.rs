@@ -1,4 +1,5 @@
-//! Counting the snapshots and checkpoints that the nodes finish, by their metrics.
+//! Counting the snapshots and state caches that the nodes finish writing, by their metrics. The metrics
+//! and the report call a state cache a checkpoint.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,10 +17,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// The counts of all nodes together.
 pub(crate) struct Saves {
-    /// Each node's admin address, and the indexes of its newest snapshot and checkpoint.
+    /// Each node's admin address, and the indexes of its newest snapshot and state cache.
     nodes: Vec<(String, [u64; 2])>,
     pub(crate) snapshots: u32,
-    pub(crate) checkpoints: u32,
+    pub(crate) state_caches: u32,
 }
 
 impl Saves {
@@ -33,7 +34,7 @@ impl Saves {
         Ok(Self {
             nodes,
             snapshots: 0,
-            checkpoints: 0,
+            state_caches: 0,
         })
     }
 
@@ -41,7 +42,7 @@ impl Saves {
         for (admin, last) in &mut self.nodes {
             let now = indexes(admin).await?;
             self.snapshots += u32::from(now[0] > last[0]);
-            self.checkpoints += u32::from(now[1] > last[1]);
+            self.state_caches += u32::from(now[1] > last[1]);
             *last = now;
         }
         Ok(())

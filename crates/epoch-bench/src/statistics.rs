@@ -17,7 +17,8 @@ impl Summary {
     pub(crate) fn of(values: Vec<f64>) -> Option<Self> {
         let mut sorted = values.clone();
         sorted.sort_by(f64::total_cmp);
-        let (min, max) = (*sorted.first()?, *sorted.last()?);
+        let min = *sorted.first()?;
+        let max = *sorted.last()?;
         let median = f64::midpoint(sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2]);
         Some(Self {
             median,
@@ -59,7 +60,7 @@ pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
 fn grouped(whole: &str) -> String {
     let mut text = String::new();
     for (place, character) in whole.char_indices() {
-        let follows_digit = text.ends_with(|it: char| it.is_ascii_digit());
+        let follows_digit = text.ends_with(|last: char| last.is_ascii_digit());
         if follows_digit && (whole.len() - place).is_multiple_of(3) {
             text.push(',');
         }
@@ -74,7 +75,7 @@ mod tests {
 
     #[test]
     fn the_median_is_the_middle_value_or_between_the_two_middle_ones() {
-        let text = |values: &[f64]| Summary::of(values.to_vec()).map(|it| it.text());
+        let text = |values: &[f64]| Summary::of(values.to_vec()).map(|summary| summary.text());
         assert_eq!(text(&[90.0, 1.0, 2.0]).unwrap(), "2 (1 to 90)");
         assert_eq!(text(&[4.0, 1.0, 90.0, 2.0]).unwrap(), "3 (1 to 90)");
         assert_eq!(text(&[7.0]).unwrap(), "7");

@@ -60,13 +60,13 @@ pub(crate) fn is_outcome_unknown(error: &anyhow::Error) -> bool {
 }
 
 pub(crate) fn position(position: Option<v1::Position>) -> Result<epoch_core::Position> {
-    let it = position.context("a grant has no position")?;
+    let position = position.context("a grant has no position")?;
     Ok(epoch_core::Position {
-        group: it.group,
-        term: it.term,
-        leader: it.leader,
-        index: it.index,
-        offset: it.offset,
+        group: position.group,
+        term: position.term,
+        leader: position.leader,
+        index: position.index,
+        offset: position.offset,
     })
 }
 
@@ -108,14 +108,16 @@ impl Caller {
     }
 
     async fn open_now(&self, ttl: Duration) -> Result<RecordedSession> {
-        let (ttl_ms, sent_us) = (duration::ceil_ms(ttl), self.log.now_us());
+        let ttl_ms = duration::ceil_ms(ttl);
+        let sent_us = self.log.now_us();
         let request = v1::OpenRequest {
             holder: self.holder.clone(),
             ttl: Some(duration::from_ms(ttl_ms)),
             ..v1::OpenRequest::default()
         };
         let record = |id: Option<&SessionId>, answer| {
-            let (session, request) = (id.map(SessionId::hash), Request::Open { ttl_ms });
+            let session = id.map(SessionId::hash);
+            let request = Request::Open { ttl_ms };
             self.log.record(Event::Call(Call {
                 sent_us,
                 session,
@@ -207,7 +209,8 @@ impl RecordedSession {
 
     /// Releases a grant. If an earlier attempt did, another client may have the scope by now.
     pub(crate) async fn release(&self, grant: &HeldGrant) -> Result<()> {
-        let (scope, epoch) = (grant.scope.clone(), grant.epoch);
+        let scope = grant.scope.clone();
+        let epoch = grant.epoch;
         let request = v1::ReleaseRequest {
             scope: scope.to_string(),
             epoch: epoch.get(),
@@ -273,7 +276,8 @@ impl RecordedSession {
         let (sent_us, grant) = self
             .call(&request, || self.caller.client.acquire(sent.clone()))
             .await?;
-        let (incarnation, epoch) = (grant.incarnation.parse()?, Epoch::new(grant.epoch)?);
+        let incarnation = grant.incarnation.parse()?;
+        let epoch = Epoch::new(grant.epoch)?;
         let verified = self
             .caller
             .trust
@@ -282,7 +286,7 @@ impl RecordedSession {
         let answered = position(grant.position)?;
         let position = verified
             .as_ref()
-            .map_or(answered, |it| it.claims().position());
+            .map_or(answered, |certificate| certificate.claims().position());
         let compare = |certificate: &Certificate| {
             let named = (
                 certificate.scope(),
@@ -293,7 +297,9 @@ impl RecordedSession {
                 named == (scope, incarnation, epoch),
                 "it names another scope or epoch"
             );
-            let holder = certificate.grant().map(|it| (it.holder.as_str(), it.hash));
+            let holder = certificate
+                .grant()
+                .map(|grant| (grant.holder.as_str(), grant.hash));
             let own = (
                 self.caller.holder.as_str(),
                 GrantHash::of(&self.id, Some(request_id)),
@@ -303,7 +309,7 @@ impl RecordedSession {
         };
         let fault = verified
             .map_err(anyhow::Error::from)
-            .and_then(|it| compare(&it))
+            .and_then(|certificate| compare(&certificate))
             .err();
         let certificate_fault = fault.map(|fault| format!("{fault:#}"));
         self.record(

@@ -31,7 +31,7 @@ pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
     let mut endpoints = BTreeMap::new();
     for endpoint in &run.access.endpoints {
         let status = directly(run, endpoint)?.status().await;
-        endpoints.extend(status.map(|it| (it.node, endpoint)));
+        endpoints.extend(status.map(|status| (status.node, endpoint)));
     }
     for id in status.nodes.iter().map(|node| node.id) {
         if !endpoints.contains_key(&id) {
@@ -41,10 +41,11 @@ pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
         }
     }
     let first = run.log.first_epoch().filter(|_| !is_own);
-    let since_ms = first.map(|it| epoch_history::start_ms(it.get(), u64::MAX));
+    let since_ms = first.map(|epoch| epoch_history::start_ms(epoch.get(), u64::MAX));
     // A session may expire between two pages. Nothing new is granted, so this ends.
     let lists = loop {
-        let (before, mut lists) = (held(&run.caller, &run.prefix).await?, Vec::new());
+        let before = held(&run.caller, &run.prefix).await?;
+        let mut lists = Vec::new();
         for (&node, endpoint) in &endpoints {
             lists.push((node, list(run, node, endpoint, since_ms).await?));
         }
@@ -52,7 +53,8 @@ pub(crate) async fn record(run: &Run, is_own: bool) -> Result<()> {
             break lists;
         }
     };
-    let (mut nodes, mut merged) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut nodes = Vec::new();
+    let mut merged = BTreeMap::<_, Vec<_>>::new();
     for (node, list) in lists {
         match list {
             Some(_) => nodes.push(node),
@@ -101,7 +103,8 @@ async fn list(
         limit: 1_000,
         ..v1::ListHistoryRequest::default()
     };
-    let (what, mut grants) = (format!("node {node} lists its history"), Vec::new());
+    let what = format!("node {node} lists its history");
+    let mut grants = Vec::new();
     loop {
         // Another node answers while this one still fetches entries, or if a balancer picks it.
         let ask = async || {
@@ -110,7 +113,7 @@ async fn list(
             Ok(page)
         };
         let page = wait::until(&what, ask).await?;
-        if since_ms.is_some_and(|it| it < page.since_ms) {
+        if since_ms.is_some_and(|since_ms| since_ms < page.since_ms) {
             return Ok(None);
         }
         grants.extend(page.grants);

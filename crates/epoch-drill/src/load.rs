@@ -124,7 +124,8 @@ impl Load {
 }
 
 pub(crate) async fn held(caller: &Caller, prefix: &str) -> Result<BTreeMap<String, Epoch>> {
-    let (mut held, prefix) = (BTreeMap::new(), prefix.to_owned());
+    let mut held = BTreeMap::new();
+    let prefix = prefix.to_owned();
     let mut request = v1::ListRequest {
         prefix,
         limit: 1_000,

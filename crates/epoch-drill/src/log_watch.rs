@@ -33,7 +33,8 @@ struct Follower {
 }
 
 pub(crate) async fn cursor_now(client: &Client, prefix: &str) -> Result<Cursor> {
-    let (prefix, limit) = (prefix.to_owned(), 1);
+    let prefix = prefix.to_owned();
+    let limit = 1;
     let listed = client.list(v1::ListRequest {
         prefix,
         limit,
@@ -87,7 +88,7 @@ impl Follower {
                 before: watch.cursor().unwrap_or(from).index,
             });
             match followed {
-                // The nodes that had the next events have restarted. The history has a gap there.
+                // The nodes that had the next events have restarted. The recording has a gap there.
                 Err(error) if error.reason() == Some(Reason::WatchCompacted) => {
                     from = cursor_now(&self.client, &self.prefix).await?;
                 }
@@ -105,7 +106,7 @@ impl Follower {
                 Err(_idle)
                     if watch
                         .cursor()
-                        .is_some_and(|it| it.index > *self.end.borrow()) =>
+                        .is_some_and(|cursor| cursor.index > *self.end.borrow()) =>
                 {
                     return Ok(());
                 }

@@ -103,7 +103,8 @@ impl OwnCluster {
             Setup::Proxied => Proxies::install_between(&mut local)?,
             _ => Proxies::default(),
         };
-        let (channels, observers) = (BTreeMap::new(), JoinSet::new());
+        let channels = BTreeMap::new();
+        let observers = JoinSet::new();
         let mut own = Self {
             local,
             proxies,
@@ -251,7 +252,9 @@ impl OwnCluster {
         let (_, leader) = self.leadership().await?;
         let reports = async || {
             let nodes = self.status(leader).await?.nodes;
-            let all = nodes.iter().all(|it| it.id == leader || is_reported(it));
+            let all = nodes
+                .iter()
+                .all(|node| node.id == leader || is_reported(node));
             ensure!(all, "it has {nodes:?}");
             Ok(())
         };

@@ -1,4 +1,4 @@
-//! The history of a drill while it runs.
+//! The recording of a drill while it runs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(crate) type OnStep = Arc<dyn Fn(&str) + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct Recorder {
     begun: Duration,
-    history: Arc<Mutex<Recording>>,
+    recording: Arc<Mutex<Recording>>,
     on_step: OnStep,
     /// The first error of a background task.
     failure: watch::Sender<Option<String>>,
@@ -37,7 +37,7 @@ impl Recorder {
     pub(crate) fn new(on_step: OnStep) -> Self {
         Self {
             begun: epoch_clock::boot(),
-            history: Arc::default(),
+            recording: Arc::default(),
             on_step,
             failure: watch::Sender::new(None),
         }
@@ -54,10 +54,10 @@ impl Recorder {
         ) {
             (self.on_step)(&event.to_string());
         }
-        // The time is read under the lock, so that the entries are in order.
-        let mut history = self.history.lock();
+        // The time is read under the lock, so that the observations are in order.
+        let mut recording = self.recording.lock();
         let at_us = self.now_us();
-        history.observations.push(Observation { at_us, event });
+        recording.observations.push(Observation { at_us, event });
     }
 
     pub(crate) fn fault(&self, what: impl Into<String>) {
@@ -118,12 +118,12 @@ impl Recorder {
     }
 
     pub(crate) fn first_epoch(&self) -> Option<Epoch> {
-        let history = self.history.lock();
-        history.grants().next().map(|(_, epoch)| epoch)
+        let recording = self.recording.lock();
+        recording.grants().next().map(|(_, epoch)| epoch)
     }
 
-    /// The entries so far. Later ones are lost.
+    /// The observations so far. Later ones are lost.
     pub(crate) fn take(&self) -> Recording {
-        std::mem::take(&mut self.history.lock())
+        std::mem::take(&mut self.recording.lock())
     }
 }

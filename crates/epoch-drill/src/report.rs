@@ -1,4 +1,4 @@
-//! The report: one HTML file without scripts or links to other files, made from histories alone.
+//! The report: one HTML file without scripts or links to other files, made from recordings alone.
 
 mod timeline;
 
@@ -9,7 +9,7 @@ use epoch_lab::{Answer, Compared, Event, Latency, Recording, Verdict, seconds};
 
 use self::timeline::Timeline;
 
-/// A drill's history and what follows from it.
+/// A drill's recording and what follows from it.
 #[derive(Debug)]
 pub struct Section {
     /// The judgement.
@@ -30,10 +30,10 @@ struct Step {
 }
 
 impl Section {
-    /// Judges and draws a history. The section is small, so the history can be dropped.
-    pub fn of(history: &Recording) -> Self {
-        let steps = history.observations.iter().filter_map(|entry| {
-            let class = match &entry.event {
+    /// Judges and draws a recording. The section is small, so the recording can be dropped.
+    pub fn of(recording: &Recording) -> Self {
+        let steps = recording.observations.iter().filter_map(|observation| {
+            let class = match &observation.event {
                 Event::Fault { .. } => "fault",
                 Event::Expected {
                     instead: Some(_), ..
@@ -42,22 +42,22 @@ impl Section {
                 _ => return None,
             };
             Some(Step {
-                time: seconds(entry.at_us),
+                time: seconds(observation.at_us),
                 class,
-                text: entry.event.to_string(),
+                text: observation.event.to_string(),
             })
         });
         let mut refusals = BTreeMap::new();
-        for (_, call) in history.calls() {
+        for (_, call) in recording.calls() {
             if let Answer::Refused { reason } = &call.answer {
                 *refusals.entry(reason.clone()).or_default() += 1;
             }
         }
-        let verdict = Verdict::of(history);
+        let verdict = Verdict::of(recording);
         Self {
-            timeline: Timeline::of(history, &verdict.figures),
+            timeline: Timeline::of(recording, &verdict.figures),
             verdict,
-            compared: Compared::of(history),
+            compared: Compared::of(recording),
             steps: steps.collect(),
             refusals,
         }
@@ -103,9 +103,9 @@ pub const BEGINNING: &str = "<!doctype html>";
 pub fn html(sections: &[Section], not_run: &[(String, String)]) -> String {
     let failed = sections
         .iter()
-        .filter(|it| !it.verdict.passed && !it.verdict.incomplete)
+        .filter(|section| !section.verdict.passed && !section.verdict.incomplete)
         .count();
-    let incomplete = sections.iter().any(|it| it.verdict.incomplete);
+    let incomplete = sections.iter().any(|section| section.verdict.incomplete);
     Report {
         sections,
         not_run,
@@ -120,9 +120,9 @@ mod tests {
     use super::*;
 
     fn report(lines: &[&str]) -> String {
-        let history = Recording::read(lines.join("\n").as_bytes()).unwrap();
+        let recording = Recording::read(lines.join("\n").as_bytes()).unwrap();
         html(
-            &[Section::of(&history)],
+            &[Section::of(&recording)],
             &[("<i>".to_owned(), "<i>".to_owned())],
         )
     }

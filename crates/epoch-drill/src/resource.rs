@@ -1,6 +1,6 @@
 //! A guarded database, or an API behind a gateway, that the drill creates and throws away.
 //!
-//! Each write appends a row. The history's admitted writes are read back from those rows, so they
+//! Each write appends a row. The recording's admitted writes are read back from those rows, so they
 //! show what took effect and in which order, whatever the guard answered.
 
 pub(crate) mod gateway;
@@ -40,7 +40,7 @@ pub(crate) struct Resource {
     backend: Backend,
     name: String,
     log: Recorder,
-    /// The rows that are in the history already.
+    /// The rows that are in the recording already.
     recorded: usize,
 }
 
@@ -138,8 +138,13 @@ impl Resource {
             self.write(late.0, late.1, None).await
         };
         let (first, late) = tokio::try_join!(self.write(first.0, first.1, Some(inside)), second)?;
-        self.record_rows([first, late].iter().filter(|it| it.is_none()).count())
-            .await?;
+        self.record_rows(
+            [first, late]
+                .iter()
+                .filter(|refusal| refusal.is_none())
+                .count(),
+        )
+        .await?;
         compare(first, None)?;
         compare(late, Some(Reason::EpochSuperseded))
     }
@@ -184,7 +189,9 @@ impl Resource {
 }
 
 fn compare(refused: Option<Reason>, expected: Option<Reason>) -> Result<()> {
-    let outcome = refused.map_or("admitted".to_owned(), |it| format!("refused with {it}"));
+    let outcome = refused.map_or("admitted".to_owned(), |reason| {
+        format!("refused with {reason}")
+    });
     ensure!(refused == expected, "the write was {outcome}");
     Ok(())
 }

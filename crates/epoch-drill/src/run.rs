@@ -1,4 +1,4 @@
-//! What every drill has: its history, its random choices, its scopes and its clients.
+//! What every drill has: its recording, its random choices, its scopes and its clients.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The frame of every drill: set up, start the clients, run the rounds, check, and return the history.
+//! The frame of every drill: set up, start the clients, run the rounds, check, and return the recording.
 
 use std::path::Path;
 use std::process::Command;
@@ -25,7 +25,7 @@ use crate::settings::{CredentialFile, Settings, Target};
 const CLEAN_UP_WITHIN: Duration = Duration::from_secs(15);
 
 impl Drill {
-    /// Runs the drill. Whatever happens after its setup is in the history: see [`Verdict::of`].
+    /// Runs the drill. Whatever happens after its setup is in the recording: see [`Verdict::of`].
     pub async fn run(&self, settings: &Settings) -> Result<Recording, NotRun> {
         self.run_with_credentials(settings, &[]).await
     }
@@ -101,11 +101,11 @@ impl Drill {
             drop(run.finish_load().await);
             Ok(())
         });
-        let history = conclude(finishing, ended, &log).await;
-        if !Verdict::of(&history).passed {
+        let recording = conclude(finishing, ended, &log).await;
+        if !Verdict::of(&recording).passed {
             own.save_logs(&settings.folder, self.name);
         }
-        Ok(history)
+        Ok(recording)
     }
 
     /// Checks, by reads alone, that the drill can begin.
@@ -114,12 +114,17 @@ impl Drill {
         lock::check_free(client, None).await?;
         cluster.check(client).await?;
         let members = client.members().await?.members;
-        if self.needs == Needs::RestartCommand && members.iter().any(|it| it.process.is_none()) {
+        if self.needs == Needs::RestartCommand
+            && members.iter().any(|member| member.process.is_none())
+        {
             let why =
                 "the leader's version cannot show that a node has restarted: upgrade it first";
             return Err(NotRun::Unfit(why.to_owned()));
         }
-        let voters = members.iter().filter(|it| it.role != "learner").count();
+        let voters = members
+            .iter()
+            .filter(|member| member.role != "learner")
+            .count();
         if voters < self.voters_min {
             let why = format!(
                 "it needs {} voters, and the cluster has {voters}",
@@ -152,7 +157,7 @@ impl Drill {
             Ok((_, true)) => lock.abandon(),
             _ => lock.release().await,
         }
-        ran.map(|(history, _)| history)
+        ran.map(|(recording, _)| recording)
     }
 
     /// Also returns whether a restart is still pending.
@@ -193,7 +198,7 @@ impl Drill {
             tokio::select! {
                 result = rounds => result,
                 () = lock.grant.lost() => {
-                    let why = lock.grant.loss().map(|it| it.to_string()).unwrap_or_default();
+                    let why = lock.grant.loss().map(|loss| loss.to_string()).unwrap_or_default();
                     log.expect(KEEPS_LOCK, Err(anyhow!("{} is lost: {why}", lock.grant.scope())))
                 }
             }
@@ -205,8 +210,8 @@ impl Drill {
             run.caller.close_all().await?;
             running::check_all_up(&run.client().members().await?.members)
         };
-        let history = conclude(Some(left), ended, &log).await;
-        Ok((history, run.is_restart_pending))
+        let recording = conclude(Some(left), ended, &log).await;
+        Ok((recording, run.is_restart_pending))
     }
 }
 
@@ -247,14 +252,14 @@ async fn conclude(
     if ended.is_some() {
         log.record(Event::End);
     }
-    let mut history = log.take();
+    let mut recording = log.take();
     // Other tasks may have recorded more since.
-    if let Some(end) = history
+    if let Some(end) = recording
         .observations
         .iter()
-        .rposition(|entry| entry.event == Event::End)
+        .rposition(|observation| observation.event == Event::End)
     {
-        history.observations.truncate(end + 1);
+        recording.observations.truncate(end + 1);
     }
-    history
+    recording
 }

@@ -57,7 +57,7 @@ pub struct Settings {
     pub folder: PathBuf,
     /// Is told each step.
     pub on_step: OnStep,
-    /// Ends the drill early. Its history then has no end.
+    /// Ends the drill early. Its recording then has no end.
     pub interrupt: CancellationToken,
 }
 

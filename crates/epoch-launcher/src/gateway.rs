@@ -44,7 +44,8 @@ impl LocalGateway {
 
     /// Serves `upstream`, starts the [`command`](Self::command), and waits until it is ready.
     pub async fn start(mut command: Command, upstream: Router) -> Result<Self> {
-        let (folder, ports) = (TempDir::with_prefix("epochd-gateway-")?, Ports::claim()?);
+        let folder = TempDir::with_prefix("epochd-gateway-")?;
+        let ports = Ports::claim()?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         command.arg(format!("--upstream=http://{}", listener.local_addr()?));
         command.arg(format!("--listen=127.0.0.1:{}", ports.client()));

@@ -26,9 +26,10 @@ pub fn resident_bytes(pid: u32) -> Result<u64> {
 
 /// The processes whose parent is `pid`.
 pub fn children(pid: u32) -> Result<Vec<u32>> {
-    let (all, parent) = (fs::read_dir("/proc")?.flatten(), pid.to_string());
+    let all = fs::read_dir("/proc")?.flatten();
+    let parent = pid.to_string();
     let pids = all.filter_map(|process| process.file_name().to_str()?.parse().ok());
-    let is_child = |pid: &u32| stat(*pid, 4).is_ok_and(|it| it == parent);
+    let is_child = |pid: &u32| stat(*pid, 4).is_ok_and(|ppid| ppid == parent);
     Ok(pids.filter(is_child).collect())
 }
 

@@ -133,7 +133,7 @@ impl Proxies {
 
     /// The addresses of all proxies, separated by commas.
     pub fn endpoints(&self) -> String {
-        let addresses: Vec<&str> = self.proxies.values().map(|it| &*it.address).collect();
+        let addresses: Vec<&str> = self.proxies.values().map(|proxy| &*proxy.address).collect();
         addresses.join(",")
     }
 
@@ -173,7 +173,8 @@ impl Proxies {
         to: u64,
         pass: Pass,
     ) -> Result<()> {
-        let (proxy, pid) = (self.proxies.get(&to), cluster.pid(from)?);
+        let proxy = self.proxies.get(&to);
+        let pid = cluster.pid(from)?;
         proxy.context("no such proxy")?.rules.send_modify(|rules| {
             rules.from.insert(pid, pass);
         });
@@ -220,8 +221,8 @@ impl Proxy {
         let node = TcpStream::connect(&self.node).await?;
         node.set_nodelay(true)?;
         client.set_nodelay(true)?;
-        let ((from_node, to_node), (from_client, to_client)) =
-            (node.into_split(), client.into_split());
+        let (from_node, to_node) = node.into_split();
+        let (from_client, to_client) = client.into_split();
         tokio::select! {
             // A cut drops held-back traffic even if `Pass::All` follows at once.
             biased;
@@ -266,7 +267,7 @@ impl Proxy {
             let contains = |text: &str| {
                 buffer[..read]
                     .windows(text.len())
-                    .any(|it| it == text.as_bytes())
+                    .any(|window| window == text.as_bytes())
             };
             if rules.borrow().trigger.is_some_and(contains) {
                 self.rules.send_replace(Pass::Requests.into());

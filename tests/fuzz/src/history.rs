@@ -21,7 +21,9 @@ pub fn head(entries: &[u8], nodes: &[u8]) -> Head {
     for line in entries.split(|byte| *byte == b'\n') {
         drop(append_line(&mut edge, line));
     }
-    let (origin, size, root) = (origin(cluster(), incarnation()), edge.size(), edge.root());
+    let origin = origin(cluster(), incarnation());
+    let size = edge.size();
+    let root = edge.root();
     let checkpoint = Checkpoint { origin, size, root };
     let lines = String::from_iter(nodes.iter().copied().map(key).filter_map(|key| {
         let signature = key.sign_bytes(checkpoint.to_string().as_bytes());
@@ -49,7 +51,7 @@ pub fn signed_archive(entries: &[u8]) -> Vec<u8> {
 pub(crate) fn archive(input: &[u8]) -> bool {
     let signed = input.strip_prefix(b"!").map(signed_archive);
     let archive = signed.as_deref().unwrap_or(input);
-    let passes = |archives: &[&[u8]]| audit(&pin(), archives, |it| Ok(*it)).is_ok();
+    let passes = |archives: &[&[u8]]| audit(&pin(), archives, |archive| Ok(*archive)).is_ok();
     let is_valid = passes(&[archive]);
     assert!(!is_valid || passes(&[archive, archive]));
     is_valid
@@ -75,10 +77,12 @@ pub(crate) fn block(input: &[u8]) -> bool {
         return false;
     };
     assert_eq!(block.encode(), input);
-    let (second, end) = (block.numbers().start + 1, block.numbers().end);
+    let second = block.numbers().start + 1;
+    let end = block.numbers().end;
     assert_eq!(block.part(&(second..end)).edge_at(end), block.edge_at(end));
     for (_, entry) in block.leaves() {
-        let (line, mut encoded) = (serde_json::to_vec(&entry).expect("JSON"), Vec::new());
+        let line = serde_json::to_vec(&entry).expect("JSON");
+        let mut encoded = Vec::new();
         append_line(&mut Edge::default(), &line)
             .expect("an entry")
             .encode(&mut encoded);

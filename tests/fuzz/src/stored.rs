@@ -73,7 +73,7 @@ pub(crate) fn text_file(input: &[u8]) -> bool {
 pub(crate) fn cluster_name(input: &[u8]) -> bool {
     let Some(name) = str::from_utf8(input)
         .ok()
-        .and_then(|it| it.parse::<ClusterName>().ok())
+        .and_then(|text| text.parse::<ClusterName>().ok())
     else {
         return false;
     };
@@ -83,7 +83,10 @@ pub(crate) fn cluster_name(input: &[u8]) -> bool {
 
 /// The name of a file in the folder of scheduled backups. Only a backup may be pruned.
 pub(crate) fn backup_name(input: &[u8]) -> bool {
-    let Some(name) = str::from_utf8(input).ok().filter(|it| !it.contains('/')) else {
+    let Some(name) = str::from_utf8(input)
+        .ok()
+        .filter(|text| !text.contains('/'))
+    else {
         return false;
     };
     let folder = tempfile::tempdir().expect("a folder");

@@ -64,7 +64,8 @@ async fn main() -> Result<()> {
     let mut cluster = Cluster::init_as(&["--format", &arguments.format.to_string()])?;
     cluster.arguments = vec!["--history-max-bytes".into(), arguments.max_bytes];
     cluster.start_all().await?;
-    let (client, next) = (cluster.library_client()?, Cell::new(0));
+    let client = cluster.library_client()?;
+    let next = Cell::new(0);
     let sessions = arguments.events.div_ceil(2 * SCOPES_PER_SESSION);
     let mut samples = Vec::new();
     for part in 1..=SEARCHES {
@@ -93,7 +94,8 @@ async fn main() -> Result<()> {
 }
 
 fn show_sizes(cluster: &Cluster, when: &str) -> Result<()> {
-    let (mut memory, mut disk) = (Vec::new(), Vec::new());
+    let mut memory = Vec::new();
+    let mut disk = Vec::new();
     for id in cluster.ids() {
         memory.push(cluster.resident_bytes(id)? >> 20);
         disk.push(folder::bytes(&cluster.folder(id).join("history")).unwrap_or(0) >> 20);
@@ -105,7 +107,8 @@ fn show_sizes(cluster: &Cluster, when: &str) -> Result<()> {
 /// Times whole `epochctl` processes.
 async fn search(cluster: &Cluster, samples: &[(String, u64)]) -> Result<()> {
     for flag in ["--limit", "--at", "--epoch"] {
-        let (mut times, mut found) = (Vec::new(), 0);
+        let mut times = Vec::new();
+        let mut found = 0;
         for (scope, epoch) in samples {
             let value = match flag {
                 "--limit" => 100,
@@ -120,12 +123,13 @@ async fn search(cluster: &Cluster, samples: &[(String, u64)]) -> Result<()> {
             // A time that was pruned has no answer.
             found += ran
                 .json()
-                .and_then(|it| Ok(array(&it, "grants")?.len()))
+                .and_then(|page| Ok(array(&page, "grants")?.len()))
                 .unwrap_or(0);
         }
         ensure!(found > 0, "{flag} has found nothing");
         times.sort();
-        let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
+        let median = times[times.len() / 2];
+        let slowest = times[times.len() - 1];
         println!("history SCOPE {flag}: median {median:?}, slowest {slowest:?}, {found} grants");
     }
     Ok(())

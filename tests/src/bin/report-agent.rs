@@ -51,7 +51,8 @@ struct AgentArguments {
 #[tokio::main]
 async fn main() -> Result<ExitCode> {
     let arguments = AgentArguments::parse();
-    let (holder, scope) = (&arguments.holder, &arguments.scope);
+    let holder = &arguments.holder;
+    let scope = &arguments.scope;
     let client = Client::connect(arguments.endpoints.clone(), Options::default())?;
     // The trust bundles are fetched now, so the write needs no cluster.
     let (_trust, guard) = pinned_guard(client.clone(), arguments.pin.clone()).await?;
@@ -93,7 +94,8 @@ async fn write(
     database: &Path,
     arguments: &AgentArguments,
 ) -> Result<Option<Value>> {
-    let (scope, certificate) = (grant.scope(), grant.certificate());
+    let scope = grant.scope();
+    let certificate = grant.certificate();
     let mut reports = Reports::open(database)?;
     if arguments.barrier {
         let receipt = reports.barrier(guard, scope, &certificate)?;
@@ -104,7 +106,8 @@ async fn write(
     match reports.write(guard, scope, &certificate, byline) {
         Ok(_admitted) => Ok(None),
         Err(WriteError::Guard(error)) if error.refusal().is_some() => {
-            let (reason, message) = (error.reason().as_str(), error.to_string());
+            let reason = error.reason().as_str();
+            let message = error.to_string();
             Ok(Some(json!({ "reason": reason, "message": message })))
         }
         Err(error) => Err(error.into()),

@@ -58,7 +58,9 @@ async fn hold(grant: &Grant) -> Result<()> {
         };
         // After a SIGSTOP, a command can win the race. `loss` reads the clock itself.
         if !loss_reported && let Some(loss) = grant.loss() {
-            let (ns, ms, loss) = (clock::boot_ns(), clock::unix_ms(), loss.to_string());
+            let ns = clock::boot_ns();
+            let ms = clock::unix_ms();
+            let loss = loss.to_string();
             report_step(
                 "lost",
                 &json!({ "loss": loss, "lost_ns": ns, "lost_ms": ms }),

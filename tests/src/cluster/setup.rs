@@ -128,7 +128,8 @@ impl Cluster {
 impl ClusterNode {
     fn of(local: &LocalCluster, id: u64) -> Result<Self> {
         let [client, _, admin] = local.addresses(id)?;
-        let (client, admin) = (JsonClient::new(&client)?, JsonClient::new(&admin)?);
+        let client = JsonClient::new(&client)?;
+        let admin = JsonClient::new(&admin)?;
         Ok(Self { id, client, admin })
     }
 }

@@ -46,7 +46,10 @@ impl Cluster {
         wait::until("a node leads", async || {
             for &id in ids {
                 let client = self.client(id)?.without_retries();
-                let leads = client.cluster().await.is_ok_and(|it| it["leader"] == id);
+                let leads = client
+                    .cluster()
+                    .await
+                    .is_ok_and(|status| status["leader"] == id);
                 if leads && client.get("/readyz", &[]).await?.status == 200 {
                     return Ok(id);
                 }
@@ -103,7 +106,8 @@ impl Cluster {
     /// A node purges only up to the older of two snapshots. A backup triggers a snapshot if an entry
     /// was applied since the last one.
     pub async fn purge_log(&self, id: u64) -> Result<u64> {
-        let (node, applied) = (self.client(id)?, self.applied(id).await?);
+        let node = self.client(id)?;
+        let applied = self.applied(id).await?;
         let mut snapshot_bytes = 0;
         for _ in 0..2 {
             node.open("purge", "1h").await?;

@@ -36,7 +36,9 @@ impl Report {
             let figures = shape.headlines().iter();
             Section {
                 shape,
-                bar_plots: figures.map(|it| self.bar_plot(shape, *it)).collect(),
+                bar_plots: figures
+                    .map(|figure| self.bar_plot(shape, *figure))
+                    .collect(),
                 line_plots: match shape {
                     Shape::Steady => self.line_plots(shape),
                     _ => Vec::new(),

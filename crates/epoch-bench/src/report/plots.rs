@@ -52,7 +52,9 @@ fn percent(value: f64, top: f64) -> f64 {
 
 fn highest<'a>(rows: impl Iterator<Item = &'a Row>) -> f64 {
     let summaries = rows.flat_map(Row::systems);
-    summaries.map(|(_, it)| it.max).fold(0.0, f64::max)
+    summaries
+        .map(|(_, summary)| summary.max)
+        .fold(0.0, f64::max)
 }
 
 impl Report {

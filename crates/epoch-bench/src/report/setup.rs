@@ -47,9 +47,13 @@ pub struct Setup {
 
 impl Setup {
     pub(crate) fn probe(settings: &Settings) -> Result<Self> {
-        let (data, cores) = (&settings.data, machine::cores());
-        let words: Vec<_> = settings.command.iter().map(|it| quoted(it)).collect();
-        let etcd = settings.etcd.as_ref().map(|it| version("etcd", it));
+        let data = &settings.data;
+        let cores = machine::cores();
+        let words: Vec<_> = settings.command.iter().map(|word| quoted(word)).collect();
+        let etcd = settings
+            .etcd
+            .as_ref()
+            .map(|program| version("etcd", program));
         let flush = machine::flush_time(data);
         let flush = flush.with_context(|| format!("cannot write in {}", data.display()))?;
         if settings.flush.is_some() {
@@ -184,7 +188,8 @@ fn version(name: &str, program: &Path) -> Result<String> {
 
 /// A word as a shell needs it.
 fn quoted(word: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./,=:".contains(it);
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "-_./,=:".contains(character);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),

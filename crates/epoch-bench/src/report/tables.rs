@@ -20,13 +20,15 @@ impl Report {
     /// The ratios to each rival, and then each shape's figures.
     pub fn tables(&self) -> Vec<Table> {
         let shapes = self.shapes().into_iter().map(|shape| self.table(shape));
-        let ratios = Rival::ALL.into_iter().filter_map(|it| self.ratios(it));
+        let ratios = Rival::ALL
+            .into_iter()
+            .filter_map(|rival| self.ratios(rival));
         ratios.chain(shapes).collect()
     }
 
     pub(super) fn ratios(&self, rival: Rival) -> Option<Table> {
         let cells = |row: &&Row| {
-            let other = row.of(rival).map(|it| it.median);
+            let other = row.of(rival).map(|summary| summary.median);
             vec![
                 row.shape.name().to_owned(),
                 row.figure.label(),
@@ -37,7 +39,8 @@ impl Report {
                 other.map(rounded).unwrap_or_default(),
             ]
         };
-        let (epochd, other) = (&self.setup.epochd, self.setup.label(rival));
+        let epochd = &self.setup.epochd;
+        let other = self.setup.label(rival);
         let header = [
             "shape", "figure", "case", "ratio", "better", "epochd", &other,
         ];
@@ -77,7 +80,8 @@ impl Report {
             cells
         };
         let figures = distinct(self.rows(shape).map(|row| row.figure)).into_iter();
-        let rows = figures.flat_map(|it| self.rows(shape).filter(move |row| row.figure == it));
+        let rows =
+            figures.flat_map(|figure| self.rows(shape).filter(move |row| row.figure == figure));
         (header, rows.map(cells).collect())
     }
 
@@ -108,5 +112,5 @@ impl Report {
 
 fn ratio(row: &Row, rival: Rival) -> String {
     row.ratio_to(rival)
-        .map_or("-".to_owned(), |it| format!("{it:.2}"))
+        .map_or("-".to_owned(), |ratio| format!("{ratio:.2}"))
 }

@@ -25,7 +25,8 @@ fn the_first_table_divides_the_medians_and_names_a_winner_only_without_overlap()
     let verdict = |figure, epochd: &[f64], etcd: &[f64]| {
         report(figure, epochd, etcd).tables()[0].rows[0][3..5].join(" ")
     };
-    let (high, low) = ([30.0, 90.0, 20.0], [10.0, 12.0, 11.0]);
+    let high = [30.0, 90.0, 20.0];
+    let low = [10.0, 12.0, 11.0];
     assert_eq!(verdict(Figure::RATE, &high, &low), "2.73 epochd");
     assert_eq!(verdict(Figure::P99, &high, &low), "2.73 etcd");
     assert_eq!(verdict(Figure::P99, &low, &high), "0.37 epochd");
@@ -37,7 +38,7 @@ fn the_first_table_divides_the_medians_and_names_a_winner_only_without_overlap()
 fn each_ratio_stands_beside_its_rival_and_version() {
     let mut report = report(Figure::RATE, &[], &[]);
     report.setup.postgres = Some("15.1".to_owned());
-    let [epochd, rivals @ ..] = [6.0, 2.0, 12.0].map(|it| findings(Figure::RATE, &[it, it]));
+    let [epochd, rivals @ ..] = [6.0, 2.0, 12.0].map(|rate| findings(Figure::RATE, &[rate, rate]));
     report.add(Shape::Acquire, epochd, rivals);
     let [_, postgres, shape] = <[Table; 3]>::try_from(report.tables()).unwrap();
     assert!(postgres.title.ends_with("by PostgreSQL 15.1"));

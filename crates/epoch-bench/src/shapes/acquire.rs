@@ -60,10 +60,10 @@ async fn batched<L: LeaseStore>(settings: &Settings) -> Result<Findings> {
         (settings.etcd.is_some(), "etcd's client"),
         (settings.postgres, "the lease table's client"),
     ];
-    for (_, client) in rivals.into_iter().filter(|it| it.0) {
-        let note =
+    for (_, client) in rivals.into_iter().filter(|(is_compared, _)| *is_compared) {
+        let remark =
             format!("{client} does not batch: in acquire's batched case it makes single calls");
-        findings.notes.push(note);
+        findings.remarks.push(remark);
     }
     Ok(findings)
 }
@@ -75,7 +75,8 @@ pub(super) fn start(callers: Vec<impl Caller>, then: Then) -> Result<Load> {
         let meter = load.meter();
         load.spawn(async move {
             while meter.is_running() {
-                let (scope, began) = (scopes::fresh(), epoch_clock::boot());
+                let scope = scopes::fresh();
+                let began = epoch_clock::boot();
                 let held = caller.acquire(scope).await?;
                 let latency = epoch_clock::since(began);
                 if then == Then::Release {

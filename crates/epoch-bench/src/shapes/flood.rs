@@ -19,7 +19,8 @@ const FLOOD_RATE: Figure = Figure::new("flood's rate", "1/s", Better::Higher);
 
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let mut cluster = Cluster::<Epochd>::start(settings).await?;
-    let (gauges, callers) = (cluster.gauges()?, settings.most_clients_or(CALLERS));
+    let gauges = cluster.gauges()?;
+    let callers = settings.most_clients_or(CALLERS);
     let sessions = cluster.sessions(callers).await?;
     let mut lone = acquire::start(cluster.batching_callers(1).await?, Then::Keep)?;
     let quiet = lone.warm_window(&gauges, settings).await?;
@@ -50,7 +51,8 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
 /// behind the flood's tasks in the generator.
 fn another_thread() -> Result<(Handle, DropGuard)> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let (handle, stop) = (runtime.handle().clone(), CancellationToken::new());
+    let handle = runtime.handle().clone();
+    let stop = CancellationToken::new();
     let guard = stop.clone().drop_guard();
     std::thread::spawn(move || runtime.block_on(stop.cancelled()));
     Ok((handle, guard))

@@ -34,20 +34,22 @@ const RELATIVE_P99: Figure = Figure::cost("relative p99", "");
 const SNAPSHOT_SHARE: Figure =
     Figure::new("leader writes a snapshot", "% of time", Better::Neither);
 const SNAPSHOTS: Figure = Figure::new("snapshots finished", "", Better::Neither);
-const CHECKPOINTS: Figure = Figure::new("checkpoints finished", "", Better::Neither);
+const STATE_CACHES: Figure = Figure::new("checkpoints finished", "", Better::Neither);
 const LEADER_MEMORY: Figure = Figure::cost("leader's memory", "MiB");
 
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let mut cluster = Cluster::<Epochd>::start(settings).await?;
     allow_more_grants(&cluster).await?;
     let clients = settings.most_clients_or(CLIENTS);
-    let (mut findings, mut held, mut first_level) = (Findings::default(), 0, None);
+    let mut findings = Findings::default();
+    let mut held = 0;
+    let mut first_level = None;
     for level in settings.held_or(&LEVELS) {
         let wanted = counted(level, "scope");
         let needed_bytes = (level - held) * SCOPE_MEMORY_BYTES * u64::from(NODES);
-        if machine::memory_bytes("MemAvailable").is_some_and(|it| it < needed_bytes) {
-            let note = format!("growth stopped before {wanted}: too little memory is available");
-            findings.notes.push(note);
+        if machine::memory_bytes("MemAvailable").is_some_and(|bytes| bytes < needed_bytes) {
+            let remark = format!("growth stopped before {wanted}: too little memory is available");
+            findings.remarks.push(remark);
             break;
         }
         (settings.on_step)(&format!("growth: {wanted}"));
@@ -55,15 +57,15 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
         let is_full = grow(&cluster, level, clients, &mut held).await?;
         let case = counted(held, "scope");
         if is_full {
-            let note = format!("growth stopped at {case}, not {wanted}: epochd refuses more");
-            findings.notes.push(note);
+            let remark = format!("growth stopped at {case}, not {wanted}: epochd refuses more");
+            findings.remarks.push(remark);
         }
         if held > before || !is_full {
             store_fill(&cluster).await?;
             cluster.settle().await?;
             let windows = repeat(&mut cluster, settings, clients, &case, &mut findings).await?;
             let median = |of: fn(&Window) -> f64| Summary::of(windows.iter().map(of).collect());
-            let medians = median(|it| it.rate).zip(median(|it| it.p99_ms));
+            let medians = median(|window| window.rate).zip(median(|window| window.p99_ms));
             let (rate, p99) = &*first_level.get_or_insert(medians.context("no repetition")?);
             for window in &windows {
                 findings.add(&case, [(RELATIVE_RATE, window.rate / rate.median)]);
@@ -110,7 +112,7 @@ async fn grow(
     Ok(is_full)
 }
 
-/// Makes every node write a snapshot. Otherwise the fill's checkpoints would count as the load's.
+/// Makes every node write a snapshot. Otherwise the fill's state caches would count as the load's.
 async fn store_fill(cluster: &Cluster<Epochd>) -> Result<()> {
     let written = try_join_all((0..NODES).map(async |node| {
         let node = EpochdConnection::over(cluster.channel(node).await?);
@@ -131,7 +133,8 @@ async fn repeat(
     let leader = EpochdConnection::over(cluster.channel(cluster.leader).await?);
     let mut load = acquire::start(cluster.clients(clients).await?, Then::Release)?;
     load.window(&gauges, settings.warm_up()).await?;
-    let (mut windows, mut snapshot) = (Vec::new(), JoinSet::new());
+    let mut windows = Vec::new();
+    let mut snapshot = JoinSet::new();
     for _ in 0..settings.repetitions {
         let mut saves = Saves::from_now(&cluster.nodes).await?;
         if snapshot.is_empty() {
@@ -153,7 +156,7 @@ async fn repeat(
         let others = [
             (SNAPSHOT_SHARE, 100.0 * writing.div_duration_f64(elapsed)),
             (SNAPSHOTS, f64::from(saves.snapshots)),
-            (CHECKPOINTS, f64::from(saves.checkpoints)),
+            (STATE_CACHES, f64::from(saves.state_caches)),
             (LEADER_MEMORY, (memory >> 20) as f64),
         ];
         findings.add(case, window.figures().chain(others));

@@ -37,8 +37,8 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     if is_installed() {
         on_postgres(settings, &issued, &mut findings).await?;
     } else {
-        let note = "the guard on PostgreSQL was left out: its server programs are not installed";
-        findings.notes.push(note.to_owned());
+        let remark = "the guard on PostgreSQL was left out: its server programs are not installed";
+        findings.remarks.push(remark.to_owned());
     }
     Ok(findings)
 }
@@ -157,7 +157,8 @@ async fn batch(connection: &mut PgConnection, issued: &Issued) -> Result<[(Figur
         .map(|(scope, certificate)| (scope, certificate.as_str()))
         .collect();
     let scopes: Vec<_> = grants.iter().map(|(scope, _)| scope.as_str()).collect();
-    let (guard, began) = (PostgresGuard::default(), epoch_clock::boot());
+    let guard = PostgresGuard::default();
+    let began = epoch_clock::boot();
     let written = guard.write_many(connection, &grants, async |transaction| {
         let insert = sqlx::query("INSERT INTO guarded SELECT unnest($1), 0").bind(&scopes);
         insert.execute(&mut **transaction).await?;

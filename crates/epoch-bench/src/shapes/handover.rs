@@ -15,15 +15,19 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let mut cluster = Cluster::<S>::start(settings).await?;
     let mut findings = Findings::default();
     for waiters in settings.clients_or(&[2, 16, 64]) {
-        let (scope, last_epoch) = (scopes::fresh(), Arc::new(AtomicU64::new(0)));
+        let scope = scopes::fresh();
+        let last_epoch = Arc::new(AtomicU64::new(0));
         let mut load = Load::new()?;
         for (mut connection, session) in cluster.clients(waiters).await? {
-            let (meter, scope, last_epoch) = (load.meter(), scope.clone(), Arc::clone(&last_epoch));
+            let meter = load.meter();
+            let scope = scope.clone();
+            let last_epoch = Arc::clone(&last_epoch);
             load.spawn(async move {
                 while meter.is_running() {
                     let began = epoch_clock::boot();
                     let held = connection.lock(&session, scope.clone()).await?;
-                    let (epoch, last) = (held.epoch, last_epoch.swap(held.epoch, Ordering::SeqCst));
+                    let epoch = held.epoch;
+                    let last = last_epoch.swap(held.epoch, Ordering::SeqCst);
                     ensure!(epoch > last, "epoch {epoch} was granted after {last}");
                     meter.record(epoch_clock::since(began));
                     connection.unlock(&session, held).await?;

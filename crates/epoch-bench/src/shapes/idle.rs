@@ -13,10 +13,15 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let cluster = Cluster::<S>::start(settings).await?;
     let gauges = cluster.gauges()?;
     sleep(settings.rest()).await;
-    let (before, began) = (gauges.cpu_times()?, epoch_clock::boot());
+    let before = gauges.cpu_times()?;
+    let began = epoch_clock::boot();
     sleep(settings.duration_or(2, 4)).await;
-    let (after, elapsed) = (gauges.cpu_times()?, epoch_clock::since(began));
-    let used = after.into_iter().zip(before).map(|it| it.0 - it.1);
+    let after = gauges.cpu_times()?;
+    let elapsed = epoch_clock::since(began);
+    let used = after
+        .into_iter()
+        .zip(before)
+        .map(|(after, before)| after - before);
     let percents = used.map(|time| 100.0 * time.div_duration_f64(elapsed));
     let figures = [
         (Figure::BUSIEST_CPU, percents.clone().fold(0.0, f64::max)),

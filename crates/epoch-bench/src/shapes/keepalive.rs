@@ -28,7 +28,7 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let mut cluster = Cluster::<S>::start(settings).await?;
     let mut findings = now_and_then(&mut cluster, settings).await?;
     let [single, batched] =
-        [SINGLE_SESSIONS, BATCHED_SESSIONS].map(|it| settings.most_clients_or(it));
+        [SINGLE_SESSIONS, BATCHED_SESSIONS].map(|default| settings.most_clients_or(default));
     let sessions = cluster.sessions(batched).await?;
     let [leader, follower, _] = cluster.roles();
     let streams = SHARED_STREAMS.min(batched);
@@ -53,7 +53,9 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
         }
         let window = cluster.measure(load, settings).await?;
         // Neither system writes a keepalive to disk.
-        let figures = window.figures().filter(|it| it.0 != Figure::DEVICE_WRITES);
+        let figures = window
+            .figures()
+            .filter(|(figure, _)| *figure != Figure::DEVICE_WRITES);
         findings.add(&format!("{name}, {}", counted(count, "session")), figures);
     }
     Ok(findings)

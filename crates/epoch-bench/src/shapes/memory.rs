@@ -25,8 +25,8 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
         };
         for count in settings.held_or(&[default]) {
             if count == 0 {
-                let note = "memory is measured for each held scope, so 0 scopes were left out";
-                findings.notes.push(note.to_owned());
+                let remark = "memory is measured for each held scope, so 0 scopes were left out";
+                findings.remarks.push(remark.to_owned());
                 continue;
             }
             let cluster = Cluster::<S>::start(settings).await?;

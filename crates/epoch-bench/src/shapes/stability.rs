@@ -32,10 +32,8 @@ const LOST_SESSIONS: Figure = Figure::cost("lost sessions", "");
 
 pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> {
     let mut cluster = Cluster::<S>::start(settings).await?;
-    let (clients, half) = (
-        settings.most_clients_or(CLIENTS),
-        settings.duration_or(5, 10),
-    );
+    let clients = settings.most_clients_or(CLIENTS);
+    let half = settings.duration_or(5, 10);
     let acquirers = cluster.clients(clients).await?;
     let mut first = acquirers.first().context("no client")?.0.clone();
     let term = first.term().await?;
@@ -44,9 +42,8 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
     let mut keeping = Load::new()?;
     let connections = cluster.connect(cluster.leader, STREAMS).await?;
     let opening = connections.into_iter().map(async |connection| {
-        let (sent, open) = (epoch_clock::boot(), async |_| {
-            connection.clone().open_for(TTL).await
-        });
+        let sent = epoch_clock::boot();
+        let open = async |_| connection.clone().open_for(TTL).await;
         // etcd refuses some on a very slow disk.
         let sessions = join_all((0..SESSIONS_PER_STREAM).map(open)).await;
         (
@@ -62,13 +59,15 @@ pub(super) async fn measure<S: System>(settings: &Settings) -> Result<Findings> 
         .map(|(_, sessions, _)| sessions.len() as u64)
         .sum();
     for (connection, sessions, sent) in opened {
-        let (meter, lost) = (keeping.meter(), Arc::clone(&lost));
+        let meter = keeping.meter();
+        let lost = Arc::clone(&lost);
         keeping.spawn(keep(connection, sessions, sent, meter, lost));
     }
 
     let mut load = Load::new()?;
     for (mut connection, session) in acquirers {
-        let (meter, failed) = (load.meter(), Arc::clone(&failed));
+        let meter = load.meter();
+        let failed = Arc::clone(&failed);
         load.spawn(async move {
             while meter.is_running() {
                 let began = epoch_clock::boot();
@@ -122,7 +121,8 @@ async fn keep<C: Connection>(
             let answers: Vec<_> = answers.take(sessions.len()).collect().await;
             for (renewed, answer) in renewed.iter_mut().zip(answers) {
                 if answer.is_ok() && epoch_clock::since(*renewed) < TTL {
-                    (*renewed, pause) = (sent, KEEPALIVE_INTERVAL);
+                    *renewed = sent;
+                    pause = KEEPALIVE_INTERVAL;
                 }
             }
         }

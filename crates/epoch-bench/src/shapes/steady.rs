@@ -40,10 +40,8 @@ const NODE_FIGURES: [[Figure; 2]; 3] = [
 
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let mut cluster = Cluster::<Epochd>::start(settings).await?;
-    let (clients, period) = (
-        settings.most_clients_or(CLIENTS),
-        settings.duration_or(6, 60),
-    );
+    let clients = settings.most_clients_or(CLIENTS);
+    let period = settings.duration_or(6, 60);
     let gauges = cluster.gauges()?;
     let mut load = acquire::start(cluster.batching_callers(clients).await?, Then::Release)?;
     // A new cluster is faster than it will stay: it remembers few request ids, and writes no snapshot.
@@ -54,8 +52,8 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
 
     let mut findings = Findings::default();
     let [pace, of] = [SHARE * highest, highest].map(rounded);
-    let note = format!("steady was paced at {pace} operations a second; unpaced it reached {of}");
-    findings.notes.push(note);
+    let remark = format!("steady was paced at {pace} operations a second; unpaced it reached {of}");
+    findings.remarks.push(remark);
     let mut load = start_paced(&cluster, clients, SHARE * highest).await?;
     load.window(&gauges, settings.warm_up()).await?;
     let mut p99s = Vec::new();
@@ -66,13 +64,19 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
         // The generator's work is always the same, so its cost shows the machine's speed.
         let cpu = [Figure::SERVERS_CPU, Figure::GENERATOR_CPU];
         findings.add(&case, window.speed());
-        findings.add(&case, window.figures().filter(|it| cpu.contains(&it.0)));
+        findings.add(
+            &case,
+            window.figures().filter(|(figure, _)| cpu.contains(figure)),
+        );
         findings.add(&case, causes);
         for (node, [memory, disk]) in cluster.roles().into_iter().zip(NODE_FIGURES) {
             let resident = procfs::resident_bytes(cluster.nodes.pid(node)?)?;
             let stored = folder::bytes(&cluster.nodes.cluster.folder(id(node)))?;
             let sizes = [(memory, resident), (disk, stored)];
-            findings.add(&case, sizes.map(|(it, bytes)| (it, (bytes >> 20) as f64)));
+            findings.add(
+                &case,
+                sizes.map(|(figure, bytes)| (figure, (bytes >> 20) as f64)),
+            );
         }
         p99s.push((case, window.p99_ms));
         (settings.on_step)(&format!("steady: period {number} of {PERIODS} has ended"));
@@ -84,13 +88,13 @@ pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
 
 /// Divides each period's p99 by the lowest.
 fn compare(p99s: &[(String, f64)]) -> Result<Findings> {
-    let all = Summary::of(p99s.iter().map(|it| it.1).collect()).context("no period")?;
+    let all = Summary::of(p99s.iter().map(|(_, p99)| *p99).collect()).context("no period")?;
     let mut findings = Findings::default();
     for (case, p99) in p99s {
         findings.add(case, [(RELATIVE_P99, p99 / all.min)]);
     }
     let [worst, times, best] = [all.max, all.max / all.min, all.min].map(rounded);
-    findings.notes.push(format!(
+    findings.remarks.push(format!(
         "steady's worst period had a p99 of {worst} ms, {times} times the best period's {best} ms"
     ));
     Ok(findings)
@@ -104,7 +108,8 @@ async fn start_paced(cluster: &Cluster<Epochd>, clients: usize, rate: f64) -> Re
     let clients = cluster.batching_callers(clients).await?;
     let start = epoch_clock::boot();
     for (number, mut caller) in (0..).zip(clients) {
-        let (meter, mut due) = (load.meter(), start + spacing * number);
+        let meter = load.meter();
+        let mut due = start + spacing * number;
         load.spawn(async move {
             while meter.is_running() {
                 if let Some(early) = due.checked_sub(epoch_clock::boot()) {

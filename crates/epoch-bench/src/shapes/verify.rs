@@ -57,7 +57,8 @@ pub(super) async fn time_us(
     mut operation: impl AsyncFnMut() -> Result<()>,
 ) -> Result<f64> {
     let mut mean_us = async |duration: Duration| {
-        let (began, mut count) = (epoch_clock::boot(), 0_u64);
+        let began = epoch_clock::boot();
+        let mut count = 0_u64;
         while count == 0 || epoch_clock::since(began) < duration {
             operation().await?;
             count += 1;
@@ -73,8 +74,10 @@ pub(super) async fn time_us(
 
 pub(super) async fn measure(settings: &Settings) -> Result<Findings> {
     let issued = Issued::new(settings, 0).await?;
-    let (cached, uncached) = (&issued.verifier, issued.verifier.verifier());
-    let (certificate, now_ms) = (issued.certificate.as_str(), epoch_clock::unix_ms());
+    let cached = &issued.verifier;
+    let uncached = issued.verifier.verifier();
+    let certificate = issued.certificate.as_str();
+    let now_ms = epoch_clock::unix_ms();
     let first_use = time_us(settings, async || {
         black_box(uncached.verify(black_box(certificate), now_ms)?);
         Ok(())

@@ -49,9 +49,14 @@ async fn start<S: System>(cluster: &Cluster<S>, watchers: usize) -> Result<Load>
     });
     let mut load = Load::new()?;
     let mut connections = cluster.connect(cluster.leader, watchers).await?;
-    let watches = try_join_all(connections.iter_mut().map(|it| it.watch(&prefix)));
+    let watches = try_join_all(
+        connections
+            .iter_mut()
+            .map(|connection| connection.watch(&prefix)),
+    );
     for mut watch in wait::bounded("the watches have begun", watches).await?? {
-        let (meter, grants) = (load.meter(), Arc::clone(&grants));
+        let meter = load.meter();
+        let grants = Arc::clone(&grants);
         load.listen(async move {
             let mut seen = 0;
             while let Some(count) = watch.try_next().await? {
@@ -66,7 +71,8 @@ async fn start<S: System>(cluster: &Cluster<S>, watchers: usize) -> Result<Load>
             Ok(())
         });
     }
-    let ((mut connection, session), meter) = (cluster.client().await?, load.meter());
+    let (mut connection, session) = cluster.client().await?;
+    let meter = load.meter();
     load.spawn(async move {
         let mut pace = tokio::time::interval(PACE);
         pace.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -213,7 +213,9 @@ impl Connection for EpochdConnection {
         };
         let v1::AcquireManyResponse { grants } = self.0.call(ACQUIRE_MANY, request).await?;
         ensure!(grants.len() == count, "grants are missing from an answer");
-        grants.into_iter().try_for_each(|it| held(it).map(drop))
+        grants
+            .into_iter()
+            .try_for_each(|grant| held(grant).map(drop))
     }
 
     async fn release(&mut self, session: &Session, held: Held) -> Result<()> {

@@ -92,7 +92,8 @@ impl System for Etcd {
     }
 
     fn start(&mut self, node: u16) -> Result<()> {
-        let (name, peer) = (format!("node{node}"), self.peer_url(node));
+        let name = format!("node{node}");
+        let peer = self.peer_url(node);
         let client = format!("http://{}", self.address(node)?);
         let members = (0..NODES).map(|node| format!("node{node}={}", self.peer_url(node)));
         let mut etcd = self.command();

@@ -155,7 +155,9 @@ fn check(trailers: Option<&HeaderMap>) -> Result<()> {
 }
 
 fn framed(messages: &[impl Message]) -> Result<Bytes> {
-    let sizes = messages.iter().map(|it| PREFIX_BYTES + it.encoded_len());
+    let sizes = messages
+        .iter()
+        .map(|message| PREFIX_BYTES + message.encoded_len());
     let mut bytes = Vec::with_capacity(sizes.sum());
     for message in messages {
         bytes.put_u8(0);
@@ -190,7 +192,8 @@ mod tests {
         let sent = ["first".to_owned(), String::new(), "x".repeat(300)];
         let bytes = framed(&sent).unwrap();
         for size in 1..=bytes.len() {
-            let (mut unread, mut read) = (BytesMut::new(), Vec::<String>::new());
+            let mut unread = BytesMut::new();
+            let mut read = Vec::<String>::new();
             for chunk in bytes.chunks(size) {
                 unread.extend_from_slice(chunk);
                 read.extend(std::iter::from_fn(|| take_message(&mut unread).unwrap()));

@@ -127,7 +127,7 @@ impl Pool {
             .connections
             .iter()
             .cycle()
-            .find_map(|it| it.try_lock().ok());
+            .find_map(|connection| connection.try_lock().ok());
         let mut connection = free.context("the pool is empty")?;
         // To the end of the answer, which follows the commit.
         Ok(statement.fetch_all(&mut *connection).await?.pop())

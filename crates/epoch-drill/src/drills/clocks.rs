@@ -38,7 +38,7 @@ pub(super) async fn jump(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
             .fault(format!("node {wrong} restarts with that clock"));
         own.kill(wrong)?;
         own.start_all().await?;
-        let is_off = |it: &Clock| it.standing == "off" && !it.knows_time && !it.guards;
+        let is_off = |clock: &Clock| clock.standing == "off" && !clock.knows_time && !clock.guards;
         let reported = clock_is(own, wrong, is_off).await;
         run.log.expect(
             format!("node {wrong} reports that its clock is off"),
@@ -49,7 +49,10 @@ pub(super) async fn jump(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
         own.bend(wrong, 0)?;
         let sound = async {
             for id in own.ids() {
-                clock_is(own, id, |it| it.guards && it.ahead_ms == 0 && !it.poisoned).await?;
+                clock_is(own, id, |clock| {
+                    clock.guards && clock.ahead_ms == 0 && !clock.poisoned
+                })
+                .await?;
             }
             Ok(())
         };

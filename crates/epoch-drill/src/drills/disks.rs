@@ -50,7 +50,8 @@ pub(super) async fn slow(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
 }
 
 pub(super) async fn throttled(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
-    let (leadership, ids) = (own.leadership().await?, own.ids());
+    let leadership = own.leadership().await?;
+    let ids = own.ids();
     let slow_all = |delay_ms| ids.iter().try_for_each(|id| own.slow_disk(*id, delay_ms));
     run.log.fault("each flush of every node takes 400 ms");
     slow_all(400)?;

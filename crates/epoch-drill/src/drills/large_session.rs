@@ -25,7 +25,7 @@ async fn hoard(client: &Client, session: String, prefix: &str) -> Result<()> {
         let first = call * SCOPES_PER_CALL + 1;
         let request = v1::AcquireManyRequest {
             scopes: (first..first + SCOPES_PER_CALL)
-                .map(|it| format!("{prefix}{it}"))
+                .map(|number| format!("{prefix}{number}"))
                 .collect(),
             session_id: session.clone(),
             request_id: first,
@@ -59,7 +59,8 @@ async fn until_none(client: &Client, prefix: &str, delayed: bool) -> Result<()> 
 
 pub(super) async fn expires(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     let prefix = format!("hoard/{}/", run.new_scope("large")?);
-    let (session, stop) = (run.caller.open(TTL).await?, CancellationToken::new());
+    let session = run.caller.open(TTL).await?;
+    let stop = CancellationToken::new();
     let hoarding = async {
         let _stops = stop.clone().drop_guard();
         hoard(run.client(), session.id.to_string(), &prefix).await

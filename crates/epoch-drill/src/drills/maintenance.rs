@@ -165,7 +165,8 @@ async fn signing_keys(client: &Client) -> Result<BTreeSet<String>> {
 }
 
 pub(super) async fn key_rotated(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
-    let (scope, old) = (run.new_scope("signed")?, signing_keys(run.client()).await?);
+    let scope = run.new_scope("signed")?;
+    let old = signing_keys(run.client()).await?;
     let session = run.caller.open(12 * TTL).await?;
     let before = session.acquire(&scope, 1, None).await?;
     run.log.fault("all signing keys are rotated");

@@ -48,10 +48,8 @@ async fn hold_and_heal(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
 
 pub(super) async fn minority(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     for (role, name) in ["leader", "follower"].into_iter().enumerate() {
-        let (scope, session) = (
-            run.new_scope("during")?,
-            run.caller.open(wait::BOUND).await?,
-        );
+        let scope = run.new_scope("during")?;
+        let session = run.caller.open(wait::BOUND).await?;
         let node = own.roles(&mut run.random).await?[role];
         run.log
             .fault(format!("{name} {node} is cut off from the other nodes"));

@@ -59,14 +59,18 @@ async fn die_waiting(caller: Caller, scope: Scope) -> Result<()> {
 
 impl Storm {
     async fn gather(run: &mut Run) -> Result<Self> {
-        let (scope, gate) = (run.new_scope("queue")?, run.caller.open(PATIENCE).await?);
+        let scope = run.new_scope("queue")?;
+        let gate = run.caller.open(PATIENCE).await?;
         gate.acquire(&scope, 1, None).await?;
         run.log.fault(format!(
             "{WAITERS} clients wait for one scope, and some of them die"
         ));
-        let (mut waiters, mut dead) = (JoinSet::new(), JoinSet::new());
+        let mut waiters = JoinSet::new();
+        let mut dead = JoinSet::new();
         for number in 0..WAITERS {
-            let (caller, scope, log) = (run.caller.clone(), scope.clone(), run.log.clone());
+            let caller = run.caller.clone();
+            let scope = scope.clone();
+            let log = run.log.clone();
             if number % DEAD_EVERY == 0 {
                 dead.spawn(die_waiting(caller, scope));
             } else {
@@ -139,7 +143,8 @@ pub(super) async fn across_a_snapshot(run: &mut Run, own: &mut OwnCluster) -> Re
         );
         transfer_to(run.client(), absent).await?;
         let now = queue(run.client(), &storm.scope).await?;
-        let (before, after) = (storm.order.len(), now.len());
+        let before = storm.order.len();
+        let after = now.len();
         ensure!(
             now == storm.order,
             "the queue of {before} is now another, of {after}"

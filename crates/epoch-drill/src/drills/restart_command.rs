@@ -35,14 +35,20 @@ type Processes = BTreeMap<u64, String>;
 /// Waits until every node is up and has the leader's log of one poll earlier, for a while. The
 /// clients keep that log growing.
 async fn steady(client: &Client) -> Result<Processes> {
-    let (mut polls, mut last, mut why) = (0, 0, anyhow!("no answer"));
+    let mut polls = 0;
+    let mut last = 0;
+    let mut why = anyhow!("no answer");
     let polling = async {
         loop {
             sleep(POLL_INTERVAL).await;
             let in_step = client.members().await.map_err(Into::into).and_then(|now| {
                 let before = std::mem::replace(&mut last, now.last);
                 check_all_up(&now.members)?;
-                match now.members.iter().find(|it| it.matched < Some(before)) {
+                match now
+                    .members
+                    .iter()
+                    .find(|member| member.matched < Some(before))
+                {
                     Some(member) => bail!("node {} is behind", member.id),
                     None => Ok(now.members),
                 }
@@ -57,7 +63,9 @@ async fn steady(client: &Client) -> Result<Processes> {
     let members = timeout(RESTART_WITHIN, polling)
         .await
         .map_err(|_elapsed| why)?;
-    let processes = members.into_iter().map(|it| Some((it.id, it.process?)));
+    let processes = members
+        .into_iter()
+        .map(|member| Some((member.id, member.process?)));
     processes
         .collect::<Option<_>>()
         .context("the leader's version does not report processes")
@@ -70,17 +78,24 @@ async fn restarted(client: &Client, node: u64, before: &Processes) -> Result<()>
         let members = client
             .members()
             .await
-            .map(|it| it.members)
+            .map(|answer| answer.members)
             .unwrap_or_default();
-        let is_new =
-            |it: &&v1::Member| it.process.is_some() && it.process.as_ref() != before.get(&it.id);
-        let new: Vec<_> = members.iter().filter(is_new).map(|it| it.id).collect();
+        let is_new = |member: &&v1::Member| {
+            member.process.is_some() && member.process.as_ref() != before.get(&member.id)
+        };
+        let new: Vec<_> = members
+            .iter()
+            .filter(is_new)
+            .map(|member| member.id)
+            .collect();
         if new == [node] {
             return Ok(());
         }
         let advice = "check that the command restarts node $DRILL_NODE, and no other";
         ensure!(new.is_empty(), "the nodes {new:?} have restarted: {advice}");
-        let is_up = members.iter().any(|it| it.id == node && it.state == "up");
+        let is_up = members
+            .iter()
+            .any(|member| member.id == node && member.state == "up");
         ensure!(
             !is_up || epoch_clock::since(begun) < STOP_WITHIN,
             "its old process still runs: {advice}"

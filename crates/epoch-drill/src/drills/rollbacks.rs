@@ -104,7 +104,8 @@ pub(super) async fn node(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
 
 pub(super) async fn cluster(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     // The cluster remembers the last epoch only of a scope that is held.
-    let (scope, witness) = (run.new_scope("witness")?, run.caller.open(12 * TTL).await?);
+    let scope = run.new_scope("witness")?;
+    let witness = run.caller.open(12 * TTL).await?;
     let copied = witness.acquire(&scope, 1, None).await?;
     run.finish_load().await?;
     // The copies are of one moment. Otherwise the nodes would detect each other's rollback.
@@ -151,7 +152,8 @@ pub(super) async fn cluster(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
 }
 
 async fn save(client: &Client, file: &Path) -> Result<()> {
-    let (mut backup, mut bytes) = (client.backup().await?, Vec::new());
+    let mut backup = client.backup().await?;
+    let mut bytes = Vec::new();
     while let Some(chunk) = backup.next().await? {
         bytes.extend(chunk.data);
     }
@@ -161,7 +163,8 @@ async fn save(client: &Client, file: &Path) -> Result<()> {
 pub(super) async fn old_backup_twice(run: &mut Run, own: &mut OwnCluster) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("backup");
-    let (scope, mut resource) = (run.new_scope("report")?, Resource::sqlite(run)?);
+    let scope = run.new_scope("report")?;
+    let mut resource = Resource::sqlite(run)?;
     let sent_us = run.log.now_us();
     save(run.client(), &backup).await?;
     let Cursor { index, .. } = cursor_now(run.client(), &run.prefix).await?;

@@ -23,7 +23,8 @@ struct Writers {
 
 impl Writers {
     async fn gather(run: &mut Run) -> Result<Self> {
-        let (session, mut grants) = (run.caller.open(TTL).await?, Vec::new());
+        let session = run.caller.open(TTL).await?;
+        let mut grants = Vec::new();
         for request_id in 1..=WRITERS {
             grants.push(
                 session
@@ -69,7 +70,7 @@ async fn without_new_connections(run: &Run, own: &mut OwnCluster, writers: &Writ
         writers.write(run).await?;
         let nodes = own.status(leader).await?.nodes;
         ensure!(
-            nodes.iter().any(|it| !it.cannot_connect.is_empty()),
+            nodes.iter().any(|node| !node.cannot_connect.is_empty()),
             "the status has {nodes:?}"
         );
         Ok(())

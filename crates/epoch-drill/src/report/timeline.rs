@@ -69,26 +69,26 @@ fn log_of(us: u64) -> u64 {
 }
 
 impl Timeline {
-    pub(super) fn of(history: &Recording, figures: &Figures) -> Self {
+    pub(super) fn of(recording: &Recording, figures: &Figures) -> Self {
         // After the last call, a drill only stops its nodes and reads their folders.
-        let is_shown = |entry: &&Observation| {
+        let is_shown = |observation: &&Observation| {
             matches!(
-                entry.event,
+                observation.event,
                 Event::Call(_) | Event::Fault { .. } | Event::Node { .. }
             )
         };
-        let times = history
+        let times = recording
             .observations
             .iter()
             .filter(is_shown)
-            .map(|entry| entry.at_us);
+            .map(|observation| observation.at_us);
         let mut timeline = Self {
             end_us: times.max().unwrap_or(0),
             ..Self::default()
         };
-        timeline.faults(history);
-        timeline.nodes(history);
-        timeline.calls(history, figures);
+        timeline.faults(recording);
+        timeline.nodes(recording);
+        timeline.calls(recording, figures);
         timeline.axis();
         timeline
     }
@@ -98,7 +98,7 @@ impl Timeline {
     }
 
     /// Adds a lane, and returns its top.
-    fn lane(&mut self, name: String, note: String, height: u32) -> u32 {
+    fn lane(&mut self, name: String, remark: String, height: u32) -> u32 {
         let y = self.height + LANE_GAP;
         self.height = y + height;
         self.span("lane", (0, self.end_us), y, height, String::new());
@@ -112,7 +112,7 @@ impl Timeline {
             class: "note",
             x: 0,
             y: y + 27,
-            text: note,
+            text: remark,
         });
         y
     }
@@ -125,10 +125,8 @@ impl Timeline {
         height: u32,
         title: String,
     ) {
-        let (x, width) = (
-            self.x(from),
-            self.x(until).saturating_sub(self.x(from)).max(1),
-        );
+        let x = self.x(from);
+        let width = self.x(until).saturating_sub(self.x(from)).max(1);
         self.marks.push(Mark {
             class,
             x,
@@ -152,17 +150,18 @@ impl Timeline {
         }
     }
 
-    fn faults(&mut self, history: &Recording) {
+    fn faults(&mut self, recording: &Recording) {
         let y = self.lane("faults".to_owned(), String::new(), 18);
         let mut open: Option<(u64, &String)> = None;
-        let changes = history
-            .observations
-            .iter()
-            .filter_map(|entry| match &entry.event {
-                Event::Fault { what } => Some((entry.at_us, Some(what))),
-                Event::Healed { .. } => Some((entry.at_us, None)),
-                _ => None,
-            });
+        let changes =
+            recording
+                .observations
+                .iter()
+                .filter_map(|observation| match &observation.event {
+                    Event::Fault { what } => Some((observation.at_us, Some(what))),
+                    Event::Healed { .. } => Some((observation.at_us, None)),
+                    _ => None,
+                });
         for (at_us, next) in changes.chain([(self.end_us, None)]) {
             if let Some((from, what)) = open {
                 self.span(
@@ -179,11 +178,14 @@ impl Timeline {
         }
     }
 
-    fn nodes(&mut self, history: &Recording) {
+    fn nodes(&mut self, recording: &Recording) {
         let mut nodes = BTreeMap::<_, Vec<(u64, NodeState)>>::new();
-        for entry in &history.observations {
-            if let Event::Node { node, state } = entry.event {
-                nodes.entry(node).or_default().push((entry.at_us, state));
+        for observation in &recording.observations {
+            if let Event::Node { node, state } = observation.event {
+                nodes
+                    .entry(node)
+                    .or_default()
+                    .push((observation.at_us, state));
             }
         }
         for (node, mut changes) in nodes {
@@ -215,10 +217,10 @@ impl Timeline {
         }
     }
 
-    fn calls(&mut self, history: &Recording, figures: &Figures) {
+    fn calls(&mut self, recording: &Recording, figures: &Figures) {
         let [mut grants, mut refusals, mut failed, mut slowest] = [[0; BUCKETS as usize]; 4];
         let mut refused_writes = Vec::new();
-        for (at_us, call) in history.calls() {
+        for (at_us, call) in recording.calls() {
             let bucket = scaled(at_us, self.end_us, BUCKETS).min(BUCKETS - 1) as usize;
             match (&call.request, &call.answer) {
                 (_, Answer::Granted { .. }) => grants[bucket] += 1,
@@ -260,8 +262,8 @@ impl Timeline {
         let above = LATENCY_TICKS.iter().position(|(us, _)| peak_us <= *us);
         let ticks = &LATENCY_TICKS[..=above.unwrap_or(LATENCY_TICKS.len() - 1)];
         let max = ticks.last().map_or(0, |(us, _)| log_of(*us));
-        let note = format!("up to {}", duration(peak_us));
-        let top = self.lane("slowest acquire".to_owned(), note, LATENCY_HEIGHT);
+        let remark = format!("up to {}", duration(peak_us));
+        let top = self.lane("slowest acquire".to_owned(), remark, LATENCY_HEIGHT);
         for (us, text) in ticks {
             let y = top + LATENCY_HEIGHT - scaled(log_of(*us), max, LATENCY_HEIGHT);
             self.marks.push(Mark {
@@ -286,11 +288,11 @@ impl Timeline {
     /// `max` is the value of a bar that fills the lane.
     fn bars(&mut self, class: &'static str, values: &[u64], max: u64, top: u32, full: u32) {
         for (bucket, &value) in (0..).zip(values).filter(|(_, value)| **value > 0) {
-            let (x, height) = (
-                LEFT + bucket * BUCKET_WIDTH,
-                scaled(value, max, full).max(1),
-            );
-            let (y, width, title) = (top + full - height, BUCKET_WIDTH - 1, String::new());
+            let x = LEFT + bucket * BUCKET_WIDTH;
+            let height = scaled(value, max, full).max(1);
+            let y = top + full - height;
+            let width = BUCKET_WIDTH - 1;
+            let title = String::new();
             self.marks.push(Mark {
                 class,
                 x,
@@ -304,10 +306,12 @@ impl Timeline {
 
     fn axis(&mut self) {
         let end_s = self.end_us / 1_000_000;
-        let mut steps = (0..19).flat_map(|power| [1, 2, 5].map(|it| it * 10_u64.pow(power)));
+        let mut steps =
+            (0..19).flat_map(|power| [1, 2, 5].map(|factor| factor * 10_u64.pow(power)));
         let step = steps.find(|step| end_s / step < 14).unwrap_or(1);
         for second in (0..=end_s / step).map(|number| number * step) {
-            let (x, y) = (self.x(second * 1_000_000), self.height);
+            let x = self.x(second * 1_000_000);
+            let y = self.height;
             self.marks.push(Mark {
                 class: "tick",
                 x,
@@ -336,14 +340,18 @@ mod tests {
         let mut timeline = Timeline::default();
         timeline.latency(&[1_000, 10_000, 100_000, 400_000], 400_000);
         let tops = |class| {
-            let marks = timeline.marks.iter().filter(|it| it.class == class);
-            marks.map(|it| it.y).collect::<Vec<_>>()
+            let marks = timeline.marks.iter().filter(|mark| mark.class == class);
+            marks.map(|mark| mark.y).collect::<Vec<_>>()
         };
-        let (ticks, bars) = (tops("grid"), tops("latency"));
+        let ticks = tops("grid");
+        let bars = tops("latency");
         assert_eq!(ticks[..3], bars[..3]);
         assert!(ticks[3] < bars[3] && bars[3] < ticks[2]);
-        let labels = timeline.labels.iter().filter(|it| it.class == "scale");
-        let labels: Vec<_> = labels.map(|it| it.text.as_str()).collect();
+        let labels = timeline
+            .labels
+            .iter()
+            .filter(|label| label.class == "scale");
+        let labels: Vec<_> = labels.map(|label| label.text.as_str()).collect();
         assert_eq!(labels, ["1 ms", "10 ms", "100 ms", "1 s"]);
     }
 }

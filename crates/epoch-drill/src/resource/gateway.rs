@@ -41,11 +41,15 @@ impl GatewayResource {
             .gateway
             .as_ref()
             .context("epoch-gateway was not found")?;
-        let endpoints = run.access.endpoints.iter().map(|it| match it.is_tls() {
-            true => it.to_string(),
-            // Without a scheme, the credentials decide, as they do for the drill's own clients.
-            false => it.authority().to_owned(),
-        });
+        let endpoints = run
+            .access
+            .endpoints
+            .iter()
+            .map(|endpoint| match endpoint.is_tls() {
+                true => endpoint.to_string(),
+                // Without a scheme, the credentials decide, as they do for the drill's own clients.
+                false => endpoint.authority().to_owned(),
+            });
         let endpoints = endpoints.collect::<Vec<_>>().join(",");
         let mut command = LocalGateway::command(program, &endpoints, &run.access.pin);
         command.arg(format!("--scope-prefix={}", run.prefix));
@@ -75,7 +79,7 @@ impl GatewayResource {
         self.api.inside.lock().await.take();
         let reason = answer.headers().get("epoch-reason");
         match reason.and_then(|reason| Reason::parse(reason.to_str().ok()?)) {
-            // A call in doubt may have taken effect, so the history must not list it as refused.
+            // A call in doubt may have taken effect, so the recording must not list it as refused.
             Some(Reason::CallInDoubt) | None => succeeded(answer).await.map(|()| None),
             refused => Ok(refused),
         }
@@ -91,7 +95,8 @@ impl GatewayResource {
 }
 
 async fn succeeded(answer: reqwest::Response) -> Result<()> {
-    let (status, body) = (answer.status(), answer.text().await?);
+    let status = answer.status();
+    let body = answer.text().await?;
     ensure!(status.is_success(), "the gateway answered {status}: {body}");
     Ok(())
 }

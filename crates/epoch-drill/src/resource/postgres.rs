@@ -64,7 +64,8 @@ impl PostgresResource {
             intent: None,
             expected_revision: None,
         };
-        let (mut connection, (scope, incarnation, epoch)) = (self.connect().await?, row_of(grant)?);
+        let mut connection = self.connect().await?;
+        let (scope, incarnation, epoch) = row_of(grant)?;
         let written = self
             .guard
             .write(&mut connection, &write, async |transaction| {

@@ -45,8 +45,10 @@ impl SqliteResource {
     }
 
     pub(super) async fn write(&self, grant: &HeldGrant, inside: Inside) -> Result<Option<Reason>> {
-        let (mut connection, guard) = (self.connect()?, Arc::clone(&self.guard));
-        let (grant, row) = (grant.clone(), row_of(grant)?);
+        let mut connection = self.connect()?;
+        let guard = Arc::clone(&self.guard);
+        let row = row_of(grant)?;
+        let grant = grant.clone();
         let write = move || {
             let write = Write {
                 scope: &grant.scope,

@@ -81,7 +81,11 @@ impl LocalCluster {
 
     /// The first log line whose message contains `part`, or null.
     pub fn log_line(&self, id: u64, part: &str) -> Result<Value> {
-        let matches = |line: &Value| line["message"].as_str().is_some_and(|it| it.contains(part));
+        let matches = |line: &Value| {
+            line["message"]
+                .as_str()
+                .is_some_and(|message| message.contains(part))
+        };
         Ok(self.log(id)?.into_iter().find(matches).unwrap_or_default())
     }
 

@@ -98,7 +98,9 @@ fn every_file_runs_through_every_target_and_its_own_accepts_only_valid_ones() {
 fn no_changed_byte_of_a_stored_history_causes_a_panic() {
     for ((target, file), bytes) in corpus() {
         if ["history_block", "history_segment"].contains(&&*target) && file.starts_with(VALID) {
-            for (at, byte) in (0..bytes.len()).flat_map(|at| [0, 1, 127, 255].map(|it| (at, it))) {
+            for (at, byte) in
+                (0..bytes.len()).flat_map(|at| [0, 1, 127, 255].map(|byte| (at, byte)))
+            {
                 run(&target, &[&bytes[..at], &[byte], &bytes[at + 1..]].concat());
             }
         }

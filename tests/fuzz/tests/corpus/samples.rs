@@ -38,7 +38,8 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(proofs());
     all.extend(files());
     all.extend(fences());
-    let (cluster, incarnation) = (Uuid::from_u128(1), Uuid::from_u128(2));
+    let cluster = Uuid::from_u128(1);
+    let incarnation = Uuid::from_u128(2);
     let name = epoch_proto::ClusterName {
         cluster: epoch_core::ClusterId(cluster),
         incarnation: epoch_core::Incarnation(incarnation),
@@ -148,7 +149,8 @@ fn bundles() -> Vec<Sample> {
     };
     let keys = [first.keys(), &[more]].concat();
     let second = first.next(NOW_S + 60, keys).unwrap();
-    let (first, second) = (first.to_json(), second.to_json());
+    let first = first.to_json();
+    let second = second.to_json();
     let text = |numbers: &[u8], payload| signed_by(TextKind::Bundle, numbers, payload).unwrap();
     let chain = [text(&[ROOT], &first), text(&[1, 3], &second)].join("\n\n");
     let payloads = [unsigned("9", &first), unsigned("23", &second)].join("\n\n");
@@ -385,7 +387,8 @@ fn commands_of_operators() -> Vec<Command> {
 }
 
 fn fences() -> [Sample; 5] {
-    let (id, digest) = (incarnation(), "ab".repeat(32));
+    let id = incarnation();
+    let digest = "ab".repeat(32);
     let position = json!({"group": 0, "index": 1, "leader": 1, "offset": 0, "term": 1});
     let data = json!({"epoch": 7, "id": id, "incarnation": id});
     let pointer = json!({

@@ -21,7 +21,7 @@ const SLOWEST_FLUSH: Figure = Figure::cost("slowest fdatasync", "ms");
 const STEAL: Figure = Figure::cost("steal", "% of CPU time");
 const IDLE: Figure = Figure::new("idle", "% of CPU time", Better::Neither);
 const SNAPSHOTS: Figure = Figure::new("snapshots", "finished", Better::Neither);
-const CHECKPOINTS: Figure = Figure::new("checkpoints", "finished", Better::Neither);
+const STATE_CACHES: Figure = Figure::new("checkpoints", "finished", Better::Neither);
 
 /// Observes the nodes, the machine and the disk of `data` while `period` is measured.
 pub(super) async fn during(
@@ -29,8 +29,10 @@ pub(super) async fn during(
     nodes: &Epochd,
     data: &Path,
 ) -> Result<(Window, [(Figure, f64); 5])> {
-    let (mut saves, before) = (Saves::from_now(nodes).await?, Ticks::now()?);
-    let (probe, mut slowest) = (Arc::new(FlushProbe::new(data)?), Duration::ZERO);
+    let mut saves = Saves::from_now(nodes).await?;
+    let before = Ticks::now()?;
+    let probe = Arc::new(FlushProbe::new(data)?);
+    let mut slowest = Duration::ZERO;
     let window = tokio::select! {
         window = period => window?,
         Err(error) = saves.keep_counting() => return Err(error),
@@ -45,7 +47,7 @@ pub(super) async fn during(
         (STEAL, percent(after.stolen.saturating_sub(before.stolen))),
         (IDLE, percent(after.idle.saturating_sub(before.idle))),
         (SNAPSHOTS, f64::from(saves.snapshots)),
-        (CHECKPOINTS, f64::from(saves.checkpoints)),
+        (STATE_CACHES, f64::from(saves.state_caches)),
     ];
     Ok((window, causes))
 }

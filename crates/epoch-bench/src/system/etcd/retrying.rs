@@ -48,8 +48,10 @@ impl RetryingClient for RoundRobin {
     }
 
     async fn acquire(&self, lease: &i64, scope: String) -> Result<()> {
-        let (first, keys) = (self.calls.fetch_add(1, Ordering::Relaxed), [scope]);
-        let (nodes, mut failures) = (self.addresses.len(), 0);
+        let first = self.calls.fetch_add(1, Ordering::Relaxed);
+        let keys = [scope];
+        let nodes = self.addresses.len();
+        let mut failures = 0;
         loop {
             match attempt(&self.addresses[(first + failures) % nodes], *lease, &keys).await {
                 Ok(answer) => {

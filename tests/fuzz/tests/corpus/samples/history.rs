@@ -24,7 +24,8 @@ pub(super) fn all() -> Vec<Sample> {
         appender.push(&entry);
         serde_json::to_string(&entry).unwrap() + "\n"
     });
-    let (entries, blocks) = (lines.concat(), appender.finish().1);
+    let entries = lines.concat();
+    let blocks = appender.finish().1;
     let block = blocks[0].part(&(1..3)).encode();
     let data = tempfile::tempdir().unwrap();
     let (history, path) = stored(data.path());

@@ -57,7 +57,8 @@ pub(super) fn all() -> Vec<Sample> {
 }
 
 fn of_sessions() -> Vec<Sample> {
-    let (id, thumbprint) = (session().to_string(), holder().thumbprint().to_string());
+    let id = session().to_string();
+    let thumbprint = holder().thumbprint().to_string();
     let mut all = requests! {
         "SessionService/Open" "POST sessions" OpenRequest {
             "holder": "agent-a", "ttl": "60s", "open_id": session().open_id.to_string(),
